@@ -4,15 +4,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{format_value, parse_duration_arg};
+use rollcall_terminal::{format_labeled, format_value, parse_duration_arg, print_json_table};
 use rollcall_util::clock::wall_ms;
 use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::choices::policy_actions;
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
 use super::input::{read_entry, strip_read_only_fields};
+use super::sessions::KickArgs;
+use super::status::CLUSTER_PATH;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum PolicyCommand {
@@ -40,12 +43,12 @@ pub(super) struct PolicyArgs {
     /// Whether to allow or to deny
     #[arg(long, value_parser = ["allow", "deny"], required_unless_present = "from")]
     effect: Option<String>,
-    /// Which actions the policy applies to
-    #[arg(long = "action", value_delimiter = ',', value_parser = ["connect", "pub", "sub", "receive"], required_unless_present = "from")]
+    /// Which actions the policy applies to. `publish` and `subscribe` work too
+    #[arg(long = "action", value_delimiter = ',', value_parser = policy_actions(), required_unless_present = "from")]
     actions: Vec<String>,
     /// A topic filter that the policy applies to. ${Username} and ${ClientId} expand to those of the client. Can be
     /// repeated
-    #[arg(long = "resource", value_name = "FILTER")]
+    #[arg(long = "resource", visible_alias = "topic", value_name = "FILTER")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     resources: Vec<String>,
     /// Policies with lower numbers are checked first
@@ -65,7 +68,7 @@ pub(super) struct PolicyArgs {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     literal: bool,
     /// Only for clients that have not authenticated a username, or with `false`, only for those that have
-    #[arg(long, value_name = "true|false")]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     anonymous: Option<bool>,
     /// How a subscription's filter must match a resource: equal it exactly, or lie within it
@@ -85,17 +88,19 @@ pub(super) struct PolicyArgs {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     qos: Vec<u8>,
     /// Only for retained messages, or with `false`, only for others
-    #[arg(long, value_name = "true|false")]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     retain: Option<bool>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AccessCommand {
+    /// Show whether anonymous clients are allowed, and what happens when no rule matches
+    Settings,
     /// Check whether a client may do something, and show the deciding rule
     Check {
         client_id: String,
-        #[arg(value_parser = ["connect", "pub", "sub", "receive"])]
+        #[arg(value_parser = policy_actions())]
         action: String,
         /// The topic to publish to, or the topic filter to subscribe to
         topic: Option<String>,
@@ -128,7 +133,7 @@ pub(super) enum BlockRuleCommand {
         #[command(flatten)]
         blocked: BlockTargetArgs,
         /// How long the rule applies, such as 2h. By default forever
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
+        #[arg(long, visible_alias = "duration", value_name = "DURATION", value_parser = parse_duration_arg)]
         lasts: Option<Duration>,
     },
     /// Remove a block rule
@@ -178,6 +183,8 @@ pub(super) enum ClientCommand {
     Enable { name: String },
     /// Disconnect a client, and reject its future connections
     Disable { name: String },
+    /// Disconnect clients, registered or not
+    Kick(KickArgs),
     /// Manage client groups, which select clients by their attributes
     Groups {
         #[command(subcommand)]
@@ -197,7 +204,9 @@ pub(super) enum ClientCommand {
 
 impl AdminClient<'_> {
     pub(super) fn run_access(&self, command: &AccessCommand) -> Result<(), CtlError> {
-        let AccessCommand::Check { client_id, action, topic, qos, retain, username, ip, listener } = command;
+        let AccessCommand::Check { client_id, action, topic, qos, retain, username, ip, listener } = command else {
+            return self.show("access/settings", print_access_settings);
+        };
         let query_tail = query_suffix(&[
             ("topic", topic.as_deref()),
             ("username", username.as_deref()),
@@ -244,8 +253,21 @@ impl AdminClient<'_> {
     pub(super) fn run_clients(&self, command: &ClientCommand) -> Result<(), CtlError> {
         match command {
             ClientCommand::Entries(command) => {
-                self.run_entry_command("clients", &["name", "state", "attributes", "certificate"], command)
+                let result =
+                    self.run_entry_command("clients", &["name", "state", "attributes", "certificate"], command);
+                match (command, result) {
+                    (EntryCommand::List, Ok(())) => {
+                        self.print_sessions_hint();
+                        Ok(())
+                    }
+                    (EntryCommand::Show { .. }, Err(CtlError::Refused { status: 404, detail })) => {
+                        let hint = "`rollcall ctl session CLIENT_ID` shows a connected client, registered or not";
+                        Err(CtlError::Refused { status: 404, detail: format!("{detail}\n{hint}") })
+                    }
+                    (_, result) => result,
+                }
             }
+            ClientCommand::Kick(args) => self.kick_clients(args),
             ClientCommand::Enable { name } => self.set_client_state(name, "Enabled"),
             ClientCommand::Disable { name } => self.set_client_state(name, "Disabled"),
             ClientCommand::Groups { command } => self.run_entry_command("client-groups", &["name", "query"], command),
@@ -258,6 +280,16 @@ impl AdminClient<'_> {
                 command,
             ),
         }
+    }
+
+    /// Points to `sessions` on standard error, because people expect `clients list` to list connected clients.
+    fn print_sessions_hint(&self) {
+        if self.json {
+            return;
+        }
+        let online = self.get(CLUSTER_PATH).ok().and_then(|cluster| cluster["connections"].as_u64());
+        let online = online.map(|count| format!(" ({count} online)")).unwrap_or_default();
+        eprintln!("this lists only registered clients; `rollcall ctl sessions` lists connected clients{online}");
     }
 
     /// Prints which clients would be disconnected by setting an entry, or by removing it if `entry` is `None`.
@@ -299,4 +331,12 @@ impl AdminClient<'_> {
         client["state"] = json!(state);
         self.set_entry("clients", name, &client)
     }
+}
+
+fn print_access_settings(settings: &Value) {
+    let anonymous = if settings["anonymous"] == true { "allowed" } else { "refused" };
+    let fields =
+        [("Anonymous clients", anonymous.to_owned()), ("If no rule matches", format_value(&settings["default"]))];
+    print!("{}", format_labeled(&fields));
+    print_json_table(&settings["listeners"], &["name", "type", "bind", "anonymous", "default", "authentication"]);
 }

@@ -54,7 +54,7 @@ pub(super) enum AuthorityCommand {
         #[arg(long)]
         proof: PathBuf,
         /// The initial status of this CA's certificates when a device first presents them
-        #[arg(long, value_enum, default_value_t = NewCertificateStatus::Pending)]
+        #[arg(long, visible_alias = "initial-status", value_name = "STATUS", value_enum, default_value_t = NewCertificateStatus::Pending)]
         newcomers: NewCertificateStatus,
     },
     /// Import the CA's certificate revocation list, replacing the previous one

@@ -196,6 +196,10 @@ impl<'a> AdminClient<'a> {
         if status == 401 {
             return Err(CtlError::Unauthorized { detail, has_token: self.connect_args.token.is_some() });
         }
+        if problem["type"] == "urn:rollcall:problem:unknown-route" {
+            let detail = format!("the node may run an older version that lacks this feature: {detail}");
+            return Err(CtlError::Refused { status, detail });
+        }
         Err(CtlError::Refused { status, detail })
     }
 
@@ -259,12 +263,15 @@ impl<'a> AdminClient<'a> {
         query: &str,
         mut print_human: impl FnMut(&Value),
     ) -> Result<(), CtlError> {
+        self.visit_items(list, query, |item| self.print(item, &mut print_human))
+    }
+
+    /// Fetches all pages of a list, and calls `visit` for each item.
+    pub(super) fn visit_items(&self, list: &str, query: &str, mut visit: impl FnMut(&Value)) -> Result<(), CtlError> {
         let mut cursor = String::new();
         loop {
             let page = self.get(&format!("{list}?limit={PAGE_SIZE}{query}{cursor}"))?;
-            for item in page["items"].as_array().into_iter().flatten() {
-                self.print(item, &mut print_human);
-            }
+            page["items"].as_array().into_iter().flatten().for_each(&mut visit);
             let Some(next) = page["next"].as_str() else { return Ok(()) };
             cursor = format!("&cursor={}", percent::encode(next));
         }
@@ -274,6 +281,14 @@ impl<'a> AdminClient<'a> {
     pub(super) fn print_table(&self, table: &TextTable) {
         if !self.json {
             print!("{table}");
+        }
+    }
+
+    /// Like [`Self::print_table`], but an empty table is followed by `hint` on standard error.
+    pub(super) fn print_table_or_hint(&self, table: &TextTable, hint: &str) {
+        self.print_table(table);
+        if table.is_empty() && !self.json {
+            eprintln!("{hint}");
         }
     }
 

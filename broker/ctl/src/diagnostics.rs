@@ -1,6 +1,7 @@
 //! The `node log` and `node config` commands.
 
 use clap::Args;
+use clap::builder::PossibleValue;
 use rollcall_terminal::{TextTable, format_field, format_value};
 use rollcall_util::percent;
 use serde_json::Value;
@@ -13,7 +14,7 @@ pub(super) struct LogArgs {
     /// The name of the node
     name: String,
     /// Only lines of at least this severity
-    #[arg(long, value_parser = ["error", "warn", "info", "debug", "trace"])]
+    #[arg(long, value_parser = ["error".into(), PossibleValue::new("warn").alias("warning"), "info".into(), "debug".into(), "trace".into()])]
     level: Option<String>,
     /// Only lines that contain this text
     #[arg(long)]

@@ -25,8 +25,18 @@ pub enum CtlError {
         "--dry-run only works when you change or remove a user, a policy, a block rule or a registered client; nothing was changed"
     )]
     DryRunUnsupported,
-    #[error("the client id and the options go after the command, as in `presence show ID --at 14:00`")]
-    ArgumentBeforePresenceCommand,
+    #[error("arguments and options go after the command, as in `rollcall ctl {example}`")]
+    ArgumentBeforeCommand { example: &'static str },
+    #[error("`rollcall ctl session` takes one client id; `rollcall ctl sessions --help` lists the other commands")]
+    TooManyClientIds,
+    #[error("404: {detail}\n{}", crate::sessions::PRESENCE_HINT)]
+    NoSession { detail: String },
+    #[error("there is no node {name}; the nodes are {known_names}")]
+    UnknownNode { name: String, known_names: String },
+    #[error("{name} is a sink of the type {sink_type}, not a bridge; use `rollcall ctl sinks`")]
+    NotABridge { name: String, sink_type: String },
+    #[error("the connection test failed: {0}")]
+    SinkCheckFailed(String),
     #[error("the cluster is not ready: {0}")]
     ClusterNotReady(String),
     #[error("the stream ended: {0}; `events` can continue with --after and the last seq that you have seen")]
@@ -45,6 +55,13 @@ pub enum CtlError {
         "{file}, line {line}: {cause}\n{imported} of {total} users were imported: correct this, and import the file again"
     )]
     ImportAborted { file: String, line: usize, cause: Box<CtlError>, imported: u64, total: usize },
+}
+
+impl CtlError {
+    /// Returns whether the command line is invalid regardless of the cluster, like those that clap rejects.
+    pub fn is_usage_error(&self) -> bool {
+        matches!(self, Self::ArgumentBeforeCommand { .. } | Self::TooManyClientIds)
+    }
 }
 
 /// Why the value of a command-line option is invalid. clap prints the message after the option's name.

@@ -6,9 +6,25 @@ use clap::Args;
 use rollcall_terminal::{format_field, format_value, print_json};
 use serde_json::Value;
 
+use super::choices::disconnect_reasons;
 use super::client::{AdminClient, PAGE_SIZE, query_suffix};
 use super::error::CtlError;
 use super::time_arg::{TIME_HELP, TimeArg};
+
+/// The values of an event's field `event`, as in `docs/events.schema.json`.
+const EVENT_NAMES: [&str; 11] = [
+    "client.connected",
+    "client.disconnected",
+    "client.subscribed",
+    "client.unsubscribed",
+    "client.online",
+    "client.offline",
+    "client.updated",
+    "client.deleted",
+    "certificate.registered",
+    "certificate.changed",
+    "certificate.rejected",
+];
 
 #[derive(Debug, Args)]
 #[command(after_help = TIME_HELP)]
@@ -22,20 +38,20 @@ pub(super) struct EventsArgs {
     /// Only events at or before this time. With --follow, the command ends then
     #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
     until: Option<TimeArg>,
-    /// Only the newest this many events
+    /// How many of the newest events to show
     #[arg(long, value_name = "NUMBER", conflicts_with = "after")]
     last: Option<usize>,
     /// Wait for new events, and print them as they happen
-    #[arg(long)]
+    #[arg(long, short)]
     follow: bool,
     /// Only events about this client
     #[arg(long)]
     client_id: Option<String>,
-    /// Only events with this name, such as client.disconnected or client.offline
-    #[arg(long)]
+    /// Only events with this name
+    #[arg(long, alias = "type", value_parser = EVENT_NAMES)]
     event: Option<String>,
-    /// Only client.disconnected and client.offline events with this reason
-    #[arg(long)]
+    /// Only client.disconnected and client.offline events with this reason: see `rollcall ctl reasons`
+    #[arg(long, value_parser = disconnect_reasons(), hide_possible_values = true)]
     reason: Option<String>,
 }
 
@@ -139,6 +155,13 @@ pub(super) const EVENT_TABLE_HEADER: [&str; 6] = [
 
 /// Formats an event as one row under [`EVENT_TABLE_HEADER`].
 pub(crate) fn format_event_row(event: &Value) -> String {
+    let cells = event_cells(event);
+    let padded = cells.iter().zip(EVENT_TABLE_HEADER).map(|(cell, head)| format!("{cell:<width$}", width = head.len()));
+    padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+}
+
+/// Returns an event's text for each column of [`EVENT_TABLE_HEADER`].
+pub(crate) fn event_cells(event: &Value) -> [String; 6] {
     let first = |names: &[&str]| {
         let found = names.iter().find(|name| !event[**name].is_null());
         found.map_or_else(|| "-".to_owned(), |name| format_field(name, &event[*name]))
@@ -151,23 +174,32 @@ pub(crate) fn format_event_row(event: &Value) -> String {
     if event["event"] == "client.offline" {
         details = format!("{details}, since {}", first(&["disconnected_at"]));
     }
-    let cells = [
+    [
         first(&["seq"]),
         first(&["timestamp", "disconnected_at"]),
         first(&["event"]),
         first(&["node"]),
         first(&["clientid", "name", "sn"]),
         details,
-    ];
-    let padded = cells.iter().zip(EVENT_TABLE_HEADER).map(|(cell, head)| format!("{cell:<width$}", width = head.len()));
-    padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    ]
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn event_names_are_those_of_the_schema() {
+        let schema: Value = serde_json::from_str(include_str!("../../../docs/events.schema.json")).unwrap();
+        let shapes = schema["$defs"].as_object().unwrap().values();
+        let names = shapes.filter_map(|shape| shape["properties"]["event"]["enum"].as_array()).flatten();
+        let names: BTreeSet<&str> = names.filter_map(Value::as_str).filter(|name| *name != "unknown").collect();
+        assert_eq!(names, BTreeSet::from(EVENT_NAMES));
+    }
 
     #[test]
     fn event_is_formatted_as_one_escaped_row() {

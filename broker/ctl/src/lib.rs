@@ -3,23 +3,29 @@
 //! This file defines the command line. The modules implement the commands, as methods of [`AdminClient`].
 
 mod access;
+mod bridges;
 mod certificates;
+mod choices;
 mod client;
 mod devices;
 mod diagnostics;
 mod error;
 mod events;
+mod help;
 mod input;
 mod messages;
 mod nodes;
 mod ota;
 mod presence;
 mod publish;
+mod rankings;
 mod retained;
 mod sessions;
 mod shared_groups;
 mod sinks;
+mod stats;
 mod status;
+mod subscriptions;
 mod time_arg;
 #[cfg(feature = "tui")]
 pub mod top;
@@ -34,6 +40,7 @@ use serde_json::Value;
 
 pub use client::{AdminClient, ConnectArgs, parse_url};
 pub use error::{ArgumentError, CtlError};
+pub use help::group_commands_in_help;
 
 /// The arguments of `rollcall ctl`.
 #[derive(Debug, Args)]
@@ -56,55 +63,48 @@ pub struct CtlOptions {
 
 #[derive(Debug, Subcommand)]
 enum CtlCommand {
-    /// Show the cluster's health, its Raft groups with their leaders, and the number of connected clients
+    /// Show the cluster's health, totals and Raft groups
     Status,
-    /// List the nodes and their states
-    Nodes,
-    /// List sessions, online and offline
+    /// Find the clients and topics with the most traffic or drops
+    Top(rankings::RankingArgs),
+    /// List the nodes and their status
+    Nodes {
+        #[command(subcommand)]
+        command: Option<nodes::NodeCommand>,
+    },
+    /// List clients that are online or have a session
     Sessions(sessions::SessionsArgs),
-    /// Show a session: its subscriptions, its queue, and its latest events
-    Session { client_id: String },
-    /// Show which clients are or were online, why one is offline, and the uptime of clients and groups
+    /// Show a client: its queue, drops, subscriptions and events
+    Session(sessions::SessionArgs),
+    /// List subscriptions, or find who would get a message
+    Subscriptions(subscriptions::SubscriptionsArgs),
+    /// Show who was online when, why a client left, and uptime
     Presence(presence::PresenceArgs),
     /// Disconnect clients
-    Kick {
-        #[arg(required = true, value_name = "CLIENT_ID")]
-        client_ids: Vec<String>,
-        /// Also end their sessions
-        #[arg(long)]
-        purge: bool,
-        /// Also add a block rule for each, so that they cannot reconnect
-        #[arg(long)]
-        block: bool,
-    },
-    /// Record the MQTT packets to and from a client, one JSON object per line
+    Kick(sessions::KickArgs),
+    /// Record a client's MQTT packets, one JSON object per line
     Packets {
         client_id: String,
         /// How long to record, such as 60s
-        #[arg(long = "for", value_name = "DURATION", default_value = "5m", value_parser = parse_duration_arg)]
+        #[arg(long = "for", visible_alias = "duration", value_name = "DURATION", default_value = "5m", value_parser = parse_duration_arg)]
         time: Duration,
     },
-    /// Stop a node gracefully: its clients move to other nodes, then its process exits
-    Drain {
-        node: String,
-        /// Do not wait until the node has stopped
-        #[arg(long)]
-        no_wait: bool,
-    },
-    /// Move clients from the busiest nodes to the others, until all are within 5 % of the mean
+    /// Move a node's clients to other nodes, then stop it
+    Drain(nodes::DrainArgs),
+    /// Move clients until every node is within 5 % of the mean
     Rebalance {
         /// Do not wait until the clients have moved
         #[arg(long)]
         no_wait: bool,
     },
-    /// Show the log or the configuration of a node, or remove it from the cluster
+    /// Show a node's log or configuration, or remove the node
     Node {
         #[command(subcommand)]
-        command: NodeCommand,
+        command: Option<nodes::NodeCommand>,
     },
-    /// List lifecycle events: as a table on a terminal, otherwise as one JSON object per line
+    /// List or follow lifecycle events, as JSON if output is piped
     Events(events::EventsArgs),
-    /// Show the audit trail of changes made through the web UI, this command or the API, newest first
+    /// Show who changed what, newest first
     Audit {
         /// Only entries whose user, address, node or description contains this text
         #[arg(long)]
@@ -113,13 +113,13 @@ enum CtlCommand {
         #[arg(long, value_name = "NUMBER", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
         last: u16,
     },
-    /// List the disconnect reasons, with the cause and the remedy of each
+    /// List the disconnect reasons, with causes and remedies
     Reasons,
-    /// Show each node's current load: connections, messages per second, CPU and memory
+    /// Show each node's clients, message rates, CPU and memory
     Activity,
     /// Check whether the node is alive and ready to serve clients
     Health,
-    /// Show the outcome of a change that was still undecided when its request timed out
+    /// Show the outcome of a change whose request timed out
     Change {
         /// The number of the change, from the error message
         number: u32,
@@ -141,7 +141,7 @@ enum CtlCommand {
         #[command(subcommand)]
         command: retained::RetainedCommand,
     },
-    /// List the groups of shared subscriptions with their backlogs, or declare, purge or delete one
+    /// Manage the groups of shared subscriptions and their queues
     SharedGroups {
         #[command(subcommand)]
         command: Option<shared_groups::SharedGroupCommand>,
@@ -151,37 +151,43 @@ enum CtlCommand {
         #[command(subcommand)]
         command: users::UserCommand,
     },
-    /// Check a client's permissions
+    /// Show the access settings, or check a client's permissions
     Access {
         #[command(subcommand)]
         command: access::AccessCommand,
     },
-    /// Manage policies, which allow or deny connecting, publishing and subscribing
+    /// Manage policies for connecting, publishing and subscribing
     Policies {
         #[command(subcommand)]
         command: access::PolicyCommand,
     },
-    /// Manage block rules, which reject clients regardless of the policies
+    /// Manage block rules, which override all policies
     BlockRules {
         #[command(subcommand)]
         command: access::BlockRuleCommand,
     },
-    /// Manage registered clients: their state, their attributes, and the permissions of client groups
+    /// Manage registered clients. For connected ones, see `sessions`
+    #[command(alias = "registered-clients")]
     Clients {
         #[command(subcommand)]
         command: access::ClientCommand,
     },
-    /// Manage sinks, which deliver lifecycle events and messages to other systems
+    /// Forward to webhooks, Kafka, PostgreSQL, files or topics
     Sinks {
         #[command(subcommand)]
         command: sinks::SinkCommand,
+    },
+    /// Manage bridges to other MQTT brokers
+    Bridges {
+        #[command(subcommand)]
+        command: bridges::BridgeCommand,
     },
     /// Manage device certificates
     Certs {
         #[command(subcommand)]
         command: certificates::CertCommand,
     },
-    /// Manage products, whose devices authenticate like those of Alibaba Cloud's IoT platform
+    /// Manage products, as on Alibaba Cloud's IoT platform
     Products {
         #[command(subcommand)]
         command: devices::ProductCommand,
@@ -191,21 +197,21 @@ enum CtlCommand {
         #[command(subcommand)]
         command: devices::DeviceCommand,
     },
-    /// Manage firmware, and the campaigns that roll it out to devices
+    /// Manage firmware and its rollout campaigns
     Ota {
         #[command(subcommand)]
         command: ota::OtaCommand,
     },
-    /// Manage the certificate authorities that may issue device certificates
+    /// Manage the authorities that issue device certificates
     Authorities {
         #[command(subcommand)]
         command: certificates::AuthorityCommand,
     },
     /// Show or change the connection limits
     Limits(nodes::LimitsArgs),
-    /// Reload the node's configuration, and apply the keys that need no restart
+    /// Reload the node's configuration without a restart
     Reload,
-    /// Wait until the cluster is ready: enough nodes are up, and every Raft group has a leader
+    /// Wait until enough nodes are up and all Raft groups have leaders
     Wait {
         /// The minimum number of nodes that must be up
         #[arg(long, default_value_t = 1)]
@@ -217,30 +223,6 @@ enum CtlCommand {
         /// How long to wait, such as 60s
         #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration_arg)]
         timeout: Duration,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-enum NodeCommand {
-    /// Show the last lines of the node's log
-    Log(diagnostics::LogArgs),
-    /// Show the node's effective configuration, without secrets
-    Config {
-        name: String,
-        /// Only keys that were set explicitly
-        #[arg(long)]
-        changed: bool,
-    },
-    /// Permanently remove a node from the cluster. Its data moves to the other nodes first
-    Remove {
-        name: String,
-        /// Do not wait until the node has left
-        #[arg(long)]
-        no_wait: bool,
-        /// Also remove all nodes with higher numbers, highest first, if names end in a number like node-3. Succeeds if
-        /// there are none
-        #[arg(long, conflicts_with = "no_wait")]
-        and_above: bool,
     },
 }
 
@@ -261,8 +243,8 @@ pub fn run(options: CtlOptions) -> Result<(), CtlError> {
             let _ = std::io::stdout().flush();
         }
         match node.execute(&options.command) {
-            // Keep watching: the node may be restarting.
-            Err(error @ CtlError::Unreachable { .. }) => println!("{error}"),
+            // Keep watching: the node may be restarting, or the client may be about to connect.
+            Err(error @ (CtlError::Unreachable { .. } | CtlError::NoSession { .. })) => eprintln!("{error}"),
             other => other?,
         }
         std::thread::sleep(interval);
@@ -274,9 +256,12 @@ impl AdminClient<'_> {
         let node = self;
         if matches!(
             command,
-            CtlCommand::Nodes
+            CtlCommand::Nodes { .. }
+                | CtlCommand::Node { command: None | Some(nodes::NodeCommand::List) }
                 | CtlCommand::Sessions(_)
-                | CtlCommand::Session { .. }
+                | CtlCommand::Session(_)
+                | CtlCommand::Subscriptions(_)
+                | CtlCommand::Top(_)
                 | CtlCommand::Presence(_)
                 | CtlCommand::SharedGroups { .. }
                 | CtlCommand::Activity
@@ -285,11 +270,13 @@ impl AdminClient<'_> {
         }
         match command {
             CtlCommand::Status => node.show_status(),
-            CtlCommand::Nodes => node.list_nodes(),
-            CtlCommand::Sessions(args) => node.list_sessions(args),
-            CtlCommand::Session { client_id } => node.show_session(client_id),
+            CtlCommand::Top(args) => node.run_rankings(args),
+            CtlCommand::Nodes { command } | CtlCommand::Node { command } => node.run_nodes(command.as_ref()),
+            CtlCommand::Sessions(args) => node.run_sessions(args),
+            CtlCommand::Session(args) => node.run_session(args),
+            CtlCommand::Subscriptions(args) => node.list_subscriptions(args),
             CtlCommand::Presence(args) => node.run_presence(args),
-            CtlCommand::Kick { client_ids, purge, block } => node.kick_clients(client_ids, *purge, *block),
+            CtlCommand::Kick(args) => node.kick_clients(args),
             CtlCommand::Packets { client_id, time } => node.record_packets(client_id, *time),
             CtlCommand::Events(args) => node.run_events(args),
             CtlCommand::Audit { search, last } => node.show_audit(search.as_deref(), *last),
@@ -311,6 +298,7 @@ impl AdminClient<'_> {
             CtlCommand::BlockRules { command } => node.run_block_rules(command),
             CtlCommand::Clients { command } => node.run_clients(command),
             CtlCommand::Sinks { command } => node.run_sinks(command),
+            CtlCommand::Bridges { command } => node.run_bridges(command),
             CtlCommand::Products { command } => node.run_products(command),
             CtlCommand::Devices { command } => node.run_devices(command),
             CtlCommand::Ota { command } => node.run_ota(command),
@@ -322,18 +310,8 @@ impl AdminClient<'_> {
                 Ok(())
             }
             CtlCommand::Rebalance { no_wait } => node.rebalance(!no_wait),
-            CtlCommand::Drain { node: name, no_wait } => node.drain_node(name, !no_wait),
+            CtlCommand::Drain(args) => node.drain_node(args),
             CtlCommand::Wait { nodes, replicas, timeout } => node.wait_until_ready(*nodes, *replicas, *timeout),
-            CtlCommand::Node { command: NodeCommand::Log(args) } => node.show_log(args),
-            CtlCommand::Node { command: NodeCommand::Config { name, changed } } => {
-                node.show_configuration(name, *changed)
-            }
-            CtlCommand::Node { command: NodeCommand::Remove { name, and_above: true, .. } } => {
-                node.remove_node_and_higher_ordinals(name)
-            }
-            CtlCommand::Node { command: NodeCommand::Remove { name, no_wait, and_above: false } } => {
-                node.remove_node(name, !no_wait)
-            }
         }
     }
 }

@@ -3,12 +3,13 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use rollcall_terminal::{format_value, progress_bar, spinner};
 use rollcall_util::percent;
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
+use super::diagnostics::LogArgs;
 use super::error::{ArgumentError, CtlError};
 
 /// The interval between two progress requests.
@@ -19,6 +20,43 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to keep polling while no node responds.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum NodeCommand {
+    /// List the nodes and their status. This is the default
+    List,
+    /// Show the last lines of the node's log
+    Log(LogArgs),
+    /// Show the node's effective configuration, without secrets
+    Config {
+        name: String,
+        /// Only keys that were set explicitly
+        #[arg(long)]
+        changed: bool,
+    },
+    /// Move a node's clients to other nodes, then stop it
+    Drain(DrainArgs),
+    /// Permanently remove a node from the cluster. Its data moves to the other nodes first
+    Remove {
+        name: String,
+        /// Do not wait until the node has left
+        #[arg(long)]
+        no_wait: bool,
+        /// Also remove all nodes with higher numbers, highest first, if names end in a number like node-3. Succeeds if
+        /// there are none
+        #[arg(long, conflicts_with = "no_wait")]
+        and_above: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DrainArgs {
+    /// The name of the node
+    node: String,
+    /// Do not wait until the node has stopped
+    #[arg(long)]
+    no_wait: bool,
+}
 
 /// New connection limits. Each is a number, or `none`.
 #[derive(Debug, Args)]
@@ -37,12 +75,33 @@ struct ConnectionLimit(Option<u64>);
 
 fn parse_limit(text: &str) -> Result<ConnectionLimit, ArgumentError> {
     match text {
-        "none" => Ok(ConnectionLimit(None)),
+        "none" | "unlimited" => Ok(ConnectionLimit(None)),
         number => number.parse().map(|number| ConnectionLimit(Some(number))).map_err(|_| ArgumentError::InvalidLimit),
     }
 }
 
 impl AdminClient<'_> {
+    pub(super) fn run_nodes(&self, command: Option<&NodeCommand>) -> Result<(), CtlError> {
+        match command.unwrap_or(&NodeCommand::List) {
+            NodeCommand::List => self.list_nodes(),
+            NodeCommand::Log(args) => self.show_log(args),
+            NodeCommand::Config { name, changed } => self.show_configuration(name, *changed),
+            NodeCommand::Drain(args) => self.drain_node(args),
+            NodeCommand::Remove { name, and_above: true, .. } => self.remove_node_and_higher_ordinals(name),
+            NodeCommand::Remove { name, no_wait, and_above: false } => self.remove_node(name, !no_wait),
+        }
+    }
+
+    /// Fails if the cluster has no node called `name`.
+    pub(super) fn check_node_name(&self, name: &str) -> Result<(), CtlError> {
+        let nodes = self.get("nodes")?;
+        if find_node(&nodes, name).is_some() {
+            return Ok(());
+        }
+        let names: Value = nodes["items"].as_array().into_iter().flatten().map(|node| node["name"].clone()).collect();
+        Err(CtlError::UnknownNode { name: name.to_owned(), known_names: format_value(&names) })
+    }
+
     /// Changes the limits that are given, and prints all limits.
     pub(super) fn run_limits(&self, change: &LimitsArgs) -> Result<(), CtlError> {
         let requested = [
@@ -69,11 +128,12 @@ impl AdminClient<'_> {
         Ok(())
     }
 
-    /// Starts draining a node. With `wait`, returns when it has stopped.
-    pub(super) fn drain_node(&self, name: &str, wait: bool) -> Result<(), CtlError> {
+    /// Starts draining a node. Without `--no-wait`, returns when it has stopped.
+    pub(super) fn drain_node(&self, args: &DrainArgs) -> Result<(), CtlError> {
+        let name = args.node.as_str();
         let before = self.get("nodes")?;
         self.send("POST", &format!("nodes/{}/drain", percent::encode(name)), "application/json")?;
-        if !wait {
+        if args.no_wait {
             self.print_confirmation(name, "has started to drain");
             return Ok(());
         }
@@ -93,7 +153,7 @@ impl AdminClient<'_> {
     }
 
     /// Starts removing a node. With `wait`, returns when it is no longer listed.
-    pub(super) fn remove_node(&self, name: &str, wait: bool) -> Result<(), CtlError> {
+    fn remove_node(&self, name: &str, wait: bool) -> Result<(), CtlError> {
         let before = self.get("nodes")?;
         self.send("DELETE", &format!("nodes/{}", percent::encode(name)), "application/json")?;
         if !wait {

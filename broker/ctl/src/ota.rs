@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
+use clap::builder::PossibleValue;
 use clap::{Args, Subcommand};
 use rollcall_terminal::{format_value, print_all_fields, progress_bar};
 use rollcall_util::percent;
@@ -59,7 +60,7 @@ pub(super) enum OtaCommand {
     Devices {
         campaign: String,
         /// Only devices in this state; `told` means notified
-        #[arg(long, value_parser = ["told", "upgrading", "succeeded", "failed"])]
+        #[arg(long, value_parser = [PossibleValue::new("told").alias("notified"), "upgrading".into(), "succeeded".into(), "failed".into()])]
         state: Option<String>,
     },
 }

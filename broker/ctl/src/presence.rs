@@ -72,7 +72,7 @@ impl AdminClient<'_> {
         };
         // clap's `args_conflicts_with_subcommands` would also reject global options, as in `presence --json show ID`.
         if client_id.is_some() || at.is_some() || *list != list::PresenceListArgs::default() {
-            return Err(CtlError::ArgumentBeforePresenceCommand);
+            return Err(CtlError::ArgumentBeforeCommand { example: "presence show ID --at 14:00" });
         }
         match command {
             PresenceCommand::List { at, list } => self.list_presence(list, at.as_ref()),

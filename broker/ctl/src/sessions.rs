@@ -1,25 +1,64 @@
 //! The `sessions`, `session`, `kick` and `packets` commands.
 
+mod details;
+
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
-use clap::Args;
-use rollcall_terminal::{TextTable, print_json, print_json_table, print_scalar_fields};
+use clap::{Args, Subcommand};
+use rollcall_terminal::{TextTable, print_json};
 use rollcall_util::percent;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
-use super::events::{EVENT_TABLE_HEADER, format_event_row};
-
-/// How many events are shown with a session.
-const RECENT_EVENT_COUNT: usize = 10;
 
 /// Where to look for a client that has no session.
-const PRESENCE_HINT: &str = "`rollcall ctl presence --search TEXT` also finds clients that have left or were refused";
+pub(crate) const PRESENCE_HINT: &str =
+    "`rollcall ctl presence --search TEXT` also finds clients that have left or were refused";
 
 #[derive(Debug, Args)]
 pub(super) struct SessionsArgs {
+    #[command(flatten)]
+    filter: SessionFilterArgs,
+    #[command(subcommand)]
+    command: Option<SessionCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum SessionCommand {
+    /// List clients that are online or have a session. This is the default
+    List(SessionFilterArgs),
+    /// Show a client: its queue, drops, subscriptions and events
+    Show { client_id: String },
+    /// Disconnect clients
+    Kick(KickArgs),
+}
+
+/// The arguments of `session`. It has no subcommands, because they would hide clients with the same name.
+#[derive(Debug, Args)]
+pub(super) struct SessionArgs {
+    /// A client id, even one such as `list`. `session show CLIENT_ID` works too
+    client_id: String,
+    /// The client id in `session show CLIENT_ID`.
+    #[arg(hide = true)]
+    client_id_after_verb: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct KickArgs {
+    #[arg(required = true, value_name = "CLIENT_ID")]
+    client_ids: Vec<String>,
+    /// Also end their sessions
+    #[arg(long)]
+    purge: bool,
+    /// Also add a block rule for each, so that they cannot reconnect
+    #[arg(long)]
+    block: bool,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+struct SessionFilterArgs {
     /// Only client ids that begin with this
     #[arg(long)]
     prefix: Option<String>,
@@ -35,14 +74,43 @@ pub(super) struct SessionsArgs {
     /// Only clients connected to this node
     #[arg(long)]
     node: Option<String>,
-    /// Only connected clients, or with `false`, only disconnected ones
-    #[arg(long)]
+    /// Only clients that are online
+    #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
     online: Option<bool>,
+    /// Only clients that are offline
+    #[arg(long, conflicts_with = "online")]
+    offline: bool,
 }
 
 impl AdminClient<'_> {
-    pub(super) fn list_sessions(&self, args: &SessionsArgs) -> Result<(), CtlError> {
-        let online = args.online.map(|online| online.to_string());
+    pub(super) fn run_sessions(&self, args: &SessionsArgs) -> Result<(), CtlError> {
+        match &args.command {
+            None => self.list_sessions(&args.filter),
+            Some(_) if args.filter != SessionFilterArgs::default() => {
+                Err(CtlError::ArgumentBeforeCommand { example: "sessions list --online" })
+            }
+            Some(SessionCommand::List(filter)) => self.list_sessions(filter),
+            Some(SessionCommand::Show { client_id }) => self.show_session(client_id),
+            Some(SessionCommand::Kick(args)) => self.kick_clients(args),
+        }
+    }
+
+    pub(super) fn run_session(&self, args: &SessionArgs) -> Result<(), CtlError> {
+        let has_no_session = |client_id| matches!(self.get_session(client_id), Err(CtlError::NoSession { .. }));
+        match (args.client_id.as_str(), &args.client_id_after_verb) {
+            ("show" | "get" | "describe", Some(client_id)) => self.show_session(client_id),
+            (_, Some(_)) => Err(CtlError::TooManyClientIds),
+            // A client that is really called `list` takes precedence.
+            (verb @ ("list" | "ls"), None) if has_no_session(verb) => self.list_sessions(&SessionFilterArgs::default()),
+            (client_id, None) => self.show_session(client_id),
+        }
+    }
+
+    fn list_sessions(&self, args: &SessionFilterArgs) -> Result<(), CtlError> {
+        if let Some(node) = &args.node {
+            self.check_node_name(node)?;
+        }
+        let online = args.online.or(args.offline.then_some(false)).map(|online| online.to_string());
         let query = query_suffix(&[
             ("prefix", args.prefix.as_deref()),
             ("search", args.search.as_deref()),
@@ -51,59 +119,25 @@ impl AdminClient<'_> {
             ("node", args.node.as_deref()),
             ("online", online.as_deref()),
         ]);
-        let mut table = TextTable::new(&["clientid", "online", "node", "epoch", "username", "peername"]);
-        let mut is_empty = true;
+        let mut table = TextTable::new(&["clientid", "status", "node", "username", "peername", "subscriptions"]);
         self.for_each_item("sessions", &query, |session| {
-            table.push_json(session);
-            is_empty = false;
+            let mut row = with_online_status(session);
+            row["subscriptions"] = session["subscription_count"].clone();
+            table.push_json(&row);
         })?;
-        self.print_table(&table);
-        if is_empty && !self.json {
-            eprintln!("no sessions found; {PRESENCE_HINT}");
-        }
+        self.print_table_or_hint(&table, &format!("no sessions found; {PRESENCE_HINT}"));
         Ok(())
     }
 
-    pub(super) fn show_session(&self, client_id: &str) -> Result<(), CtlError> {
-        let session = match self.get(&format!("sessions/{}", percent::encode(client_id))) {
-            Ok(session) => Some(session),
-            Err(CtlError::Refused { status: 404, detail }) if !self.json => {
-                println!("{detail}\n{PRESENCE_HINT}");
-                None
-            }
-            Err(error) => return Err(add_presence_hint(error)),
-        };
-        if let Some(mut session) = session {
-            let path = format!("sessions/{}/connection", percent::encode(client_id));
-            if session["online"] == true
-                && let Ok(connection) = self.get(&path)
-            {
-                session["received"] = connection["received"].clone();
-                session["sent"] = connection["sent"].clone();
-                session["certificate"] = connection["certificate"]["sn"].clone();
-            }
-            self.print(&session, |session| {
-                print_scalar_fields(session);
-                print_json_table(&session["subscriptions"], &["filter", "qos"]);
-            });
-        }
-        if !self.json {
-            let (latest, _) =
-                self.newest_events(RECENT_EVENT_COUNT, &format!("&clientid={}", percent::encode(client_id)))?;
-            println!("\n{}", EVENT_TABLE_HEADER.join("  "));
-            latest.iter().for_each(|event| println!("{}", format_event_row(event)));
-        }
-        Ok(())
-    }
-
-    pub(super) fn kick_clients(&self, client_ids: &[String], purge: bool, block: bool) -> Result<(), CtlError> {
+    pub(super) fn kick_clients(&self, args: &KickArgs) -> Result<(), CtlError> {
+        let KickArgs { ref client_ids, purge, block } = *args;
         if block {
             self.send_json("POST", "sessions", &json!({ "action": "block", "clientids": client_ids }))?;
         }
-        if let [client_id] = client_ids {
+        if let [client_id] = client_ids.as_slice() {
             let purge = if purge { "?purge=true" } else { "" };
             let path = format!("sessions/{}{purge}", percent::encode(client_id));
-            self.send("DELETE", &path, "application/json").map_err(add_presence_hint)?;
+            self.send("DELETE", &path, "application/json").map_err(explain_missing_session)?;
             self.print_confirmation(client_id, "is disconnected");
             return Ok(());
         }
@@ -118,7 +152,7 @@ impl AdminClient<'_> {
     pub(super) fn record_packets(&self, client_id: &str, time: Duration) -> Result<(), CtlError> {
         let path = format!("sessions/{}/packets?seconds={}", percent::encode(client_id), time.as_secs().max(1));
         // Request server-sent events, whose keep-alive comments prevent a read timeout while the client is idle.
-        let response = self.send("GET", &path, "text/event-stream").map_err(add_presence_hint)?;
+        let response = self.send("GET", &path, "text/event-stream").map_err(explain_missing_session)?;
         for line in BufReader::new(response.into_body().into_reader()).lines() {
             let line = line.map_err(CtlError::StreamEnded)?;
             line.strip_prefix("data: ").into_iter().for_each(print_json);
@@ -127,8 +161,19 @@ impl AdminClient<'_> {
     }
 }
 
-/// Adds [`PRESENCE_HINT`] to the error for a session that does not exist.
-fn add_presence_hint(error: CtlError) -> CtlError {
+/// Converts a 404 into [`CtlError::NoSession`], which says where else to look for the client.
+fn explain_missing_session(error: CtlError) -> CtlError {
     let CtlError::Refused { status: 404, detail } = error else { return error };
-    CtlError::Refused { status: 404, detail: format!("{detail}\n{PRESENCE_HINT}") }
+    CtlError::NoSession { detail }
+}
+
+fn online_status(item: &Value) -> &'static str {
+    if item["online"] == true { "online" } else { "offline" }
+}
+
+/// Returns an item that has the field `online`, with the same as a word in the field `status`.
+pub(crate) fn with_online_status(item: &Value) -> Value {
+    let mut row = item.clone();
+    row["status"] = online_status(item).into();
+    row
 }

@@ -29,7 +29,6 @@ pub(super) enum SharedGroupCommand {
     /// Delete all queued messages of a group
     Purge(SharedGroupSelector),
     /// Remove a group's declaration. Its messages are deleted as soon as it has no members
-    #[command(alias = "remove")]
     Delete {
         /// NAME in $share/NAME/FILTER
         name: String,

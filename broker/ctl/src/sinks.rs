@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use rollcall_terminal::{TextTable, format_value};
 use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -18,19 +19,13 @@ pub(super) enum SinkCommand {
     List,
     /// Show a sink
     Show { name: String },
-    /// Create or replace a sink. A replaced sink continues at its current position
+    /// Create or replace a sink: a webhook, Kafka, PostgreSQL, a bridge, a file or a topic
     ///
-    /// With `--pull` or `--password`, this prompts for the secret on a terminal, and otherwise reads it from standard
+    /// A replaced sink continues at its current position. With `--pull` or `--password`, this prompts for the secret on a terminal, and otherwise reads it from standard
     /// input. An empty input keeps the current secret.
-    Set {
-        name: String,
-        /// Read the sink from a JSON file, as printed by `show --json`, instead of from the other options. Use `-` for
-        /// standard input
-        #[arg(long, value_name = "FILE", conflicts_with = "SinkArgs")]
-        from: Option<PathBuf>,
-        #[command(flatten)]
-        sink: Box<SinkArgs>,
-    },
+    Set(Box<SinkDefinitionArgs>),
+    /// Test the connection to a sink's destination, and save nothing. It takes the options of `set`
+    Check(Box<SinkDefinitionArgs>),
     /// Remove a sink, with its dead letters
     Remove { name: String },
     /// Send one test message to a sink, and report whether it was delivered
@@ -73,6 +68,24 @@ pub(super) enum SinkCommand {
         #[arg(long)]
         seq: Option<u64>,
     },
+}
+
+/// The name of a sink, and its definition as a file or as options.
+#[derive(Debug, Args)]
+pub(super) struct SinkDefinitionArgs {
+    name: String,
+    /// Read the sink from a JSON file, as printed by `show --json`, instead of from the other options. Use `-` for
+    /// standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "SinkArgs")]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    sink: SinkArgs,
+}
+
+impl SinkDefinitionArgs {
+    fn to_entry(&self) -> Result<Value, CtlError> {
+        self.from.as_deref().map_or_else(|| self.sink.to_entry(&self.name), read_entry)
+    }
 }
 
 /// The options that define a sink. One option of the group `kind`, or `--topic` alone, selects the sink's type.
@@ -136,7 +149,7 @@ pub(super) struct SinkArgs {
     #[arg(long, value_parser = ["structured", "binary", "batch", "native", "status", "eventgrid", "raw", "json"])]
     mode: Option<String>,
     /// Only events with these CloudEvents types
-    #[arg(long = "only", value_name = "TYPE", value_delimiter = ',')]
+    #[arg(long = "only", visible_alias = "types", value_name = "TYPE", value_delimiter = ',')]
     types: Vec<String>,
     /// Start with the events after this seq. By default only new events are sent
     #[arg(long)]
@@ -176,8 +189,7 @@ impl SinkArgs {
         entry["columns"] = self.column.iter().cloned().collect();
         if self.pull || self.password {
             let secret_name = if self.pull { "access key" } else { "password" };
-            let secret = read_secret(&format!("{secret_name} of {name} (leave empty to keep it)"))?;
-            entry["secret"] = json!(if secret.is_empty() { REDACTED_SECRET } else { &secret });
+            entry["secret"] = json!(prompt_secret(secret_name, name)?);
         }
         if let Some(fields) = entry.as_object_mut() {
             // Leave out empty fields, because an older node rejects unknown fields even if they are empty.
@@ -190,22 +202,48 @@ impl SinkArgs {
 /// The placeholder that a node returns instead of a secret. Sending it back keeps the secret unchanged.
 const REDACTED_SECRET: &str = "…";
 
+/// Reads the secret of the sink `name`. An empty input keeps the current one.
+pub(crate) fn prompt_secret(secret_name: &str, name: &str) -> Result<String, CtlError> {
+    let secret = read_secret(&format!("{secret_name} of {name} (leave empty to keep it)"))?;
+    Ok(if secret.is_empty() { REDACTED_SECRET.to_owned() } else { secret })
+}
+
+/// The columns with the progress in a [`sink_row`].
+pub(crate) const PROGRESS_COLUMNS: [&str; 7] =
+    ["node", "delivered", "queued", "lag_seconds", "dead_letters", "position.failing_since", "last_error"];
+
+/// Returns a sink with the fields `status`, `delivered` and `queued`, computed as on the live page.
+pub(crate) fn sink_row(sink: &Value) -> Value {
+    let status = if sink["enabled"] == false {
+        "disabled"
+    } else if sink["paused"] == true {
+        "paused"
+    } else if !sink["position"]["failing_since"].is_null() {
+        "failing"
+    } else {
+        "running"
+    };
+    let mut row = sink.clone();
+    let count = |value: &Value| value.as_u64().unwrap_or_default();
+    row["status"] = status.into();
+    row["delivered"] = (count(&sink["position"]["delivered"]) + count(&sink["position"]["received"])).into();
+    row["queued"] = (count(&sink["lag"]) + count(&sink["waiting"])).into();
+    row
+}
+
 impl AdminClient<'_> {
     pub(super) fn run_sinks(&self, command: &SinkCommand) -> Result<(), CtlError> {
         match command {
             SinkCommand::List => {
-                let progress =
-                    ["lag", "lag_seconds", "waiting", "dead_letters", "position.failing_since", "last_error"];
-                let columns = [
-                    &["name", "type", "url", "topic", "enabled", "paused", "node", "position.delivered"][..],
-                    &progress,
-                ]
-                .concat();
-                self.print_list("sinks", "", &columns)
+                let mut table =
+                    TextTable::new(&[&["name", "type", "status", "url", "topic"][..], &PROGRESS_COLUMNS].concat());
+                self.for_each_item("sinks", "", |sink| table.push_json(&sink_row(sink)))?;
+                self.print_table_or_hint(&table, "no sinks yet; `rollcall ctl sinks set --help` shows how to add one");
+                Ok(())
             }
             SinkCommand::Show { name } => self.show_entry("sinks", name),
-            SinkCommand::Set { name, from: Some(file), .. } => self.set_entry("sinks", name, &read_entry(file)?),
-            SinkCommand::Set { name, from: None, sink } => self.set_entry("sinks", name, &sink.to_entry(name)?),
+            SinkCommand::Set(definition) => self.set_entry("sinks", &definition.name, &definition.to_entry()?),
+            SinkCommand::Check(definition) => self.check_sink(definition),
             SinkCommand::Test { name, topic, payload } => {
                 self.control_sink(name, "test", &json!({ "topic": topic, "payload": payload }), "passed the test")
             }
@@ -225,6 +263,19 @@ impl AdminClient<'_> {
             }
             SinkCommand::Discard { name, seq } => self.change_dead_letters("DELETE", name, "", *seq, "were deleted"),
         }
+    }
+
+    fn check_sink(&self, definition: &SinkDefinitionArgs) -> Result<(), CtlError> {
+        let path = format!("sinks/{}/check", percent::encode(&definition.name));
+        let result = self.post(&path, &definition.to_entry()?.to_string())?;
+        let detail = format_value(&result["detail"]);
+        let is_ok = result["ok"] == true;
+        self.print(&result, |_| {
+            if is_ok {
+                println!("{detail}; nothing was saved");
+            }
+        });
+        if is_ok { Ok(()) } else { Err(CtlError::SinkCheckFailed(detail)) }
     }
 
     fn control_sink(&self, name: &str, action: &str, body: &Value, confirmation: &str) -> Result<(), CtlError> {

@@ -4,25 +4,42 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rollcall_terminal::{TextTable, format_field, format_value, print_json_table, print_scalar_fields};
+use rollcall_terminal::{TextTable, format_field, format_labeled, format_value, print_json_table};
 use serde_json::{Value, json};
 
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
+use super::stats::{cluster_totals, format_rate, missing_nodes_warning};
 
 /// The interval between two readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl AdminClient<'_> {
     pub(super) fn show_status(&self) -> Result<(), CtlError> {
-        self.show("cluster", |cluster| {
+        let mut cluster = self.get("cluster")?;
+        // The status is shown without the totals if the node is too old to have them, or cannot collect them now.
+        let stats = self.get("stats");
+        cluster["stats"] = stats.as_ref().cloned().unwrap_or_default();
+        self.print(&cluster, |cluster| {
             print_health(cluster);
-            println!();
-            let is_shown = |name: &&String| !matches!(name.as_str(), "health" | "grafana_url");
-            let fields = cluster.as_object().into_iter().flatten().filter(|(name, _)| is_shown(name));
-            print_scalar_fields(&fields.map(|(name, value)| (name.clone(), value.clone())).collect());
+            let identity = [
+                ("Cluster", "name"),
+                ("Cluster ID", "cluster_id"),
+                ("Node", "node"),
+                ("Feature level", "level"),
+                ("Latest event", "seq"),
+                ("Log time", "time"),
+            ];
+            let identity = identity.map(|(label, name)| (label, format_field(name, &cluster[name])));
+            print!("\n{}\n{}", format_labeled(&cluster_totals(&cluster["stats"], cluster)), format_labeled(&identity));
             print_json_table(&cluster["groups"], &["group", "leader", "term", "applied", "state_hash"]);
-        })
+        });
+        let warning = match &stats {
+            Ok(stats) => missing_nodes_warning(stats),
+            Err(error) => Some(format!("warning: some totals are not shown: {error}")),
+        };
+        warning.inspect(|warning| eprintln!("{warning}"));
+        Ok(())
     }
 
     /// Prints each disconnect reason with its cause and its remedy.
@@ -72,13 +89,14 @@ impl AdminClient<'_> {
         if self.json {
             return self.print_list("nodes", "", &[]);
         }
-        let columns = ["name", "state", "leaving", "connections", "mqtt_address", "http_address", "version"];
+        let columns = ["name", "state", "leaving", "online", "mqtt_address", "http_address", "version"];
         let mut table = TextTable::new(&columns);
         for node in self.get("nodes")?["items"].as_array_mut().into_iter().flatten() {
             if !node["silent_since"].is_null() {
                 let since = format_field("since", &node["silent_since"]);
                 node["state"] = format!("{}, silent since {since}", format_value(&node["state"])).into();
             }
+            node["online"] = node["connections"].clone();
             table.push_json(node);
         }
         print!("{table}");
@@ -97,13 +115,22 @@ impl AdminClient<'_> {
         let text = self.get_text("/metrics")?;
         let has_prefix =
             |line: &&str| line.trim_start_matches("# HELP ").trim_start_matches("# TYPE ").starts_with(prefix);
-        text.lines().filter(has_prefix).for_each(|line| println!("{line}"));
+        let lines: Vec<&str> = text.lines().filter(has_prefix).collect();
+        lines.iter().for_each(|line| println!("{line}"));
+        // Not an error, because some metrics only exist while there is a sink or a group.
+        if lines.is_empty() {
+            let names = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+            let similar: Vec<&str> = names.filter(|name| name.contains(prefix)).collect();
+            let hint =
+                if similar.is_empty() { String::new() } else { format!("; did you mean {}?", similar.join(", ")) };
+            eprintln!("no metric begins with {prefix}{hint}");
+        }
         Ok(())
     }
 
     pub(super) fn show_activity(&self) -> Result<(), CtlError> {
         self.show(RECENT_ACTIVITY_PATH, |list| {
-            let columns = ["node", "connections", "received/s", "sent/s", "cpu", "memory"];
+            let columns = ["node", "online", "messages_in", "messages_out", "cpu", "memory"];
             let mut table = TextTable::new(&columns);
             list["items"].as_array().into_iter().flatten().for_each(|node| table.push_row(activity_row(node)));
             print!("{table}");
@@ -167,7 +194,7 @@ impl AdminClient<'_> {
 }
 
 /// The request for the cluster's status without the state hashes, which are expensive to compute.
-const CLUSTER_PATH: &str = "cluster?hash=false";
+pub(crate) const CLUSTER_PATH: &str = "cluster?hash=false";
 
 fn warnings(cluster: &Value) -> impl Iterator<Item = &Value> {
     cluster["warnings"].as_array().into_iter().flatten()
@@ -228,8 +255,8 @@ pub(crate) fn activity_row(node: &Value) -> Vec<String> {
     vec![
         format_value(&node["node"]),
         or_dash(last("connections").map(|count| count.to_string())),
-        or_dash(rate_per_second(node, "messages_received").map(|rate| format!("{rate:.0}"))),
-        or_dash(rate_per_second(node, "messages_sent").map(|rate| format!("{rate:.0}"))),
+        or_dash(rate_per_second(node, "messages_received").map(format_rate)),
+        or_dash(rate_per_second(node, "messages_sent").map(format_rate)),
         or_dash(rate_per_second(node, "cpu").map(|used| format!("{:.0} %", used / 10.0))),
         or_dash(last("memory").map(|bytes| format!("{} MiB", bytes >> 20))),
     ]

@@ -12,7 +12,8 @@ use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use serde_json::Value;
 
-use crate::status::{RECENT_ACTIVITY_PATH, rate_per_second};
+use crate::rankings::{FetchedRanking, RankingSubject};
+use crate::status::{CLUSTER_PATH, RECENT_ACTIVITY_PATH, rate_per_second};
 use crate::{AdminClient, ConnectArgs, CtlError};
 
 /// The arguments of `rollcall top`.
@@ -30,6 +31,10 @@ const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_CHART_POINTS: usize = 300;
 /// How many of the latest events are shown.
 const MAX_EVENTS_SHOWN: usize = 50;
+/// How many clients and topics with the most messages are shown.
+const MAX_TRAFFIC_ROWS: u16 = 5;
+/// How many clients with dropped messages or takeovers are shown.
+const MAX_PROBLEM_ROWS: u16 = 3;
 
 /// Why `rollcall top` failed.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +51,12 @@ struct ClusterSnapshot {
     nodes: Value,
     activity: Value,
     events: Value,
+    /// Null if the node is too old to have the totals, or cannot collect them now.
+    stats: Value,
+    /// The clients and the topics with the most messages.
+    traffic_rankings: [FetchedRanking; 2],
+    /// The clients with the most dropped messages, and those with the most takeovers.
+    problem_rankings: [FetchedRanking; 2],
 }
 
 /// The state that the screen shows.
@@ -55,9 +66,9 @@ struct TopScreen {
     /// Why the last snapshot could not be fetched.
     last_error: Option<String>,
     /// The history of messages received per second, for the whole cluster.
-    received: VecDeque<u64>,
+    messages_in: VecDeque<u64>,
     /// The history of messages sent per second, for the whole cluster.
-    sent: VecDeque<u64>,
+    messages_out: VecDeque<u64>,
 }
 
 /// Runs the dashboard until `q`, Escape or Ctrl-C is pressed.
@@ -91,11 +102,21 @@ fn poll_snapshots(access: &ConnectArgs, sender: &SyncSender<Result<ClusterSnapsh
 }
 
 fn take_snapshot(node: &AdminClient<'_>) -> Result<ClusterSnapshot, CtlError> {
+    let cluster = node.get(CLUSTER_PATH)?;
+    let [clients, topics, dropped, takeovers] = node.get_rankings([
+        (RankingSubject::Clients, "messages_in", MAX_TRAFFIC_ROWS),
+        (RankingSubject::Topics, "messages", MAX_TRAFFIC_ROWS),
+        (RankingSubject::Clients, "dropped", MAX_PROBLEM_ROWS),
+        (RankingSubject::Clients, "takeovers", MAX_PROBLEM_ROWS),
+    ]);
     Ok(ClusterSnapshot {
-        cluster: node.get("cluster?hash=false")?,
+        cluster,
         nodes: node.get("nodes")?,
         activity: node.get(RECENT_ACTIVITY_PATH)?,
         events: node.get(&format!("events?newest_first=true&limit={MAX_EVENTS_SHOWN}"))?,
+        stats: node.get("stats").unwrap_or_default(),
+        traffic_rankings: [clients, topics],
+        problem_rankings: [dropped, takeovers],
     })
 }
 
@@ -132,12 +153,16 @@ impl TopScreen {
                 return;
             }
         };
-        let total = |counter: &str| {
+        let sum_of_nodes = |counter: &str| {
             let nodes = snapshot.activity["items"].as_array().into_iter().flatten();
-            nodes.filter_map(|node| rate_per_second(node, counter)).sum::<f64>().round() as u64
+            nodes.filter_map(|node| rate_per_second(node, counter)).sum::<f64>()
         };
-        for (rates, counter) in [(&mut self.received, "messages_received"), (&mut self.sent, "messages_sent")] {
-            rates.push_back(total(counter));
+        for (rates, total, counter) in [
+            (&mut self.messages_in, "messages_in_per_second", "messages_received"),
+            (&mut self.messages_out, "messages_out_per_second", "messages_sent"),
+        ] {
+            let rate = snapshot.stats[total].as_f64().unwrap_or_else(|| sum_of_nodes(counter));
+            rates.push_back(rate.round() as u64);
             let excess = rates.len().saturating_sub(MAX_CHART_POINTS);
             rates.drain(..excess);
         }

@@ -50,8 +50,13 @@ impl TextTable {
     /// object.
     pub fn new(columns: &[&str]) -> Self {
         let columns: Vec<String> = columns.iter().map(ToString::to_string).collect();
-        let header = columns.iter().map(|column| leaf_name(column).to_uppercase()).collect();
+        let header = columns.iter().map(|column| field_label(leaf_name(column)).to_uppercase()).collect();
         Self { rows: vec![header], columns }
+    }
+
+    /// Returns whether the table has no rows below its header.
+    pub fn is_empty(&self) -> bool {
+        self.rows.len() == 1
     }
 
     /// Adds a row, which must have one cell per column.
@@ -69,6 +74,34 @@ impl TextTable {
 
 fn leaf_name(column: &str) -> &str {
     column.rsplit('.').next().unwrap_or(column)
+}
+
+/// Returns the word that people see for a JSON field. It is the field's name, unless the live page uses another word.
+pub fn field_label(name: &str) -> &str {
+    match name {
+        "clientid" => "client_id",
+        "peername" => "address",
+        "state" => "status",
+        "sn" => "serial",
+        "ca_sn" => "ca_serial",
+        "what" => "action",
+        "given_up_at" => "failed_at",
+        other => other,
+    }
+}
+
+/// Formats a number of bytes with a binary unit, such as `1.5 KiB`, as the live page does.
+pub fn format_bytes(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let exponent = (bytes.max(1).ilog(1024) as usize).min(UNITS.len() - 1);
+    let decimals = usize::from(exponent > 0);
+    format!("{:.decimals$} {}", bytes as f64 / (1_u64 << (10 * exponent)) as f64, UNITS[exponent])
+}
+
+/// Formats one line `Label: value` per field, with the values aligned.
+pub fn format_labeled(fields: &[(&str, String)]) -> String {
+    let width = fields.iter().map(|(label, _)| label.len() + 1).max().unwrap_or_default();
+    fields.iter().map(|(label, value)| format!("{:width$} {value}\n", format!("{label}:"))).collect()
 }
 
 /// Formats a JSON field for display. If its name indicates a timestamp, it is shown in the local time zone.
@@ -163,7 +196,7 @@ mod tests {
         let mut table = TextTable::new(&["clientid", "online"]);
         table.push_json(&json!({"clientid": "a long client id", "online": true}));
         table.push_json(&json!({"clientid": "b"}));
-        assert_eq!(table.to_string(), "CLIENTID          ONLINE\na long client id  true\nb                 -\n");
+        assert_eq!(table.to_string(), "CLIENT_ID         ONLINE\na long client id  true\nb                 -\n");
     }
 
     #[test]
@@ -171,6 +204,11 @@ mod tests {
         let mut table = TextTable::new(&["username", "online"]);
         table.push_json(&json!({"username": "\u{1}".repeat(14_000), "online": true}));
         assert!(table.to_string().starts_with("USERNAME  ONLINE\n"));
+    }
+
+    #[test]
+    fn bytes_have_a_binary_unit() {
+        assert_eq!([0, 1023, 1536, 5 << 20].map(format_bytes), ["0 B", "1023 B", "1.5 KiB", "5.0 MiB"]);
     }
 
     #[test]

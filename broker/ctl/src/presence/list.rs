@@ -8,17 +8,20 @@ use rollcall_util::percent;
 use serde_json::{Value, json};
 
 use super::format_count;
+use crate::choices::disconnect_reasons;
 use crate::client::{AdminClient, PAGE_SIZE, query_suffix};
 use crate::error::CtlError;
+use crate::sessions::with_online_status;
 use crate::time_arg::TimeArg;
 
-const COLUMNS: [&str; 9] = ["clientid", "online", "since", "reason", "node", "username", "peername", "groups", "notes"];
+const COLUMNS: [&str; 9] = ["clientid", "status", "since", "reason", "node", "username", "peername", "groups", "notes"];
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(super) struct PresenceListArgs {
     /// Only clients that are online
-    #[arg(long, conflicts_with_all = ["offline", "offline_for"])]
-    online: bool,
+    #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(conflicts_with_all = ["offline", "offline_for"])]
+    online: Option<bool>,
     /// Only clients that are offline
     #[arg(long)]
     offline: bool,
@@ -26,7 +29,7 @@ pub(super) struct PresenceListArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
     offline_for: Option<Duration>,
     /// Only clients whose last disconnect had this reason: see `rollcall ctl reasons`
-    #[arg(long)]
+    #[arg(long, value_parser = disconnect_reasons(), hide_possible_values = true)]
     reason: Option<String>,
     /// Only members of this presence group
     #[arg(long)]
@@ -52,8 +55,9 @@ impl PresenceListArgs {
     /// Returns the filters as a suffix for a query string.
     fn filter_query(&self) -> String {
         let offline_for = self.offline_for.map(|duration| format!("{}ms", duration.as_millis()));
+        let online = self.online.or(self.offline.then_some(false)).map(|online| online.to_string());
         query_suffix(&[
-            ("online", self.online.then_some("true").or(self.offline.then_some("false"))),
+            ("online", online.as_deref()),
             ("offline_for", offline_for.as_deref()),
             ("reason", self.reason.as_deref()),
             ("group", self.group.as_deref()),
@@ -114,7 +118,7 @@ fn table_row(record: &Value) -> Value {
     if !refusal.is_null() {
         notes.push(format!("refused {} ({})", format_field("time", &refusal["at"]), format_value(&refusal["reason"])));
     }
-    let mut row = record.clone();
+    let mut row = with_online_status(record);
     row["notes"] = if notes.is_empty() { Value::Null } else { json!(notes) };
     if record["groups"] == json!([]) {
         row["groups"] = Value::Null;

@@ -1,6 +1,6 @@
 //! `presence show`: describes one client's presence record in words.
 
-use rollcall_terminal::{format_field, format_value, print_json};
+use rollcall_terminal::{field_label, format_field, format_value, print_json};
 use rollcall_util::percent;
 use serde_json::{Value, json};
 
@@ -24,7 +24,8 @@ impl AdminClient<'_> {
             let detail = self.find_disconnect_detail(&record["clientid"], &refusal["at"], &refusal["reason"]);
             record["last_refusal"]["detail"] = detail;
         }
-        let reasons = self.get("reasons")?;
+        // The explanations are optional, so that the exit code is that of `--json`.
+        let reasons = self.get("reasons").unwrap_or_default();
         println!("{}", describe_record(&record, &reasons, at.is_some()).join("\n"));
         Ok(())
     }
@@ -96,7 +97,7 @@ fn explain_reason(disconnect: &Value, reasons: &Value) -> Vec<String> {
 /// Returns a line `name: value` for each of the named fields that is not empty.
 fn field_lines(object: &Value, names: &[&str]) -> impl Iterator<Item = String> {
     let present = names.iter().filter(|name| ![json!(null), json!(""), json!([])].contains(&object[**name]));
-    present.map(|name| format!("{name}: {}", format_value(&object[*name])))
+    present.map(|name| format!("{}: {}", field_label(name), format_value(&object[*name])))
 }
 
 #[cfg(test)]

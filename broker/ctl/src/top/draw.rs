@@ -1,44 +1,76 @@
-//! Renders the screen of `rollcall top`: the header, the node table, two charts and the latest events.
+//! Renders the screen of `rollcall top`: the header, the totals, the nodes, the rankings, two charts and the latest
+//! events.
+//!
+//! It fits 80 columns and 24 lines. The charts and some columns of the node table appear on larger terminals.
+
+use std::collections::VecDeque;
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize as _};
-use ratatui::text::{Line, Text};
-use ratatui::widgets::{Block, Cell, Paragraph, Row, Sparkline, Table};
+use ratatui::text::{Line, Span, Text};
+use ratatui::widgets::{Block, Cell, Paragraph, Row, Sparkline, Table, Wrap};
 use rollcall_terminal::format_value;
 use serde_json::Value;
 
 use super::{ClusterSnapshot, TopScreen};
-use crate::events::format_event_row as event_line;
+use crate::error::CtlError;
+use crate::events::event_cells;
+use crate::rankings::{FetchedRanking, format_share};
+use crate::stats::{cluster_totals, missing_nodes_warning};
 use crate::status::{activity_row, condition_summary};
 
-/// The heading and width of each column of the node table.
+/// The heading and width of each column of the node table. Columns that do not fit are left out, from the right.
 const NODE_COLUMNS: [(&str, u16); 9] = [
-    ("NODE", 16),
-    ("STATE", 9),
-    ("CONNECTIONS", 11),
-    ("IN/S", 9),
-    ("OUT/S", 9),
-    ("CPU", 9),
+    ("NODE", 15),
+    ("STATUS", 8),
+    ("ONLINE", 7),
+    ("MESSAGES IN", 11),
+    ("MESSAGES OUT", 12),
+    ("CPU", 6),
     ("MEMORY", 9),
-    ("LEADS", 7),
-    ("MQTT", 21),
+    ("LEADER OF", 9),
+    ("MQTT ADDRESS", 21),
 ];
+const COLUMN_SPACING: u16 = 2;
+/// The totals are shown in columns of this many lines.
+const TOTALS_HEIGHT: usize = 4;
+const TOTALS_COLUMN_WIDTH: u16 = 26;
 /// The height of a chart in lines, including its title.
-const CHART_HEIGHT: u16 = 5;
+const CHART_HEIGHT: u16 = 4;
+/// The minimum height of a terminal that shows charts.
+const MIN_HEIGHT_WITH_CHARTS: u16 = 34;
 
 pub fn draw(view: &TopScreen, frame: &mut Frame<'_>) {
     let Some(snapshot) = &view.latest else { return };
-    let nodes = items(&snapshot.nodes);
-    let rows = nodes.len() as u16 + 1;
-    let parts =
-        [Constraint::Length(2), Constraint::Length(rows + 1), Constraint::Length(CHART_HEIGHT), Constraint::Fill(1)];
-    let [head, table, charts, events] = Layout::vertical(parts).areas(frame.area());
-    frame.render_widget(header(view, snapshot), head);
-    draw_nodes(snapshot, nodes, frame, table);
-    let [received, sent] = Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]).spacing(2).areas(charts);
-    draw_chart("Messages from clients", &view.received, frame, received);
-    draw_chart("Messages to clients", &view.sent, frame, sent);
+    let screen = frame.area();
+    let notice = notice(view, snapshot);
+    let notice_height = if notice.width() > usize::from(screen.width) { 2 } else { 1 };
+    let [traffic, problems] = [&snapshot.traffic_rankings, &snapshot.problem_rankings];
+    let has_problems = problems.iter().any(|ranking| !ranked_items(ranking).is_empty());
+    let with_gap = |is_shown: bool, height: u16| Constraint::Length(if is_shown { height + 1 } else { 0 });
+    let [title, notice_area, totals, nodes, traffic_area, problems_area, charts, events] = Layout::vertical([
+        Constraint::Length(1),
+        Constraint::Length(notice_height),
+        with_gap(true, TOTALS_HEIGHT as u16),
+        with_gap(true, items(&snapshot.nodes).len() as u16 + 1),
+        with_gap(true, rankings_height(traffic)),
+        with_gap(has_problems, rankings_height(problems)),
+        with_gap(screen.height >= MIN_HEIGHT_WITH_CHARTS, CHART_HEIGHT),
+        Constraint::Fill(1),
+    ])
+    .areas(screen);
+    let [cluster_name, node] = ["name", "node"].map(|name| format_value(&snapshot.cluster[name]));
+    frame.render_widget(Line::from(vec![cluster_name.bold(), format!(" via {node}, press q to quit").dim()]), title);
+    frame.render_widget(Paragraph::new(notice).wrap(Wrap { trim: true }), notice_area);
+    draw_totals(snapshot, frame, totals);
+    draw_nodes(snapshot, frame, nodes);
+    for (rankings, area) in [(traffic, traffic_area), (problems, problems_area)] {
+        rankings.iter().zip(halves(area)).for_each(|(ranking, half)| draw_ranking(ranking, frame, half));
+    }
+    let [messages_in, messages_out] = halves(Rect { height: charts.height.saturating_sub(1), ..charts });
+    draw_chart("Messages in", &view.messages_in, frame, messages_in);
+    draw_chart("Messages out", &view.messages_out, frame, messages_out);
     draw_events(snapshot, frame, events);
 }
 
@@ -46,71 +78,133 @@ fn items(list: &Value) -> &[Value] {
     list["items"].as_array().map_or(&[], Vec::as_slice)
 }
 
-fn header(view: &TopScreen, snapshot: &ClusterSnapshot) -> Text<'static> {
-    let cluster = &snapshot.cluster;
-    let summary = format!(
-        "{}: {} connected, {} sessions, event {}, as seen by {}",
-        format_value(&cluster["name"]),
-        cluster["connections"],
-        cluster["sessions"],
-        cluster["seq"],
-        format_value(&cluster["node"]),
-    );
-    let quit = "press q to quit".dim();
-    let second = match (&view.last_error, condition_summary(cluster)) {
-        (Some(error), _) => Line::from(error.clone()).red(),
-        (None, Some((text, "serving"))) => Line::from(vec![text.green(), "  ".into(), quit]),
-        (None, Some((text, "impaired"))) => Line::from(vec![text.yellow(), "  ".into(), quit]),
-        (None, Some((text, _))) => Line::from(text).red(),
-        (None, None) => Line::from(quit),
-    };
-    Text::from(vec![Line::from(summary).bold(), second])
+fn halves(area: Rect) -> [Rect; 2] {
+    Layout::horizontal([Constraint::Fill(1); 2]).spacing(COLUMN_SPACING).areas(area)
 }
 
-fn draw_nodes(snapshot: &ClusterSnapshot, nodes: &[Value], frame: &mut Frame<'_>, area: Rect) {
-    let row = |node: &Value| {
-        let state = if node["leaving"] == true { "leaving".to_owned() } else { format_value(&node["state"]) };
-        let state = if node["silent_since"].is_null() { state } else { "silent".to_owned() };
-        let colour = if state == "up" { Color::Green } else { Color::Red };
-        let activity = items(&snapshot.activity).iter().find(|other| other["node"] == node["name"]);
-        // The cells are name, connections, in, out, CPU and memory.
-        let counted = activity.map_or_else(|| vec!["-".to_owned(); 6], activity_row);
-        let groups = snapshot.cluster["groups"].as_array().into_iter().flatten();
-        let leads = groups.filter(|group| group["leader"] == node["name"]).count();
-        let numbers = [format_value(&node["connections"])]
-            .into_iter()
-            .chain(counted.into_iter().skip(2))
-            .chain([leads.to_string()]);
-        let cells = [Cell::from(format_value(&node["name"])), Cell::from(state).style(colour)];
-        let numbers = numbers.map(|number| Cell::from(Text::from(number).right_aligned()));
-        Row::new(cells.into_iter().chain(numbers).chain([Cell::from(format_value(&node["mqtt_address"]))]))
+/// Returns the line below the title: the last error, or else the cluster's health.
+fn notice(view: &TopScreen, snapshot: &ClusterSnapshot) -> Line<'static> {
+    if let Some(error) = &view.last_error {
+        return Line::from(error.clone().red());
+    }
+    let health = match condition_summary(&snapshot.cluster) {
+        Some((text, "serving")) => text.green(),
+        Some((text, "impaired")) => text.yellow(),
+        Some((text, _)) => text.red(),
+        None => Span::default(),
     };
-    let head = NODE_COLUMNS.iter().enumerate().map(|(index, (name, _))| {
+    let warning = missing_nodes_warning(&snapshot.stats).map(|warning| format!("; {warning}").yellow());
+    [health].into_iter().chain(warning).collect()
+}
+
+fn draw_totals(snapshot: &ClusterSnapshot, frame: &mut Frame<'_>, area: Rect) {
+    let totals = cluster_totals(&snapshot.stats, &snapshot.cluster);
+    let columns = totals.chunks(TOTALS_HEIGHT);
+    let areas = Layout::horizontal(columns.clone().map(|_| Constraint::Length(TOTALS_COLUMN_WIDTH))).split(area);
+    for (column, area) in columns.zip(areas.iter()) {
+        let width = column.iter().map(|(label, _)| label.len()).max().unwrap_or_default();
+        let line =
+            |(label, value): &(&str, String)| Line::from(vec![format!("{label:width$} ").dim(), value.clone().bold()]);
+        frame.render_widget(column.iter().map(line).collect::<Text<'_>>(), *area);
+    }
+}
+
+fn draw_nodes(snapshot: &ClusterSnapshot, frame: &mut Frame<'_>, area: Rect) {
+    let mut used_width = 0;
+    let fits = |(_, width): &(&str, u16)| {
+        used_width += width + COLUMN_SPACING;
+        used_width <= area.width + COLUMN_SPACING
+    };
+    let columns: Vec<(&str, u16)> = NODE_COLUMNS.into_iter().take_while(fits).collect();
+    let cell = |index: usize, text: String| {
         let is_number = (2..NODE_COLUMNS.len() - 1).contains(&index);
-        Cell::from(if is_number { Text::from(*name).right_aligned() } else { Text::from(*name) })
-    });
-    let widths = NODE_COLUMNS.map(|(_, width)| Constraint::Length(width));
-    let table = Table::new(nodes.iter().map(row), widths).header(Row::new(head).style(Style::new().dim()));
-    frame.render_widget(table.column_spacing(2), area);
+        Cell::from(if is_number { Text::from(text).right_aligned() } else { Text::from(text) })
+    };
+    let row = |node: &Value| {
+        let texts = node_cells(snapshot, node).into_iter().take(columns.len());
+        Row::new(texts.enumerate().map(|(index, text)| match (index, text.as_str()) {
+            (1, "up") => cell(index, text).green(),
+            (1, _) => cell(index, text).red(),
+            _ => cell(index, text),
+        }))
+    };
+    let headings = columns.iter().enumerate().map(|(index, (heading, _))| cell(index, (*heading).to_owned()));
+    let widths = columns.iter().map(|(_, width)| Constraint::Length(*width));
+    let table = Table::new(items(&snapshot.nodes).iter().map(row), widths).header(Row::new(headings).dim());
+    frame.render_widget(table.column_spacing(COLUMN_SPACING), area);
 }
 
-fn draw_chart(title: &str, rates: &std::collections::VecDeque<u64>, frame: &mut Frame<'_>, area: Rect) {
-    let newest = rates.back().copied().unwrap_or_default();
-    let block = Block::new().title(format!("{title}: {newest} per second"));
+/// Returns a node's text for each of the [`NODE_COLUMNS`].
+fn node_cells(snapshot: &ClusterSnapshot, node: &Value) -> Vec<String> {
+    let status = if !node["silent_since"].is_null() {
+        "silent".to_owned()
+    } else if node["leaving"] == true {
+        "leaving".to_owned()
+    } else {
+        format_value(&node["state"])
+    };
+    let activity = items(&snapshot.activity).iter().find(|other| other["node"] == node["name"]);
+    let groups = snapshot.cluster["groups"].as_array().into_iter().flatten();
+    let led_groups = groups.filter(|group| group["leader"] == node["name"]).count();
+    let mut cells = vec![format_value(&node["name"]), status, format_value(&node["connections"])];
+    // Skip the name and the connections, which the node list has too.
+    cells.extend(activity_row(activity.unwrap_or(&Value::Null)).into_iter().skip(2));
+    cells.extend([led_groups.to_string(), format_value(&node["mqtt_address"])]);
+    cells
+}
+
+fn ranked_items(ranking: &FetchedRanking) -> &[Value] {
+    ranking.response.as_ref().map_or(&[], items)
+}
+
+/// Returns the lines that two rankings need side by side, including their titles.
+fn rankings_height(rankings: &[FetchedRanking; 2]) -> u16 {
+    1 + rankings.iter().map(|ranking| ranked_items(ranking).len()).max().unwrap_or_default().max(1) as u16
+}
+
+fn draw_ranking(ranking: &FetchedRanking, frame: &mut Frame<'_>, area: Rect) {
+    let block = Block::new().title(ranking.subject.title(ranking.by)).title_style(Style::new().bold());
+    let placeholder = match &ranking.response {
+        Ok(response) if !items(response).is_empty() => {
+            let row = |item: &Value| {
+                let value = item["value"].as_u64().unwrap_or_default();
+                let [value, share] = [value.to_string(), format_share(value, response)].map(Line::from);
+                let name = Line::from(format_value(&item[ranking.subject.name_field()]));
+                Row::new([name, value.right_aligned(), share.right_aligned()])
+            };
+            // The first value is the largest.
+            let value_width = response["items"][0]["value"].to_string().len() as u16;
+            let widths = [Constraint::Fill(1), Constraint::Length(value_width), Constraint::Length(5)];
+            return frame.render_widget(Table::new(items(response).iter().map(row), widths).block(block), area);
+        }
+        Ok(_) => "none".to_owned(),
+        Err(CtlError::Refused { status: 403, .. }) => "needs the operator role".to_owned(),
+        Err(CtlError::Refused { status: 404, .. }) => "needs a newer version on the node".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    frame.render_widget(Paragraph::new(placeholder.dim()).block(block), area);
+}
+
+fn draw_chart(title: &str, rates: &VecDeque<u64>, frame: &mut Frame<'_>, area: Rect) {
     let visible_points = rates.len().min(usize::from(area.width));
-    let sparkline = Sparkline::default().data(rates.range(rates.len() - visible_points..)).style(Color::Cyan);
-    frame.render_widget(sparkline.block(block), area);
+    let visible = rates.range(rates.len() - visible_points..);
+    let peak = visible.clone().max().copied().unwrap_or_default();
+    let block = Block::new().title(format!("{title}, peak {peak}/s")).title_style(Style::new().bold());
+    frame.render_widget(Sparkline::default().data(visible).style(Color::Cyan).block(block), area);
 }
 
 fn draw_events(snapshot: &ClusterSnapshot, frame: &mut Frame<'_>, area: Rect) {
-    let lines = items(&snapshot.events).iter().map(|event| {
+    let row = |event: &Value| {
         let colour = match event["event"].as_str() {
             Some("client.connected") => Color::Green,
             Some("client.disconnected" | "certificate.rejected") => Color::Red,
             Some(_) | None => Color::Reset,
         };
-        Line::from(event_line(event)).style(colour)
-    });
+        let [_seq, date_and_time, name, _node, subject, detail] = event_cells(event);
+        let time = date_and_time.rsplit(' ').next().unwrap_or_default().to_owned();
+        Row::new([time, name, subject, detail]).style(colour)
+    };
+    let widths = [Constraint::Length(8), Constraint::Length(22), Constraint::Fill(1), Constraint::Fill(1)];
     let block = Block::new().title("Latest events").title_style(Style::new().bold());
-    frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()).block(block), area);
+    frame.render_widget(Table::new(items(&snapshot.events).iter().map(row), widths).block(block), area);
 }

@@ -1,0 +1,210 @@
+//! `ctl top`: the clients and topics with the most messages, bytes, queued or dropped messages, or takeovers.
+
+use std::collections::BTreeSet;
+use std::thread;
+
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::{Args, Subcommand};
+use rollcall_terminal::{TextTable, format_bytes, format_value, print_json};
+use serde_json::{Value, json};
+
+use crate::client::AdminClient;
+use crate::error::CtlError;
+use crate::stats::missing_nodes_warning;
+
+const DEFAULT_LIMIT: u16 = 10;
+/// The default number of rows in each table of the summary.
+const SUMMARY_LIMIT: u16 = 3;
+
+#[derive(Debug, Args)]
+pub(super) struct RankingArgs {
+    /// Short for `clients --by`. Without it or a command, the top clients and topics of each kind are shown
+    #[arg(long, value_name = "MEASURE", value_parser = client_measures())]
+    by: Option<String>,
+    /// How many rows to show: by default 10, or 3 of each kind
+    #[arg(long, value_name = "NUMBER", global = true, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    limit: Option<u16>,
+    #[command(subcommand)]
+    command: Option<RankingCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum RankingCommand {
+    /// List the top clients of the last minute
+    Clients {
+        /// What to rank by. `queued` counts the messages that wait now. Many `takeovers` mean that two clients share a
+        /// client id
+        #[arg(long, value_name = "MEASURE", default_value = "messages_in", value_parser = client_measures())]
+        by: String,
+    },
+    /// List the top topics of the last minute. Needs the operator role
+    Topics {
+        /// What to rank by
+        #[arg(long, value_name = "MEASURE", default_value = "messages", value_parser = topic_measures())]
+        by: String,
+    },
+}
+
+fn client_measures() -> PossibleValuesParser {
+    PossibleValuesParser::new([
+        PossibleValue::new("messages_in").alias("messages"),
+        PossibleValue::new("messages_out"),
+        PossibleValue::new("bytes_in").alias("bytes"),
+        PossibleValue::new("bytes_out"),
+        PossibleValue::new("queued").alias("queue"),
+        PossibleValue::new("dropped").alias("drops"),
+        PossibleValue::new("takeovers").alias("takeover"),
+    ])
+}
+
+fn topic_measures() -> PossibleValuesParser {
+    PossibleValuesParser::new([
+        PossibleValue::new("messages").alias("messages_in"),
+        PossibleValue::new("bytes").alias("bytes_in"),
+    ])
+}
+
+/// What a ranking lists.
+#[derive(Clone, Copy)]
+pub(crate) enum RankingSubject {
+    Clients,
+    Topics,
+}
+
+impl RankingSubject {
+    fn plural(self) -> &'static str {
+        match self {
+            Self::Clients => "clients",
+            Self::Topics => "topics",
+        }
+    }
+
+    /// Returns the field of an item that has its name.
+    pub(crate) fn name_field(self) -> &'static str {
+        match self {
+            Self::Clients => "clientid",
+            Self::Topics => "topic",
+        }
+    }
+
+    /// Returns the heading of the ranking by the measure `by`.
+    pub(crate) fn title(self, by: &str) -> String {
+        let period = if by == "queued" { "now" } else { "last minute" };
+        format!("Top {} by {}, {period}", self.plural(), by.replace('_', " "))
+    }
+}
+
+/// A ranking by the measure `by`, or why it is not available.
+pub(crate) struct FetchedRanking {
+    pub subject: RankingSubject,
+    pub by: &'static str,
+    pub response: Result<Value, CtlError>,
+}
+
+impl AdminClient<'_> {
+    pub(super) fn run_rankings(&self, args: &RankingArgs) -> Result<(), CtlError> {
+        let (subject, by) = match (&args.by, &args.command) {
+            (None, None) => return self.show_ranking_summary(args.limit.unwrap_or(SUMMARY_LIMIT)),
+            (Some(by), None) | (None, Some(RankingCommand::Clients { by })) => (RankingSubject::Clients, by),
+            (None, Some(RankingCommand::Topics { by })) => (RankingSubject::Topics, by),
+            (Some(_), Some(_)) => return Err(CtlError::ArgumentBeforeCommand { example: "top clients --by dropped" }),
+        };
+        let ranking = self.get_ranking(subject, by, args.limit.unwrap_or(DEFAULT_LIMIT))?;
+        self.print(&ranking, |ranking| print!("{}", format_ranking(subject, by, ranking)));
+        missing_nodes_warning(&ranking).inspect(|warning| eprintln!("{warning}"));
+        Ok(())
+    }
+
+    fn get_ranking(&self, subject: RankingSubject, by: &str, limit: u16) -> Result<Value, CtlError> {
+        self.get(&format!("top/{}?by={by}&limit={limit}", subject.plural()))
+    }
+
+    /// Fetches rankings concurrently, because each request waits for any node that does not respond.
+    pub(crate) fn get_rankings<const N: usize>(
+        &self,
+        requests: [(RankingSubject, &'static str, u16); N],
+    ) -> [FetchedRanking; N] {
+        thread::scope(|scope| {
+            let threads = requests.map(|(subject, by, limit)| {
+                scope.spawn(move || FetchedRanking { subject, by, response: self.get_ranking(subject, by, limit) })
+            });
+            threads.map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
+    }
+
+    /// Prints the rankings that find a flooding client, one that does not read, and two that share a client id.
+    fn show_ranking_summary(&self, limit: u16) -> Result<(), CtlError> {
+        let mut summary = json!({ "clients": {}, "topics": {} });
+        let mut sections = Vec::new();
+        let mut warnings = BTreeSet::new();
+        let rankings = self.get_rankings([
+            (RankingSubject::Clients, "messages_in", limit),
+            (RankingSubject::Clients, "queued", limit),
+            (RankingSubject::Clients, "dropped", limit),
+            (RankingSubject::Clients, "takeovers", limit),
+            (RankingSubject::Topics, "messages", limit),
+        ]);
+        for FetchedRanking { subject, by, response } in rankings {
+            match (response, subject) {
+                (Ok(ranking), _) => {
+                    sections.push(format_ranking(subject, by, &ranking));
+                    warnings.extend(missing_nodes_warning(&ranking));
+                    summary[subject.plural()][by] = ranking;
+                }
+                // Viewers may see clients, but no topics.
+                (Err(error @ CtlError::Refused { status: 403, .. }), RankingSubject::Topics) => {
+                    warnings.insert(format!("topics are not shown: {error}"));
+                }
+                (Err(error), _) => return Err(error),
+            }
+        }
+        if self.json {
+            print_json(&summary);
+        } else {
+            println!("{}\n`rollcall ctl session CLIENT_ID` shows the details of a client", sections.join("\n"));
+        }
+        warnings.iter().for_each(|warning| eprintln!("{warning}"));
+        Ok(())
+    }
+}
+
+/// Formats a ranking as a title and a table.
+fn format_ranking(subject: RankingSubject, by: &str, ranking: &Value) -> String {
+    let title = subject.title(by);
+    let Some(items) = ranking["items"].as_array().filter(|items| !items.is_empty()) else {
+        return format!("{title}: none\n");
+    };
+    let mut columns = vec![subject.name_field(), by, "share"];
+    if matches!(subject, RankingSubject::Clients) {
+        columns.push("node");
+    }
+    let mut table = TextTable::new(&columns);
+    for item in items {
+        let value = item["value"].as_u64().unwrap_or_default();
+        let mut row = item.clone();
+        row[by] = if by.starts_with("bytes") { format_bytes(value) } else { format_value(&item["value"]) }.into();
+        row["share"] = format_share(value, ranking).into();
+        table.push_json(&row);
+    }
+    format!("{title}\n{table}")
+}
+
+/// Formats `value` as a percentage of the ranking's total.
+pub(crate) fn format_share(value: u64, ranking: &Value) -> String {
+    let total = ranking["total"].as_u64().unwrap_or_default().max(value).max(1);
+    format!("{:.0} %", value as f64 * 100.0 / total as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranking_shows_units_and_shares_and_escapes_client_ids() {
+        let ranking = json!({ "total": 4096, "items": [{ "clientid": "a\nb", "value": 3072, "node": null }] });
+        assert_eq!(
+            format_ranking(RankingSubject::Clients, "bytes_in", &ranking),
+            "Top clients by bytes in, last minute\nCLIENT_ID  BYTES_IN  SHARE  NODE\na\\nb       3.0 KiB   75 %   -\n"
+        );
+    }
+}

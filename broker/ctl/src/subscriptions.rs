@@ -1,0 +1,35 @@
+//! The `subscriptions` command.
+
+use clap::Args;
+use rollcall_terminal::TextTable;
+
+use crate::client::{AdminClient, query_suffix};
+use crate::error::CtlError;
+use crate::sessions::with_online_status;
+
+#[derive(Debug, Args)]
+pub(super) struct SubscriptionsArgs {
+    /// Only subscriptions that would get a message on this topic
+    #[arg(long)]
+    topic: Option<String>,
+    /// Only subscriptions of this client
+    #[arg(long)]
+    client_id: Option<String>,
+    /// Only filters that contain this text
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+}
+
+impl AdminClient<'_> {
+    pub(super) fn list_subscriptions(&self, args: &SubscriptionsArgs) -> Result<(), CtlError> {
+        let query = query_suffix(&[
+            ("topic", args.topic.as_deref()),
+            ("clientid", args.client_id.as_deref()),
+            ("search", args.search.as_deref()),
+        ]);
+        let mut table = TextTable::new(&["clientid", "filter", "qos", "status", "node"]);
+        self.for_each_item("subscriptions", &query, |subscription| table.push_json(&with_online_status(subscription)))?;
+        self.print_table_or_hint(&table, "no subscriptions found");
+        Ok(())
+    }
+}
