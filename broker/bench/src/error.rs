@@ -8,13 +8,13 @@ use rollcall_util::pem::PemError;
 /// Why a benchmark failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    #[error("{address} does not take the connection: {cause}; is a broker there (--to)?")]
+    #[error("{address} is unreachable: {cause}; is a broker listening there (--to)?")]
     Unreachable { address: String, cause: io::Error },
     #[error("{address} refuses {client_id}: {reason}; check --username, and the broker's limits")]
     Refused { address: String, client_id: String, reason: String },
     #[error("{client_id} was disconnected: {cause}")]
     Disconnected { client_id: String, cause: io::Error },
-    #[error("{client_id} has waited {timeout:?} for {expected} (--patience)")]
+    #[error("{client_id} timed out after {timeout:?} waiting for {expected} (--timeout)")]
     Timeout { client_id: String, expected: &'static str, timeout: Duration },
     #[error("a subscription of {client_id} was refused; check the broker's permissions and limits")]
     SubscriptionRefused { client_id: String },

@@ -54,7 +54,7 @@ pub struct FleetBenchmark {
     #[arg(long)]
     persistent: bool,
     /// How many subscribers connect and subscribe at the same time
-    #[arg(long = "at-once", value_name = "AT_ONCE", default_value_t = MAX_CONCURRENT_OPERATIONS)]
+    #[arg(long = "at-once", visible_alias = "concurrency", value_name = "NUMBER", default_value_t = MAX_CONCURRENT_OPERATIONS)]
     concurrency: usize,
     /// How long to publish before latency and CPU time are measured
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration_arg)]

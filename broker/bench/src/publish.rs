@@ -55,8 +55,10 @@ enum Topology {
     /// Each publisher has its own subscriber
     Pairs,
     /// Many publishers, one subscriber
+    #[value(alias = "fan_in")]
     FanIn,
     /// One publisher, many subscribers
+    #[value(alias = "fan_out")]
     FanOut,
 }
 

@@ -22,11 +22,11 @@ pub struct TargetBroker {
     /// The password of all clients
     #[arg(long, env = "ROLLCALL_BENCH_PASSWORD", hide_env_values = true, global = true)]
     pub password: Option<String>,
-    /// The beginning of all client ids and topics
+    /// The prefix of all client ids and topics
     #[arg(long, default_value = "bench", global = true)]
     pub prefix: String,
     /// How long to wait for a response
-    #[arg(long = "patience", value_name = "DURATION", default_value = "10s", value_parser = parse_duration_arg, global = true)]
+    #[arg(long = "patience", visible_alias = "timeout", value_name = "DURATION", default_value = "10s", value_parser = parse_duration_arg, global = true)]
     pub response_timeout: Duration,
     /// Use TLS, and trust the authorities in this PEM file
     #[arg(long, value_name = "FILE", global = true)]

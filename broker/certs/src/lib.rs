@@ -26,10 +26,10 @@ const RENEWAL_WINDOW: Duration = Duration::from_secs(30 * 24 * 3600);
 #[derive(Debug, Args)]
 pub struct CertsOptions {
     /// The directory for all certificates and keys. The authority is created together with the first certificate
-    #[arg(long = "folder", value_name = "FOLDER", default_value = ".", global = true)]
+    #[arg(long = "folder", visible_alias = "dir", value_name = "FOLDER", default_value = ".", global = true)]
     dir: PathBuf,
     /// How long new certificates are valid, such as 365d
-    #[arg(long = "lasts", value_name = "DURATION", default_value = "365d", global = true, value_parser = parse_validity)]
+    #[arg(long = "lasts", visible_alias = "validity", value_name = "DURATION", default_value = "365d", global = true, value_parser = parse_validity)]
     validity: Duration,
     #[command(subcommand)]
     command: CertsCommand,

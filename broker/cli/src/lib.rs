@@ -8,10 +8,12 @@ mod kube;
 mod recover;
 mod restore;
 mod serve;
+mod syntax;
 
-use std::{fmt::Display, fs, path::PathBuf, process::ExitCode};
+use std::{ffi::OsString, fmt::Display, fs, path::PathBuf, process::ExitCode};
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use rollcall_config::{ConfigSources, EffectiveConfig, json_schema};
 use rollcall_http::StaticFile;
@@ -37,7 +39,7 @@ enum CliCommand {
     Config(ConfigCommandOptions),
     /// Inspect or control a running cluster
     Ctl(rollcall_ctl::CtlOptions),
-    /// Watch the cluster live: its nodes, their load, and the latest events
+    /// Watch the cluster live: its totals, nodes, top clients and topics, and the latest events
     #[cfg(feature = "tui")]
     Top(rollcall_ctl::top::TopOptions),
     /// Generate load on an MQTT broker, and measure throughput and latency at the clients
@@ -125,14 +127,37 @@ impl ConfigArgs {
     }
 }
 
+/// Returns the definition of the whole command line.
+fn command() -> Command {
+    syntax::apply(Cli::command()).mut_subcommands(structure_help)
+}
+
+/// Lists the options that all subcommands of `command` share under their own heading, and groups those of `ctl`.
+fn structure_help(mut command: Command) -> Command {
+    if command.has_subcommands() {
+        command = command.mut_args(|arg| if arg.is_global_set() { arg.help_heading("Global options") } else { arg });
+    }
+    if command.get_name() == "ctl" { rollcall_ctl::group_commands_in_help(command) } else { command }
+}
+
+/// Parses a command line, whose first word is the program. If a subcommand is missing, `list` is the default.
+fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
+    let matches = command().try_get_matches_from(words).or_else(|error| match error.kind() {
+        ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            command().try_get_matches_from(words.iter().cloned().chain(["list".into()])).map_err(|_| error)
+        }
+        _ => Err(error),
+    })?;
+    Cli::from_arg_matches(&matches)
+}
+
 /// Parses a command line, whose first word is the program, and returns clap's error message if it is invalid.
 ///
 /// Tests use it to check the commands in the documentation, so missing required arguments are not an error.
 pub fn usage_error(words: &[String]) -> Option<String> {
-    use clap::error::ErrorKind as Kind;
-    let error = Cli::try_parse_from(words).err()?;
-    let help = [Kind::DisplayHelp, Kind::DisplayVersion, Kind::DisplayHelpOnMissingArgumentOrSubcommand];
-    let is_acceptable = help.contains(&error.kind()) || error.kind() == Kind::MissingRequiredArgument;
+    let error = parse(&words.iter().map(OsString::from).collect::<Vec<_>>()).err()?;
+    let help = [ErrorKind::DisplayHelp, ErrorKind::DisplayVersion, ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand];
+    let is_acceptable = help.contains(&error.kind()) || error.kind() == ErrorKind::MissingRequiredArgument;
     (!is_acceptable).then(|| error.to_string())
 }
 
@@ -151,7 +176,8 @@ fn exit_quietly_on_broken_pipe() {
 /// Runs the command in the process's arguments. `static_files` are the web UI and the runbooks, which `serve` serves.
 pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
     exit_quietly_on_broken_pipe();
-    match Cli::parse().command {
+    let cli = parse(&std::env::args_os().collect::<Vec<_>>()).unwrap_or_else(|error| error.exit());
+    match cli.command {
         CliCommand::Serve(ServeOptions { configuration, log, exit_with_parent }) => {
             let sources = configuration.sources();
             match EffectiveConfig::load(&sources) {
@@ -178,7 +204,12 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
             }
             Err(errors) => report_invalid_config(&errors),
         },
-        CliCommand::Ctl(options) => exit_code(rollcall_ctl::run(options)),
+        CliCommand::Ctl(options) => match rollcall_ctl::run(options) {
+            Err(error) if error.is_usage_error() => {
+                clap::Error::raw(ErrorKind::InvalidValue, format!("{error}\n")).exit()
+            }
+            result => exit_code(result),
+        },
         #[cfg(feature = "tui")]
         CliCommand::Top(options) => exit_code(rollcall_ctl::top::run(&options)),
         CliCommand::Bench(options) => exit_code(rollcall_bench::run(options)),
@@ -188,12 +219,12 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
         CliCommand::Completions { shell } => {
             // Use `print!`, because only its broken-pipe panic is turned into a quiet exit.
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "rollcall", &mut script);
+            clap_complete::generate(shell, &mut command(), "rollcall", &mut script);
             print!("{}", String::from_utf8_lossy(&script));
             ExitCode::SUCCESS
         }
         CliCommand::Man { folder } => {
-            let written = fs::create_dir_all(&folder).and_then(|()| clap_mangen::generate_to(Cli::command(), &folder));
+            let written = fs::create_dir_all(&folder).and_then(|()| clap_mangen::generate_to(command(), &folder));
             exit_code(written)
         }
         CliCommand::Backup(options) => exit_code(backup::run(&options)),
@@ -234,6 +265,6 @@ mod tests {
 
     #[test]
     fn the_command_line_is_well_formed() {
-        Cli::command().debug_assert();
+        command().debug_assert();
     }
 }
