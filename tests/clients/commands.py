@@ -59,13 +59,27 @@ def openssl(line, *more):
     subprocess.run(["openssl", *line.split(), *more], cwd=FOLDER, check=True, capture_output=True)
 
 
-def wait_for_items(path, count):
+def wait_for(path, condition):
     deadline = time.monotonic() + 30
-    while len(json.load(urllib.request.urlopen(f"http://127.0.0.1:{CLUSTER['http'][0]}/api/v1/{path}"))["items"]) < count:
-        assert time.monotonic() < deadline, f"{path} has fewer than {count} items"
+    while not condition(response := json.load(urllib.request.urlopen(f"http://127.0.0.1:{CLUSTER['http'][0]}/api/v1/{path}"))):
+        assert time.monotonic() < deadline, f"{path} still responds with {response}"
         time.sleep(0.05)
 
 
+def wait_for_items(path, count):
+    wait_for(path, lambda response: len(response["items"]) >= count)
+
+
+def publish_readings():
+    """Publishes four messages, and waits until the rankings have counted them."""
+    for client_id in ("pump-8", "pump-8", "pump-8", "valve-1"):
+        CLIENTS[client_id].publish(f"plant/8/{client_id}", "21.5", qos=1).wait_for_publish(10)
+    for ranking in ("top/clients", "top/clients?by=messages_out", "top/topics"):
+        wait_for(ranking, lambda response: response["total"] == 4)
+    wait_for("top/clients?by=queued", lambda response: not response["items"])
+
+
+CLIENTS = {}
 CODE = {}
 
 SECTIONS = [
@@ -76,8 +90,12 @@ SECTIONS = [
         ctl("change 17", code=1),
         ctl("openapi", most=0), Step("rollcall backup --out monday.rollcall"),
     ]),
+    ("Top clients and topics", [
+        ctl("top", before=publish_readings), ctl("top clients --by messages_out"), ctl("top topics --by bytes"),
+    ]),
     ("Clients and events", [
-        ctl("sessions"), ctl("sessions --search pump --online true"), ctl("session pump-7"),
+        ctl("sessions"), ctl("sessions --search pump --online"), ctl("session pump-7"),
+        ctl("subscriptions --client pump-7"), ctl("subscriptions --topic plant/8/set"),
         ctl("publish plant/7/set on"), ctl("publish plant/7/mode auto --retain"), ctl("messages 'plant/#' --retained --count 1"), ctl("retained list 'plant/#'"),
         ctl("retained clear 'plant/#'"), ctl("kick pump-7"), ctl("kick pump-8 valve-1"), ctl("packets pump-8 --for 1s", most=0),
         ctl("events --client-id pump-7 --reason kicked --last 1"), ctl("events --event client.subscribed"),
@@ -99,8 +117,8 @@ SECTIONS = [
     ("Users and policies", [
         ctl("users set ann", typed=("secret\r", "secret\r")), ctl("users import users.csv"), ctl("users list"),
         ctl("users show ann"), ctl("users remove ann"),
-        ctl("policies set own --effect allow --action pub,sub --resource 'plant/${ClientId}/#'"), ctl("policies list"),
-        ctl("policies show own"), ctl("access check pump-7 pub plant/pump-7/state"), ctl("policies remove own"),
+        ctl("policies set own --effect allow --action publish,subscribe --resource 'plant/${ClientId}/#'"), ctl("policies list"),
+        ctl("policies show own"), ctl("access settings"), ctl("access check pump-7 publish plant/pump-7/state"), ctl("policies remove own"),
         ctl("block-rules set noisy --client-id 'pump-*' --dry-run"), ctl("block-rules set noisy --client-id 'test-*'"), ctl("block-rules list"), ctl("block-rules show noisy"),
         ctl("block-rules remove noisy"),
         ctl("clients set pump-7 --from pump.json"), ctl("clients list"), ctl("clients disable pump-7"),
@@ -124,7 +142,11 @@ SECTIONS = [
         ctl("sinks list", before=lambda: wait_for_node_of("backend")), ctl("sinks show backend"),
         ctl("sinks dead-letters backend"), ctl("sinks retry backend"), ctl("sinks discard backend"),
         ctl("sinks pause backend"), ctl("sinks resume backend"), ctl("sinks remove backend"),
-        ctl("sinks set audit --file"), ctl("sinks test audit"), ctl("sinks replay audit --after 0"), ctl("sinks remove audit"),
+        ctl("sinks check audit --file"), ctl("sinks set audit --file"), ctl("sinks test audit"), ctl("sinks replay audit --after 0"), ctl("sinks remove audit"),
+    ]),
+    ("Bridges", [
+        ctl("bridges set cloud --remote mqtt://127.0.0.1:9 --topics 'sensors/# out 1'"), ctl("bridges pause cloud"),
+        ctl("bridges list", most=0), ctl("bridges resume cloud"), ctl("bridges remove cloud"),
     ]),
     ("Alibaba devices and firmware", [
         ctl("products set a1Valve --registration open", typed=("Xk29dLmQ7v\r",)),
@@ -140,7 +162,7 @@ SECTIONS = [
     ]),
     ("Import", [Step("rollcall import mosquitto mosquitto.conf --url $ROLLCALL_URL")]),
     ("Errors", [
-        ctl("kick nobody", code=1), ctl("sesions", code=2), ctl("--watch kick pump-7", code=1),
+        ctl("kick nobody", code=1), ctl("sesions", code=2), ctl("events --reason takenover", code=2), ctl("--watch kick pump-7", code=1),
         ctl("--url http://127.0.0.1:1 nodes", code=1), Step("rollcall bench --to 127.0.0.1:1 connect", code=1),
     ]),
     ("Draining and removing nodes", [ctl("drain node-2"), ctl("node remove node-2")]),
@@ -194,7 +216,8 @@ def names():
         (r"(shown this once: |,)[0-9A-Za-z]{32}$", r"\g<1>8c7b6a5f4e3d2c1b0a9f8e7d6c5b4a39"),
         (re.escape(CODE.get("code", "no code")), "5d41402abc4b2a76b9719d911017c592"),
         (r"(?<=uptime )[\d.]+ %", "98.500 %"),
-        (r"^(seq|time|sequence): .*", r"\1: 42"),
+        (r"^((?:seq|time|sequence|Latest event|Log time): +).*", r"\g<1>42"),
+        (r"^(Bytes (?:in|out): +).*", r"\g<1>120 B/s"),
         (r"(?<=:\d\d  )(\d+m )?\d+m?s(?=  )", "8s"),
         (r"(?<=monday\.rollcall: )[\d.]+", "2.38"),
         (r"(^nodes: |stored on )node-.*", r"\g<1>node-0, node-1, node-2"),
@@ -204,7 +227,7 @@ def names():
 
 
 # Of tables: whatever is in them.
-MOVING = {"LEADER": "node-0", "TERM": "1", "APPLIED": "42", "RECEIVED/S": "12", "SENT/S": "34", "CPU": "2 %", "MEMORY": "61 MiB", "NODES": "node-0, node-1, node-2", "SEQ": "42", "CONNECTIONS": "1", "MEAN_ONLINE": "2.0"}
+MOVING = {"LEADER": "node-0", "TERM": "1", "APPLIED": "42", "MESSAGES_IN": "12/s", "MESSAGES_OUT": "34/s", "CPU": "2 %", "MEMORY": "61 MiB", "NODES": "node-0, node-1, node-2", "SEQ": "42", "MEAN_ONLINE": "2.0"}
 
 
 def tidy(text):
@@ -218,9 +241,10 @@ def tidy(text):
         head = re.split(r"  +", lines[at])
         if len(head) > 1 and all(re.fullmatch(r"[A-Z0-9_/]+", cell) for cell in head):
             rows = [head]
-            while at + 1 < len(lines) and lines[at + 1]:
+            moving = {} if "SHARE" in head else MOVING  # rankings count messages that the script has sent
+            while at + 1 < len(lines) and "  " in lines[at + 1]:
                 at += 1
-                rows.append([MOVING.get(column, cell) for column, cell in zip(head, re.split(r"  +", lines[at]))])
+                rows.append([moving.get(column, cell) for column, cell in zip(head, re.split(r"  +", lines[at]))])
             widths = [max(len(row[column]) for row in rows if column < len(row)) for column in range(len(head))]
             tidied += ["  ".join(f"{cell:{width}}" for cell, width in zip(row, widths)).rstrip() for row in rows]
         else:
@@ -265,20 +289,17 @@ def connect(client_id, node, filter):
 
 
 def wait_for_node_of(sink):
-    deadline = time.monotonic() + 30
-    while "node" not in json.load(urllib.request.urlopen(f"http://127.0.0.1:{CLUSTER['http'][0]}/api/v1/sinks/{sink}")):
-        assert time.monotonic() < deadline, f"no node serves {sink}"
-        time.sleep(0.05)
+    wait_for(f"sinks/{sink}", lambda response: "node" in response)
 
 
 def watch(url):
-    """The live view: what has to be on it, and how it ends."""
-    terminal = Terminal([PROGRAM, "top", "--url", url], FOLDER, {**os.environ, "TERM": "xterm", "TZ": "UTC"}, 30, 120)
-    for words in ("3 connected, 3 sessions", "node-2", "up", "Messages from clients", "client.subscribed", "pump-7"):
+    """The live view: what has to fit on 80 columns, and how it ends."""
+    terminal = Terminal([PROGRAM, "top", "--url", url], FOLDER, {**os.environ, "TERM": "xterm", "TZ": "UTC"}, 24, 80)
+    for words in ("Online        3", "node-2", "up", "MEMORY", " MiB", "Top clients", "Top topics", "client.subscribed", "pump-7"):
         terminal.until(words)
     newcomer = connect("pump-9", 0, "plant/9/#")
     terminal.until("pump-9")
-    terminal.until("4 connected")
+    terminal.until("Online        4")
     newcomer.disconnect()
     terminal.press("q")
     assert terminal.end() == 0
@@ -308,13 +329,14 @@ def main():
     (FOLDER / "ca.cnf").write_text("[ca]\ndefault_ca=d\n[d]\ndatabase=index.txt\ndefault_md=sha256\ndefault_crl_days=30\n")
     openssl("ca -gencrl -config ca.cnf -keyfile plant-ca.key -cert plant-ca.pem -out revoked.pem")
     recorder = Recorder(CLUSTER["http"][0])
-    clients = [connect("pump-7", 0, "plant/7/#"), connect("pump-8", 1, "plant/8/#"), connect("valve-1", 2, "plant/7/set")]
+    for node, (client_id, filter) in enumerate({"pump-7": "plant/7/#", "pump-8": "plant/8/#", "valve-1": "plant/7/set"}.items()):
+        CLIENTS[client_id] = connect(client_id, node, filter)
     watch(recorder.url)
     time.sleep(max(0, 6 - time.monotonic() + STARTED))  # two samples of activity
     told = INTRODUCTION
     for title, steps in SECTIONS:
         told += f"\n## {title}\n\n```console\n" + "\n\n".join(run(step, recorder.url) for step in steps) + "\n```\n"
-    for client in clients:
+    for client in CLIENTS.values():
         client.loop_stop()
     unasked = missing(recorder.asked)
     assert not unasked, f"no command asks for {unasked}"

@@ -17,6 +17,7 @@ mod compatibility;
 mod connection_limits;
 mod credentials;
 mod damage;
+mod demo;
 mod devices;
 mod disconnect_reasons;
 mod disconnects;

@@ -1,0 +1,83 @@
+//! `rollcall dev --demo`: its fleet is healthy, survives the loss of a node, and starts again on the same data.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use rollcall_tests::binary::rollcall_binary;
+use rollcall_tests::client::HANG_TIMEOUT;
+use rollcall_tests::external::RunningProgram;
+use rollcall_tests::http::ApiClient;
+use rollcall_tests::ports;
+use rollcall_tests::wait::until;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+const TOKEN: &str = "demo-t0ken";
+/// The clients that are never offline on purpose are more than this.
+const MIN_ONLINE: u64 = 270;
+
+/// Starts `rollcall dev --demo` on nine ports from `first_port`. Returns it with the process id of node-2.
+async fn start_demo(dir: &Path, first_port: u16) -> (RunningProgram, Pid) {
+    let mut dev = tokio::process::Command::new(rollcall_binary());
+    dev.args(["dev", "--demo", "--set", &format!("http.token={TOKEN}"), "--data-dir"]).arg(dir);
+    for (flag, offset) in [("--mqtt-port", 0), ("--http-port", 3), ("--rpc-port", 6)] {
+        dev.arg(flag).arg((first_port + offset).to_string());
+    }
+    dev.stdin(Stdio::null()).kill_on_drop(true);
+    let mut dev = RunningProgram::start(dev);
+    let row = dev.wait_for_line("node-2  127.0.0.1", HANG_TIMEOUT).await;
+    let pid = row.rsplit(' ').next().and_then(|pid| Pid::from_raw(pid.parse().ok()?)).expect("the row has no pid");
+    dev.wait_for_line("ready: 3 nodes", HANG_TIMEOUT).await;
+    (dev, pid)
+}
+
+async fn stop_demo(mut dev: RunningProgram) {
+    let pid = dev.child.id().and_then(|id| Pid::from_raw(id as i32)).expect("process has exited");
+    kill_process(pid, Signal::TERM).expect("failed to send SIGTERM");
+    let status = tokio::time::timeout(2 * HANG_TIMEOUT, dev.child.wait()).await.expect("dev does not stop");
+    assert!(status.expect("failed to wait for exit").success());
+}
+
+/// Waits until the response to `path` satisfies `condition`.
+async fn wait_for(api: &ApiClient, path: &str, condition: impl Fn(&Value) -> bool) {
+    until(path, HANG_TIMEOUT, || async {
+        let response = api.get(path).await?;
+        if condition(&response) { Ok(()) } else { Err(response.to_string()) }
+    })
+    .await;
+}
+
+fn count(value: &Value) -> u64 {
+    value.as_u64().unwrap_or_default()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn demo_fleet_is_healthy_and_survives_node_loss_and_restart() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let first_port = ports::reserve_consecutive(9);
+    let api = ApiClient::new(first_port + 3).with_token(TOKEN);
+    let (dev, node_2) = start_demo(dir.path(), first_port).await;
+    wait_for(&api, "cluster?hash=false", |cluster| count(&cluster["connections"]) > MIN_ONLINE).await;
+    wait_for(&api, "presence?flapping=true&limit=1", |list| count(&list["count"]) > 0).await;
+    wait_for(&api, "presence-groups/trucks", |group| count(&group["online"]) > 0 && count(&group["offline"]) > 0).await;
+    wait_for(&api, "sessions/truck-005", |truck| truck["online"] == false && count(&truck["queue"]["messages"]) > 0)
+        .await;
+    wait_for(&api, "shared-groups/billing", |group| group["online"] == 3).await;
+    wait_for(&api, "sinks/event-archive", |sink| count(&sink["position"]["delivered"]) > 0).await;
+    wait_for(&api, "retained?filter=meters/%2B/status&limit=1", |list| list["items"][0].is_object()).await;
+    wait_for(&api, "top/clients", |top| top["items"][0]["clientid"] == "lyon-gateway-02").await;
+    wait_for(&api, "cluster?hash=false", |cluster| cluster["warnings"][0].is_null()).await;
+
+    kill_process(node_2, Signal::KILL).expect("failed to kill node-2");
+    wait_for(&api, "nodes", |nodes| {
+        let survivors = nodes["items"].as_array().into_iter().flatten().filter(|node| node["name"] != "node-2");
+        survivors.map(|node| count(&node["connections"])).sum::<u64>() > MIN_ONLINE
+    })
+    .await;
+    stop_demo(dev).await;
+
+    let (dev, _) = start_demo(dir.path(), first_port).await;
+    wait_for(&api, "top/clients", |top| top["items"][0]["clientid"] == "lyon-gateway-02").await;
+    wait_for(&api, "cluster?hash=false", |cluster| count(&cluster["connections"]) > MIN_ONLINE).await;
+    stop_demo(dev).await;
+}
