@@ -68,7 +68,7 @@ fn session_fields(session: &Value) -> Vec<(&'static str, String)> {
         _ => field("proto_ver"),
     };
     let expiry = field("session_expiry").map_or_else(|| "never".to_owned(), |seconds| format!("{seconds}s"));
-    // Earlier versions count only what the queue of a persistent session has dropped.
+    // Earlier versions lack `queued` and `dropped`, and have only the `queue` of a persistent session.
     let dropped = session["dropped"].as_u64().or(session["queue"]["dropped"].as_u64());
     let fields = [
         ("Client ID", field("clientid")),
@@ -90,7 +90,7 @@ fn session_fields(session: &Value) -> Vec<(&'static str, String)> {
         ("Subscriptions", field("subscription_count")),
         ("Messages in", counter("received")),
         ("Messages out", counter("sent")),
-        ("Queued", counter("queue")),
+        ("Queued", field("queued").or_else(|| counter("queue"))),
         ("Dropped", dropped.map(|count| count.to_string())),
     ];
     fields.into_iter().filter_map(|(label, value)| Some((label, value?))).collect()
