@@ -33,6 +33,15 @@ pub async fn set_sink(cluster: &TestCluster, name: &str, sink: Value) {
     call_sink_api(cluster, Method::PUT, name, sink).await.expect("failed to set the sink");
 }
 
+/// Checks the connection of a sink definition without saving it, and returns `ok` and `detail`.
+pub async fn check_sink(cluster: &TestCluster, name: &str, sink: &Value) -> (bool, String) {
+    let api = cluster.nodes[0].api();
+    let response = api.request(Method::POST, &format!("/api/v1/sinks/{name}/check"), Some(sink)).await;
+    let response = ensure_success(response.expect("HTTP request failed")).await.expect("the definition is invalid");
+    let result: Value = response.json().await.expect("invalid JSON");
+    (result["ok"] == true, result["detail"].as_str().expect("no detail").to_owned())
+}
+
 /// Waits until the sink's status satisfies `predicate`, and returns it.
 pub async fn wait_for_sink(cluster: &TestCluster, name: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     let api = cluster.nodes[0].api();

@@ -14,6 +14,12 @@ use super::record::SinkRecord;
 /// The maximum batch size of a sink with total order. After a crash, about this many records are sent again.
 const MAX_ORDERED_BATCH: usize = 1_000;
 
+/// The result of checking a sink that connects to no other system.
+pub const NOTHING_TO_CONNECT_TO: &str = "the definition is valid, and this type of sink connects to no other system";
+
+/// What a connection check has verified, in words, or why it failed.
+pub type CheckResult = Result<String, SendOutcome>;
+
 /// Sends batches of a sink's records to an external system.
 ///
 /// The sink's worker is responsible for ordering, retries, dead letters and the stored position. A destination only
@@ -28,6 +34,14 @@ pub trait Destination: Send + Sync + 'static {
     ///
     /// The future must complete even if the receiver never responds.
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome>;
+
+    /// Checks that the receiver can be used, without sending a record or leaving anything behind.
+    ///
+    /// The future must complete within about `timeout`, even if the receiver never responds. The default is for
+    /// destinations within this cluster.
+    fn check(self: Arc<Self>, _timeout: Duration) -> BoxFuture<'static, CheckResult> {
+        Box::pin(std::future::ready(Ok(NOTHING_TO_CONNECT_TO.to_owned())))
+    }
 
     /// Returns a `Notify` that fires on each new connection, if the destination reconnects by itself. It ends the
     /// worker's backoff.
@@ -78,6 +92,11 @@ pub fn send_blocking(send: impl FnOnce() -> SendOutcome + Send + 'static) -> Box
     Box::pin(async move { spawn_blocking(send).await.unwrap_or_else(SendOutcome::retry_later) })
 }
 
+/// Runs a blocking connection check on the blocking thread pool.
+pub fn check_blocking(check: impl FnOnce() -> CheckResult + Send + 'static) -> BoxFuture<'static, CheckResult> {
+    Box::pin(async move { spawn_blocking(check).await.map_err(SendOutcome::unavailable)? })
+}
+
 /// Turns an attempt whose error is its outcome into the future that [`Destination::send`] returns.
 pub fn send_async(
     sending: impl Future<Output = Result<(), SendOutcome>> + Send + 'static,
@@ -86,10 +105,10 @@ pub fn send_async(
 }
 
 /// Runs an attempt, and treats the destination as unavailable if it takes longer than `limit`.
-pub async fn with_timeout(
+pub async fn with_timeout<T>(
     limit: Duration,
-    sending: impl Future<Output = Result<(), SendOutcome>>,
-) -> Result<(), SendOutcome> {
+    sending: impl Future<Output = Result<T, SendOutcome>>,
+) -> Result<T, SendOutcome> {
     timeout(limit, sending)
         .await
         .unwrap_or_else(|_| Err(SendOutcome::unavailable("it does not answer in time (sinks.timeout)")))

@@ -4,13 +4,16 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
 use super::format::RecordFormatter;
 use super::outcome::SendOutcome;
 use super::record::SinkRecord;
-use crate::destination::{BatchLimits, Destination, SendAttempt, send_blocking};
+use crate::destination::{
+    BatchLimits, CheckResult, Destination, SendAttempt, check_blocking, send_blocking, with_timeout,
+};
 
 /// Appends records to a newline-delimited JSON file.
 pub struct FileDestination {
@@ -35,10 +38,20 @@ impl FileDestination {
         }
     }
 
+    fn create_directory(&self) -> io::Result<()> {
+        self.path.parent().map_or(Ok(()), fs::create_dir_all)
+    }
+
+    /// Creates and removes an empty file next to the sink's. This blocks.
+    fn check_writable(&self) -> io::Result<()> {
+        self.create_directory()?;
+        let probe = self.path.with_extension(format!("check-{:016x}", rand::random::<u64>()));
+        fs::write(&probe, "")?;
+        fs::remove_file(probe)
+    }
+
     fn write(&self, records: &[Arc<SinkRecord>]) -> io::Result<()> {
-        if let Some(directory) = self.path.parent() {
-            fs::create_dir_all(directory)?;
-        }
+        self.create_directory()?;
         if fs::metadata(&self.path).is_ok_and(|file| file.len() >= self.max_file_bytes) {
             self.rotate()?;
         }
@@ -77,6 +90,14 @@ impl Destination for FileDestination {
 
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
         send_blocking(move || self.send_batch(&attempt.records))
+    }
+
+    fn check(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, CheckResult> {
+        let checking = check_blocking(move || match self.check_writable() {
+            Ok(()) => Ok(format!("this node can write {}", self.path.display())),
+            Err(error) => Err(SendOutcome::Unavailable(format!("{}: {error}", self.path.display()))),
+        });
+        Box::pin(with_timeout(timeout, checking))
     }
 }
 

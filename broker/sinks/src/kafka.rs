@@ -1,10 +1,11 @@
 //! Kafka sinks and sources, built on librdkafka.
 //!
-//! - `brokers`: client settings; `token`: OAuth tokens; `ffi`: calls that the Rust wrapper lacks
+//! - `brokers`: client settings; `check`: tests them; `token`: OAuth tokens; `ffi`: calls that the Rust wrapper lacks
 //! - `producer`: sends a sink's records to Kafka
 //! - `fetcher`: reads a source's records; `consumer` queues them, and `publisher` publishes them as MQTT messages
 
 mod brokers;
+mod check;
 mod consumer;
 mod error;
 mod fetcher;

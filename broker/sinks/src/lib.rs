@@ -56,6 +56,6 @@ mod webhook;
 mod worker;
 
 pub use entry::{SINKS_SECTION, SinkEntry};
-pub use manager::{PutSinkError, SinkManager, http_base_url};
+pub use manager::{PutSinkError, SinkCheck, SinkManager, http_base_url};
 pub use outcome::{redact_stored_outcome, strip_sensitive_details};
 pub use setup::{InvalidSinkError, SinkTestError};

@@ -15,10 +15,12 @@ use rollcall_proto::message::Message;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::BRIDGES;
 use rollcall_util::clock::wall_ms;
+use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
+use utoipa::ToSchema;
 
 use super::cipher::SecretCipher;
 use super::definition::Sink;
@@ -51,6 +53,15 @@ pub enum PutSinkError {
     Invalid(#[from] InvalidSinkError),
     #[error(transparent)]
     Refused(#[from] OperationError),
+}
+
+/// The result of connecting to a sink's destination.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct SinkCheck {
+    /// Whether the destination can be used.
+    ok: bool,
+    /// What was verified, or why the check failed.
+    detail: String,
 }
 
 /// The task that runs one sink. Dropping this aborts it.
@@ -105,14 +116,7 @@ impl SinkManager {
     pub async fn put(&self, name: &str, sink: Sink) -> Result<bool, PutSinkError> {
         let cluster = &self.factory.cluster;
         let before = cluster.roster().registry_entry(SINKS_SECTION, name).cloned();
-        // If the stored secrets cannot be decrypted, the operator must supply all of them again.
-        let stored = before.as_ref().and_then(parse_value::<SinkEntry>);
-        let sink = match stored.and_then(|entry| self.cipher.decrypt(entry.sink).ok()) {
-            Some(previous) => sink.with_secrets_from(&previous),
-            None => sink,
-        };
-        sink.check().map_err(InvalidSinkError::from)?;
-        SinkEntry::check_type_change(before.as_ref(), &sink).map_err(InvalidSinkError::from)?;
+        let sink = self.validate_update(before.as_ref(), sink)?;
         self.factory.prepare(name, &sink)?;
         if let Some(level) = sink.required_level() {
             self.require_level(level).await?;
@@ -122,6 +126,35 @@ impl SinkManager {
         };
         self.factory.subscribe(name, &entry.sink).await.map_err(OperationError::from)?;
         self.store_entry(name, before, &entry).await.map_err(PutSinkError::from)
+    }
+
+    /// Connects to the destination of a definition that [`Self::put`] would accept, and stores nothing.
+    ///
+    /// # Errors
+    /// Fails if the definition is invalid. A failure to connect is a result, not an error.
+    pub async fn check_connection(&self, name: &str, sink: Sink) -> Result<SinkCheck, InvalidSinkError> {
+        let before = self.factory.cluster.roster().registry_entry(SINKS_SECTION, name).cloned();
+        let sink = self.validate_update(before.as_ref(), sink)?;
+        let prepared = self.factory.prepare(name, &sink)?;
+        let span = tracing::info_span!("sink_check", sink = name);
+        Ok(match self.factory.check_connection(prepared).instrument(span).await {
+            Ok(detail) => SinkCheck { ok: true, detail },
+            Err(outcome) => SinkCheck { ok: false, detail: outcome.error().unwrap_or_default().to_owned() },
+        })
+    }
+
+    /// Validates `sink` as the replacement of the stored entry `before`, and returns it with the stored secrets in
+    /// place of redacted ones.
+    fn validate_update(&self, before: Option<&Bytes>, sink: Sink) -> Result<Sink, InvalidSinkError> {
+        // If the stored secrets cannot be decrypted, the operator must supply all of them again.
+        let stored = before.and_then(parse_value::<SinkEntry>);
+        let sink = match stored.and_then(|entry| self.cipher.decrypt(entry.sink).ok()) {
+            Some(previous) => sink.with_secrets_from(&previous),
+            None => sink,
+        };
+        sink.check()?;
+        SinkEntry::check_type_change(before, &sink)?;
+        Ok(sink)
     }
 
     /// Checks that all nodes run a version that supports bridges.

@@ -25,7 +25,7 @@ use super::outcome::SendOutcome;
 use super::record::SinkRecord;
 use super::template::RecordTemplateError;
 use super::tls::{self, ServerSettingsError};
-use crate::destination::{BatchLimits, Destination, SendAttempt, send_async, with_timeout};
+use crate::destination::{BatchLimits, CheckResult, Destination, SendAttempt, send_async, with_timeout};
 use connection::PostgresConnection;
 use statement::TableMapping;
 
@@ -101,17 +101,19 @@ impl PostgresDestination {
         let open = self.connection.lock().take().filter(PostgresConnection::is_open);
         let mut connection = match open {
             Some(connection) => connection,
-            None => {
-                let (client, task) =
-                    self.connect().await.map_err(|error| SendOutcome::Unavailable(describe_error(&error)))?;
-                PostgresConnection::new(client, task, &self.mapping, timeout).await?
-            }
+            None => self.open_connection(timeout).await?,
         };
         let inserted = connection.insert(&self.mapping, records).await;
         if !matches!(inserted, Err(SendOutcome::Unavailable(_))) {
             *self.connection.lock() = Some(connection);
         }
         inserted
+    }
+
+    /// Connects, and reads the table's schema.
+    async fn open_connection(&self, timeout: Duration) -> Result<PostgresConnection, SendOutcome> {
+        let (client, task) = self.connect().await.map_err(|error| SendOutcome::Unavailable(describe_error(&error)))?;
+        PostgresConnection::new(client, task, &self.mapping, timeout).await
     }
 
     async fn connect(&self) -> Result<(Client, JoinSet<Result<(), Error>>), Error> {
@@ -137,6 +139,13 @@ impl Destination for PostgresDestination {
         send_async(
             async move { with_timeout(attempt.timeout, self.send_batch(&attempt.records, attempt.timeout)).await },
         )
+    }
+
+    fn check(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, CheckResult> {
+        Box::pin(with_timeout(timeout, async move {
+            self.open_connection(timeout).await?.check_insert().await?;
+            Ok("connected to PostgreSQL, and rows can be inserted into the table".to_owned())
+        }))
     }
 }
 

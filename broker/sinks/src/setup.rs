@@ -17,7 +17,7 @@ use super::bridge::{BridgeDefinitionError, BridgeDestination, LocalEndpoint, Rem
 use super::cipher::DecryptionError;
 use super::cloudevents::CloudEventSource;
 use super::definition::{Sink, SinkDefinitionError, SinkKind};
-use super::destination::{BatchLimits, Destination, SendAttempt, with_timeout};
+use super::destination::{BatchLimits, CheckResult, Destination, NOTHING_TO_CONNECT_TO, SendAttempt, with_timeout};
 use super::file::FileDestination;
 use super::format::RecordFormatter;
 use super::inbox::InboxBacklog;
@@ -284,6 +284,21 @@ impl SinkFactory {
             }
         };
         if outcome.error().is_some() { Err(SinkTestError::NotDelivered(outcome)) } else { Ok(()) }
+    }
+
+    /// Connects to the sink's destination from this node, without sending or storing anything.
+    pub async fn check_connection(&self, prepared: PreparedSink) -> CheckResult {
+        let limit = self.config.timeout;
+        match prepared {
+            PreparedSink::Send(target) => target.destination.check(limit).await,
+            PreparedSink::Bridge(remote) => with_timeout(limit, remote.check_connection()).await,
+            #[cfg(feature = "kafka")]
+            PreparedSink::KafkaSource(topics, _) => {
+                with_timeout(limit, topics.check_reachable()).await?;
+                Ok("connected to Kafka, and found all topics".to_owned())
+            }
+            PreparedSink::Pull => Ok(NOTHING_TO_CONNECT_TO.to_owned()),
+        }
     }
 
     fn cluster_id(&self) -> u64 {

@@ -27,7 +27,7 @@ use super::format::{EVENT_GRID_CONTENT_TYPE, FormattedRecord, RecordFormatter};
 use super::outcome::SendOutcome;
 use super::record::SinkRecord;
 use super::secret;
-use crate::destination::{BatchLimits, Destination, SendAttempt, send_blocking};
+use crate::destination::{BatchLimits, CheckResult, Destination, SendAttempt, check_blocking, send_blocking};
 
 /// Why a webhook has not granted permission to be called.
 #[derive(Debug, thiserror::Error)]
@@ -116,6 +116,13 @@ impl WebhookDestination {
             Err(error) if is_required => return Err(ValidationFailure::from_request_error(error)),
             Err(_) => return Ok(None),
         };
+        self.read_permission(&response)
+    }
+
+    /// Reads the permission from the response to an `OPTIONS` request. Returns the number of requests allowed per
+    /// minute, if there is a limit.
+    fn read_permission(&self, response: &Response<ureq::Body>) -> Result<Option<u32>, ValidationFailure> {
+        let is_required = self.format.sink.validation == WebhookValidation::Required;
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::trim);
         match header("webhook-allowed-origin") {
             Some(allowed) if allowed == "*" || allowed.eq_ignore_ascii_case(&self.origin) => {}
@@ -147,6 +154,21 @@ impl WebhookDestination {
             return Ok(());
         }
         Err(ValidationFailure::AwaitingManualValidation)
+    }
+
+    /// Checks that the server responds, with an `OPTIONS` request, which delivers nothing. This blocks.
+    fn check_reachable(&self) -> CheckResult {
+        let request = self.agent.options(self.url.expose()).header(ORIGIN_HEADER, &self.origin);
+        let response = request.call().map_err(|error| SendOutcome::unavailable(web::redact_url_in_error(error)))?;
+        let status = response.status();
+        // Any other error status is normal for a server that only handles POST.
+        if matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) {
+            return Err(SendOutcome::Unavailable(format!("the server responded with {status}")));
+        }
+        if self.format.sink.mode != SinkOutputMode::EventGrid {
+            self.read_permission(&response).map_err(SendOutcome::unavailable)?;
+        }
+        Ok(format!("the server is reachable: it responded to OPTIONS with {status}. No event was sent"))
     }
 
     /// Sends a batch whose first record has been sent `attempts` times before. This blocks.
@@ -222,6 +244,11 @@ impl Destination for WebhookDestination {
 
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
         send_blocking(move || self.send_batch(&attempt.records, attempt.earlier_attempts))
+    }
+
+    fn check(self: Arc<Self>, _timeout: Duration) -> BoxFuture<'static, CheckResult> {
+        // The agent has the same timeout.
+        check_blocking(move || self.check_reachable())
     }
 }
 

@@ -68,6 +68,7 @@ mod shared;
 mod shared_group_api;
 mod shared_queues;
 mod single_owner;
+mod sink_check;
 mod sink_placement;
 mod sinks;
 mod snapshot_install;

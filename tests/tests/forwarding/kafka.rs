@@ -8,7 +8,9 @@ use rollcall_tests::authority::TestCa;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{RunningProgram, clients_dir, command, run_successfully};
-use rollcall_tests::forwarding::{NumberedLoad, SINK_TIMEOUT, TestKafka, kill_node_of_sink, set_sink, wait_for_sink};
+use rollcall_tests::forwarding::{
+    NumberedLoad, SINK_TIMEOUT, TestKafka, check_sink, kill_node_of_sink, set_sink, wait_for_sink,
+};
 use rollcall_tests::receiver::WebhookReceiver;
 use rollcall_tests::wait::until;
 use serde_json::{Value, json};
@@ -170,7 +172,10 @@ async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password(
         json!({ "sasl": "oauthbearer", "username": null, "secret": "pooled", "sasl_extensions": { "logicalCluster": "lkc-1" } }),
         json!({ "sasl": "oauthbearer", "secret": "x", "token_url": provider.url, "scope": "kafka" }),
     ] {
-        set_sink(&cluster, "secure", merge_json(&sink, change.clone())).await;
+        let sink = merge_json(&sink, change.clone());
+        let (ok, detail) = check_sink(&cluster, "secure", &sink).await;
+        assert!(ok, "{change}: {detail}");
+        set_sink(&cluster, "secure", sink).await;
         request_test_delivery(&cluster, "secure").await.unwrap_or_else(|error| panic!("{change}: {error}"));
     }
     let request = &provider.calls()[0];
@@ -179,7 +184,10 @@ async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password(
         ("Basic YW5uOng=", &b"grant_type=client_credentials&scope=kafka"[..])
     );
 
-    set_sink(&cluster, "secure", merge_json(&sink, json!({ "sasl": "plain", "secret": "hunter2" }))).await;
+    let wrong_password = merge_json(&sink, json!({ "sasl": "plain", "secret": "hunter2" }));
+    let (ok, detail) = check_sink(&cluster, "secure", &wrong_password).await;
+    assert!(!ok && detail.contains("SASL authentication error") && !detail.contains("hunter2"), "{detail}");
+    set_sink(&cluster, "secure", wrong_password).await;
     publish(&cluster, &[("a", b"waits")]).await;
     let failing =
         wait_for_sink(&cluster, "secure", |sink| sink["last_error"].to_string().contains("SASL authentication error"))

@@ -12,7 +12,7 @@ use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{SINK_TIMEOUT, TestKafka, set_sink, wait_for_sink};
+use rollcall_tests::forwarding::{SINK_TIMEOUT, TestKafka, check_sink, set_sink, wait_for_sink};
 use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 
@@ -120,4 +120,22 @@ async fn source_does_not_replay_old_records_of_truncated_partition() {
     wait_for_sink(&cluster, "door", |sink| sink["position"]["offsets"]["t/0"] == 1).await;
     truncated.write(KAFKA_TOPIC, "k:new\n", &[]).await;
     assert_eq!(device.messages_before(b"new").await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_finds_a_missing_topic_and_does_not_create_it() {
+    let cluster = TestCluster::start(1).await;
+    let (_mock, kafka) = start_mock_kafka();
+    let sink = |topic: &str| json!({ "type": "kafka", "url": kafka.url(), "topic": topic, "messages": ["a"] });
+    let source = |topic: &str| json!({ "type": "kafka_source", "url": kafka.url(), "topic": "a", "topics": [topic] });
+    for (definition, expected) in [
+        (sink(KAFKA_TOPIC), true),
+        (sink("mqtt.${Topic}"), true),
+        (source(KAFKA_TOPIC), true),
+        (sink("never-created"), false),
+        (source("never-created"), false),
+    ] {
+        let (ok, detail) = check_sink(&cluster, "checked", &definition).await;
+        assert_eq!(ok, expected, "{definition}: {detail}");
+    }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{
-    NumberedLoad, SINK_TIMEOUT, TestPostgres, kill_node_of_sink, set_sink, wait_for_sink,
+    NumberedLoad, SINK_TIMEOUT, TestPostgres, check_sink, kill_node_of_sink, set_sink, wait_for_sink,
 };
 use rollcall_tests::wait::until;
 use serde_json::json;
@@ -59,10 +59,15 @@ async fn templates_fill_columns_over_tls_and_invalid_row_is_dead_lettered() {
         (json!({ "table": "nothing" }), "does not exist"),
         (json!({ "columns": columns }), "has no column Room"),
     ] {
-        set_sink(&cluster, "events", merge_json(&server, change)).await;
+        let sink = merge_json(&server, change);
+        let (ok, detail) = check_sink(&cluster, "events", &sink).await;
+        assert!(!ok && detail.contains(expected_error), "{detail}");
+        set_sink(&cluster, "events", sink).await;
         let refusal = request_test_delivery(&cluster, "events").await.expect_err(expected_error).to_string();
         assert!(refusal.contains(expected_error), "{refusal}");
     }
+    let (ok, detail) = check_sink(&cluster, "events", &merge_json(&server, json!({ "secret": "…" }))).await;
+    assert!(ok, "{detail}");
     let plain = format!("{}?sslmode=disable", postgres.url());
     set_sink(&cluster, "events", merge_json(&server, json!({ "client_id_prefix": "pump", "url": plain }))).await;
     let rooms = json!({ "table": "\"My Table\"", "columns": columns, "messages": ["rooms/#"], "ca": read_or_empty(postgres.ca_path()) });

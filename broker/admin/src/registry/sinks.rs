@@ -18,7 +18,7 @@ use rollcall_sinks::journal::{DEPTHS_SECTION, POSITIONS_SECTION, StoredContent, 
 use rollcall_sinks::messages::sink_client_id;
 use rollcall_sinks::permission::{WEBHOOK_PERMISSIONS_SECTION, WebhookPermission};
 use rollcall_sinks::progress::SinkProgress;
-use rollcall_sinks::{PutSinkError, SINKS_SECTION, SinkEntry, journal, redact_stored_outcome};
+use rollcall_sinks::{PutSinkError, SINKS_SECTION, SinkCheck, SinkEntry, journal, redact_stored_outcome};
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
@@ -167,14 +167,41 @@ pub async fn create_or_update_sink(
     ApiPath(name): ApiPath<String>,
     ApiJson(sink): ApiJson<Sink>,
 ) -> Result<StatusCode, Problem> {
-    if !is_valid_name(&name) {
-        return Err(Problem::bad_request("a sink's name has 1 to 64 of the characters a-z A-Z 0-9 . _ -"));
-    }
+    validate_sink_name(&name)?;
     match state.sink_manager()?.put(&name, sink).await {
         Ok(existed) => Ok(if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED }),
         Err(PutSinkError::Invalid(reason)) => Err(Problem::invalid(reason)),
         Err(PutSinkError::Refused(reason)) => Err(reason.into()),
     }
+}
+
+/// Tests a sink's definition: connects to its destination from this node, and saves nothing.
+///
+/// The body is that of a `PUT`, and `…` stands for the stored secret in the same way. No event or message is sent. The
+/// check takes at most `sinks.timeout`.
+#[utoipa::path(
+    post, operation_id = "check_sink", path = "/api/v1/sinks/{name}/check", tag = "events",
+    params(("name" = String, Path, description = "The name of the sink, which need not exist")),
+    request_body = Sink,
+    responses(
+        (status = 200, description = "The check has finished, and `ok` has its result", body = SinkCheck),
+        InvalidBody, NodeStarting,
+    )
+)]
+pub async fn check_sink_connection(
+    State(state): State<AdminState>,
+    ApiPath(name): ApiPath<String>,
+    ApiJson(sink): ApiJson<Sink>,
+) -> Result<Json<SinkCheck>, Problem> {
+    validate_sink_name(&name)?;
+    state.sink_manager()?.check_connection(&name, sink).await.map(Json).map_err(Problem::invalid)
+}
+
+fn validate_sink_name(name: &str) -> Result<(), Problem> {
+    if !is_valid_name(name) {
+        return Err(Problem::bad_request("a sink's name has 1 to 64 of the characters a-z A-Z 0-9 . _ -"));
+    }
+    Ok(())
 }
 
 /// Removes a sink with its position and its dead letters.

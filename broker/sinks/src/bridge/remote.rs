@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use rollcall_outbound::dial::{OutboundStream, dial};
 use rollcall_proto::codec::{self, Decoder};
-use rollcall_proto::packet::{ConnAck, Connect, Packet, Version};
-use rollcall_proto::properties::ConnectProperties;
+use rollcall_proto::packet::{ConnAck, Connect, Disconnect, Packet, Version};
+use rollcall_proto::properties::{ConnectProperties, DisconnectProperties};
 use rollcall_proto::reason::ReasonCode;
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -19,6 +19,8 @@ use super::mapping::TopicMapping;
 use super::notification::StateNotification;
 use super::path::{self, BridgeHop};
 use crate::definition::{BridgeProtocolVersion, Sink};
+use crate::destination::CheckResult;
+use crate::outcome::SendOutcome;
 use crate::tls;
 
 pub const KEEP_ALIVE_SECS: u16 = 30;
@@ -104,6 +106,18 @@ impl RemoteBroker {
         self.connect.properties.session_expiry = None;
         self.connect.will = None;
         self
+    }
+
+    /// Connects with a separate clean session, and disconnects again.
+    pub(crate) async fn check_connection(self) -> CheckResult {
+        let mut connection = self.for_test().connect().await.map_err(SendOutcome::unavailable)?;
+        let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+        let mut buffer = BytesMut::new();
+        codec::encode(&Packet::Disconnect(disconnect.into()), connection.version, &mut buffer)
+            .map_err(SendOutcome::unavailable)?;
+        connection.stream.write_all_buf(&mut buffer).await.map_err(SendOutcome::unavailable)?;
+        connection.stream.flush().await.map_err(SendOutcome::unavailable)?;
+        Ok(format!("the other broker accepted the connection with MQTT {}", connection.version.name()))
     }
 
     /// Connects to the first address that accepts the connection.

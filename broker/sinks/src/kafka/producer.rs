@@ -25,7 +25,7 @@ use super::publisher::originates_from_topic;
 use super::token::TokenRefresher;
 use crate::cloudevents::format_rfc3339;
 use crate::definition::KafkaCompression;
-use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
+use crate::destination::{BatchLimits, CheckResult, Destination, SendAttempt, send_async};
 use crate::format::{FormattedRecord, RecordFormatter};
 use crate::outcome::{SendOutcome, with_sensitive_details};
 use crate::record::SinkRecord;
@@ -309,6 +309,11 @@ impl Destination for KafkaDestination {
 
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
         send_async(async move { self.send_batch(&attempt.records, attempt.timeout).await })
+    }
+
+    fn check(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, CheckResult> {
+        let fixed_topic = (!self.topic.has_variables()).then(|| self.topic.render_example());
+        Box::pin(self.settings.clone().check_connection(fixed_topic, timeout))
     }
 }
 

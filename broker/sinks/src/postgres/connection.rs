@@ -115,25 +115,30 @@ impl PostgresConnection {
         let reason = describe_insert_error(error);
         Ok(if has_class(error, &ROW_ERROR_CLASSES) {
             SendOutcome::Rejected(reason)
-        } else if self.statement_fails(&self.statement.insert_sql, &[]).await? {
+        } else if self.dry_run(&self.statement.insert_sql, &[]).await?.is_some() {
             // It fails even without rows.
             SendOutcome::Unavailable(reason)
-        } else if self.statement_fails(&self.statement.cast_sql, records).await? {
+        } else if self.dry_run(&self.statement.cast_sql, records).await?.is_some() {
             SendOutcome::Rejected(reason)
         } else {
             SendOutcome::Unclassified(reason)
         })
     }
 
-    /// Runs a statement in a transaction that is rolled back, and returns whether it failed.
-    async fn statement_fails(&self, statement: &str, records: &[Arc<SinkRecord>]) -> Result<bool, SendOutcome> {
+    /// Checks the permission to insert, with an INSERT of no rows that is rolled back.
+    pub async fn check_insert(&self) -> Result<(), SendOutcome> {
+        self.dry_run(&self.statement.insert_sql, &[]).await?.map_or(Ok(()), |error| Err(to_unavailable(error)))
+    }
+
+    /// Runs a statement in a transaction that is rolled back, and returns its error if it failed.
+    async fn dry_run(&self, statement: &str, records: &[Arc<SinkRecord>]) -> Result<Option<Error>, SendOutcome> {
         let parameters = self.statement.parameters(records)?;
         self.client.batch_execute(&self.begin_sql).await.map_err(to_unavailable)?;
         let result = self.execute(statement, &parameters).await;
         self.client.batch_execute("ROLLBACK").await.map_err(to_unavailable)?;
         match result {
             Err(error) if is_server_error(&error) => Err(to_unavailable(error)),
-            result => Ok(result.is_err()),
+            result => Ok(result.err()),
         }
     }
 }
