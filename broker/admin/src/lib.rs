@@ -205,6 +205,7 @@ fn shared_group_routes() -> ApiRoutes {
 fn access_control_routes() -> ApiRoutes {
     ApiRoutes::new()
         .route(Viewer, routes!(access_check::check_access))
+        .route(Viewer, routes!(registry::access_settings::get_access_settings))
         .route(Viewer, routes!(dry_run::preview_access_change_disconnects))
         .route(Viewer, routes!(access::list_users))
         .route(Viewer, routes!(access::get_user))

@@ -4,6 +4,7 @@
 
 pub(super) mod access;
 pub(super) mod access_check;
+pub(super) mod access_settings;
 pub(super) mod ca_certificates;
 pub(super) mod clients;
 pub(super) mod device_certificates;

@@ -1,6 +1,5 @@
 //! The state that all admin API handlers share.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,6 +22,7 @@ use super::audit::journal::AuditJournal;
 use super::auth::credentials::AdminCredentials;
 use super::presence::PresenceQueries;
 use super::problem::Problem;
+use super::registry::access_settings::AccessSettings;
 use super::reloader::ConfigReloader;
 use super::signin::oidc::OidcProvider;
 use super::warnings::{self, ClusterWarning};
@@ -72,8 +72,8 @@ pub struct AdminState {
     pub(super) max_message_bytes: u64,
     /// Warnings about the effective configuration.
     pub(super) config_warnings: Arc<ArcSwap<Vec<ClusterWarning>>>,
-    /// Whether `access.default` is `allow`.
-    allows_by_default: Arc<AtomicBool>,
+    /// The access settings of the effective configuration.
+    pub(super) access_settings: Arc<ArcSwap<AccessSettings>>,
     /// Serves the consumers of pull sinks.
     pub(super) pull: Arc<PullService>,
     /// How long recent activity samples are kept (`http.history_retention`).
@@ -112,7 +112,7 @@ impl AdminState {
             event_node_format: config.events.node_format,
             max_message_bytes: config.inbox.max_bytes,
             config_warnings: Arc::new(ArcSwap::from_pointee(collect_and_log_config_warnings(config))),
-            allows_by_default: Arc::new(AtomicBool::new(config.access.default == AccessDefault::Allow)),
+            access_settings: Arc::new(ArcSwap::from_pointee(AccessSettings::new(config))),
             pull: Arc::new(PullService::new(config)),
             history_retention: config.http.history_retention,
             grafana_url: config
@@ -143,7 +143,7 @@ impl AdminState {
     }
 
     /// Applies the admin API's reloadable settings: credentials, OIDC provider, configuration warnings and
-    /// `access.default`.
+    /// access settings.
     ///
     /// # Errors
     /// If the API keys cannot be loaded. Nothing is changed in that case.
@@ -151,7 +151,7 @@ impl AdminState {
         self.credentials.store(Arc::new(AdminCredentials::new(&config.http)?));
         self.oidc_provider.store(oidc_provider_from_config(&config.http).map(Arc::new));
         self.config_warnings.store(Arc::new(collect_and_log_config_warnings(config)));
-        self.allows_by_default.store(config.access.default == AccessDefault::Allow, Ordering::Relaxed);
+        self.access_settings.store(Arc::new(AccessSettings::new(config)));
         Ok(())
     }
 
@@ -186,7 +186,7 @@ impl AdminState {
 
     /// Returns whether MQTT clients may do what no policy covers (`access.default` is `allow`).
     pub(super) fn is_access_allowed_by_default(&self) -> bool {
-        self.allows_by_default.load(Ordering::Relaxed)
+        self.access_settings.load().default == AccessDefault::Allow
     }
 
     pub(super) fn reloader(&self) -> Result<&Arc<ConfigReloader>, Problem> {

@@ -28,6 +28,29 @@ async fn start_with_second_listener(count: u16, settings: &[&str]) -> TestCluste
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn access_settings_show_what_each_listener_applies_without_secrets() {
+    let settings = [
+        "access.jwt.secret=0123456789abcdef0123456789abcdef",
+        "listeners.second.anonymous=false",
+        "listeners.second.dialect=alibaba",
+        "listeners.second.authentication=password,sas",
+    ];
+    let cluster = start_with_second_listener(1, &settings).await;
+    let settings = cluster.nodes[0].api().get("access/settings").await.expect("failed to get access settings");
+    assert_eq!(json!([settings["default"], settings["anonymous"]]), json!(["allow", true]));
+    let listeners = settings["listeners"].as_array().expect("listeners is not an array").iter();
+    let summaries: Vec<_> = listeners
+        .map(|listener| ["name", "bind", "anonymous", "default", "authentication"].map(|field| &listener[field]))
+        .collect();
+    let expected = json!([
+        ["second", second_listener_address(&cluster, 0), false, "deny", ["password"]],
+        ["tcp", cluster.nodes[0].mqtt(), true, "allow", ["password", "jwt"]],
+    ]);
+    assert_eq!(json!(summaries), expected);
+    assert!(!settings.to_string().contains("0123456789abcdef"), "{settings}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listener_files_override_shared_files_and_changes_reach_every_node() {
     let machine = LegacyHost::new();
     for (file, text) in [

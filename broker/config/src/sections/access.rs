@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rollcall_outbound::SecretUrl;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::SecretString;
 use crate::key::config_section;
@@ -181,7 +181,8 @@ config_section! {
 }
 
 /// The authorization decision if no policy matches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AccessDefault {
     Allow,
@@ -189,7 +190,8 @@ pub enum AccessDefault {
 }
 
 /// What happens after a denied publish if MQTT cannot report the denial to the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum DenyAction {
     Disconnect,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{AccessSection, RateLimits};
 use crate::keep_alive::KeepAliveGrace;
@@ -202,7 +202,8 @@ config_section! {
 }
 
 /// The transport of a listener.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ListenerType {
     Tcp,
@@ -219,7 +220,8 @@ impl ListenerType {
 }
 
 /// The variant of MQTT that a listener speaks: the standard, or that of a cloud's IoT platform.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ListenerDialect {
     Standard,
@@ -238,7 +240,8 @@ pub enum ProxyProtocol {
 }
 
 /// A way to authenticate clients that a listener can enable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum AuthenticationMethod {
     Password,
@@ -248,7 +251,8 @@ pub enum AuthenticationMethod {
 }
 
 /// How a listener that allows anonymous clients treats a username that no authentication method knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum UnknownUsernameAction {
     Anonymous,
@@ -281,7 +285,8 @@ pub enum RateLimitAction {
 }
 
 /// Whether a TLS listener requests or requires client certificates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ClientAuth {
     None,
