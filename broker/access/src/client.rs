@@ -55,7 +55,6 @@ pub struct CertificateRequirement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[cfg_attr(feature = "openapi", schema(as = Client))]
 pub struct ClientDefinition {
     #[serde(default)]
     pub state: ClientState,

@@ -166,6 +166,7 @@ fn last_forwarded_address(headers: &HeaderMap) -> Option<String> {
 #[into_params(parameter_in = Query)]
 pub(super) struct AuditQuery {
     /// The page size: 1 to 1000, 100 by default.
+    #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<u64>,

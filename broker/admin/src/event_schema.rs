@@ -4,17 +4,7 @@ use rollcall_core::events::EventJson;
 use serde_json::{Value, json};
 use utoipa::{PartialSchema as _, ToSchema as _};
 
-/// For each schema of a lifecycle event, the values that its `event` field can have.
-const EVENT_NAMES_BY_SCHEMA: &[(&str, &[&str])] = &[
-    ("ConnectedShape", &["client.connected"]),
-    ("DisconnectedShape", &["client.disconnected"]),
-    ("SubscriptionShape", &["client.subscribed", "client.unsubscribed"]),
-    ("CertificateShape", &["certificate.registered", "certificate.changed", "certificate.rejected"]),
-    ("ClientShape", &["client.updated", "client.deleted"]),
-    ("OnlineShape", &["client.online"]),
-    ("OfflineShape", &["client.offline"]),
-    ("UnknownShape", &["unknown"]),
-];
+use crate::openapi::events::EVENT_NAMES_BY_SCHEMA;
 
 /// Builds the JSON Schema from the OpenAPI schemas of the events.
 pub fn lifecycle_event_json_schema() -> Value {

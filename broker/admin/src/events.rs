@@ -24,7 +24,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{extract::ApiQuery, paging, problem::Problem, state::AdminState};
+use crate::openapi::enums::{DisconnectReasonName, EventName};
+use crate::openapi::events::event_names;
 use crate::query_time::QueryClock;
+use crate::reasons::parse_reason;
 use crate::responses::BadRequest;
 use stream::{SseEventStream, StreamEnd, event_stream_response};
 use time_range::{EventTimeRange, SeqBounds};
@@ -52,6 +55,7 @@ pub(super) struct EventsQuery {
     /// Only events at or before this time. A stream then finishes with an event of the type `end`.
     until: Option<String>,
     /// The page size: 1 to 10000, 100 by default. It does not apply to streams.
+    #[param(minimum = 1, maximum = 10000)]
     limit: Option<usize>,
     /// Start at the newest event. Send `next` as `before` to get the next page.
     #[serde(default)]
@@ -59,12 +63,24 @@ pub(super) struct EventsQuery {
     /// Only events about this client id.
     clientid: Option<String>,
     /// Only events with this name, such as `client.disconnected`.
+    #[param(value_type = Option<EventName>, inline)]
     event: Option<String>,
     /// Only `client.disconnected` and `client.offline` events with this reason.
+    #[param(value_type = Option<DisconnectReasonName>, inline)]
     reason: Option<String>,
 }
 
 impl EventsQuery {
+    /// Fails with 400 if `event` or `reason` is unknown, because an empty list would hide the typo.
+    fn validate_names(&self) -> Result<(), Problem> {
+        self.reason.as_deref().map(parse_reason).transpose()?;
+        if let Some(name) = self.event.as_deref().filter(|name| !event_names().any(|known| known == *name)) {
+            let names = event_names().collect::<Vec<_>>().join(", ");
+            return Err(Problem::bad_request(format!("event={name}: there is no such event; there are {names}")));
+        }
+        Ok(())
+    }
+
     fn time_range(&self, clock: QueryClock) -> Result<EventTimeRange, Problem> {
         let since_ms = clock.parse_optional("since", self.since.as_deref())?;
         let until_ms = clock.parse_optional("until", self.until.as_deref())?;
@@ -138,6 +154,7 @@ pub(super) async fn list_or_stream_events(
     headers: HeaderMap,
     ApiQuery(query): ApiQuery<EventsQuery>,
 ) -> Result<Response, Problem> {
+    query.validate_names()?;
     let limit = paging::page_size_or_default(query.limit, MAX_EVENTS_PER_PAGE)?;
     let cluster = state.cluster()?.clone();
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();

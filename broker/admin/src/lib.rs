@@ -101,7 +101,7 @@ pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
         state.static_files,
     );
     let (routes, document, roles) = routes.into_parts();
-    let document: Arc<str> = document.to_json().unwrap_or_default().into();
+    let document: Arc<str> = openapi::to_normalized_json(&document).into();
     routes
         .fallback(async |uri: Uri| Problem::unknown_route(uri.path()))
         .method_not_allowed_fallback(async |method: Method, uri: Uri| {

@@ -1,5 +1,9 @@
 //! Builds and serves the OpenAPI document.
 
+pub(crate) mod enums;
+pub(crate) mod events;
+mod schemas;
+
 use std::sync::Arc;
 
 use axum::{
@@ -7,8 +11,9 @@ use axum::{
     http::{Method, header},
     response::IntoResponse,
 };
+use serde_json::json;
 use utoipa::{
-    OpenApi,
+    IntoResponses as _, OpenApi,
     openapi::{
         Components, ContentBuilder, Info, OpenApiBuilder, PathItem, Ref, RefOr, Response,
         path::Operation,
@@ -17,8 +22,9 @@ use utoipa::{
 };
 
 use super::{
-    auth::role::Role,
+    auth::role::{Role, is_safe_method},
     problem::{PROBLEM_CONTENT_TYPE, Problem},
+    responses::{BadRequest, BodyNotJson, BodyTooLarge, CrossSiteRequest, InternalError, InvalidBody},
     routes::RequiredRolesByRoute,
 };
 
@@ -65,6 +71,33 @@ pub(super) fn add_token_requirement_and_auth_errors(
     }
 }
 
+/// Adds the errors that the extractors and the middleware can cause, unless an operation describes them itself.
+pub(super) fn add_implied_errors(document: &mut utoipa::openapi::OpenApi) {
+    for (path, item) in &mut document.paths.paths {
+        for (method, operation) in operations_with_methods(item) {
+            let mut implied = Vec::new();
+            if operation.parameters.as_ref().is_some_and(|parameters| !parameters.is_empty()) {
+                implied.push(BadRequest::responses());
+            }
+            if let Some(body) = &operation.request_body {
+                implied.extend([BadRequest::responses(), BodyTooLarge::responses()]);
+                if body.content.contains_key("application/json") {
+                    implied.extend([BodyNotJson::responses(), InvalidBody::responses()]);
+                }
+            }
+            if !is_safe_method(&method) {
+                implied.push(CrossSiteRequest::responses());
+            }
+            if path.starts_with("/api/") {
+                implied.push(InternalError::responses());
+            }
+            for (status, response) in implied.into_iter().flatten() {
+                operation.responses.responses.entry(status).or_insert(response);
+            }
+        }
+    }
+}
+
 /// Gives every 4xx and 5xx response the [`Problem`] body, so that routes only declare a status and a description.
 pub(super) fn add_problem_schema_to_error_responses(document: &mut utoipa::openapi::OpenApi) {
     let problem = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
@@ -77,6 +110,17 @@ pub(super) fn add_problem_schema_to_error_responses(document: &mut utoipa::opena
             }
         }
     }
+}
+
+/// Serializes the document, with its schemas rewritten for validators and client generators.
+pub(super) fn to_normalized_json(document: &utoipa::openapi::OpenApi) -> String {
+    let mut document = json!(document);
+    events::add_enums_and_discriminator(&mut document["components"]["schemas"]);
+    schemas::reference_list_items(&mut document["components"]["schemas"]);
+    schemas::merge_flattened_structs(&mut document);
+    schemas::open_free_form_objects(&mut document);
+    schemas::mark_files_as_binary(&mut document);
+    document.to_string()
 }
 
 /// Iterates over the OpenAPI operations of one path, with their HTTP methods.

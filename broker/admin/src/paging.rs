@@ -15,6 +15,7 @@ pub(super) const MAX_PAGE_SIZE: usize = 1_000;
 #[into_params(parameter_in = Query)]
 pub struct ListQuery {
     /// The page size: 1 to 1000, 100 by default.
+    #[param(minimum = 1, maximum = 1000)]
     pub limit: Option<usize>,
     /// The `next` of the previous page.
     pub cursor: Option<String>,
@@ -29,6 +30,7 @@ pub struct ListQuery {
 #[into_params(parameter_in = Query)]
 pub struct LimitAndCursorQuery {
     /// The page size: 1 to 1000, 100 by default.
+    #[param(minimum = 1, maximum = 1000)]
     pub(super) limit: Option<usize>,
     /// The `next` of the previous page.
     pub(super) cursor: Option<String>,

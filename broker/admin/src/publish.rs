@@ -44,6 +44,7 @@ pub struct PublishRequest {
     encoding: PayloadEncoding,
     /// 0, 1 or 2; 1 by default.
     #[serde(default = "default_qos")]
+    #[schema(maximum = 2)]
     qos: u8,
     /// Whether to retain the message for later subscribers. An empty payload clears the retained message.
     #[serde(default)]

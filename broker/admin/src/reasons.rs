@@ -7,13 +7,16 @@ use rollcall_proto::reason::DisconnectReason;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::openapi::enums::DisconnectReasonName;
+use crate::problem::Problem;
+
 /// The explanation of a disconnect reason, and its remedy. The texts use backticks for code.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Remedy)]
 pub struct DisconnectReasonExplanation {
     /// The `reason` of the event.
     #[serde(serialize_with = "serialize_reason")]
-    #[schema(value_type = String)]
+    #[schema(value_type = DisconnectReasonName)]
     reason: DisconnectReason,
     /// Whether this item applies to events with a `detail`. Another item with the same reason then applies to those
     /// without.
@@ -155,6 +158,14 @@ pub struct DisconnectReasonList {
     items: &'static [DisconnectReasonExplanation],
     /// Always null: the whole list is on one page.
     next: Option<String>,
+}
+
+/// Parses the query parameter `reason`. An unknown one is a 400 error that lists the valid ones.
+pub(crate) fn parse_reason(name: &str) -> Result<DisconnectReason, Problem> {
+    DisconnectReason::from_name(name).ok_or_else(|| {
+        let names: Vec<_> = DisconnectReason::ALL.iter().map(|reason| reason.as_str()).collect();
+        Problem::bad_request(format!("reason={name}: there is no such reason; there are {}", names.join(", ")))
+    })
 }
 
 /// Lists the disconnect reasons, with the cause and the remedy of each.

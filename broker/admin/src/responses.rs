@@ -24,6 +24,7 @@ macro_rules! error_responses {
 
 error_responses! {
     BadRequest = (400, "The request is malformed, or a parameter is missing, unknown or invalid");
+    CrossSiteRequest = (403, "The request comes from a page of another site");
     NotFound = (404, "The resource that the path names does not exist");
     ConcurrentChange = (409, "The entry was changed concurrently; try again");
     StateConflict = (409, "The cluster rejects the change in its current state");
@@ -32,6 +33,7 @@ error_responses! {
     BodyTooLarge = (413, "The request body is too large");
     BodyNotJson = (415, "The request body was not sent as application/json");
     InvalidBody = (422, "A field in the request body is missing, unknown or invalid");
+    InternalError = (500, "An unexpected failure, such as stored data that cannot be read");
     NodeStarting = (503, "The node is still starting");
     HistoryUnavailable = (503, "The node is still starting or loading its presence history, or has too many queries");
     ClusterUnavailable = (503, "The node is still starting, or the cluster did not complete the request in time");

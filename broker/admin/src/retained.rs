@@ -36,6 +36,7 @@ pub(super) struct ListRetainedQuery {
     /// Only topics that match this filter. By default all topics, except those that begin with `$`.
     filter: Option<String>,
     /// The page size: 1 to 1000, 100 by default.
+    #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<String>,

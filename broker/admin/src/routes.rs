@@ -1,11 +1,11 @@
 //! A router builder that makes every route declare the role that it requires.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Router;
 use axum::http::Method;
 use axum::routing::MethodRouter;
-use utoipa::openapi::OpenApi;
+use utoipa::openapi::{OpenApi, RefOr, Schema};
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
 use crate::auth::role::Role;
@@ -17,6 +17,8 @@ use crate::{AdminState, openapi};
 pub struct ApiRoutes {
     router: OpenApiRouter<AdminState>,
     roles: RequiredRolesByRoute,
+    /// The schemas that the routes use, each with its name. A name is repeated for each use.
+    schemas: Vec<(String, RefOr<Schema>)>,
 }
 
 /// For each route of the admin API, the role that each of its HTTP methods requires. The role is `None` for a public
@@ -45,6 +47,7 @@ impl ApiRoutes {
             let methods = openapi::operations_with_methods(item).map(|(method, _)| (method, role));
             self.roles.0.entry(path.clone()).or_default().extend(methods);
         }
+        self.schemas.append(&mut routes.0);
         self.router = self.router.routes(routes);
         self
     }
@@ -72,16 +75,27 @@ impl ApiRoutes {
         for (path, methods) in other.roles.0 {
             self.roles.0.entry(path).or_default().extend(methods);
         }
+        self.schemas.extend(other.schemas);
         self.router = self.router.merge(other.router);
         self
+    }
+
+    /// Returns the names that different schemas share among these routes and the built-in ones. The OpenAPI document
+    /// would silently keep only one schema for each.
+    pub fn schema_name_collisions(self) -> BTreeSet<String> {
+        let schemas = crate::openapi_documented_routes(self).schemas;
+        let kept: BTreeMap<_, _> = schemas.iter().map(|(name, schema)| (name, schema)).collect();
+        schemas.iter().filter(|(name, schema)| kept[name] != schema).map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns the router, the finished OpenAPI document and the required roles.
     pub(crate) fn into_parts(self) -> (Router<AdminState>, OpenApi, RequiredRolesByRoute) {
         let (router, mut document) =
             OpenApiRouter::with_openapi(openapi::document_without_routes()).merge(self.router).split_for_parts();
+        document.components.get_or_insert_default().schemas.extend(self.schemas);
         openapi::add_token_requirement_and_auth_errors(&mut document, &self.roles);
-        // After the security, so that 401 and 403 get a body too.
+        openapi::add_implied_errors(&mut document);
+        // Last, so that the errors that were just added get a body too.
         openapi::add_problem_schema_to_error_responses(&mut document);
         (router, document, self.roles)
     }

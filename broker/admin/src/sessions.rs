@@ -51,6 +51,7 @@ pub(super) struct ListSessionsQuery {
     #[serde(default)]
     descending: bool,
     /// The page size: 1 to 1000, 100 by default.
+    #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<String>,
@@ -109,6 +110,7 @@ pub struct SessionView {
     disconnected_at: Option<u64>,
     /// The `reason` of the client's last `client.disconnected` event. Null while it is connected, or if that event is
     /// no longer stored. It may also be null shortly after the node has started, until it has indexed its events.
+    #[schema(value_type = Option<crate::openapi::enums::DisconnectReasonName>)]
     disconnect_reason: Option<&'static str>,
     /// The `detail` of the client's last `client.disconnected` event.
     disconnect_detail: Option<String>,

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
+
 use super::value_type::ValueType;
 
 /// Stands for the name of a listener or a bridge in the names of keys and sections.
@@ -187,13 +189,16 @@ pub(crate) fn replace_leaf(name: &str, leaf: &str) -> String {
 }
 
 /// When a changed value takes effect on a running node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
 pub enum ReloadBehavior {
     /// At the next restart.
     Restart,
     /// At the next reload. Settings of connections only apply to new connections.
     Reload,
     /// Never: the value is only used to form the cluster, and is changed through the admin API afterwards.
+    #[serde(rename = "over HTTP")]
     Bootstrap,
 }
 

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use serde_json::Value;
 
+use super::key::ReloadBehavior;
 use super::resolve::{EffectiveConfig, ResolvedSetting};
 use super::source::ValueOrigin;
 use super::table::sections;
@@ -21,8 +22,7 @@ pub struct SettingView {
     is_default: bool,
     /// Where the value comes from: `default`, a file with a line number, `env` and a variable, or `--set`.
     origin: String,
-    /// When a changed value takes effect on a running node: `restart`, `reload`, or `over HTTP`.
-    change: &'static str,
+    change: ReloadBehavior,
     /// The key's description.
     about: &'static str,
     /// The key's current name, if `key` is its former name. The list has an entry with the same value for each.
@@ -75,7 +75,7 @@ impl SettingView {
             default: key.default,
             is_default: *origin == ValueOrigin::Default,
             origin: origin.to_string(),
-            change: key.reload_behavior.as_str(),
+            change: key.reload_behavior,
             about: key.description,
             replaced_by: None,
         }

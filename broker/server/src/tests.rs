@@ -1,5 +1,7 @@
 //! Tests of the OpenAPI document with the routes of all crates.
 
+use std::collections::BTreeSet;
+
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use rollcall_admin::AdminState;
@@ -53,11 +55,43 @@ async fn openapi_document_describes_every_route_and_its_errors() {
     }
 }
 
-/// Checks that two state types from different crates both appear in the document. Schemas with the same name would
-/// overwrite each other.
+#[test]
+fn no_two_schemas_share_a_name() {
+    assert_eq!(AlibabaPlugin::default().api_routes().schema_name_collisions(), BTreeSet::new());
+}
+
 #[tokio::test]
-async fn cluster_state_and_upgrade_state_have_separate_schemas() {
-    let schemas = &openapi_document().await["components"]["schemas"];
-    assert_eq!(schemas["ConditionState"]["enum"][0], "serving");
-    assert_eq!(schemas["State"]["enum"][0], "told");
+async fn operation_ids_are_unique() {
+    let document = openapi_document().await;
+    let mut ids = BTreeSet::new();
+    for operation in operations(&document) {
+        assert!(ids.insert(operation["operationId"].as_str().unwrap()), "{} is repeated", operation["operationId"]);
+    }
+}
+
+/// utoipa does not register the types of parameters, so a `$ref` would be dangling or name an unrelated schema.
+#[tokio::test]
+async fn parameter_schemas_are_inline() {
+    for operation in operations(&openapi_document().await) {
+        let parameters = operation["parameters"].to_string();
+        assert!(!parameters.contains("$ref"), "add `inline` to the parameter: {parameters}");
+    }
+}
+
+#[tokio::test]
+async fn every_reference_resolves_and_no_all_of_remains() {
+    let document = openapi_document().await;
+    let mut values = vec![&document];
+    while let Some(value) = values.pop() {
+        if let Some(target) = value["$ref"].as_str() {
+            assert!(document.pointer(target.trim_start_matches('#')).is_some(), "{target} does not exist");
+        }
+        assert!(value.get("allOf").is_none(), "{value}");
+        values.extend(value.as_array().into_iter().flatten());
+        values.extend(value.as_object().into_iter().flat_map(|fields| fields.values()));
+    }
+}
+
+fn operations(document: &Value) -> impl Iterator<Item = &Value> {
+    document["paths"].as_object().unwrap().values().flat_map(|item| item.as_object().unwrap().values())
 }

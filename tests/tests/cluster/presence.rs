@@ -105,6 +105,8 @@ async fn invalid_queries_and_groups_are_rejected_with_their_cause() {
         ("presence?at=9000-01-01T00:00:00Z", 400, "in the future"),
         ("presence?at=yesterday", 400, "give a time"),
         ("presence?reason=takenover", 400, "takeovered"),
+        ("events?reason=takenover", 400, "takeovered"),
+        ("events?event=client.disconected", 400, "client.disconnected"),
         ("presence?group=none", 400, "no such group"),
         ("presence?offline_for=5", 400, "give a duration"),
         ("presence/a/history?since=1s&until=2s", 400, "is after until"),

@@ -16,11 +16,19 @@ use crate::state::AdminState;
 pub struct UndecidedWriteOutcome {
     /// The number of the change.
     change: u32,
-    /// `undecided`, `made`, `not_made` or `unknown`. If it is `unknown`, read the affected resource to see whether the
-    /// change was made.
-    state: &'static str,
+    state: ChangeState,
     /// A human-readable explanation of `state`.
     detail: String,
+}
+
+/// Whether a change was made. If it is `unknown`, read the affected resource to find out.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ChangeState {
+    Undecided,
+    Made,
+    NotMade,
+    Unknown,
 }
 
 /// Returns whether a write took effect that was still undecided when its request failed with 503 and a change number.
@@ -43,11 +51,13 @@ pub async fn get_undecided_write_outcome(
         Problem::not_found(reason)
     };
     let (state, detail) = match state.cluster()?.change_status(change).ok_or_else(not_found)? {
-        ChangeStatus::Pending => ("undecided", "the cluster may still make the change".into()),
-        ChangeStatus::Applied => ("made", "the change was made".into()),
-        ChangeStatus::Rejected(reason) => ("not_made", format!("the change was not made, and will not be: {reason}")),
+        ChangeStatus::Pending => (ChangeState::Undecided, "the cluster may still make the change".into()),
+        ChangeStatus::Applied => (ChangeState::Made, "the change was made".into()),
+        ChangeStatus::Rejected(reason) => {
+            (ChangeState::NotMade, format!("the change was not made, and will not be: {reason}"))
+        }
         ChangeStatus::Unknown => (
-            "unknown",
+            ChangeState::Unknown,
             "this node was declared down before it learned the outcome: check whether the change was made".into(),
         ),
     };

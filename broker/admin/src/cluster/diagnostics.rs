@@ -13,6 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::nodes::node_id_by_name;
 use crate::extract::{ApiPath, ApiQuery};
+use crate::openapi::enums::LogLevelName;
 use crate::problem::Problem;
 use crate::responses::{BadRequest, NotFound};
 use crate::state::AdminState;
@@ -29,11 +30,13 @@ fn node_id_unless_local(state: &AdminState, name: &str) -> Result<Option<NodeId>
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct NodeLogQuery {
-    /// Only lines of at least this severity: `error`, `warn`, `info`, `debug` or `trace`.
+    /// Only lines of at least this severity.
+    #[param(value_type = Option<LogLevelName>, inline)]
     level: Option<String>,
     /// Only lines that contain this text. Case-insensitive.
     search: Option<String>,
     /// How many of the newest lines to return: 1 to 5000, 100 by default.
+    #[param(minimum = 1, maximum = 5000)]
     limit: Option<usize>,
 }
 
@@ -52,7 +55,7 @@ pub struct LogLineList {
 pub struct LogLine {
     /// When the line was logged, in milliseconds since the Unix epoch.
     at: u64,
-    /// `error`, `warn`, `info`, `debug` or `trace`.
+    #[schema(value_type = LogLevelName)]
     level: String,
     /// The module that logged the line, or `audit` for requests that may change something.
     target: String,

@@ -33,8 +33,7 @@ pub struct NodeView {
     name: String,
     /// A random id in hexadecimal, which the node keeps on its disk.
     id: String,
-    /// `up`, `draining`, `stopped` or `down`.
-    state: &'static str,
+    state: NodeStatus,
     /// When the node entered this state, in milliseconds since the Unix epoch.
     since: u64,
     /// Since when the responding node has had no response from this node, in milliseconds since the Unix epoch. While
@@ -64,7 +63,7 @@ impl NodeView {
         Self {
             name: node.name.clone(),
             id: format!("{:016x}", node.id),
-            state: node_state_name(node.state()),
+            state: node.state().into(),
             since: node.state_since_ms,
             silent_since: silence.map(wall_ms_ago),
             epoch: node.epoch,
@@ -79,12 +78,24 @@ impl NodeView {
     }
 }
 
-fn node_state_name(state: NodeState) -> &'static str {
-    match state {
-        NodeState::Up => "up",
-        NodeState::Draining => "draining",
-        NodeState::Stopped => "stopped",
-        NodeState::Down | NodeState::Unspecified => "down",
+/// Whether a node serves clients.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeStatus {
+    Up,
+    Draining,
+    Stopped,
+    Down,
+}
+
+impl From<NodeState> for NodeStatus {
+    fn from(state: NodeState) -> Self {
+        match state {
+            NodeState::Up => Self::Up,
+            NodeState::Draining => Self::Draining,
+            NodeState::Stopped => Self::Stopped,
+            NodeState::Down | NodeState::Unspecified => Self::Down,
+        }
     }
 }
 
@@ -178,6 +189,7 @@ pub struct RebalanceResponse {
     responses(
         (status = 202, description = "Clients are being moved", body = RebalanceResponse),
         (status = 503, description = "A node cannot be reached"),
+        StateConflict,
     )
 )]
 pub async fn rebalance_clients(

@@ -249,7 +249,10 @@ pub(crate) async fn set_presence_group(
 #[utoipa::path(
     delete, path = "/api/v1/presence-groups/{name}", tag = "presence",
     params(("name" = String, Path, description = "The name, percent-encoded")),
-    responses((status = 204, description = "The group was removed"), BadRequest, NotFound, ClusterUnavailable)
+    responses(
+        (status = 204, description = "The group was removed"),
+        BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
+    )
 )]
 pub(crate) async fn remove_presence_group(
     State(state): State<AdminState>,

@@ -13,6 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::{ExportFormat, QueryScope, check_range, csv_response, run_query, unknown_client_problem, wants_csv};
 use crate::extract::{ApiPath, ApiQuery};
+use crate::openapi::enums::DisconnectReasonName;
 use crate::paging::page_size_or_default;
 use crate::problem::Problem;
 use crate::query_time::QueryClock;
@@ -34,6 +35,7 @@ pub(crate) struct HistoryQuery {
     /// The end of the range, in the same forms. Now by default.
     until: Option<String>,
     /// The page size: 1 to 10000, 1000 by default. It does not apply to CSV.
+    #[param(minimum = 1, maximum = 10000)]
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<String>,
@@ -67,6 +69,7 @@ pub struct PresenceInterval {
     /// Null while the connection lasts.
     disconnected_at: Option<u64>,
     /// Why it ended.
+    #[schema(value_type = Option<DisconnectReasonName>)]
     reason: Option<&'static str>,
     /// The name of the node that the client connected to.
     node: Option<String>,

@@ -4,16 +4,17 @@ use axum::{Json, extract::State};
 use rollcall_config::parse_duration;
 use rollcall_core::events::reason_name;
 use rollcall_presence::{ClientPresence, PresenceFilter};
-use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::Reason;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{QueryScope, check_at, run_query, unknown_client_problem};
 use crate::extract::{ApiPath, ApiQuery};
+use crate::openapi::enums::DisconnectReasonName;
 use crate::paging::{self, decode_cursor, encode_cursor};
 use crate::problem::Problem;
 use crate::query_time::QueryClock;
+use crate::reasons::parse_reason;
 use crate::responses::{BadRequest, HistoryGone, HistoryUnavailable, NotFound};
 use crate::state::AdminState;
 
@@ -28,6 +29,7 @@ pub(crate) struct ListPresenceQuery {
     /// Only clients that have been offline for at least this long, such as `15m`.
     offline_for: Option<String>,
     /// Only clients whose last disconnect had this reason.
+    #[param(value_type = Option<DisconnectReasonName>, inline)]
     reason: Option<String>,
     /// Only members of this presence group.
     group: Option<String>,
@@ -38,6 +40,7 @@ pub(crate) struct ListPresenceQuery {
     /// Only clients whose id, username or address contains this, in any case. It also finds ids that never got in.
     search: Option<String>,
     /// The page size: 1 to 1000, 100 by default.
+    #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<String>,
@@ -60,6 +63,7 @@ pub struct PresenceRecord {
     /// When it connected or disconnected. Null if it has not connected within the retention.
     since: Option<u64>,
     /// The reason of its last disconnect, also if it is online again.
+    #[schema(value_type = Option<DisconnectReasonName>)]
     reason: Option<&'static str>,
     /// The username of its latest connection, also in a record of an earlier time.
     username: Option<String>,
@@ -89,6 +93,7 @@ pub struct PresenceConflict {
 /// A refused connection.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct PresenceRefusal {
+    #[schema(value_type = DisconnectReasonName)]
     reason: &'static str,
     at: u64,
     username: Option<String>,
@@ -167,7 +172,7 @@ pub(crate) async fn list_presence(
     let after = query.cursor.as_deref().map(decode_cursor).transpose()?;
     let at_ms = QueryClock::new(state.cluster()?).parse_optional("at", query.at.as_deref())?;
     let offline_for_ms = query.offline_for.as_deref().map(parse_offline_for).transpose()?;
-    let reason = query.reason.as_deref().map(parse_reason).transpose()?;
+    let reason = query.reason.as_deref().map(parse_reason).transpose()?.map(Reason::from);
     run_query(&state, QueryScope::Fleet, move |view, registered| {
         check_at(view, at_ms)?;
         let find_group = |name: &str| {
@@ -229,11 +234,4 @@ fn parse_offline_for(text: &str) -> Result<u64, Problem> {
     let duration = parse_duration(text.trim()).and_then(|duration| duration.as_millis().try_into().ok());
     duration
         .ok_or_else(|| Problem::bad_request(format!("offline_for={text}: give a duration such as 90s, 15m, 2h or 7d")))
-}
-
-fn parse_reason(name: &str) -> Result<Reason, Problem> {
-    DisconnectReason::from_name(name).map(Reason::from).ok_or_else(|| {
-        let names: Vec<_> = DisconnectReason::ALL.iter().map(|reason| reason.as_str()).collect();
-        Problem::bad_request(format!("reason={name}: there is no such reason; there are {}", names.join(", ")))
-    })
 }

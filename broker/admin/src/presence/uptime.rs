@@ -33,6 +33,7 @@ pub(crate) struct UptimeQuery {
     /// The end of the range, in the same forms. Now by default.
     until: Option<String>,
     /// The maximum number of points of the curve: 1 to 1000, 120 by default.
+    #[param(minimum = 1, maximum = 1000)]
     points: Option<usize>,
     /// `csv` returns a file with the uptime of each member.
     #[param(inline)]

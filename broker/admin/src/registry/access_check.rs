@@ -26,6 +26,7 @@ pub struct AccessCheckQuery {
     topic: Option<String>,
     /// 0, 1 or 2; 0 by default.
     #[serde(default)]
+    #[param(maximum = 2)]
     qos: u8,
     /// Whether the message has the retain flag.
     #[serde(default)]

@@ -237,7 +237,6 @@ pub async fn remove_ca_certificate(
 /// Whether to activate or to deactivate a certificate authority.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Switch)]
 pub enum CaActivationAction {
     Activate,
     Deactivate,

@@ -118,7 +118,7 @@ fn verify_issuer_and_build_entry(
 
 /// Lists all device certificates by serial number.
 #[utoipa::path(
-    get, operation_id = "devices", path = "/api/v1/device-certificates", tag = "access", params(ListQuery),
+    get, operation_id = "device_certificates", path = "/api/v1/device-certificates", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<DeviceCertificateView>),
         BadRequest, NodeStarting,
@@ -133,7 +133,7 @@ pub async fn list_device_certificates(
 
 /// Returns a device certificate.
 #[utoipa::path(
-    get, operation_id = "device", path = "/api/v1/device-certificates/{sn}", tag = "access",
+    get, operation_id = "device_certificate", path = "/api/v1/device-certificates/{sn}", tag = "access",
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 200, description = "The entry", body = DeviceCertificateView),
@@ -150,7 +150,6 @@ pub async fn get_device_certificate(
 /// Whether to activate, deactivate or revoke a device certificate.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Change)]
 pub enum CertificateStatusAction {
     Activate,
     Deactivate,
@@ -186,7 +185,7 @@ pub async fn set_device_certificate_status(
 ///
 /// If the device connects again, its certificate counts as new.
 #[utoipa::path(
-    delete, operation_id = "remove_device", path = "/api/v1/device-certificates/{sn}", tag = "access",
+    delete, operation_id = "remove_device_certificate", path = "/api/v1/device-certificates/{sn}", tag = "access",
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The entry was removed"),

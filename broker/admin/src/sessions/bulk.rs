@@ -11,7 +11,7 @@ use crate::extract::ApiJson;
 use crate::paging;
 use crate::problem::Problem;
 use crate::registry::{encode_entry, validate_entry_name, write_entries};
-use crate::responses::{BodyNotJson, BodyTooLarge, ClusterUnavailable};
+use crate::responses::{BodyNotJson, BodyTooLarge, ClusterUnavailable, UpgradeRequired};
 use crate::state::AdminState;
 
 const MAX_BLOCK_RULE_NAME_CHARS: usize = 256;
@@ -24,6 +24,7 @@ pub struct BulkActionRequest {
     #[schema(inline)]
     action: BulkClientAction,
     /// The client ids: 1 to 1000.
+    #[schema(min_items = 1, max_items = 1000)]
     clientids: Vec<String>,
 }
 
@@ -50,12 +51,12 @@ pub struct BulkActionResponse {
 
 /// Disconnects, blocks or forgets several clients.
 #[utoipa::path(
-    post, operation_id = "change", path = "/api/v1/sessions", tag = "sessions", request_body = BulkActionRequest,
+    post, operation_id = "change_sessions", path = "/api/v1/sessions", tag = "sessions", request_body = BulkActionRequest,
     responses(
         (status = 200, description = "The action was applied", body = BulkActionResponse),
         (status = 400, description = "The body is not JSON, or a client id is not valid in the name of a block rule"),
         (status = 422, description = "The body is not valid, or a client cannot be blocked by its id"),
-        BodyTooLarge, BodyNotJson, ClusterUnavailable,
+        BodyTooLarge, BodyNotJson, ClusterUnavailable, UpgradeRequired,
     )
 )]
 pub async fn disconnect_block_or_forget_clients(

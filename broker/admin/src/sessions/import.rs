@@ -27,7 +27,7 @@ use crate::extract::ApiJson;
 use crate::paging;
 use crate::problem::Problem;
 use crate::registry::{encode_entry, validate_entry_name, write_entry};
-use crate::responses::{BadRequest, BodyNotJson, BodyTooLarge};
+use crate::responses::{BadRequest, BodyNotJson, BodyTooLarge, UpgradeRequired};
 use crate::state::AdminState;
 use session::ImportedSession;
 use stored_message::{ImportItemOutcome, ImportedMessage};
@@ -57,9 +57,34 @@ pub struct ImportRequest {
 pub enum ImportRequestItem {
     Retained(ImportedMessage),
     Session(ImportedSession),
-    User { name: String, password_hash: String, superuser: bool },
-    Policy { name: String, entry: Policy },
-    BlockRule { name: String, entry: BlockRule },
+    User(ImportedUser),
+    Policy(ImportedPolicy),
+    BlockRule(ImportedBlockRule),
+}
+
+/// A user to import, with the other broker's password hash.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImportedUser {
+    name: String,
+    password_hash: String,
+    superuser: bool,
+}
+
+/// A policy to import.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImportedPolicy {
+    name: String,
+    entry: Policy,
+}
+
+/// A block rule to import.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImportedBlockRule {
+    name: String,
+    entry: BlockRule,
 }
 
 /// The result of an import request: how many items were added, already known or expired, and which ones conflicted.
@@ -85,7 +110,7 @@ pub struct ImportSummary {
         (status = 200, description = "The result of the import", body = ImportSummary),
         (status = 422, description = "An item is not valid, or too large for this cluster; nothing was stored"),
         (status = 503, description = "The cluster is starting, is being upgraded, or timed out"),
-        BadRequest, BodyTooLarge, BodyNotJson,
+        BadRequest, BodyTooLarge, BodyNotJson, UpgradeRequired,
     )
 )]
 pub async fn import_data_from_other_broker(
@@ -142,7 +167,9 @@ impl ImportRequestItem {
         match self {
             Self::Retained(message) => &message.topic,
             Self::Session(session) => &session.client_id,
-            Self::User { name, .. } | Self::Policy { name, .. } | Self::BlockRule { name, .. } => name,
+            Self::User(ImportedUser { name, .. })
+            | Self::Policy(ImportedPolicy { name, .. })
+            | Self::BlockRule(ImportedBlockRule { name, .. }) => name,
         }
     }
 
@@ -167,12 +194,12 @@ impl ImportRequestItem {
                     .store_unless_expired_or_present(cluster, state.router()?.clone())
                     .boxed());
             }
-            Self::User { name, password_hash, superuser } => {
+            Self::User(ImportedUser { name, password_hash, superuser }) => {
                 let mut account = Account::with_hash(&password_hash).map_err(Problem::invalid)?;
                 account.superuser = superuser;
                 (USERS_SECTION, name, encode_entry(&account)?)
             }
-            Self::Policy { name, entry } => {
+            Self::Policy(ImportedPolicy { name, entry }) => {
                 entry.check().map_err(Problem::invalid)?;
                 if entry.required_level().is_some_and(|level| cluster.roster().level() < level) {
                     return Err(Problem::conflict(format!(
@@ -181,7 +208,7 @@ impl ImportRequestItem {
                 }
                 (POLICIES_SECTION, name, encode_entry(&entry)?)
             }
-            Self::BlockRule { name, entry } => {
+            Self::BlockRule(ImportedBlockRule { name, entry }) => {
                 entry.check().map_err(Problem::invalid)?;
                 (BLOCK_RULES_SECTION, name, encode_entry(&entry)?)
             }

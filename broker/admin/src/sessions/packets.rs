@@ -23,6 +23,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::events::{SSE_CONTENT_TYPE, SSE_KEEP_ALIVE_COMMENT, SSE_KEEP_ALIVE_INTERVAL, sse_response};
 use crate::extract::{ApiPath, ApiQuery};
+use crate::openapi::enums::PacketDirectionName;
 use crate::problem::Problem;
 use crate::relay;
 use crate::responses::BadRequest;
@@ -38,6 +39,7 @@ const NDJSON_CONTENT_TYPE: &str = "application/x-ndjson";
 #[into_params(parameter_in = Query)]
 pub struct RecordingDurationQuery {
     /// How long to record: 1 to 3600 seconds, 300 by default.
+    #[param(minimum = 1, maximum = 3600)]
     seconds: Option<u64>,
 }
 
@@ -46,7 +48,7 @@ pub struct RecordingDurationQuery {
 pub struct RecordedPacket {
     /// When the packet was recorded, in milliseconds since the Unix epoch.
     at: u64,
-    /// `received` from the client, or `sent` to it.
+    #[schema(value_type = PacketDirectionName)]
     direction: String,
     /// The packet type, such as `PUBLISH`.
     r#type: String,
@@ -60,6 +62,24 @@ pub struct RecordedPacket {
     more: BTreeMap<String, Value>,
 }
 
+/// One line of a packet recording.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(untagged)]
+#[allow(dead_code, reason = "it only describes the lines, which are built as text")]
+pub enum RecordingLine {
+    Packet(RecordedPacket),
+    /// The number of packets that a node has dropped because the recording was read too slowly.
+    Dropped {
+        dropped: u64,
+        node: String,
+    },
+    /// A node whose packets are not included, and why.
+    Missing {
+        missing: String,
+        detail: String,
+    },
+}
+
 /// Streams the MQTT packets to and from a client, one JSON object per packet.
 ///
 /// The client need not be connected: the recording continues when it reconnects to any node. Passwords and other
@@ -71,7 +91,7 @@ pub struct RecordedPacket {
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), RecordingDurationQuery),
     responses(
         (status = 200, description = "A stream of packets, for the requested time", content(
-            (RecordedPacket = "application/x-ndjson"), (String = "text/event-stream")
+            (RecordingLine = "application/x-ndjson"), (String = "text/event-stream")
         )),
         (status = 503, description = "The node is still starting, or has too many recordings"),
         BadRequest,

@@ -18,6 +18,7 @@ use utoipa::ToSchema;
 
 use super::{MAX_GROUP_NAME_CHARS, SharedGroupQuery, is_declared, read_queue_depth, select_group};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
+use crate::openapi::enums::{QueueOverflowName, ShareStrategyName};
 use crate::problem::Problem;
 use crate::registry::{encode_entry, remove_entry, validate_entry_name, write_entry};
 use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NotFound};
@@ -36,7 +37,7 @@ pub struct SharedGroupDeclaration {
     /// The topic filter, such as `fleet/+/telemetry`. Members subscribe to `$share/NAME/FILTER`.
     filter: String,
     /// `round_robin`, or the key whose messages stay in order: `client` (the publisher's client id) or `topic`.
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<ShareStrategyName>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     strategy: Option<ShareStrategy>,
     /// How many messages the queue holds.
@@ -46,7 +47,7 @@ pub struct SharedGroupDeclaration {
     #[serde(skip_serializing_if = "Option::is_none")]
     max_bytes: Option<QueueSizeLimit>,
     /// What a full queue does: `drop_oldest` or `drop_newest`.
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<QueueOverflowName>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     overflow: Option<QueueOverflow>,
     /// How long a member may take to acknowledge its oldest message, such as `30s`.

@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 use super::declaration::SharedGroupDeclaration;
 use super::{count_online_members, is_declared, read_queue_depth};
 use crate::cluster::nodes::node_name;
+use crate::openapi::enums::{QueueOverflowName, ShareStrategyName};
 
 /// How many members [`SharedGroupDetails`] lists.
 const MAX_LISTED_MEMBERS: usize = 1_000;
@@ -29,7 +30,7 @@ pub struct SharedGroupView {
     /// Whether the group has a queue.
     durable: bool,
     /// `round_robin`, `client` or `topic`.
-    #[schema(value_type = String)]
+    #[schema(value_type = ShareStrategyName)]
     strategy: ShareStrategy,
     /// The number of subscribed sessions, connected or not.
     members: usize,
@@ -48,7 +49,7 @@ pub struct SharedGroupView {
     /// How many bytes the queue holds. Null without a queue.
     max_bytes: Option<u64>,
     /// What a full queue does: `drop_oldest` or `drop_newest`.
-    #[schema(value_type = String)]
+    #[schema(value_type = QueueOverflowName)]
     overflow: QueueOverflow,
     /// How long a member may take to acknowledge its oldest message, such as `30s`.
     ack_timeout: String,

@@ -157,7 +157,6 @@ pub async fn set_campaign(
 /// An action on a campaign.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Change)]
 pub enum CampaignAction {
     /// Stop notifying devices. Those that were already notified continue their upgrade.
     Pause,
@@ -234,8 +233,10 @@ pub async fn remove_campaign(
 #[into_params(parameter_in = Query)]
 pub struct UpgradesQuery {
     /// Only devices in this state.
+    #[param(inline)]
     state: Option<UpgradeState>,
     /// The page size: 1 to 1000, 100 by default.
+    #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
     /// The `next` of the previous page.
     cursor: Option<String>,

@@ -69,7 +69,9 @@ pub struct NewDevice {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Secret)]
 pub struct GeneratedSecret {
-    device_secret: String,
+    /// Absent if the request gave the secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    device_secret: Option<String>,
 }
 
 fn device_view(roster: &Roster, id: &DeviceId, value: &Bytes) -> Result<DeviceView, Problem> {
@@ -162,10 +164,9 @@ pub async fn set_device(
     find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     check_secret(device.device_secret.as_ref())?;
     Ok(match save_device(&state, &id, device).await? {
-        SaveOutcome::Created(Some(device_secret)) => {
+        SaveOutcome::Created(device_secret) => {
             (StatusCode::CREATED, Json(GeneratedSecret { device_secret })).into_response()
         }
-        SaveOutcome::Created(None) => StatusCode::CREATED.into_response(),
         SaveOutcome::Changed => StatusCode::NO_CONTENT.into_response(),
     })
 }
@@ -254,7 +255,7 @@ pub struct DeviceImportReport {
 /// Each line is `DeviceName,DeviceSecret`. If the secret is missing, one is generated for a new device. The first line
 /// may be a header, as in the files that the IoT platform exports.
 #[utoipa::path(
-    post, operation_id = "import", path = "/api/v1/products/{product_key}/devices/import", tag = "devices",
+    post, operation_id = "import_devices", path = "/api/v1/products/{product_key}/devices/import", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key")),
     request_body(content = String, content_type = "text/csv"),
     responses(

@@ -36,6 +36,7 @@ pub struct RrpcRequest {
     topic: Option<String>,
     /// How long to wait for the response, in milliseconds: 1 to 60000, 5000 by default.
     #[serde(default = "default_timeout_ms")]
+    #[schema(minimum = 1, maximum = 60000)]
     timeout: u64,
 }
 

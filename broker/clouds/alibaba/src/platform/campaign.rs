@@ -27,9 +27,11 @@ pub struct Campaign {
     /// The percentage of the product's devices to upgrade: 1 to 100. Raising it adds devices to those that were already
     /// selected.
     #[serde(default = "default_percent")]
+    #[schema(minimum = 1, maximum = 100)]
     pub percent: u8,
     /// How many devices are notified per second: 1 to 10000.
     #[serde(default = "default_rate")]
+    #[schema(minimum = 1, maximum = 10000)]
     pub rate: u32,
     /// Only upgrade devices that run one of these versions. By default all that do not run `version`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
