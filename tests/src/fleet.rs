@@ -81,12 +81,11 @@ impl DeviceTestCluster {
     /// Registers devices through the CSV import, as operators do.
     pub async fn register(&self, devices: &[FleetDevice]) {
         let lines = devices.iter().map(|device| format!("{},{}\n", device.0, device.secret()));
-        let url = format!("{}/api/v1/products/{PRODUCT_KEY}/devices/import", self.api().base());
-        let request =
-            reqwest::Client::new().post(url).header("content-type", "text/csv").body(lines.collect::<String>());
-        let response =
-            request.send().await.expect("the import request failed").text().await.expect("failed to read the response");
-        let report: Value = serde_json::from_str(&response).expect("the response is not JSON");
+        let api = self.api();
+        let request = api.build_request(Method::POST, &format!("/api/v1/products/{PRODUCT_KEY}/devices/import"));
+        let response = api.send(request.header("content-type", "text/csv").body(lines.collect::<String>())).await;
+        let report: Value =
+            response.expect("the import request failed").json().await.expect("the response is not JSON");
         let created =
             report["items"].as_array().expect("items is not an array").iter().filter(|item| item["result"] == "made");
         assert_eq!(created.count(), devices.len(), "{report}");

@@ -1,14 +1,21 @@
 //! A test client for one node's admin HTTP API.
 
-use reqwest::{Client, Method, Response, StatusCode};
+use std::sync::OnceLock;
+
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, Method, RequestBuilder, Response, ResponseBuilderExt as _, StatusCode};
 use rollcall_util::percent;
 use serde_json::Value;
 
 use crate::client::HANG_TIMEOUT;
+use crate::openapi::{ObservedResponse, OpenApiDocument};
 use crate::wait::until;
 
 /// How many events one request asks for.
 const EVENTS_PER_PAGE: usize = 1000;
+
+/// The OpenAPI document of the broker under test, from the first node that has served it to this process.
+static OPENAPI_DOCUMENT: OnceLock<OpenApiDocument> = OnceLock::new();
 
 /// Why a request to a node or to Prometheus failed.
 #[derive(Debug, thiserror::Error)]
@@ -47,17 +54,20 @@ pub(crate) async fn ensure_success(response: Response) -> Result<Response, ApiEr
 }
 
 /// A client for one node's admin API. Cloning is cheap.
+///
+/// It panics if a response contradicts the OpenAPI document.
 #[derive(Debug, Clone)]
 pub struct ApiClient {
     http: Client,
     base: String,
     token: Option<String>,
+    checks_responses: bool,
 }
 
 impl ApiClient {
     pub fn new(port: u16) -> Self {
         let http = Client::builder().timeout(HANG_TIMEOUT).build().expect("failed to create an HTTP client");
-        Self { http, base: format!("http://127.0.0.1:{port}"), token: None }
+        Self { http, base: format!("http://127.0.0.1:{port}"), token: None, checks_responses: true }
     }
 
     /// Returns a client that sends `token` as a bearer token.
@@ -65,16 +75,55 @@ impl ApiClient {
         Self { token: Some(token.to_owned()), ..self }
     }
 
+    /// Returns a client that does not check responses against the OpenAPI document, for a node of another version.
+    pub fn without_response_checks(self) -> Self {
+        Self { checks_responses: false, ..self }
+    }
+
     /// Sends one request; `path` begins with a slash.
     pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Response, ApiError> {
-        let mut request = self.http.request(method, format!("{}{path}", self.base));
+        let mut request = self.build_request(method, path);
         if let Some(body) = body {
             request = request.json(body);
         }
-        if let Some(token) = &self.token {
-            request = request.bearer_auth(token);
+        self.send(request).await
+    }
+
+    /// Starts a request that needs more headers, or a body that is not JSON. Pass it to [`Self::send`].
+    pub fn build_request(&self, method: Method, path: &str) -> RequestBuilder {
+        let request = self.http.request(method, format!("{}{path}", self.base));
+        match &self.token {
+            Some(token) => request.bearer_auth(token),
+            None => request,
         }
-        Ok(request.send().await?)
+    }
+
+    /// Sends a request, and checks its response against the OpenAPI document.
+    pub async fn send(&self, request: RequestBuilder) -> Result<Response, ApiError> {
+        // Fetched first, because the request may stop the node.
+        let document = self.openapi_document().await;
+        let (client, request) = request.build_split();
+        let request = request?;
+        let method = request.method().clone();
+        let response = client.execute(request).await?;
+        match document {
+            Some(document) => assert_documented(document, &method, response).await,
+            None => Ok(response),
+        }
+    }
+
+    /// Returns the document that responses are checked against. It is `None` only until one client of this process has
+    /// reached a node with a token that may read it.
+    async fn openapi_document(&self) -> Option<&'static OpenApiDocument> {
+        if !self.checks_responses {
+            return None;
+        }
+        if let Some(document) = OPENAPI_DOCUMENT.get() {
+            return Some(document);
+        }
+        let response = self.build_request(Method::GET, "/api/v1/openapi.json").send().await.ok()?;
+        let document = response.error_for_status().ok()?.json().await.ok()?;
+        Some(OPENAPI_DOCUMENT.get_or_init(|| OpenApiDocument(document)))
     }
 
     /// Sends a GET for `/api/v1/{path}` and returns the JSON response. Any status other than success is an error.
@@ -176,4 +225,31 @@ impl ApiClient {
     pub fn base(&self) -> &str {
         &self.base
     }
+}
+
+/// Panics if `response` contradicts `document`, and otherwise returns an equal response whose body is still unread.
+async fn assert_documented(
+    document: &OpenApiDocument,
+    method: &Method,
+    response: Response,
+) -> Result<Response, ApiError> {
+    let url = response.url().clone();
+    let status = response.status();
+    let headers = response.headers().clone();
+    let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    let check = |json_body: Option<&[u8]>| {
+        let observed = ObservedResponse { method, path: url.path(), status, media_type, json_body };
+        if let Err(contradiction) = document.check_response(&observed) {
+            panic!("the response {status} to {method} {url} contradicts the OpenAPI document: {contradiction}");
+        }
+    };
+    if !matches!(media_type, Some("application/json" | "application/problem+json")) {
+        check(None);
+        return Ok(response);
+    }
+    let body = response.bytes().await?;
+    check(Some(&body));
+    let mut copy = axum::http::Response::builder().status(status).url(url).body(body).expect("invalid response");
+    *copy.headers_mut() = headers;
+    Ok(copy.into())
 }

@@ -5,6 +5,7 @@
 //! - [`fleet`]: devices that authenticate like those of Alibaba Cloud's IoT platform
 //! - [`authority`], [`tunnel`], [`scram`]: test certificates, TLS and WebSocket tunnels, and a SCRAM client
 //! - [`http`], [`events`]: a client for the admin API, and assertions on event streams
+//! - [`openapi`]: checks each response of the admin API against its OpenAPI document
 //! - [`profile`]: the functional and the timing form of a test
 //! - [`access`], [`import`]: helpers for tests of permissions and of `rollcall import`
 //! - [`clauses`]: the statements of the MQTT specifications, and the tests that cover them
@@ -37,6 +38,7 @@ pub mod http;
 pub mod import;
 pub mod latency;
 pub mod node;
+pub mod openapi;
 pub mod profile;
 pub mod prometheus;
 pub mod samples;

@@ -48,7 +48,9 @@ impl TestNode {
     }
 
     pub fn api(&self) -> ApiClient {
-        ApiClient::new(self.spec.http_port)
+        let api = ApiClient::new(self.spec.http_port);
+        // Another program may be an earlier version, which has another OpenAPI document.
+        if self.spec.program.is_some() { api.without_response_checks() } else { api }
     }
 
     pub fn is_running(&self) -> bool {

@@ -1,7 +1,7 @@
 //! `GET /api/v1/events` selects events by time, in pages and in streams.
 
 use futures_util::future::join_all;
-use reqwest::StatusCode;
+use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::events::{event_summary, u64_field};
@@ -29,8 +29,8 @@ async fn list_events(api: &ApiClient, query: &str, cursor: &str) -> Vec<Value> {
 
 /// Returns the events of a stream, after asserting that it finishes with an `end` event.
 async fn stream_events(api: &ApiClient, query: &str) -> Vec<Value> {
-    let request = reqwest::Client::new().get(format!("{}/api/v1/events?{query}", api.base()));
-    let response = request.header("accept", "text/event-stream").timeout(HANG_TIMEOUT).send().await;
+    let request = api.build_request(Method::GET, &format!("/api/v1/events?{query}"));
+    let response = api.send(request.header("accept", "text/event-stream")).await;
     let text = response.expect("HTTP request failed").text().await.expect("the stream did not end");
     let events = text.strip_suffix("event: end\ndata: {}\n\n").unwrap_or_else(|| panic!("no end event: {text}"));
     let data = events.lines().filter_map(|line| line.strip_prefix("data: "));

@@ -101,8 +101,8 @@ async fn campaign_finishes_with_correct_counts_after_leader_failure() {
     fleet.register(&devices).await;
     let leader = fleet.cluster.leader().await;
     let api = fleet.cluster.nodes[(leader + 1) % 3].api();
-    let url = format!("{}/api/v1/products/{PRODUCT_KEY}/firmware/2.0", api.base());
-    let uploaded = reqwest::Client::new().put(url).body(vec![7_u8; 100_000]).send().await.expect("HTTP request failed");
+    let request = api.build_request(Method::PUT, &format!("/api/v1/products/{PRODUCT_KEY}/firmware/2.0"));
+    let uploaded = api.send(request.body(vec![7_u8; 100_000])).await.expect("HTTP request failed");
     assert_eq!(uploaded.status(), 201, "{}", uploaded.text().await.unwrap_or_default());
 
     let addresses = fleet.addresses();

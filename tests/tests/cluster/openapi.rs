@@ -1,8 +1,12 @@
 //! The OpenAPI document lists every route, and the routes respond as documented.
+//!
+//! The API client checks the status, the content type and the body of each response, here and in all other tests.
 
-use reqwest::Method;
+use reqwest::{Method, Response};
+use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::openapi::OpenApiDocument;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -44,6 +48,7 @@ const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("post", "/api/v1/publish"),
     ("get", "/api/v1/limits"),
     ("put", "/api/v1/limits"),
+    ("get", "/api/v1/access/settings"),
     ("get", "/api/v1/users"),
     ("put", "/api/v1/users/{name}"),
     ("delete", "/api/v1/users/{name}"),
@@ -62,6 +67,7 @@ const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("get", "/api/v1/sinks"),
     ("put", "/api/v1/sinks/{name}"),
     ("delete", "/api/v1/sinks/{name}"),
+    ("post", "/api/v1/sinks/{name}/check"),
     ("get", "/api/v1/sinks/{name}/dead-letters"),
     ("post", "/api/v1/sinks/{name}/dead-letters/retry"),
     ("get", "/api/v1/products"),
@@ -103,7 +109,7 @@ fn request_body_for(path: &str) -> Value {
         "/api/v1/rrpc" => json!({ "product_key": "documented", "device_name": "documented" }),
         "/api/v1/sinks/{name}/replay" => json!({ "after": 0 }),
         "/api/v1/sinks/{name}/test" => json!({}),
-        "/api/v1/sinks/{name}" => json!({ "type": "topic", "topic": "presence" }),
+        "/api/v1/sinks/{name}" | "/api/v1/sinks/{name}/check" => json!({ "type": "topic", "topic": "presence" }),
         _ => json!({ "max_connections": 1000 }),
     }
 }
@@ -140,12 +146,12 @@ async fn every_route_is_documented_and_responds_as_documented() {
     for (method, path) in REQUIRED_ROUTES {
         assert!(operations.iter().any(|(m, p, _)| m == method && p == path), "{method} {path} is not documented");
     }
-    for (method, path, operation) in operations {
-        assert_responds_as_documented(&cluster, &method, &path, &operation).await;
+    for (method, path, _) in operations {
+        assert_responds_as_documented(&cluster, &method, &path).await;
     }
 }
 
-async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path: &str, operation: &Value) {
+async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path: &str) {
     // Draining the only node would end the test.
     if path.contains("drain") {
         return;
@@ -161,14 +167,13 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     let concrete = concrete.replace("access/check", "access/check?clientid=documented&action=connect");
     let concrete = concrete.replace("access/dry-run", "access/dry-run?section=users&name=documented");
     let concrete = concrete.replace("{sn}", "1b").replace("{switch}", "activate").replace("{change}", "activate");
-    let has_body = ["/publish", "/replay", "/test", "/rrpc", "/v1/import"].iter().any(|end| path.ends_with(end))
-        || (method, path) == ("post", "/api/v1/sessions");
+    let has_body =
+        ["/publish", "/replay", "/test", "/rrpc", "/v1/import", "}/check"].iter().any(|end| path.ends_with(end))
+            || (method, path) == ("post", "/api/v1/sessions");
     let body = (method == "put" || has_body).then(|| request_body_for(path));
     let verb = Method::from_bytes(method.to_uppercase().as_bytes()).expect("invalid HTTP method");
     let response = cluster.nodes[0].api().request(verb, &concrete, body.as_ref()).await.expect("HTTP request failed");
     let status = response.status();
-    let documented = &operation["responses"][status.as_str()];
-    assert!(documented.is_object(), "{method} {path} responds with {status}, which is not documented");
     // Expected failures: the only node cannot be removed, and no certificate exists.
     let refused = match status.as_u16() {
         // The device is not connected either.
@@ -181,24 +186,38 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
         _ => false,
     };
     assert!(status.is_success() || refused, "{method} {path} fails with {status}");
-    let kind = response.headers().get("content-type").map(|kind| kind.to_str().unwrap_or_default().to_owned());
-    if let (Some(kind), Some(kinds)) = (kind, documented["content"].as_object()) {
-        let plain = kind.split(';').next().unwrap_or_default().trim();
-        let known = kinds.keys().any(|known| known.split(';').next() == Some(plain));
-        assert!(known, "{method} {path} responds with {kind}, but the document lists {:?}", kinds.keys());
-    }
-    if let Some(required) = required_fields(documented).filter(|_| status.is_success()) {
-        let body: Value = response.json().await.expect("invalid JSON");
-        for field in required {
-            assert!(body.get(&field).is_some(), "{method} {path} lacks {field}: {body}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn streamed_messages_and_packets_match_their_schemas() {
+    let cluster = PROFILE.start(1).await;
+    let api = cluster.nodes[0].api();
+    let document = OpenApiDocument(api.get("openapi.json").await.expect("failed to get OpenAPI document"));
+    let messages = api.request(Method::GET, "/api/v1/messages?filter=streamed", None).await;
+    let packets = api.request(Method::GET, "/api/v1/sessions/streamed/packets", None).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("streamed")).await;
+    client.publish("streamed", b"\xff", QoS::AtLeastOnce).await;
+    for (response, path, media_type) in [
+        (messages, "/api/v1/messages", "text/event-stream"),
+        (packets, "/api/v1/sessions/{clientid}/packets", "application/x-ndjson"),
+    ] {
+        let schema = &document.0["paths"][path]["get"]["responses"]["200"]["content"][media_type]["schema"];
+        assert!(schema.is_object(), "{path} has no schema for {media_type}");
+        for item in read_until_payload(response.expect("failed to open stream")).await {
+            document.check_value(schema, &item).unwrap_or_else(|violation| panic!("{path}: {violation}"));
         }
     }
 }
 
-/// Returns the required fields of a JSON response whose schema is inline.
-fn required_fields(response: &Value) -> Option<Vec<String>> {
-    let required = response["content"]["application/json"]["schema"]["required"].as_array()?;
-    Some(required.iter().filter_map(|field| field.as_str().map(str::to_owned)).collect())
+/// Reads the JSON objects of a stream until one has a `payload`.
+async fn read_until_payload(mut response: Response) -> Vec<Value> {
+    let mut text = String::new();
+    while !(text.contains("\"payload\"") && text.ends_with('\n')) {
+        let chunk = response.chunk().await.expect("failed to read stream").expect("the stream ended");
+        text.push_str(&String::from_utf8_lossy(&chunk));
+    }
+    let lines = text.lines().map(|line| line.trim_start_matches("data: ")).filter(|line| line.starts_with('{'));
+    lines.map(|line| serde_json::from_str(line).expect("invalid JSON")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
