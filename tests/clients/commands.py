@@ -242,6 +242,8 @@ def tidy(text):
         if len(head) > 1 and all(re.fullmatch(r"[A-Z0-9_/]+", cell) for cell in head):
             rows = [head]
             moving = {} if "SHARE" in head else MOVING  # rankings count messages that the script has sent
+            if "CPU" in head:  # a sample of activity can be a few seconds old
+                moving = {**moving, "ONLINE": "1"}
             while at + 1 < len(lines) and "  " in lines[at + 1]:
                 at += 1
                 rows.append([moving.get(column, cell) for column, cell in zip(head, re.split(r"  +", lines[at]))])

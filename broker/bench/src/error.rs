@@ -10,7 +10,7 @@ use rollcall_util::pem::PemError;
 pub enum BenchError {
     #[error("{address} is unreachable: {cause}; is a broker listening there (--to)?")]
     Unreachable { address: String, cause: io::Error },
-    #[error("{address} refuses {client_id}: {reason}; check --username, and the broker's limits")]
+    #[error("{address} refuses {client_id}: {reason}; check the credentials and the broker's limits")]
     Refused { address: String, client_id: String, reason: String },
     #[error("{client_id} was disconnected: {cause}")]
     Disconnected { client_id: String, cause: io::Error },
