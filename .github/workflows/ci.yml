@@ -24,6 +24,7 @@ jobs:
           - test
           - clients
           - browser
+          - openapi
           - interop
           - forwarding
           - packaging

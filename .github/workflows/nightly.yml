@@ -20,6 +20,7 @@ jobs:
           - test
           - clients
           - browser
+          - openapi
           - interop
           - forwarding
           - packaging

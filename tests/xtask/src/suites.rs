@@ -12,6 +12,7 @@ mod fuzz;
 mod helm;
 mod interop;
 mod lint;
+mod openapi;
 mod packaging;
 mod recovery;
 mod test;
@@ -41,6 +42,7 @@ pub const SUITES: &[Suite] = &[
     recovery::SUITE,
     clients::SUITE,
     browser::SUITE,
+    openapi::SUITE,
     forwarding::SUITE,
     interop::SUITE,
     packaging::SUITE,

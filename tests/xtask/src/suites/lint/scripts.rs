@@ -116,7 +116,7 @@ fn run_on(context: &StepContext<'_>, linter: &mut Command, files: &[String]) -> 
     context.run(linter.args(files))
 }
 
-/// Lists the tracked and untracked files in `language` that are not exempt.
+/// Lists the tracked and untracked files in `language` that are neither exempt nor generated (`.gitattributes`).
 fn files_to_lint(context: &StepContext<'_>, language: Language) -> Result<Vec<String>> {
     let exempt_path = context.path(EXEMPT_LIST);
     let exempt = fs::read_to_string(&exempt_path).with_path(&exempt_path)?;
@@ -129,7 +129,8 @@ fn files_to_lint(context: &StepContext<'_>, language: Language) -> Result<Vec<St
     }
 
     let mut git = context.command("git");
-    let listing = context.log.capture(git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]))?;
+    git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
+    let listing = context.log.capture(git.arg(":(exclude,attr:linguist-generated)"))?;
     let mut files = Vec::new();
     for file in listing.split_terminator('\0').filter(|file| !exempt.contains(file)) {
         let path = context.path(file);
