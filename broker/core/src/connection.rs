@@ -10,7 +10,7 @@
 //! - state: `framed`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `groups`, `events`, `retained`,
 //!   `requests`
 //! - handlers: `connect`, `subscribe`, `publish`, `deliver`, `group_delivery`, `external_authorization`, `inherited`,
-//!   `system`, `close`
+//!   `system`, `drops`, `close`
 //! - interfaces for other crates: `client_handle`, `sessionless`, `reader`
 
 mod authorization;
@@ -18,6 +18,7 @@ mod client_handle;
 pub mod close;
 mod connect;
 mod deliver;
+mod drops;
 mod events;
 mod external_authorization;
 mod framed;
@@ -55,13 +56,14 @@ use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::session::{DropReason, Session, SessionAction, SessionClose, SessionConfig};
+use rollcall_proto::session::{Session, SessionAction, SessionClose, SessionConfig};
 use rollcall_proto::time::BootTime;
 use rollcall_telemetry::groups::GroupMembership;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep_until};
 
+use crate::accounting::drop_cause::DropCause;
 use crate::listener::handshake::AcceptedConnection;
 use crate::listener::transport::{Transport, TransportReady};
 use crate::plugin::{Dialect, LoopDetector, StatusFormat};
@@ -69,6 +71,7 @@ use crate::router::mailbox::{Mailbox, MailboxLimits};
 use crate::router::{PublishBatch, Router, mailbox};
 use crate::system_topics::SystemTopics;
 use authorization::ClientAuthorization;
+use drops::UnchargedDrops;
 use events::EventCursor;
 use framed::{EndOfStream, FramedTransport};
 use groups::GroupMemberships;
@@ -166,6 +169,7 @@ pub struct Connection {
     next_wake_source: u8,
     /// The session's queue length as last added to the node's gauge.
     reported_queue_len: u32,
+    uncharged_drops: Option<UnchargedDrops>,
 }
 
 /// The part of a connection's state that is freed once its session is online.
@@ -242,6 +246,7 @@ impl Connection {
             timer_deadline: TIMER_UNSET,
             next_wake_source: 0,
             reported_queue_len: 0,
+            uncharged_drops: None,
             listener,
         }
     }
@@ -253,13 +258,21 @@ impl Connection {
             self.set_timer(timer.as_mut());
             let wake_reason = self.wait_for_wakeup(timer.as_mut()).await;
             let close = self.run_turn(wake_reason);
-            self.flush_traffic_counters();
+            // Traffic before the claim is counted after it, when it can be attributed to a client.
+            if self.has_claimed() || close.is_some() {
+                self.flush_traffic_counters();
+            }
             if close.is_some() || self.is_close_requested() {
                 return close;
             }
             self.update_queued_gauge(self.session.queued());
             self.mailbox.set_busy(self.session.is_busy());
         }
+    }
+
+    /// Returns whether the connection has been granted its session.
+    fn has_claimed(&self) -> bool {
+        self.epoch.0 != 0
     }
 
     /// Runs one turn: handles the wakeup and the buffered input, executes the session's actions, and flushes the
@@ -378,7 +391,7 @@ impl Connection {
         let skipped = if is_dropped { self.framed.skip_oversized() } else { Err(error) };
         match skipped {
             Ok(Some(OversizedPublish { qos, dup, packet_id, .. })) => {
-                self.count_drop(DropReason::TooLarge);
+                self.count_drop(DropCause::TooLargeToPublish);
                 self.session.handle_oversized(qos, dup, packet_id, now);
             }
             Ok(None) => {}
@@ -429,7 +442,7 @@ impl Connection {
                 }
                 SessionAction::Subscribe(request) => self.handle_subscribe(*request),
                 SessionAction::Unsubscribe(request) => self.handle_unsubscribe(*request),
-                SessionAction::Dropped { reason, .. } => self.count_drop(reason),
+                SessionAction::Dropped { reason, .. } => self.count_session_drop(reason),
                 SessionAction::Close(close) => return Some(close),
             }
         }
@@ -503,6 +516,7 @@ impl Connection {
         if queued != self.reported_queue_len {
             self.listener.meters.queued.increment(f64::from(queued) - f64::from(self.reported_queue_len));
             self.reported_queue_len = queued;
+            self.mailbox.set_session_queue_len(queued);
         }
     }
 

@@ -6,12 +6,15 @@
 //! - [`connection`] and [`plugin`]: one client's connection, and the hooks that other crates have into it
 //! - [`events`] and [`system_topics`]: the messages on `$events/…` and `$SYS/…`
 //! - [`router`]: routing of publishes to subscribers, other nodes and inboxes
+//! - [`accounting`] and [`node_query`]: traffic and drops by client, and requests for the figures of other nodes
 //! - [`listener`]: the layers below MQTT: sockets, the PROXY protocol, TLS and WebSocket
 
+pub mod accounting;
 pub mod connection;
 pub mod events;
 pub mod listener;
 pub mod node;
+pub mod node_query;
 pub mod plugin;
 pub mod router;
 pub mod system_topics;

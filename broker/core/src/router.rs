@@ -2,11 +2,13 @@
 //!
 //! Matching uses this node's copy of the roster, which is valid while the node holds a route lease.
 
+mod backlog;
 mod batch;
 mod dead_letter;
 mod destinations;
 mod direct;
 pub mod drain;
+mod drops;
 mod group_metrics;
 pub mod internal_session;
 pub mod mailbox;
@@ -36,6 +38,8 @@ use rollcall_telemetry::activity::ActivityHistory;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_telemetry::probe::ArrivalPath;
 
+use crate::accounting::TrafficAccounting;
+use crate::accounting::drop_cause::DropCause;
 use crate::router::mailbox::Mailbox;
 pub use batch::PublishBatch;
 use batch::{BatchLinks, LastMatch};
@@ -75,7 +79,8 @@ pub struct Router {
     /// Set while clients are being redirected to less loaded nodes.
     is_rebalancing: AtomicBool,
     /// This node's activity samples, for the live page.
-    history: ActivityHistory,
+    pub history: ActivityHistory,
+    pub accounting: TrafficAccounting,
     pub recordings: PacketRecordings,
     pub group_metrics: PresenceGroupMetrics,
 }
@@ -97,6 +102,7 @@ impl Router {
             directory,
             is_rebalancing: AtomicBool::new(false),
             history,
+            accounting: TrafficAccounting::default(),
             recordings: PacketRecordings::default(),
             group_metrics: PresenceGroupMetrics::default(),
         })
@@ -149,6 +155,11 @@ impl Router {
     /// Samples this node's activity and persists the history in `file`. Never returns.
     pub async fn run_activity_sampler(self: Arc<Self>, file: PathBuf) {
         self.history.run_sampler(file, || self.connection_count()).await;
+    }
+
+    /// Removes what is older than a minute from the traffic by client and topic. Never returns.
+    pub async fn run_accounting(self: Arc<Self>) {
+        self.accounting.slide_windows().await;
     }
 
     /// Returns the mailboxes of the local connections whose certificate, client, device or user has changed.
@@ -204,6 +215,7 @@ impl Router {
         let destinations = self.resolve_destinations(cluster, routes, &mut batch.links, message)?;
         let is_matched = !routes.local_subscribers.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
         let confirmations = self.dispatch(cluster, message, destinations, receipt)?;
+        self.accounting.topics.add_to_run(&mut batch.topic_run, &message.topic, message.payload.len() as u64);
         self.add_to_batch(cluster, batch, message, ArrivalPath::Client);
         Ok(RoutedPublish::new(is_matched, confirmations))
     }
@@ -212,6 +224,7 @@ impl Router {
     pub fn flush(&self, batch: &mut PublishBatch) {
         let Some(routes) = batch.routes.take() else { return };
         batch.last_match = None;
+        self.accounting.topics.finish_run(&mut batch.topic_run);
         batch.links.flush();
         for subscriber in &routes.local_subscribers {
             let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message));
@@ -250,7 +263,7 @@ impl Router {
         };
         for node in nodes {
             if let Some(link) = links.link_to(cluster, *node)
-                && self.check_link(&link, message.qos)?
+                && self.check_link(&link, message)?
             {
                 destinations.links.push((link, LinkMessage::for_matching(message.clone())));
             }
@@ -281,7 +294,7 @@ impl Router {
         message: &Message,
     ) -> Result<Option<ClientDestination>, Backpressure> {
         match &destination {
-            Some(ClientDestination::Link(link, _)) if !self.check_link(link, message.qos)? => Ok(None),
+            Some(ClientDestination::Link(link, _)) if !self.check_link(link, message)? => Ok(None),
             Some(ClientDestination::Link(..) | ClientDestination::Mailbox(..) | ClientDestination::Inbox(..))
             | None => Ok(destination),
         }
@@ -289,13 +302,13 @@ impl Router {
 
     /// Returns whether the link accepts a message. If the link is full, a QoS 0 message to an unresponsive node is
     /// dropped, and any other message gets backpressure.
-    fn check_link(&self, link: &Arc<NodeLink>, qos: QoS) -> Result<bool, Backpressure> {
-        let may_be_dropped = qos == QoS::AtMostOnce;
+    fn check_link(&self, link: &Arc<NodeLink>, message: &Message) -> Result<bool, Backpressure> {
+        let may_be_dropped = message.qos == QoS::AtMostOnce;
         if !link.is_full() {
             return Ok(true);
         }
         if may_be_dropped && link.is_silent() {
-            self.meters.dropped.link_full.increment(1);
+            self.count_drop(&message.publisher, DropCause::LinkFull);
             return Ok(false);
         }
         Err(Backpressure::Link { link: link.clone(), may_be_dropped })
@@ -369,7 +382,7 @@ impl Router {
     fn try_advance_watermark(&self, cluster: &Cluster, message: &Message) -> bool {
         let is_newest = cluster.retained_watermarks().try_advance(message);
         if !is_newest {
-            self.meters.dropped.outdated.increment(1);
+            self.count_drop(&message.publisher, DropCause::Outdated);
         }
         is_newest
     }

@@ -34,6 +34,15 @@ pub struct ActivityHistory {
     archive: Mutex<SampleArchive>,
 }
 
+/// The traffic of this node's clients, per second.
+#[derive(Debug, Default, PartialEq)]
+pub struct TrafficRates {
+    pub messages_received: f64,
+    pub messages_sent: f64,
+    pub bytes_received: f64,
+    pub bytes_sent: f64,
+}
+
 /// Returns the finest step between samples that is available for the last `span`. It is 0 if the full-resolution
 /// samples, which cover `recent`, reach back far enough.
 pub fn finest_step_ms(span: Duration, recent: Duration) -> u64 {
@@ -60,6 +69,25 @@ impl ActivityHistory {
         }
         let samples = self.samples.lock();
         samples.range(samples.partition_point(|sample| sample.time_ms <= after_ms)..).copied().collect()
+    }
+
+    /// Returns the mean rates from the last but one sample until now, which is one to two [`SAMPLE_INTERVAL`]s.
+    pub fn current_rates(&self) -> TrafficRates {
+        self.rates_until(&take_traffic_sample())
+    }
+
+    fn rates_until(&self, now: &ActivitySample) -> TrafficRates {
+        let samples = self.samples.lock();
+        let Some(start) = samples.get(samples.len().saturating_sub(2)) else { return TrafficRates::default() };
+        // At least a second, because a few messages in the first milliseconds are not a high rate.
+        let seconds = (now.time_ms.saturating_sub(start.time_ms) as f64 / 1000.0).max(1.0);
+        let rate = |total: fn(&ActivitySample) -> u64| total(now).saturating_sub(total(start)) as f64 / seconds;
+        TrafficRates {
+            messages_received: rate(|sample| sample.messages_received),
+            messages_sent: rate(|sample| sample.messages_sent),
+            bytes_received: rate(|sample| sample.bytes_received),
+            bytes_sent: rate(|sample| sample.bytes_sent),
+        }
     }
 
     /// Takes a sample every [`SAMPLE_INTERVAL`], forever, and persists the archive at `path`. If that file cannot be
@@ -112,17 +140,25 @@ fn disable_archive_file(error: &io::Error) -> Option<Arc<File>> {
 }
 
 fn take_sample(connections: u64) -> ActivitySample {
+    ActivitySample {
+        connections,
+        cpu_time_ms: process_cpu_time().as_millis() as u64,
+        resident_bytes: process_status().resident_bytes.unwrap_or_default(),
+        ..take_traffic_sample()
+    }
+}
+
+/// Returns a sample that has only the time, the messages and the bytes.
+fn take_traffic_sample() -> ActivitySample {
     let received = traffic::TRAFFIC_RECEIVED.total();
     let sent = traffic::TRAFFIC_SENT.total();
     ActivitySample {
         time_ms: wall_ms(),
-        connections,
         messages_received: received.messages,
         messages_sent: sent.messages,
         bytes_received: received.bytes,
         bytes_sent: sent.bytes,
-        cpu_time_ms: process_cpu_time().as_millis() as u64,
-        resident_bytes: process_status().resident_bytes.unwrap_or_default(),
+        ..ActivitySample::default()
     }
 }
 
@@ -139,5 +175,14 @@ mod tests {
         assert_eq!((kept(0), kept(20)), (vec![20, 30, 40], vec![30, 40]));
         history.add(at(25));
         assert_eq!(kept(0), [20, 25]);
+    }
+
+    #[test]
+    fn rates_start_at_the_last_but_one_sample() {
+        let history = ActivityHistory::new(Duration::from_secs(60));
+        let at = |time_ms, messages_sent| ActivitySample { time_ms, messages_sent, ..ActivitySample::default() };
+        assert_eq!(history.rates_until(&at(0, 7)), TrafficRates::default());
+        [at(0, 0), at(5_000, 1_000), at(10_000, 1_010)].into_iter().for_each(|sample| history.add(sample));
+        assert_eq!(history.rates_until(&at(13_000, 1_020)).messages_sent, 2.5);
     }
 }

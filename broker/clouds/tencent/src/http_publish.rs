@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use rollcall_access::PeerCertificate;
 use rollcall_access::quota::RateQuota;
 use rollcall_cluster::{ClusterError, HandshakePermit};
+use rollcall_core::accounting::drop_cause::DropCause;
 use rollcall_core::connection::{AdmissionError, ListenerContext, NewConnection, SessionlessClient};
 use rollcall_core::listener::handshake::AcceptedConnection;
 use rollcall_core::listener::transport::LayeredStream;
@@ -140,7 +141,7 @@ impl HttpPublisher {
             .await
             .map_err(|_| HttpPublishError::Rejected(StatusCode::SERVICE_UNAVAILABLE))?
         {
-            self.listener.meters.dropped.forbidden.increment(1);
+            self.listener.router.count_drop(client.client_id(), DropCause::PublishForbidden);
             return Err(HttpPublishError::Rejected(StatusCode::FORBIDDEN));
         }
         let connection_delay_ms =

@@ -115,12 +115,12 @@ impl Connection {
     /// Closes the transport and releases the session. The returned future captures as little as possible, because a
     /// network failure closes many connections together.
     fn close_and_release(mut self, close: Box<SessionClose>) -> impl Future<Output = ()> {
-        self.count_close(&close);
+        self.count_and_log_close(&close);
         self.update_queued_gauge(0);
-        tracing::debug!(reason = close.reason.as_str(), detail = close.detail, "connection closed");
         let client_id = self.session.client_id().clone();
         // The roster may have released the session since the mailbox was last checked.
         self.process_mailbox();
+        self.charge_drops();
         let released = self.close_request.as_ref().is_some_and(|request| request.released);
         // Check the roster too: a snapshot that predates the claim may have closed the connection as released while the
         // claim was being granted. Nothing else would release that session.
@@ -211,7 +211,8 @@ impl Connection {
         undelivered
     }
 
-    fn count_close(&self, close: &SessionClose) {
+    fn count_and_log_close(&self, close: &SessionClose) {
+        tracing::debug!(reason = close.reason.as_str(), detail = close.detail, "connection closed");
         let meters = &self.listener.meters;
         match close.stage {
             CloseStage::Online => meters.disconnected.increment(close.reason),

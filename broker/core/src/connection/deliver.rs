@@ -9,7 +9,7 @@ use rollcall_cluster::{ClusterError, RetainedMessagePage, Settlement};
 use rollcall_proto::message::{Delivery, OutgoingPublish};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::session::{DeliveryOutcome, DropReason, SessionClose};
+use rollcall_proto::session::{DeliveryOutcome, SessionClose};
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
 
@@ -34,6 +34,7 @@ impl Connection {
         let takes_messages = online && !self.authorization.has_pending_deliveries();
         let close_request =
             if takes_messages { self.mailbox.take(&mut self.mailbox_buffer) } else { self.mailbox.close_request() };
+        self.charge_mailbox_drops();
         if self.mailbox_buffer.len() > 1 {
             self.framed.reserve(self.mailbox_buffer.iter().map(|delivery| delivery.message.memory_bytes()).sum());
         }
@@ -75,20 +76,8 @@ impl Connection {
         }
         match self.session.deliver(delivery, now) {
             DeliveryOutcome::Sent | DeliveryOutcome::Queued => {}
-            DeliveryOutcome::Dropped(reason) => self.count_drop(reason),
+            DeliveryOutcome::Dropped(reason) => self.count_session_drop(reason),
         }
-    }
-
-    pub(super) fn count_drop(&self, reason: DropReason) {
-        let dropped = &self.listener.meters.dropped;
-        let counter = match reason {
-            DropReason::Congested => &dropped.client_slow,
-            DropReason::QueueFull => &dropped.queue_full,
-            DropReason::Offline => &dropped.offline,
-            DropReason::Expired => &dropped.expired,
-            DropReason::TooLarge => &dropped.too_large,
-        };
-        counter.increment(1);
     }
 
     pub(super) fn write_publish(&mut self, outgoing: &OutgoingPublish) {
@@ -228,7 +217,7 @@ impl Connection {
         match self.session.deliver_with_id(delivery, id, now) {
             DeliveryOutcome::Sent | DeliveryOutcome::Queued => {}
             DeliveryOutcome::Dropped(reason) => {
-                self.count_drop(reason);
+                self.count_session_drop(reason);
                 self.on_settled(id);
             }
         }

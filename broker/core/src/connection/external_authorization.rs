@@ -20,6 +20,7 @@ use super::groups::is_group_packet_id;
 use super::publish_queue::{AuthorizerResponse, DeferredInput, InboundPublish};
 use super::requests::{ConnectionResponse, PendingSubscribe};
 use super::restrictions::PermissionCheck;
+use crate::accounting::drop_cause::DropCause;
 
 impl Connection {
     /// Authorizes the will of the CONNECT, if it has one, and then claims the session.
@@ -91,7 +92,7 @@ impl Connection {
             AuthorizerResponse::Publish(publish, Ok(_)) => self.reject_forbidden_publish(&publish),
             // This code disconnects an MQTT 3 client, which then resends the message.
             AuthorizerResponse::Publish(publish, Err(_)) => {
-                self.listener.meters.dropped.forbidden.increment(1);
+                self.count_drop(DropCause::AuthorizerUnavailable);
                 self.acknowledge(publish.token, ReasonCode::UnspecifiedError);
             }
             AuthorizerResponse::Subscribe(request, Some(allowed)) => {
@@ -172,7 +173,7 @@ impl Connection {
             (true, None) => self.send_delivery(delivery, now),
             (false, Some(id)) if is_group_packet_id(id) => self.settle_group_message(id, Settlement::Refused),
             (false, Some(id)) => {
-                self.listener.meters.dropped.forbidden.increment(1);
+                self.count_drop(DropCause::ReceiveForbidden);
                 self.on_settled(id);
             }
             (false, None) => {}

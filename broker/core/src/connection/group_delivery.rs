@@ -144,7 +144,7 @@ impl Connection {
     fn on_group_message_dropped(&mut self, id: PacketId, reason: DropReason) {
         let settlement = match reason {
             DropReason::Expired => {
-                self.count_drop(reason);
+                self.count_session_drop(reason);
                 Settlement::Completed
             }
             DropReason::TooLarge => Settlement::Refused,

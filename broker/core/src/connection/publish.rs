@@ -18,6 +18,7 @@ use super::publish_queue::{
 };
 use super::requests::ConnectionResponse;
 use super::{ClientHandle, Connection};
+use crate::accounting::drop_cause::DropCause;
 use crate::plugin::PublishAction;
 use crate::router::{Backpressure, Qos2Receipt, RoutedPublish};
 
@@ -95,7 +96,7 @@ impl Connection {
             let client_id = self.session.client_id();
             tracing::info!(%client_id, topic = %message.topic, "dropped publish: no authorization");
         }
-        self.listener.meters.dropped.forbidden.increment(1);
+        self.count_drop(DropCause::PublishForbidden);
         if let Some(dialect) = self.listener.dialect.clone() {
             dialect.on_forbidden_publish(ClientHandle(self), message);
         }
@@ -299,10 +300,9 @@ impl Connection {
 
     fn refuse_publish(&mut self, token: Option<PublishToken>, error: &ClusterError) {
         tracing::debug!(%error, "refused publish");
-        let dropped = &self.listener.meters.dropped;
         match error {
-            ClusterError::DiskFull => dropped.disk_low.increment(1),
-            ClusterError::TooManyRetained => dropped.retained_full.increment(1),
+            ClusterError::DiskFull => self.count_drop(DropCause::DiskLow),
+            ClusterError::TooManyRetained => self.count_drop(DropCause::RetainedFull),
             _ => {}
         }
         self.acknowledge(token, error_reason_code(error));

@@ -36,12 +36,16 @@ impl DirectionCounts {
         *payload = payload.saturating_add(message.payload.len() as u32);
     }
 
+    fn is_empty(&self) -> bool {
+        self.bytes == 0 && self.packets == 0
+    }
+
     fn message_count(&self) -> u32 {
         self.messages[0] + self.messages[1] + self.messages[2]
     }
 
     fn flush(&mut self, traffic: &TrafficCounters, connection_traffic: &ConnectionCounters) {
-        if self.bytes == 0 && self.packets == 0 {
+        if self.is_empty() {
             return;
         }
         connection_traffic.add(self.message_count(), self.bytes);
@@ -63,13 +67,31 @@ impl UncountedTraffic {
 }
 
 impl Connection {
-    /// Adds the traffic since the last call to the counters of the node, the connection and its presence groups.
+    /// Adds the traffic since the last call to the counters of the node, the connection, the client and its presence
+    /// groups.
     #[inline]
     pub(super) fn flush_traffic_counters(&mut self) {
         if self.listener.router.group_metrics.meters.has_groups() {
             self.count_group_messages();
         }
+        if self.has_claimed() {
+            self.count_client_traffic();
+        }
         self.framed.flush_traffic_counters(&self.mailbox.traffic);
+        self.charge_drops();
+    }
+
+    /// Adds the uncounted traffic to the traffic by client.
+    #[inline]
+    fn count_client_traffic(&self) {
+        let UncountedTraffic { received, sent } = self.framed.uncounted_traffic();
+        let accounting = &self.listener.router.accounting;
+        if !received.is_empty() {
+            accounting.received.add(self.session.client_id(), received.message_count() as u64, received.bytes);
+        }
+        if !sent.is_empty() {
+            accounting.sent.add(self.session.client_id(), sent.message_count() as u64, sent.bytes);
+        }
     }
 
     /// Adds the uncounted messages to the client's presence groups. It takes a lock only if those may have changed.

@@ -8,6 +8,7 @@ use rollcall_cluster::forward::NodeLink;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::Message;
 use rollcall_proto::trie::DecidingLevels;
+use rollcall_sketch::KeyRun;
 
 use super::topic_routes::TopicRoutes;
 
@@ -22,6 +23,8 @@ pub struct PublishBatch {
     /// The messages for the local subscribers.
     pub(super) messages: Vec<Arc<Message>>,
     pub(super) links: BatchLinks,
+    /// The messages on the latest topic that are not in the traffic by topic yet.
+    pub(super) topic_run: KeyRun,
 }
 
 /// The topic for which a batch's routes were last looked up.

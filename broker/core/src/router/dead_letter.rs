@@ -8,6 +8,8 @@ use rollcall_proto::topic::{DEAD_LETTER_PREFIX, MAX_TOPIC_LEN};
 use rollcall_state::shared_group::scheduler::DeadLetterReason;
 
 use super::Router;
+use crate::accounting::drop_cause::DropCause;
+use crate::accounting::drops::NO_CLIENT;
 
 /// The user property that says why a message became a dead letter.
 const REASON_PROPERTY: &str = "dead-letter-reason";
@@ -41,7 +43,7 @@ impl Router {
                 DeadLetterOutcome::Published
             }
             (Ok(false), DeadLetterReason::Refused) => {
-                self.meters.dropped.forbidden.increment(1);
+                self.count_drop(NO_CLIENT, DropCause::ReceiveForbidden);
                 DeadLetterOutcome::Dropped
             }
             (Ok(false), DeadLetterReason::MaxDeliveries) => DeadLetterOutcome::Kept,

@@ -119,7 +119,9 @@ impl Router {
             return Ok(None);
         };
         let matched = !destinations.is_empty();
-        Ok(Some(RoutedPublish::new(matched, self.dispatch(cluster, &message, destinations, None)?)))
+        let confirmations = self.dispatch(cluster, &message, destinations, None)?;
+        self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
+        Ok(Some(RoutedPublish::new(matched, confirmations)))
     }
 
     /// Routes a client's direct message to one session, after flushing the messages that the client published before
@@ -139,7 +141,9 @@ impl Router {
         let addressed = self.resolve_recipient(cluster, client_id, message)?;
         let (message, destinations) = addressed.unwrap_or_else(|| (message.clone(), PublishDestinations::default()));
         let matched = !destinations.is_empty();
-        Ok(RoutedPublish::new(matched, self.dispatch(cluster, &message, destinations, receipt)?))
+        let confirmations = self.dispatch(cluster, &message, destinations, receipt)?;
+        self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
+        Ok(RoutedPublish::new(matched, confirmations))
     }
 
     /// Returns a copy of the message with its [`Recipient`] set, and its destination, or `None` if the session does not

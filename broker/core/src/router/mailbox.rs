@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::task::{Context, Poll};
 
 use bytestring::ByteString;
@@ -16,6 +16,15 @@ use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::Release;
 use rollcall_telemetry::traffic::ConnectionTraffic;
 use tokio::sync::oneshot;
+
+use crate::accounting::drop_cause::QueueLimit;
+
+/// A notice to a connection: a registry change may have changed its client's permissions.
+const NEEDS_REAUTHORIZATION: u8 = 1;
+/// A notice to a connection: a packet recording of its client has started.
+const RECORDING_STARTED: u8 = 1 << 1;
+/// A notice to a connection: one of its client's shared subscriptions has got a queue.
+const GROUPS_CHANGED: u8 = 1 << 2;
 
 /// A request to a connection to close.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,30 +74,6 @@ pub struct MailboxLimits {
     pub max_bytes: usize,
 }
 
-impl MailboxLimits {
-    /// Appends a delivery to the queue within these limits. Returns the number of messages dropped.
-    fn enqueue(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
-        let message_bytes = delivery.message.memory_bytes();
-        // An empty mailbox accepts any message, because the largest packet takes slightly more memory than the lowest
-        // allowed limit.
-        let is_full = |waiting: &VecDeque<_>, bytes: usize| {
-            (waiting.len() >= self.max_messages || bytes + message_bytes > self.max_bytes) && !waiting.is_empty()
-        };
-        if delivery.qos == QoS::AtMostOnce && is_full(waiting, *bytes) {
-            return 1;
-        }
-        let mut dropped = 0;
-        while is_full(waiting, *bytes) {
-            let Some(oldest) = waiting.pop_front() else { break };
-            *bytes -= oldest.message.memory_bytes();
-            dropped += 1;
-        }
-        *bytes += message_bytes;
-        waiting.push_back(delivery);
-        dropped
-    }
-}
-
 /// The part of a [`Mailbox`] that is behind its lock.
 #[derive(Debug)]
 struct MailboxState {
@@ -102,18 +87,21 @@ struct MailboxState {
 /// never blocks a publisher.
 #[derive(Debug)]
 pub struct Mailbox {
-    limits: MailboxLimits,
+    max_messages: u32,
+    max_bytes: usize,
     state: Mutex<MailboxState>,
     /// Set when the connection has been woken and has not checked the mailbox since.
     woken: AtomicBool,
-    /// Set when a registry change may have changed the client's permissions.
-    needs_reauthorization: AtomicBool,
+    /// The notices that the connection has not taken yet, as bits.
+    notices: AtomicU8,
     /// Set while the client is not keeping up with its messages.
     busy: AtomicBool,
-    /// Set when a packet recording of the client has started.
-    recording_started: AtomicBool,
-    /// Set when one of the client's shared subscriptions has got a queue.
-    groups_changed: AtomicBool,
+    /// The number of messages that the connection has taken, and that wait in its session's queue.
+    session_queue_len: AtomicU32,
+    /// The number of dropped messages that the connection has not charged to its client yet.
+    uncharged_drops: AtomicU32,
+    /// Whether the last drop was due to `max_bytes` instead of `max_messages`.
+    was_limited_by_bytes: AtomicBool,
     /// The connection's traffic totals.
     pub traffic: ConnectionTraffic,
     waker: AtomicWaker,
@@ -130,23 +118,18 @@ impl std::task::Wake for Mailbox {
 
 impl Mailbox {
     pub fn new(limits: MailboxLimits) -> Self {
-        let state = Mutex::new(MailboxState { waiting: Some(VecDeque::new()), bytes: 0, close_state: None });
-        let woken = AtomicBool::new(false);
-        let needs_reauthorization = AtomicBool::new(false);
-        let busy = AtomicBool::new(false);
-        let recording_started = AtomicBool::new(false);
-        let traffic = ConnectionTraffic::default();
-        let waker = AtomicWaker::new();
         Mailbox {
-            limits,
-            state,
-            woken,
-            needs_reauthorization,
-            busy,
-            recording_started,
-            groups_changed: AtomicBool::new(false),
-            traffic,
-            waker,
+            max_messages: u32::try_from(limits.max_messages).unwrap_or(u32::MAX),
+            max_bytes: limits.max_bytes,
+            state: Mutex::new(MailboxState { waiting: Some(VecDeque::new()), bytes: 0, close_state: None }),
+            woken: AtomicBool::new(false),
+            notices: AtomicU8::new(0),
+            busy: AtomicBool::new(false),
+            session_queue_len: AtomicU32::new(0),
+            uncharged_drops: AtomicU32::new(0),
+            was_limited_by_bytes: AtomicBool::new(false),
+            traffic: ConnectionTraffic::default(),
+            waker: AtomicWaker::new(),
             certificate: None,
         }
     }
@@ -175,7 +158,7 @@ impl Mailbox {
             let mut state = self.state.lock();
             let MailboxState { waiting, bytes, .. } = &mut *state;
             let Some(waiting) = waiting else { return Err(delivery) };
-            self.limits.enqueue(waiting, bytes, delivery)
+            self.enqueue(waiting, bytes, delivery)
         };
         self.wake_connection();
         Ok(dropped)
@@ -188,14 +171,57 @@ impl Mailbox {
             let mut state = self.state.lock();
             let MailboxState { waiting, bytes, .. } = &mut *state;
             let Some(waiting) = waiting else { return 0 };
-            let mut dropped = self.limits.enqueue(waiting, bytes, first);
+            let mut dropped = self.enqueue(waiting, bytes, first);
             for delivery in deliveries {
-                dropped += self.limits.enqueue(waiting, bytes, delivery);
+                dropped += self.enqueue(waiting, bytes, delivery);
             }
             dropped
         };
         self.wake_connection();
         dropped
+    }
+
+    /// Appends a delivery to the queue within the limits. Returns the number of messages dropped.
+    fn enqueue(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
+        let message_bytes = delivery.message.memory_bytes();
+        let mut dropped = 0;
+        // An empty mailbox accepts any message, because the largest packet takes slightly more memory than the lowest
+        // allowed limit.
+        while (waiting.len() >= self.max_messages as usize || *bytes + message_bytes > self.max_bytes)
+            && !waiting.is_empty()
+        {
+            self.was_limited_by_bytes.store(waiting.len() < self.max_messages as usize, Ordering::Relaxed);
+            self.uncharged_drops.fetch_add(1, Ordering::Release);
+            if delivery.qos == QoS::AtMostOnce {
+                return 1;
+            }
+            *bytes -= waiting.pop_front().map_or(0, |oldest| oldest.message.memory_bytes());
+            dropped += 1;
+        }
+        *bytes += message_bytes;
+        waiting.push_back(delivery);
+        dropped
+    }
+
+    /// Returns the number of messages that were dropped since the last call, and the limit that the last one exceeded.
+    pub fn take_drops(&self) -> Option<(u32, QueueLimit)> {
+        if self.uncharged_drops.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        let count = self.uncharged_drops.swap(0, Ordering::Acquire);
+        let was_limited_by_bytes = self.was_limited_by_bytes.load(Ordering::Relaxed);
+        Some((count, if was_limited_by_bytes { QueueLimit::Bytes } else { QueueLimit::Messages }))
+    }
+
+    /// Publishes the length of the session's queue for [`Self::backlog`].
+    pub fn set_session_queue_len(&self, len: u32) {
+        self.session_queue_len.store(len, Ordering::Relaxed);
+    }
+
+    /// Returns the number of messages that wait in the mailbox or in the session's queue.
+    pub fn backlog(&self) -> u64 {
+        let in_mailbox = self.state.lock().waiting.as_ref().map_or(0, VecDeque::len);
+        in_mailbox as u64 + u64::from(self.session_queue_len.load(Ordering::Relaxed))
     }
 
     /// Drops the queued messages for which `keep` returns `false`. The lock is not held while `keep` runs.
@@ -275,35 +301,42 @@ impl Mailbox {
 
     /// Asks the connection to check its client's permissions again.
     pub fn request_reauthorization(&self) {
-        self.needs_reauthorization.store(true, Ordering::Release);
-        self.wake_connection();
+        self.post_notice(NEEDS_REAUTHORIZATION);
     }
 
     /// Returns whether [`Self::request_reauthorization`] was called, and clears the flag.
     pub fn take_reauthorization_request(&self) -> bool {
-        self.needs_reauthorization.swap(false, Ordering::AcqRel)
+        self.take_notice(NEEDS_REAUTHORIZATION)
     }
 
     /// Notifies the connection that a packet recording of its client has started.
     pub fn notify_recording_started(&self) {
-        self.recording_started.store(true, Ordering::Release);
-        self.wake_connection();
+        self.post_notice(RECORDING_STARTED);
     }
 
     /// Returns whether [`Self::notify_recording_started`] was called, and clears the flag.
     pub fn take_recording_started(&self) -> bool {
-        self.recording_started.load(Ordering::Relaxed) && self.recording_started.swap(false, Ordering::AcqRel)
+        self.take_notice(RECORDING_STARTED)
     }
 
     /// Notifies the connection that one of its shared subscriptions has got a queue.
     pub fn notify_groups_changed(&self) {
-        self.groups_changed.store(true, Ordering::Release);
-        self.wake_connection();
+        self.post_notice(GROUPS_CHANGED);
     }
 
     /// Returns whether [`Self::notify_groups_changed`] was called, and clears the flag.
     pub fn take_groups_changed(&self) -> bool {
-        self.groups_changed.load(Ordering::Relaxed) && self.groups_changed.swap(false, Ordering::AcqRel)
+        self.take_notice(GROUPS_CHANGED)
+    }
+
+    fn post_notice(&self, notice: u8) {
+        self.notices.fetch_or(notice, Ordering::Release);
+        self.wake_connection();
+    }
+
+    fn take_notice(&self, notice: u8) -> bool {
+        self.notices.load(Ordering::Acquire) & notice != 0
+            && self.notices.fetch_and(!notice, Ordering::AcqRel) & notice != 0
     }
 
     pub fn set_busy(&self, busy: bool) {
@@ -386,6 +419,23 @@ mod tests {
         assert_eq!(take_payloads(&mailbox), ["b", "d"]);
         assert_eq!(mailbox.deliver(delivery("e", QoS::AtMostOnce)), Ok(0));
         assert_eq!(take_payloads(&mailbox), ["e"]);
+    }
+
+    #[test]
+    fn drops_are_taken_once_with_the_limit_that_caused_them() {
+        for (max_messages, max_bytes, limit) in [(1, usize::MAX, QueueLimit::Messages), (9, 1, QueueLimit::Bytes)] {
+            let mailbox = Mailbox::new(MailboxLimits { max_messages, max_bytes });
+            let deliveries = [QoS::AtMostOnce, QoS::AtMostOnce, QoS::AtLeastOnce].map(|qos| delivery("a", qos));
+            assert_eq!(mailbox.deliver_all(deliveries.into_iter()), 2);
+            assert_eq!([mailbox.take_drops(), mailbox.take_drops()], [Some((2, limit)), None]);
+            assert_eq!(mailbox.backlog(), 1);
+        }
+    }
+
+    /// With the counters of its `Arc`, the mailbox that every connection has fills the allocator's class of 160 bytes.
+    #[test]
+    fn mailbox_stays_small() {
+        assert!(size_of::<Mailbox>() <= 144, "{}", size_of::<Mailbox>());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use futures_util::future::BoxFuture;
 use rollcall_cluster::forward::LinkMessage;
 use rollcall_cluster::{ClusterObserver, DeadLetterOutcome};
-use rollcall_proto::ids::NodeId;
+use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::node::ActivitySample;
@@ -122,6 +122,11 @@ impl ClusterObserver for Router {
         // No other callback reports a snapshot that was installed before this node was up.
         self.group_metrics.update_groups(roster);
         self.group_metrics.count_disconnects(roster, events);
+        self.accounting.count_takeovers(events);
+    }
+
+    fn on_inboxes_full(&self, shard: GroupId, full_inboxes: &[(Arc<str>, u64)]) {
+        self.charge_full_inboxes(shard, full_inboxes);
     }
 
     fn on_group_queue_created(&self, subscription: &str) {

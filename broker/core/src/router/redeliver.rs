@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::destinations::PublishDestinations;
 use super::{Backpressure, RoutedPublish, Router};
+use crate::accounting::drop_cause::DropCause;
 
 /// How long the redelivery of a closed connection's messages may take.
 const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +67,7 @@ impl Router {
                         break;
                     }
                     Ok(None) => {
-                        self.meters.dropped.no_member.increment(1);
+                        self.count_drop(&message.publisher, DropCause::NoMember);
                         break;
                     }
                     Err(backpressure) => backpressure.wait_until_cleared().await,

@@ -5,23 +5,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, future::join_all};
+use futures_util::future::join_all;
 use rollcall_cluster::Cluster;
 use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{NodeRecord, NodeState};
+use rollcall_proto::schema::roster::NodeRecord;
 use rollcall_proto::topic::SHARE_PREFIX;
 use rollcall_state::roster::Roster;
 use rollcall_telemetry::traffic::{TRAFFIC_RECEIVED, TRAFFIC_SENT};
 use rollcall_telemetry::{process, table, totals};
 use serde::{Deserialize, Serialize};
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::task::spawn_blocking;
+
+use crate::node_query::{NodeQuery, is_running};
 
 /// The path at which a node serves its [`NodeStats`] to other nodes. It is not exposed over HTTP.
 pub const NODE_STATS_PATH: &str = "/figures";
 /// How long to wait for another node's statistics.
 const STATS_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Reading a node's response stops at this size.
-const MAX_STATS_RESPONSE_BYTES: usize = 64 << 10;
 
 /// The statistics that only the node itself knows.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -89,19 +89,7 @@ impl NodeStats {
         if node.id() == cluster.node_id() {
             return Some(Self::local(cluster));
         }
-        if !is_running(node) || cluster.silence_of(node.id()).is_some() {
-            return None;
-        }
-        let request = async {
-            let mut response =
-                cluster.relay(node.id(), NODE_STATS_PATH).await.ok().filter(|response| response.status == 200)?;
-            let mut body = Vec::new();
-            while let Some(part) = response.body.next().await.filter(|_| body.len() < MAX_STATS_RESPONSE_BYTES) {
-                body.extend_from_slice(&part.ok()?);
-            }
-            serde_json::from_slice(&body).ok()
-        };
-        timeout(STATS_REQUEST_TIMEOUT, request).await.ok()?
+        NodeQuery { path_and_query: NODE_STATS_PATH, timeout: STATS_REQUEST_TIMEOUT }.send_to(cluster, node).await
     }
 }
 
@@ -176,17 +164,14 @@ impl ClusterStats {
     }
 }
 
-fn is_running(node: &NodeRecord) -> bool {
-    matches!(node.state(), NodeState::Up | NodeState::Draining)
-}
-
 /// Returns the node under which offline sessions are reported: the first running one by name. They belong to no node,
 /// but EMQX's formats need one.
 pub fn offline_session_node(roster: &Roster) -> NodeId {
     roster.nodes().min_by_key(|node| (!is_running(node), &node.name)).map(NodeRecord::id).unwrap_or_default()
 }
 
-fn count_sessions(roster: &Roster) -> BTreeMap<NodeId, SessionCounts> {
+/// Counts the sessions of clients by node. It reads every session, so call it on a blocking thread.
+pub fn count_sessions(roster: &Roster) -> BTreeMap<NodeId, SessionCounts> {
     let mut counts = BTreeMap::<NodeId, SessionCounts>::new();
     let offline_node = offline_session_node(roster);
     for session in roster.sessions().filter(|session| !session.is_internal()) {

@@ -1,0 +1,67 @@
+//! Attributes this node's traffic, dropped messages and takeovers to clients and topics, so that an operator can find
+//! the client that causes a problem.
+//!
+//! Nothing is stored per connection. The counts are in sketches of a fixed size, and outlive the connection.
+
+pub mod drop_cause;
+pub mod drops;
+mod log_limiter;
+
+use rollcall_proto::schema::roster::{LifecycleEvent, Reason, lifecycle_event};
+use rollcall_sketch::{SLOT_DURATION, TopSketch};
+use rollcall_state::roster::presence::GroupCandidate;
+use rollcall_util::clock::boottime;
+use tokio::time::interval;
+
+use drops::DropAccounting;
+use log_limiter::ClientLogLimiter;
+
+/// From this many takeovers in a minute, a client id counts as shared by several clients. A single client causes one
+/// only when it reconnects before the broker has noticed that its previous connection is lost.
+pub const SHARED_CLIENT_ID_TAKEOVERS: u64 = 3;
+
+/// What clients and topics have caused on this node in the last minute.
+#[derive(Default)]
+pub struct TrafficAccounting {
+    /// The messages and the bytes of all packets that were received, by client id.
+    pub received: TopSketch,
+    /// The messages and the bytes of all packets that were sent, by client id.
+    pub sent: TopSketch,
+    /// The messages that were routed from this node and their payload bytes, by topic.
+    pub topics: TopSketch,
+    /// The takeovers by connections to this node, by client id.
+    pub takeovers: TopSketch,
+    pub drops: DropAccounting,
+    takeover_log: ClientLogLimiter,
+}
+
+impl TrafficAccounting {
+    /// Slides the window of all counts as time passes. Never returns.
+    pub(crate) async fn slide_windows(&self) {
+        let mut ticks = interval(SLOT_DURATION);
+        loop {
+            ticks.tick().await;
+            let DropAccounting { all, needing_attention, .. } = &self.drops;
+            for sketch in [&self.received, &self.sent, &self.topics, &self.takeovers, all, needing_attention] {
+                sketch.advance();
+            }
+        }
+    }
+
+    /// Counts the takeovers among `events`, and logs client ids that seem to be shared.
+    pub(crate) fn count_takeovers(&self, events: &[LifecycleEvent]) {
+        for event in events {
+            if let Some(lifecycle_event::Body::Disconnected(disconnected)) = &event.body
+                && disconnected.reason() == Reason::Takeovered
+                && let Some(GroupCandidate { client_id, .. }) = GroupCandidate::of_event(event)
+            {
+                self.takeovers.add(client_id, 1, 0);
+                let takeovers = self.takeovers.events_of(client_id);
+                if takeovers >= SHARED_CLIENT_ID_TAKEOVERS && self.takeover_log.allows(client_id, boottime()) {
+                    let peername = &event.peername;
+                    tracing::warn!(%client_id, %peername, takeovers, "repeated takeovers: several clients may share this client id");
+                }
+            }
+        }
+    }
+}
