@@ -21,7 +21,7 @@ use super::{
     extract::{ApiJson, ApiQuery},
     problem::Problem,
     state::AdminState,
-    warnings::{self, ClusterWarning},
+    warnings::{self, ClusterWarning, clients::collect_client_warnings},
 };
 use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting};
 use nodes::node_name;
@@ -106,6 +106,8 @@ pub(super) async fn get_cluster_status(
     ApiQuery(query): ApiQuery<ClusterStatusQuery>,
 ) -> Result<Json<ClusterStatusView>, Problem> {
     let cluster = state.cluster()?;
+    // First, because it waits for other nodes, and everything else should be as recent as possible.
+    let client_warnings = collect_client_warnings(&state).await?;
     // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = cluster.roster().clone();
     let config = cluster.config();
@@ -115,8 +117,13 @@ pub(super) async fn get_cluster_status(
         let state = if should_hash { hash_local_raft_group_state(cluster, status.group_id).await? } else { None };
         groups.push(raft_group_status_view(&roster, &status, state));
     }
-    let warnings =
-        warnings::collect_warnings(cluster, &roster, &state.config_warnings.load(), state.listener_tls_identities());
+    let warnings = warnings::collect_warnings(
+        cluster,
+        &roster,
+        client_warnings,
+        &state.config_warnings.load(),
+        state.listener_tls_identities(),
+    );
     Ok(Json(ClusterStatusView {
         name: config.cluster_name.clone(),
         cluster_id: if roster.cluster_id() == 0 { String::new() } else { format!("{:016x}", roster.cluster_id()) },

@@ -118,6 +118,9 @@ fn summary_text_for_warning_kind(about: WarningKind, count: usize) -> String {
         (WarningKind::SinkFailing, 1) => "Serving, but a sink accepts nothing".into(),
         (WarningKind::SinkFailing, count) => format!("Serving, but {count} sinks accept nothing"),
         (WarningKind::AccessFile, _) => "A users or ACL file is not active".into(),
+        (WarningKind::ClientDropping, 1) => "Serving, but a client loses messages".into(),
+        (WarningKind::ClientDropping, _) => "Serving, but several clients lose messages".into(),
+        (WarningKind::ClientIdShared, _) => "Serving, but clients share a client id".into(),
         (WarningKind::OpenListener, _) => "Serving, and open to everybody".into(),
     }
 }
@@ -127,7 +130,7 @@ mod tests {
     use super::*;
 
     fn sample_warning(about: WarningKind, since: u64) -> ClusterWarning {
-        ClusterWarning { about, since: Some(since), text: String::new(), runbook: None }
+        ClusterWarning { about, since: Some(since), text: String::new(), runbook: None, clientid: None }
     }
 
     #[test]

@@ -35,6 +35,9 @@ mod sessions;
 mod shared_groups;
 mod signin;
 mod state;
+mod stats;
+mod subscriptions;
+mod top;
 mod warnings;
 mod web_ui;
 
@@ -54,7 +57,8 @@ use utoipa_axum::{router::UtoipaMethodRouterExt as _, routes};
 use auth::role::Role::{Admin, Metrics, Operator, Viewer};
 use cluster::{activity, backup, changes, diagnostics, nodes};
 use registry::{access, access_check, ca_certificates, clients, device_certificates, dry_run, sinks};
-use sessions::{bulk, connection, import, packets};
+use sessions::{bulk, connection, drops, import, packets};
+use warnings::clients::{NODE_CLIENT_PROBLEMS_PATH, get_node_client_problems};
 
 pub use auth::role::Role;
 pub use problem::Problem;
@@ -87,11 +91,20 @@ async fn run_metrics_upkeep(metrics: PrometheusHandle) -> Infallible {
 /// Registers the handler for the admin API requests that other nodes relay to this one. Call it once, after the node
 /// has started.
 pub fn serve_relayed_requests(state: &AdminState, cluster: &Cluster, extra_routes: ApiRoutes) {
+    let routes = openapi_documented_routes(extra_routes).into_parts().0.merge(node_to_node_routes());
+    cluster.set_relay_handler(relay::build_relayed_request_handler(state.clone(), routes));
+}
+
+/// Returns the routes with which a node answers for its share of the cluster's figures. They are not served over HTTP.
+fn node_to_node_routes() -> Router<AdminState> {
     let local_stats = async |State(state): State<AdminState>| state.cluster().map(NodeStats::local).map(Json);
-    cluster.set_relay_handler(relay::build_relayed_request_handler(
-        state.clone(),
-        openapi_documented_routes(extra_routes).into_parts().0.route(NODE_STATS_PATH, get(local_stats)),
-    ));
+    Router::new()
+        .route(NODE_STATS_PATH, get(local_stats))
+        .route(stats::NODE_TOTALS_PATH, get(stats::get_node_totals))
+        .route(top::NODE_TOP_CLIENTS_PATH, get(top::get_node_top_clients))
+        .route(top::NODE_TOP_TOPICS_PATH, get(top::get_node_top_topics))
+        .route(drops::NODE_DROPS_PATH, get(drops::get_node_drops))
+        .route(NODE_CLIENT_PROBLEMS_PATH, get(get_node_client_problems))
 }
 
 /// Builds the router with all API routes, `extra_routes` from other crates, and the web UI.
@@ -138,6 +151,7 @@ fn openapi_documented_routes(extra_routes: ApiRoutes) -> ApiRoutes {
         .route(Viewer, routes!(audit::list_audit_entries))
         .merge(cluster_and_node_routes())
         .merge(session_and_message_routes())
+        .merge(traffic_routes())
         .merge(presence_routes())
         .merge(shared_group_routes())
         .merge(access_control_routes())
@@ -180,6 +194,16 @@ fn session_and_message_routes() -> ApiRoutes {
             Admin,
             routes!(import::import_data_from_other_broker).layer(DefaultBodyLimit::max(import::MAX_BODY_BYTES)),
         )
+}
+
+fn traffic_routes() -> ApiRoutes {
+    ApiRoutes::new()
+        .route(Viewer, routes!(stats::get_cluster_totals))
+        .with_extension(stats::TotalsCache::default())
+        .route(Viewer, routes!(subscriptions::list_subscriptions))
+        .route(Viewer, routes!(top::list_top_clients))
+        // Viewers must not see topics.
+        .route(Operator, routes!(top::list_top_topics))
 }
 
 fn presence_routes() -> ApiRoutes {
@@ -273,6 +297,7 @@ mod tests {
             (Method::POST, "publish", Some(Operator)),
             (Method::GET, "retained", Some(Operator)),
             (Method::HEAD, "retained", Some(Operator)),
+            (Method::GET, "top/topics", Some(Operator)),
             (Method::POST, "sessions", Some(Admin)),
             (Method::DELETE, "nodes/{name}", Some(Admin)),
             (Method::PUT, "users/{name}", Some(Admin)),

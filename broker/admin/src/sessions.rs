@@ -2,6 +2,7 @@
 
 pub(super) mod bulk;
 pub(super) mod connection;
+pub(super) mod drops;
 pub(super) mod import;
 pub(super) mod packets;
 mod search;
@@ -10,7 +11,7 @@ use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
 use rollcall_core::events::reason_name;
 use rollcall_proto::ids::{Epoch, NodeId};
-use rollcall_proto::schema::roster::lifecycle_event;
+use rollcall_proto::schema::roster::{SubscriptionOptions, lifecycle_event};
 use rollcall_state::roster::{NEVER_EXPIRES, Roster, RosterSession, SessionFilter, SessionOrder, SortKey};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -23,6 +24,7 @@ use super::{
     state::AdminState,
 };
 use crate::responses::{BadRequest, ClusterUnavailable, NodeStarting, NotFound};
+use drops::{ClientDrops, SessionDrop, SessionQueueStats};
 use search::{SessionSearch, SessionSearchPage};
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -130,7 +132,7 @@ pub struct SessionView {
     subscription_count: usize,
 }
 
-/// A session with its subscriptions and its queue.
+/// A session with its subscriptions, its queue and its dropped messages.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = OneSession)]
 pub struct SessionDetails {
@@ -138,61 +140,41 @@ pub struct SessionDetails {
     session: SessionView,
     subscriptions: Vec<SubscriptionView>,
     /// The QoS 1 and 2 messages that are queued for the client. Null if the session ends with its connection, or if
-    /// this node has no replica of the queue.
+    /// no node with a replica of the queue responds.
     queue: Option<SessionQueueStats>,
+    /// The sum of the counts in `drops`.
+    dropped: u64,
+    /// The dropped messages that were charged to this client id, also on earlier connections, the most frequent cause
+    /// first. A node forgets its share when it restarts, or when 10,000 other clients have had drops since. A queue
+    /// keeps its own count.
+    drops: Vec<SessionDrop>,
+    /// The nodes that did not respond, and whose share of `drops` is therefore missing.
+    missing_nodes: Vec<String>,
 }
 
 impl SessionDetails {
-    fn new(cluster: &Cluster, client_id: &str) -> Result<Self, Problem> {
-        let queue = local_session_queue_stats(cluster, client_id);
+    fn new(cluster: &Cluster, client_id: &str, drops: ClientDrops) -> Result<Self, Problem> {
+        let ClientDrops { queue, drops, missing_nodes } = drops;
         let roster = cluster.roster();
         let session = roster.session(client_id).ok_or_else(|| session_not_found_problem(client_id))?;
-        let subscriptions = session.subscriptions.iter().map(|(filter, options)| SubscriptionView {
-            filter: filter.to_string(),
-            qos: options.qos,
-            no_local: options.no_local,
-            retain_as_published: options.retain_as_published,
-            retain_handling: options.retain_handling,
-            subscription_id: (options.subscription_id != 0).then_some(options.subscription_id),
-        });
-        let subscriptions = subscriptions.collect();
-        Ok(SessionDetails { session: SessionView::new(&roster, client_id, session), subscriptions, queue })
+        let subscriptions =
+            session.subscriptions.iter().map(|(filter, options)| SubscriptionView::new(filter, options));
+        Ok(SessionDetails {
+            session: SessionView::new(&roster, client_id, session),
+            subscriptions: subscriptions.collect(),
+            queue,
+            dropped: drops.iter().map(|drop| drop.count).sum(),
+            drops,
+            missing_nodes,
+        })
     }
-}
-
-/// The size of a session's message queue, and how many messages it has dropped.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = QueueView)]
-pub struct SessionQueueStats {
-    messages: usize,
-    bytes: u64,
-    /// How many messages were dropped because the queue was full.
-    dropped: u64,
-    /// If messages were dropped, the configuration key to raise: `inbox.max_messages` or `inbox.max_bytes`, whichever limit
-    /// the queue is closer to.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    raise: Option<&'static str>,
-}
-
-/// Returns the size and the drop count of a session's message queue (its inbox), if this node has a replica of it.
-fn local_session_queue_stats(cluster: &Cluster, client_id: &str) -> Option<SessionQueueStats> {
-    let replica = cluster.shards().replica(cluster.shard_of(client_id))?;
-    let shard = replica.shard();
-    let inbox = shard.inbox(client_id)?;
-    let messages = inbox.len();
-    let bytes = inbox.bytes();
-    let limits = inbox.limits();
-    let is_nearer_message_limit = messages as u64 * limits.max_bytes >= bytes * limits.max_messages;
-    let raise = if is_nearer_message_limit { "inbox.max_messages" } else { "inbox.max_bytes" };
-    let dropped = inbox.dropped_count();
-    Some(SessionQueueStats { messages, bytes, dropped, raise: (dropped > 0).then_some(raise) })
 }
 
 /// A session's MQTT subscription: its topic filter and options.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SubscriptionView {
     /// The topic filter.
-    filter: String,
+    pub(super) filter: String,
     /// The maximum QoS at which the client receives messages.
     qos: u32,
     /// Whether the client's own messages are withheld from it.
@@ -203,6 +185,19 @@ pub struct SubscriptionView {
     retain_handling: u32,
     /// The subscription identifier of MQTT 5.0.
     subscription_id: Option<u32>,
+}
+
+impl SubscriptionView {
+    pub(super) fn new(filter: &str, options: &SubscriptionOptions) -> Self {
+        SubscriptionView {
+            filter: filter.to_owned(),
+            qos: options.qos,
+            no_local: options.no_local,
+            retain_as_published: options.retain_as_published,
+            retain_handling: options.retain_handling,
+            subscription_id: (options.subscription_id != 0).then_some(options.subscription_id),
+        }
+    }
 }
 
 impl SessionView {
@@ -294,7 +289,7 @@ pub(super) async fn list_sessions(
     listing.await.map(Json).map_err(|cause| Problem::internal(format!("the sessions cannot be listed: {cause}")))
 }
 
-/// Returns a session with its subscriptions and its queue.
+/// Returns a session with its subscriptions, its queue and its dropped messages.
 #[utoipa::path(
     get, operation_id = "session", path = "/api/v1/sessions/{clientid}", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary")),
@@ -308,8 +303,12 @@ pub(super) async fn get_session_details(
     ApiPath(client_id): ApiPath<String>,
 ) -> Result<Json<SessionDetails>, Problem> {
     let cluster = state.cluster()?.clone();
+    if cluster.roster().session(&client_id).is_none() {
+        return Err(session_not_found_problem(&client_id));
+    }
+    let drops = ClientDrops::collect(&state, &client_id).await?;
     let task = tokio::task::spawn_blocking(move || {
-        let mut details = SessionDetails::new(&cluster, &client_id)?;
+        let mut details = SessionDetails::new(&cluster, &client_id, drops)?;
         fill_disconnect_reasons_from_event_log(&cluster, std::slice::from_mut(&mut details.session));
         Ok(Json(details))
     });

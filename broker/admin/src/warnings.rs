@@ -1,5 +1,7 @@
 //! Detects problems that need an operator's attention. `GET /api/v1/cluster` reports them.
 
+pub(super) mod clients;
+
 use std::{sync::Arc, time::Duration};
 
 use rollcall_access::files;
@@ -32,6 +34,8 @@ pub enum WarningKind {
     SinkFailing,
     OpenListener,
     AccessFile,
+    ClientDropping,
+    ClientIdShared,
 }
 
 /// A problem in the cluster that needs an operator's attention, with its description and runbook.
@@ -45,6 +49,8 @@ pub struct ClusterWarning {
     pub(super) text: String,
     /// The path of the matching runbook on this node, if there is one.
     pub(super) runbook: Option<&'static str>,
+    /// The client that the warning is about, for `client_dropping` and `client_id_shared`. Otherwise null.
+    pub(super) clientid: Option<String>,
 }
 
 /// Returns all current warnings about the cluster's health and configuration, roughly the most severe first. Each of
@@ -52,6 +58,7 @@ pub struct ClusterWarning {
 pub fn collect_warnings(
     cluster: &Cluster,
     roster: &Roster,
+    client_warnings: Vec<ClusterWarning>,
     config_warnings: &[ClusterWarning],
     certificates: &[(String, Arc<TlsIdentity>)],
 ) -> Vec<ClusterWarning> {
@@ -72,31 +79,33 @@ pub fn collect_warnings(
         since: Some(since),
         text: format!("on this node, {part} is damaged and not repaired yet"),
         runbook: Some("/docs/runbooks#rollcalldatadamaged"),
+        clientid: None,
     }));
     if cluster.disk_space().is_low() {
         let text = "the disk of this node is almost full: it stores only what it cannot refuse (disk.reserve)";
         let runbook = Some("/docs/runbooks#rollcalldisklow");
-        warnings.push(ClusterWarning { about: WarningKind::DiskLow, since: None, text: text.into(), runbook });
-    }
-    let expired = certificates.iter().filter_map(|(listener, identity)| {
-        let since = u64::try_from(identity.expires_at_secs()?).ok()? * 1_000;
-        let text =
-            format!("the certificate of the listener {listener} has expired: clients that check it cannot connect");
-        let runbook = Some("/docs/runbooks#rollcallcertificateexpiring");
-        (since <= wall_ms()).then_some(ClusterWarning {
-            about: WarningKind::CertificateExpired,
-            since: Some(since),
-            text,
+        warnings.push(ClusterWarning {
+            about: WarningKind::DiskLow,
+            since: None,
+            text: text.into(),
             runbook,
-        })
-    });
-    warnings.extend(expired);
+            clientid: None,
+        });
+    }
+    warnings
+        .extend(certificates.iter().filter_map(|(listener, identity)| expired_certificate_warning(listener, identity)));
     let failing = roster.registry_entries(SINKS_SECTION, None).filter_map(|(name, _)| {
         let position = journal::read_position(roster, name)?;
         let error = position.error.unwrap_or_default();
         let text = format!("the sink {name} is failing: {}", strip_sensitive_details(&error));
         let runbook = Some("/docs/runbooks#rollcallsinkfailing");
-        Some(ClusterWarning { about: WarningKind::SinkFailing, since: Some(position.failing_since?), text, runbook })
+        Some(ClusterWarning {
+            about: WarningKind::SinkFailing,
+            since: Some(position.failing_since?),
+            text,
+            runbook,
+            clientid: None,
+        })
     });
     warnings.extend(failing);
     let runbook = Some("/docs/access#when-files-differ");
@@ -105,10 +114,24 @@ pub fn collect_warnings(
         since: None,
         text,
         runbook,
+        clientid: None,
     }));
+    warnings.extend(client_warnings);
     warnings.extend(zone_loss_majority_warnings(cluster, roster));
     warnings.extend_from_slice(config_warnings);
     warnings
+}
+
+/// Returns a warning if the certificate of a listener has expired.
+fn expired_certificate_warning(listener: &str, identity: &TlsIdentity) -> Option<ClusterWarning> {
+    let since = u64::try_from(identity.expires_at_secs()?).ok()? * 1_000;
+    (since <= wall_ms()).then(|| ClusterWarning {
+        about: WarningKind::CertificateExpired,
+        since: Some(since),
+        text: format!("the certificate of the listener {listener} has expired: clients that check it cannot connect"),
+        runbook: Some("/docs/runbooks#rollcallcertificateexpiring"),
+        clientid: None,
+    })
 }
 
 /// Returns a warning if this node cannot reach a majority of the cluster.
@@ -126,7 +149,13 @@ fn no_majority_warning(cluster: &Cluster) -> Option<ClusterWarning> {
         "this node reaches no majority of the cluster: what it shows of other nodes and of sessions may be out of date. {clients}"
     );
     let runbook = Some("/docs/runbooks#rollcallfenced");
-    Some(ClusterWarning { about: WarningKind::NoMajority, since: Some(wall_ms_ago(silence)), text, runbook })
+    Some(ClusterWarning {
+        about: WarningKind::NoMajority,
+        since: Some(wall_ms_ago(silence)),
+        text,
+        runbook,
+        clientid: None,
+    })
 }
 
 /// Returns a warning for each other node that is down or does not respond.
@@ -142,7 +171,7 @@ fn unresponsive_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<Cluster
             node.name, node.name
         );
         let runbook = Some("/docs/runbooks#rollcalldown");
-        Some(ClusterWarning { about: WarningKind::NodeSilent, since: Some(since), text, runbook })
+        Some(ClusterWarning { about: WarningKind::NodeSilent, since: Some(since), text, runbook, clientid: None })
     });
     silent.collect()
 }
@@ -158,6 +187,7 @@ fn stalled_link_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarni
             peer.name, peer.unacked_messages
         ),
         runbook: Some("/docs/runbooks#rollcallpeersilent"),
+        clientid: None,
     })
 }
 
@@ -171,6 +201,7 @@ fn slow_disk_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning>
             "the disk of {name} is much slower than the others. That node leads no Raft group, and may lose its clients"
         ),
         runbook: Some("/docs/runbooks#rollcalldiskslow"),
+        clientid: None,
     })
 }
 
@@ -191,7 +222,13 @@ fn zone_loss_majority_warnings(cluster: &Cluster, roster: &Roster) -> Vec<Cluste
             stopped.join(", ")
         );
         let runbook = Some("/docs/runbooks#zones");
-        (!stopped.is_empty()).then_some(ClusterWarning { about: WarningKind::ZoneAtRisk, since: None, text, runbook })
+        (!stopped.is_empty()).then_some(ClusterWarning {
+            about: WarningKind::ZoneAtRisk,
+            since: None,
+            text,
+            runbook,
+            clientid: None,
+        })
     });
     at_risk.collect()
 }
@@ -214,7 +251,13 @@ fn shards_without_majority_warning(cluster: &Cluster, roster: &Roster, since: Op
          cannot connect. Start the nodes that are down"
     );
     let runbook = Some("/docs/runbooks#rollcallnoleader");
-    (stuck > 0).then_some(ClusterWarning { about: WarningKind::ShardWithoutMajority, since, text, runbook })
+    (stuck > 0).then_some(ClusterWarning {
+        about: WarningKind::ShardWithoutMajority,
+        since,
+        text,
+        runbook,
+        clientid: None,
+    })
 }
 
 /// Returns the wall-clock time `elapsed` ago, in milliseconds since the Unix epoch.
@@ -231,7 +274,7 @@ pub fn open_listener_warnings(config: &Config) -> Vec<ClusterWarning> {
              (rollcall ctl users set NAME) and set {key} = false",
             listener.bind
         );
-        ClusterWarning { about: WarningKind::OpenListener, since: None, text, runbook: None }
+        ClusterWarning { about: WarningKind::OpenListener, since: None, text, runbook: None, clientid: None }
     });
     open.collect()
 }

@@ -1,0 +1,156 @@
+//! Collects a client's queue and its dropped messages from all nodes.
+//!
+//! Messages are dropped wherever the client was connected and in the shard of its inbox, which any node may lead.
+
+use std::cmp::Reverse;
+
+use axum::{Json, extract::State};
+use rollcall_core::accounting::drop_cause::{DropCause, QueueLimit};
+use rollcall_core::accounting::drops::DropRecord;
+use rollcall_core::node_query::NodeQuery;
+use rollcall_telemetry::table::MESSAGES_DROPPED;
+use rollcall_util::percent;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa::openapi::{Object, ObjectBuilder, Type};
+
+use crate::extract::ApiQuery;
+use crate::problem::Problem;
+use crate::state::AdminState;
+use crate::top::NODE_TIMEOUT;
+
+/// The path at which a node serves its [`NodeDrops`] to other nodes.
+pub(crate) const NODE_DROPS_PATH: &str = "/drops";
+
+/// The size of a session's message queue, and how many messages it has dropped.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = QueueView)]
+pub struct SessionQueueStats {
+    messages: usize,
+    bytes: u64,
+    /// How many messages were dropped because the queue was full.
+    dropped: u64,
+    /// If messages were dropped, the configuration key to raise: `inbox.max_messages` or `inbox.max_bytes`, whichever limit
+    /// the queue is closer to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    raise: Option<&'static str>,
+}
+
+/// The messages that were dropped for one cause, and charged to a client.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct SessionDrop {
+    #[schema(schema_with = drop_reason_schema)]
+    reason: &'static str,
+    pub(super) count: u64,
+    /// The time of the last drop, in milliseconds since the Unix epoch. Null if unknown.
+    last_at: Option<u64>,
+    /// One human-readable sentence. Its wording may change.
+    cause: &'static str,
+    /// The configuration key to change. Null if none would help.
+    setting: Option<&'static str>,
+}
+
+fn drop_reason_schema() -> Object {
+    let reasons = MESSAGES_DROPPED.labels.first().and_then(|label| label.values.known());
+    let description = "The `reason` label of `rollcall_messages_dropped_total`.";
+    ObjectBuilder::new().schema_type(Type::String).enum_values(reasons).description(Some(description)).build()
+}
+
+/// A client's queue and its dropped messages in the whole cluster.
+pub(super) struct ClientDrops {
+    pub queue: Option<SessionQueueStats>,
+    /// The most frequent cause first.
+    pub drops: Vec<SessionDrop>,
+    pub missing_nodes: Vec<String>,
+}
+
+/// What one node knows about a client's dropped messages.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct NodeDrops {
+    records: Vec<DropRecord>,
+    /// The client's inbox, if it has one and the node has a replica of it.
+    inbox: Option<InboxSummary>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct InboxSummary {
+    messages: usize,
+    bytes: u64,
+    dropped: u64,
+    nearest_limit: QueueLimit,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct NodeDropsQuery {
+    clientid: String,
+}
+
+impl NodeDrops {
+    fn local(state: &AdminState, client_id: &str) -> Result<Self, Problem> {
+        let cluster = state.cluster()?;
+        let inbox = cluster.shards().replica(cluster.shard_of(client_id)).and_then(|replica| {
+            replica.shard().inbox(client_id).map(|inbox| InboxSummary {
+                messages: inbox.len(),
+                bytes: inbox.bytes(),
+                dropped: inbox.dropped_count(),
+                nearest_limit: QueueLimit::nearest_for(inbox),
+            })
+        });
+        Ok(NodeDrops { records: state.router()?.accounting.drops.records_of(client_id), inbox })
+    }
+}
+
+impl ClientDrops {
+    pub(super) async fn collect(state: &AdminState, client_id: &str) -> Result<Self, Problem> {
+        let path = format!("{NODE_DROPS_PATH}?clientid={}", percent::encode(client_id));
+        let query = NodeQuery { path_and_query: &path, timeout: NODE_TIMEOUT };
+        let nodes = query.send_to_all(state.cluster()?, async { NodeDrops::local(state, client_id) }).await?;
+        let mut records = Vec::new();
+        nodes.responses.iter().flat_map(|node| &node.records).for_each(|record| record.add_to(&mut records));
+        let inbox = nodes.responses.iter().find_map(|node| node.inbox);
+        if let Some(inbox) = inbox {
+            add_unrecorded_inbox_drops(&mut records, inbox);
+        }
+        records.sort_by_key(|record| Reverse(record.count));
+        Ok(ClientDrops {
+            queue: inbox.map(Into::into),
+            drops: records.into_iter().map(Into::into).collect(),
+            missing_nodes: nodes.missing_nodes,
+        })
+    }
+}
+
+/// Adds the drops that the inbox has counted but no node remembers, for example because the nodes have restarted.
+fn add_unrecorded_inbox_drops(records: &mut Vec<DropRecord>, inbox: InboxSummary) {
+    let recorded = records.iter().find(|record| matches!(record.cause, DropCause::InboxFull(_)));
+    let count = inbox.dropped.saturating_sub(recorded.map_or(0, |record| record.count));
+    if count > 0 {
+        DropRecord { cause: DropCause::InboxFull(inbox.nearest_limit), count, last_at_ms: None }.add_to(records);
+    }
+}
+
+impl From<InboxSummary> for SessionQueueStats {
+    fn from(InboxSummary { messages, bytes, dropped, nearest_limit }: InboxSummary) -> Self {
+        SessionQueueStats { messages, bytes, dropped, raise: (dropped > 0).then_some(nearest_limit.setting()) }
+    }
+}
+
+impl From<DropRecord> for SessionDrop {
+    fn from(DropRecord { cause, count, last_at_ms }: DropRecord) -> Self {
+        SessionDrop {
+            reason: cause.reason(),
+            count,
+            last_at: last_at_ms,
+            cause: cause.description(),
+            setting: cause.setting(),
+        }
+    }
+}
+
+/// Serves [`NODE_DROPS_PATH`].
+pub(crate) async fn get_node_drops(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<NodeDropsQuery>,
+) -> Result<Json<NodeDrops>, Problem> {
+    NodeDrops::local(&state, &query.clientid).map(Json)
+}

@@ -1,0 +1,149 @@
+//! The route for the cluster's totals: sessions, subscriptions, stored messages, rates and drops.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::{Extension, Json, extract::State};
+use rollcall_core::node_query::NodeQuery;
+use rollcall_core::system_topics::cluster_stats::{SessionCounts, count_sessions};
+use rollcall_telemetry::activity::TrafficRates;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use utoipa::ToSchema;
+
+use crate::problem::Problem;
+use crate::responses::NodeStarting;
+use crate::state::AdminState;
+use crate::top::{ClientMeasure, NODE_TIMEOUT, rank_local_clients};
+
+/// The path at which a node serves its [`NodeTotals`] to other nodes.
+pub(super) const NODE_TOTALS_PATH: &str = "/totals";
+/// Above this many sessions, the totals are reused for [`CACHE_TTL`], because computing them reads every session.
+const MAX_SESSIONS_WITHOUT_CACHE: usize = 100_000;
+const CACHE_TTL: Duration = Duration::from_secs(10);
+
+/// The totals of the whole cluster.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct ClusterTotals {
+    /// The sessions whose client is connected.
+    online: u64,
+    /// The sessions whose client is not connected.
+    offline: u64,
+    /// The subscriptions of all sessions.
+    subscriptions: u64,
+    /// The retained messages.
+    retained: u64,
+    /// The messages that are waiting for clients, online or offline. The queues of sinks and shared groups are not
+    /// included.
+    queued: u64,
+    /// Messages received from clients. Like the other rates, it is the mean over the last 5 to 10 seconds.
+    messages_in_per_second: f64,
+    /// Messages sent to clients.
+    messages_out_per_second: f64,
+    /// Bytes of all packets received from clients.
+    bytes_in_per_second: f64,
+    /// Bytes of all packets sent to clients.
+    bytes_out_per_second: f64,
+    /// The messages that were dropped in the last minute, for any reason.
+    dropped_last_minute: u64,
+    /// The nodes that did not respond. Their share is missing from all figures except sessions and subscriptions.
+    missing_nodes: Vec<String>,
+}
+
+/// One node's share of the [`ClusterTotals`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct NodeTotals {
+    retained: u64,
+    queued: u64,
+    dropped_last_minute: u64,
+    messages_in_per_second: f64,
+    messages_out_per_second: f64,
+    bytes_in_per_second: f64,
+    bytes_out_per_second: f64,
+}
+
+/// The latest totals of a large cluster, and when they were computed.
+#[derive(Clone, Default)]
+pub(super) struct TotalsCache(Arc<Mutex<Option<(Instant, ClusterTotals)>>>);
+
+impl NodeTotals {
+    async fn local(state: &AdminState) -> Result<Self, Problem> {
+        let TrafficRates { messages_received, messages_sent, bytes_received, bytes_sent } =
+            state.router()?.history.current_rates();
+        Ok(NodeTotals {
+            retained: state.cluster()?.shard_totals().retained as u64,
+            queued: rank_local_clients(state, ClientMeasure::Queued, 0).await?.total,
+            dropped_last_minute: rank_local_clients(state, ClientMeasure::Dropped, 0).await?.total,
+            messages_in_per_second: messages_received,
+            messages_out_per_second: messages_sent,
+            bytes_in_per_second: bytes_received,
+            bytes_out_per_second: bytes_sent,
+        })
+    }
+}
+
+impl ClusterTotals {
+    async fn collect(state: &AdminState) -> Result<Self, Problem> {
+        let cluster = state.cluster()?;
+        // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
+        let roster = cluster.roster().clone();
+        let counting = tokio::task::spawn_blocking(move || count_sessions(&roster));
+        let query = NodeQuery { path_and_query: NODE_TOTALS_PATH, timeout: NODE_TIMEOUT };
+        let nodes = query.send_to_all(cluster, NodeTotals::local(state)).await?;
+        let sessions =
+            counting.await.map_err(|cause| Problem::internal(format!("the sessions cannot be counted: {cause}")))?;
+        let session_sum = |field: fn(&SessionCounts) -> u64| sessions.values().map(field).sum();
+        let sum = |field: fn(&NodeTotals) -> u64| nodes.responses.iter().map(field).sum();
+        let rate = |field: fn(&NodeTotals) -> f64| round_to_tenths(nodes.responses.iter().map(field).sum());
+        Ok(ClusterTotals {
+            online: session_sum(|counts| counts.online),
+            offline: session_sum(|counts| counts.total - counts.online),
+            subscriptions: session_sum(|counts| counts.subscriptions),
+            retained: sum(|node| node.retained),
+            queued: sum(|node| node.queued),
+            messages_in_per_second: rate(|node| node.messages_in_per_second),
+            messages_out_per_second: rate(|node| node.messages_out_per_second),
+            bytes_in_per_second: rate(|node| node.bytes_in_per_second),
+            bytes_out_per_second: rate(|node| node.bytes_out_per_second),
+            dropped_last_minute: sum(|node| node.dropped_last_minute),
+            missing_nodes: nodes.missing_nodes,
+        })
+    }
+}
+
+fn round_to_tenths(value: f64) -> f64 {
+    (value * 10.0).round() / 10.0
+}
+
+/// Returns the totals of the whole cluster: sessions, subscriptions, stored messages, rates and drops.
+///
+/// With more than 100,000 sessions, they may be 10 seconds old.
+#[utoipa::path(
+    get, operation_id = "stats", path = "/api/v1/stats", tag = "cluster",
+    responses(
+        (status = 200, description = "The totals", body = ClusterTotals),
+        NodeStarting,
+    )
+)]
+pub(super) async fn get_cluster_totals(
+    State(state): State<AdminState>,
+    Extension(cache): Extension<TotalsCache>,
+) -> Result<Json<ClusterTotals>, Problem> {
+    let session_count = state.cluster()?.roster().session_count();
+    if session_count <= MAX_SESSIONS_WITHOUT_CACHE {
+        return ClusterTotals::collect(&state).await.map(Json);
+    }
+    // The lock is held while collecting, so that concurrent requests share one scan.
+    let mut cached = cache.0.lock().await;
+    if let Some((_, totals)) = cached.as_ref().filter(|(computed_at, _)| computed_at.elapsed() < CACHE_TTL) {
+        return Ok(Json(totals.clone()));
+    }
+    let totals = ClusterTotals::collect(&state).await?;
+    *cached = Some((Instant::now(), totals.clone()));
+    Ok(Json(totals))
+}
+
+/// Serves [`NODE_TOTALS_PATH`].
+pub(super) async fn get_node_totals(State(state): State<AdminState>) -> Result<Json<NodeTotals>, Problem> {
+    NodeTotals::local(&state).await.map(Json)
+}

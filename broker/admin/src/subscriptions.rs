@@ -1,0 +1,181 @@
+//! The route that lists and searches the subscriptions of all sessions.
+
+use std::time::{Duration, Instant};
+
+use axum::{Json, extract::State};
+use rollcall_proto::schema::roster::SubscriptionOptions;
+use rollcall_proto::topic::{self, TopicFilter};
+use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::cluster::nodes::node_name;
+use crate::extract::ApiQuery;
+use crate::paging::{MAX_PAGE_SIZE, decode_cursor, encode_cursor, page_size_or_default};
+use crate::problem::Problem;
+use crate::responses::{BadRequest, NodeStarting};
+use crate::sessions::SubscriptionView;
+use crate::state::AdminState;
+
+/// How long a search may run before it returns a short page.
+const SEARCH_TIME_BUDGET: Duration = Duration::from_secs(1);
+/// The number of sessions that are taken from the roster at a time.
+const SESSIONS_PER_STEP: usize = 1_000;
+/// Separates the client id from the filter in a cursor. Neither can contain it.
+const CURSOR_SEPARATOR: char = '\0';
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ListSubscriptionsQuery {
+    /// Only the subscriptions of the session with this client id.
+    clientid: Option<String>,
+    /// Only filters that contain this.
+    search: Option<String>,
+    /// Only filters that match this topic: who would get a message on it. Of each shared subscription, one member would.
+    /// Permissions to receive are not checked.
+    topic: Option<String>,
+    /// The page size: 1 to 1000, 100 by default.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+    /// The `next` of the previous page.
+    cursor: Option<String>,
+}
+
+/// A page of subscriptions. Those of one session are together, sorted by filter.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub struct SubscriptionList {
+    items: Vec<ListedSubscription>,
+    /// Send it as `cursor` to get the next page. Null on the last page. A page may be short or even empty, because one
+    /// request searches for at most a second.
+    next: Option<String>,
+}
+
+/// A subscription with the session that it belongs to.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ListedSubscription {
+    clientid: String,
+    #[serde(flatten)]
+    subscription: SubscriptionView,
+    /// The name of the group, if this is a shared subscription.
+    group: Option<String>,
+    /// Whether the client is connected.
+    online: bool,
+    /// The name of the node that the client is connected to.
+    node: Option<String>,
+}
+
+/// A search for one page of subscriptions, in the roster's order of sessions.
+struct SubscriptionSearch<'a> {
+    roster: &'a Roster,
+    query: &'a ListSubscriptionsQuery,
+    limit: usize,
+    page: SubscriptionList,
+}
+
+impl SubscriptionSearch<'_> {
+    /// Fills the page. A `cursor` is a client id, and the last filter that was listed if the session may have more.
+    fn run(mut self, cursor: Option<&str>) -> SubscriptionList {
+        let unfinished = cursor.and_then(|cursor| cursor.split_once(CURSOR_SEPARATOR));
+        if let Some(client_id) = &self.query.clientid {
+            self.add_session_by_id(client_id, unfinished.map_or("", |(_, filter)| filter));
+            return self.page;
+        }
+        if let Some((client_id, filter)) = unfinished {
+            self.add_session_by_id(client_id, filter);
+        }
+        self.add_sessions_after(unfinished.map(|(client_id, _)| client_id).or(cursor));
+        self.page
+    }
+
+    fn add_sessions_after(&mut self, client_id: Option<&str>) {
+        let started_at = Instant::now();
+        let mut after = client_id.map(str::to_owned);
+        while self.page.next.is_none() {
+            let sessions = self.roster.list_sessions(&SessionFilter::default(), after.as_deref(), SESSIONS_PER_STEP);
+            for (client_id, session) in sessions.items {
+                self.add_session(client_id, session, "");
+                if self.page.next.is_some() {
+                    return;
+                }
+            }
+            let Some(last_scanned) = sessions.next_cursor else { return };
+            if started_at.elapsed() > SEARCH_TIME_BUDGET {
+                self.page.next = Some(encode_cursor(&last_scanned));
+            }
+            after = Some(last_scanned);
+        }
+    }
+
+    fn add_session_by_id(&mut self, client_id: &str, after_filter: &str) {
+        if let Some(session) = self.roster.session(client_id).filter(|session| !session.is_internal()) {
+            self.add_session(client_id, session, after_filter);
+        }
+    }
+
+    /// Adds the matching subscriptions after `after_filter`. If one does not fit, it sets the cursor of the next page.
+    fn add_session(&mut self, client_id: &str, session: &RosterSession, after_filter: &str) {
+        for (filter, options) in session.subscriptions.iter() {
+            if **filter <= *after_filter || !self.matches(filter) {
+                continue;
+            }
+            if let Some(last) = self.page.items.get(self.limit - 1) {
+                let cursor = format!("{}{CURSOR_SEPARATOR}{}", last.clientid, last.subscription.filter);
+                self.page.next = Some(encode_cursor(&cursor));
+                return;
+            }
+            self.page.items.push(ListedSubscription::new(self.roster, client_id, session, filter, options));
+        }
+    }
+
+    fn matches(&self, filter: &str) -> bool {
+        let matches_topic =
+            |topic: &str| TopicFilter::parse(filter).is_ok_and(|parsed| topic::matches(parsed.filter, topic));
+        self.query.search.as_deref().is_none_or(|part| filter.contains(part))
+            && self.query.topic.as_deref().is_none_or(matches_topic)
+    }
+}
+
+impl ListedSubscription {
+    fn new(
+        roster: &Roster,
+        client_id: &str,
+        session: &RosterSession,
+        filter: &str,
+        options: &SubscriptionOptions,
+    ) -> Self {
+        ListedSubscription {
+            clientid: client_id.to_owned(),
+            subscription: SubscriptionView::new(filter, options),
+            group: TopicFilter::parse(filter).ok().and_then(|parsed| parsed.group).map(str::to_owned),
+            online: session.owner.is_some(),
+            node: session.owner.map(|owner| node_name(roster, owner.node)),
+        }
+    }
+}
+
+/// Lists the subscriptions of all sessions, online and offline.
+#[utoipa::path(
+    get, operation_id = "subscriptions", path = "/api/v1/subscriptions", tag = "sessions", params(ListSubscriptionsQuery),
+    responses(
+        (status = 200, description = "One page of the list", body = SubscriptionList),
+        BadRequest, NodeStarting,
+    )
+)]
+pub(super) async fn list_subscriptions(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<ListSubscriptionsQuery>,
+) -> Result<Json<SubscriptionList>, Problem> {
+    let limit = page_size_or_default(query.limit, MAX_PAGE_SIZE)?;
+    let cursor = query.cursor.as_deref().map(decode_cursor).transpose()?;
+    if let Some(Err(error)) = query.topic.as_deref().map(topic::validate_name) {
+        return Err(Problem::bad_request(format!("topic: {error}; use `search` to look for a filter")));
+    }
+    // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
+    let roster = state.cluster()?.roster().clone();
+    let listing = tokio::task::spawn_blocking(move || {
+        SubscriptionSearch { roster: &roster, query: &query, limit, page: SubscriptionList::default() }
+            .run(cursor.as_deref())
+    });
+    listing.await.map(Json).map_err(|cause| Problem::internal(format!("the subscriptions cannot be listed: {cause}")))
+}

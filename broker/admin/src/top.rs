@@ -1,0 +1,247 @@
+//! Routes that rank the clients and topics of the whole cluster by their traffic.
+//!
+//! Each node counts what passes through it. The responding node asks all of them for their largest values, and adds
+//! these up.
+
+use std::time::Duration;
+
+use axum::{Json, extract::State};
+use rollcall_core::accounting::drops::NO_CLIENT;
+use rollcall_core::node_query::NodeQuery;
+use rollcall_sketch::{Measure, Ranking};
+use rollcall_state::roster::Roster;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::cluster::nodes::node_name;
+use crate::extract::ApiQuery;
+use crate::paging::{MAX_PAGE_SIZE, page_size_or_default};
+use crate::problem::Problem;
+use crate::responses::{BadRequest, NodeStarting};
+use crate::state::AdminState;
+
+/// The path at which a node serves its own ranking of clients to other nodes.
+pub(super) const NODE_TOP_CLIENTS_PATH: &str = "/top/clients";
+/// The path at which a node serves its own ranking of topics to other nodes.
+pub(super) const NODE_TOP_TOPICS_PATH: &str = "/top/topics";
+/// How long to wait for another node, which may have to scan all its queues.
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+const DEFAULT_LIMIT: usize = 10;
+/// Each node reports this many items more than were requested, because an item that is spread over several nodes may
+/// rank lower on each than in the cluster.
+const EXTRA_ITEMS_PER_NODE: usize = 200;
+
+/// What clients are ranked by. `in` is from the client to the broker, and bytes are those of all packets.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientMeasure {
+    #[default]
+    MessagesIn,
+    MessagesOut,
+    BytesIn,
+    BytesOut,
+    Queued,
+    Dropped,
+    Takeovers,
+}
+
+/// What topics are ranked by: the messages that were published, or the bytes of their payloads.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TopicMeasure {
+    #[default]
+    Messages,
+    Bytes,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct TopClientsQuery {
+    /// What to rank by, `messages_in` by default. `takeovers` finds clients that share a client id.
+    #[param(inline)]
+    by: Option<ClientMeasure>,
+    /// The number of clients: 1 to 1000, 10 by default.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct TopTopicsQuery {
+    /// What to rank by, `messages` by default.
+    #[param(inline)]
+    by: Option<TopicMeasure>,
+    /// The number of topics: 1 to 1000, 10 by default.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+}
+
+/// The clients with the largest values in the cluster.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TopClients {
+    by: ClientMeasure,
+    /// Largest first. Clients whose value is 0 are left out.
+    items: Vec<TopClient>,
+    /// Always null: the whole list is on one page.
+    next: Option<String>,
+    /// The same figure for all clients together.
+    total: u64,
+    /// The nodes that did not respond, and whose share is therefore missing.
+    missing_nodes: Vec<String>,
+}
+
+/// A client and its value.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TopClient {
+    /// The client id. One of more than 512 bytes is cut, and ends with `…`.
+    clientid: String,
+    /// The sum over the last minute. For `queued`, the messages that are waiting now.
+    value: u64,
+    /// The name of the node that the client is connected to. Null if it is offline.
+    node: Option<String>,
+}
+
+/// The topics with the largest values in the cluster.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TopTopics {
+    by: TopicMeasure,
+    /// Largest first. Topics whose value is 0 are left out.
+    items: Vec<TopTopic>,
+    /// Always null: the whole list is on one page.
+    next: Option<String>,
+    /// The same figure for all topics together.
+    total: u64,
+    /// The nodes that did not respond, and whose share is therefore missing.
+    missing_nodes: Vec<String>,
+}
+
+/// A topic and its value.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TopTopic {
+    /// The topic. One of more than 512 bytes is cut, and ends with `…`.
+    topic: String,
+    /// The sum over the last minute.
+    value: u64,
+}
+
+/// Lists the clients with the most messages, bytes, drops or takeovers in the last minute, or the longest queues.
+///
+/// It covers all nodes, and clients that have disconnected. Values are exact while a node has up to a few hundred
+/// active clients. With more, each may be too low by a few dozen messages, and the least active clients are left out.
+#[utoipa::path(
+    get, operation_id = "top_clients", path = "/api/v1/top/clients", tag = "sessions", params(TopClientsQuery),
+    responses(
+        (status = 200, description = "The clients, largest value first", body = TopClients),
+        BadRequest, NodeStarting,
+    )
+)]
+pub(super) async fn list_top_clients(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<TopClientsQuery>,
+) -> Result<Json<TopClients>, Problem> {
+    let by = query.by.unwrap_or_default();
+    let limit = limit_or_default(query.limit)?;
+    let cluster = state.cluster()?;
+    let path = node_path(NODE_TOP_CLIENTS_PATH, by, limit);
+    let query = NodeQuery { path_and_query: &path, timeout: NODE_TIMEOUT };
+    let nodes = query.send_to_all(cluster, rank_local_clients(&state, by, limit)).await?;
+    let Ranking { items, total } = Ranking::merge(&nodes.responses);
+    let roster = cluster.roster();
+    let clients = items.into_iter().filter(|(client_id, _)| is_client(&roster, client_id));
+    let items = clients.take(limit).map(|(clientid, value)| {
+        let owner = roster.session(&clientid).and_then(|session| session.owner);
+        TopClient { clientid, value, node: owner.map(|owner| node_name(&roster, owner.node)) }
+    });
+    Ok(Json(TopClients { by, items: items.collect(), next: None, total, missing_nodes: nodes.missing_nodes }))
+}
+
+/// Lists the topics with the most published messages or payload bytes in the last minute.
+///
+/// It covers all nodes. Values are exact while a node has up to a few hundred active topics. With more, each may be too
+/// low by a few dozen messages, and the least active topics are left out.
+#[utoipa::path(
+    get, operation_id = "top_topics", path = "/api/v1/top/topics", tag = "messages", params(TopTopicsQuery),
+    responses(
+        (status = 200, description = "The topics, largest value first", body = TopTopics),
+        BadRequest, NodeStarting,
+    )
+)]
+pub(super) async fn list_top_topics(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<TopTopicsQuery>,
+) -> Result<Json<TopTopics>, Problem> {
+    let by = query.by.unwrap_or_default();
+    let limit = limit_or_default(query.limit)?;
+    let path = node_path(NODE_TOP_TOPICS_PATH, by, limit);
+    let query = NodeQuery { path_and_query: &path, timeout: NODE_TIMEOUT };
+    let nodes = query.send_to_all(state.cluster()?, async { rank_local_topics(&state, by, limit) }).await?;
+    let Ranking { items, total } = Ranking::merge(&nodes.responses);
+    let items = items.into_iter().take(limit).map(|(topic, value)| TopTopic { topic, value }).collect();
+    Ok(Json(TopTopics { by, items, next: None, total, missing_nodes: nodes.missing_nodes }))
+}
+
+/// Serves [`NODE_TOP_CLIENTS_PATH`].
+pub(super) async fn get_node_top_clients(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<TopClientsQuery>,
+) -> Result<Json<Ranking>, Problem> {
+    rank_local_clients(&state, query.by.unwrap_or_default(), limit_or_default(query.limit)?).await.map(Json)
+}
+
+/// Serves [`NODE_TOP_TOPICS_PATH`].
+pub(super) async fn get_node_top_topics(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<TopTopicsQuery>,
+) -> Result<Json<Ranking>, Problem> {
+    rank_local_topics(&state, query.by.unwrap_or_default(), limit_or_default(query.limit)?).map(Json)
+}
+
+/// Returns this node's part of a ranking of `limit` clients.
+pub(super) async fn rank_local_clients(
+    state: &AdminState,
+    by: ClientMeasure,
+    limit: usize,
+) -> Result<Ranking, Problem> {
+    let router = state.router()?;
+    let accounting = &router.accounting;
+    let limit = limit + EXTRA_ITEMS_PER_NODE;
+    Ok(match by {
+        ClientMeasure::MessagesIn => accounting.received.top(Measure::Events, limit),
+        ClientMeasure::MessagesOut => accounting.sent.top(Measure::Events, limit),
+        ClientMeasure::BytesIn => accounting.received.top(Measure::Bytes, limit),
+        ClientMeasure::BytesOut => accounting.sent.top(Measure::Bytes, limit),
+        ClientMeasure::Dropped => accounting.drops.all.top(Measure::Events, limit),
+        ClientMeasure::Takeovers => accounting.takeovers.top(Measure::Events, limit),
+        ClientMeasure::Queued => {
+            let router = router.clone();
+            let scan = tokio::task::spawn_blocking(move || router.largest_backlogs(limit));
+            scan.await.map_err(|cause| Problem::internal(format!("the queues cannot be scanned: {cause}")))?
+        }
+    })
+}
+
+/// Returns this node's part of a ranking of `limit` topics.
+fn rank_local_topics(state: &AdminState, by: TopicMeasure, limit: usize) -> Result<Ranking, Problem> {
+    let measure = match by {
+        TopicMeasure::Messages => Measure::Events,
+        TopicMeasure::Bytes => Measure::Bytes,
+    };
+    Ok(state.router()?.accounting.topics.top(measure, limit + EXTRA_ITEMS_PER_NODE))
+}
+
+/// Returns whether a ranked client id is that of a client, as opposed to a sink or the broker itself.
+pub(super) fn is_client(roster: &Roster, client_id: &str) -> bool {
+    client_id != NO_CLIENT && roster.session(client_id).is_none_or(|session| !session.is_internal())
+}
+
+fn limit_or_default(limit: Option<usize>) -> Result<usize, Problem> {
+    page_size_or_default(limit.or(Some(DEFAULT_LIMIT)), MAX_PAGE_SIZE)
+}
+
+/// Returns the request for another node's part of a ranking.
+fn node_path(path: &str, by: impl Serialize, limit: usize) -> String {
+    let by = serde_json::to_value(by).unwrap_or_default();
+    format!("{path}?by={}&limit={limit}", by.as_str().unwrap_or_default())
+}
