@@ -176,7 +176,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} drops messages: {{ $labels.reason }}"
-          description: "{{ $value | humanize }} messages a second do not reach their subscribers."
+          description: >-
+            {{ $value | humanize }} messages a second do not reach their subscribers.
+            `rollcall ctl top clients --by dropped` names the clients.
           runbook: docs/runbooks.md#rollcallmessagesdropped
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallmessagesdropped
       - alert: RollcallKeepAliveTimeouts

@@ -337,7 +337,7 @@ tests:
           - exp_labels: { instance: a, job: r, reason: client_slow, severity: warning }
             exp_annotations:
               summary: "a drops messages: client_slow"
-              description: 2 messages a second do not reach their subscribers.
+              description: 2 messages a second do not reach their subscribers. `rollcall ctl top clients --by dropped` names the clients.
               runbook: docs/runbooks.md#rollcallmessagesdropped
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallmessagesdropped
 
