@@ -10,7 +10,8 @@
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher as _, Hasher as _};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
@@ -46,8 +47,10 @@ struct CounterSet {
     hashes: [AtomicU64; WAYS],
     counts: [AtomicU64; WAYS],
     untracked: AtomicU64,
-    /// The weight of all untracked traffic so far.
+    /// The weight of the untracked traffic since the set last replaced a key.
     untracked_weight: AtomicU64,
+    /// Whether every counter is taken. Written only under the lock of the history.
+    is_full: AtomicBool,
 }
 
 /// The names of the tracked keys, and the finished slots.
@@ -84,9 +87,14 @@ fn set_index(hash: u64) -> usize {
     (hash >> 32) as usize % SETS
 }
 
+/// Returns the value of a counter and resets it. One that is 0, as all are on an idle node, is not written.
+fn take_counts(counter: &AtomicU64) -> Counts {
+    if counter.load(Relaxed) == 0 { Counts::default() } else { Counts::unpack(counter.swap(0, Relaxed)) }
+}
+
 impl CounterSet {
     fn way_of(&self, hash: u64) -> Option<usize> {
-        self.hashes.iter().position(|tracked| tracked.load(Relaxed) == hash)
+        self.hashes.iter().position(|tracked| tracked.load(Acquire) == hash)
     }
 
     /// Returns the counts of a tracked key in the whole window.
@@ -163,9 +171,12 @@ impl TopSketch {
     fn add_untracked(&self, hash: u64, key: &str, counts: Counts) -> bool {
         let set = &self.sets[set_index(hash)];
         let weight = counts.weight();
-        let is_due = set.untracked_weight.fetch_add(weight, Relaxed) % ADMISSION_WEIGHT + weight >= ADMISSION_WEIGHT;
+        // A load and a store are cheaper than an atomic addition. A lost update only delays a replacement.
+        let untracked_weight = set.untracked_weight.load(Relaxed) + weight;
+        let is_due = untracked_weight >= ADMISSION_WEIGHT;
+        set.untracked_weight.store(if is_due { 0 } else { untracked_weight }, Relaxed);
         // A few bytes without an event do not take a free counter. Otherwise the pings of idle clients would take all.
-        let is_admitted = is_due || (weight >= EVENT_WEIGHT && set.way_of(VACANT).is_some());
+        let is_admitted = is_due || (weight >= EVENT_WEIGHT && !set.is_full.load(Relaxed));
         if is_admitted {
             self.track(hash, key, counts);
         } else {
@@ -184,8 +195,10 @@ impl TopSketch {
         let way = set.way_of(hash).unwrap_or_else(|| {
             let weight = |way: &usize| keys[*way].as_ref().map(|key| set.window_counts(*way, key).weight());
             let way = (0..WAYS).min_by_key(weight).unwrap_or_default();
-            set.hashes[way].store(hash, Relaxed);
+            // Empty the counter first, because other threads add to it as soon as they see the new hash.
             set.untracked.fetch_add(set.counts[way].swap(0, Relaxed), Relaxed);
+            set.hashes[way].store(hash, Release);
+            set.is_full.store(set.way_of(VACANT).is_none(), Relaxed);
             let tracked = keys[way].get_or_insert_default();
             tracked.finished = FinishedSlots::default();
             str::clone_into(&shorten_key(key), &mut tracked.name);
@@ -199,14 +212,15 @@ impl TopSketch {
         let mut history = self.history.lock();
         let mut total = Counts::default();
         for (set, keys) in self.sets.iter().zip(&mut history.keys) {
-            total = total + Counts::unpack(set.untracked.swap(0, Relaxed));
+            total = total + take_counts(&set.untracked);
             for (way, key) in keys.iter_mut().enumerate() {
-                let counts = Counts::unpack(set.counts[way].swap(0, Relaxed));
+                let counts = take_counts(&set.counts[way]);
                 total = total + counts;
                 let Some(tracked) = key else { continue };
                 tracked.finished.push(counts);
                 if tracked.finished.sum() == Counts::default() {
                     set.hashes[way].store(VACANT, Relaxed);
+                    set.is_full.store(false, Relaxed);
                     *key = None;
                 }
             }
