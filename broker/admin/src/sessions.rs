@@ -142,6 +142,8 @@ pub struct SessionDetails {
     /// The QoS 1 and 2 messages that are queued for the client. Null if the session ends with its connection, or if
     /// no node with a replica of the queue responds.
     queue: Option<SessionQueueStats>,
+    /// The messages that are waiting for the client: those in `queue`, and those in the memory of its connection.
+    queued: u64,
     /// The sum of the counts in `drops`.
     dropped: u64,
     /// The dropped messages that were charged to this client id, also on earlier connections, the most frequent cause
@@ -154,7 +156,7 @@ pub struct SessionDetails {
 
 impl SessionDetails {
     fn new(cluster: &Cluster, client_id: &str, drops: ClientDrops) -> Result<Self, Problem> {
-        let ClientDrops { queue, drops, missing_nodes } = drops;
+        let ClientDrops { queue, queued, drops, missing_nodes } = drops;
         let roster = cluster.roster();
         let session = roster.session(client_id).ok_or_else(|| session_not_found_problem(client_id))?;
         let subscriptions =
@@ -163,6 +165,7 @@ impl SessionDetails {
             session: SessionView::new(&roster, client_id, session),
             subscriptions: subscriptions.collect(),
             queue,
+            queued,
             dropped: drops.iter().map(|drop| drop.count).sum(),
             drops,
             missing_nodes,

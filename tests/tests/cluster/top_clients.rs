@@ -113,7 +113,8 @@ async fn full_queues_are_charged_to_their_clients_also_on_nodes_without_a_replic
         let away = api.get("sessions/away").await.unwrap();
         assert_eq!(drop_summary(&away), json!([["inbox_full", 15, "inbox.max_messages"]]));
         assert!(away["drops"][0]["last_at"].is_u64() && away["queue"]["messages"] == 5, "{away}");
-        assert_eq!(api.get("sessions/stuck").await.unwrap()["dropped"], 14);
+        let stuck = api.get("sessions/stuck").await.unwrap();
+        assert!(stuck["dropped"] == 14 && stuck["queued"] == 5, "{stuck}");
         let stats = api.get("stats").await.unwrap();
         let totals = ["online", "offline", "subscriptions", "retained", "queued", "dropped_last_minute"];
         assert_eq!(json!(totals.map(|name| &stats[name])), json!([2, 1, 2, 1, 10, 29]), "{stats}");

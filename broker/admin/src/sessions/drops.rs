@@ -3,6 +3,7 @@
 //! Messages are dropped wherever the client was connected and in the shard of its inbox, which any node may lead.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use axum::{Json, extract::State};
 use rollcall_core::accounting::drop_cause::{DropCause, QueueLimit};
@@ -17,10 +18,11 @@ use utoipa::openapi::{Object, ObjectBuilder, Type};
 use crate::extract::ApiQuery;
 use crate::problem::Problem;
 use crate::state::AdminState;
-use crate::top::NODE_TIMEOUT;
 
 /// The path at which a node serves its [`NodeDrops`] to other nodes.
 pub(crate) const NODE_DROPS_PATH: &str = "/drops";
+/// How long to wait for another node.
+const NODE_DROPS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The size of a session's message queue, and how many messages it has dropped.
 #[derive(Debug, Serialize, ToSchema)]
@@ -59,6 +61,8 @@ fn drop_reason_schema() -> Object {
 /// A client's queue and its dropped messages in the whole cluster.
 pub(super) struct ClientDrops {
     pub queue: Option<SessionQueueStats>,
+    /// The messages that wait in the inbox and in the connection.
+    pub queued: u64,
     /// The most frequent cause first.
     pub drops: Vec<SessionDrop>,
     pub missing_nodes: Vec<String>,
@@ -68,6 +72,8 @@ pub(super) struct ClientDrops {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct NodeDrops {
     records: Vec<DropRecord>,
+    /// The messages that wait in the client's connection, if that is to this node.
+    backlog: u64,
     /// The client's inbox, if it has one and the node has a replica of it.
     inbox: Option<InboxSummary>,
 }
@@ -96,14 +102,16 @@ impl NodeDrops {
                 nearest_limit: QueueLimit::nearest_for(inbox),
             })
         });
-        Ok(NodeDrops { records: state.router()?.accounting.drops.records_of(client_id), inbox })
+        let router = state.router()?;
+        let backlog = router.mailbox_of(client_id).map_or(0, |mailbox| mailbox.backlog());
+        Ok(NodeDrops { records: router.accounting.drops.records_of(client_id), backlog, inbox })
     }
 }
 
 impl ClientDrops {
     pub(super) async fn collect(state: &AdminState, client_id: &str) -> Result<Self, Problem> {
         let path = format!("{NODE_DROPS_PATH}?clientid={}", percent::encode(client_id));
-        let query = NodeQuery { path_and_query: &path, timeout: NODE_TIMEOUT };
+        let query = NodeQuery { path_and_query: &path, timeout: NODE_DROPS_TIMEOUT };
         let nodes = query.send_to_all(state.cluster()?, async { NodeDrops::local(state, client_id) }).await?;
         let mut records = Vec::new();
         nodes.responses.iter().flat_map(|node| &node.records).for_each(|record| record.add_to(&mut records));
@@ -112,8 +120,10 @@ impl ClientDrops {
             add_unrecorded_inbox_drops(&mut records, inbox);
         }
         records.sort_by_key(|record| Reverse(record.count));
+        let backlog: u64 = nodes.responses.iter().map(|node| node.backlog).sum();
         Ok(ClientDrops {
             queue: inbox.map(Into::into),
+            queued: backlog + inbox.map_or(0, |inbox| inbox.messages as u64),
             drops: records.into_iter().map(Into::into).collect(),
             missing_nodes: nodes.missing_nodes,
         })
