@@ -62,8 +62,8 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     LimitEffect {
         keys: &["inbox.max_messages", "inbox.max_bytes"],
         effect: "New QoS 0 messages are dropped, and `inbox.overflow` applies to others.",
-        signals: "`rollcall_messages_dropped_total` with `inbox_full`, `mailbox_full` or `queue_full`; `queue` in \
-                  `rollcall ctl session ID`; for persistent sessions, the log",
+        signals: "`rollcall_messages_dropped_total` with `inbox_full`, `mailbox_full` or `queue_full`; \
+                  `rollcall ctl top clients --by dropped`, a health warning and the log",
     },
     LimitEffect {
         keys: &["inbox.max_memory"],
