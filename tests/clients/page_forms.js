@@ -1,181 +1,288 @@
-// An operator fills in the forms of the live page: a policy by the keyboard alone, a block rule that would disconnect many, a user, a
-// registered client, a sink and a product; finds out what a client may do, and follows the answer to its rule.
-// Usage: page_forms.js FOLDER URL [PICTURES], with the clients pump-0 to pump-11 online. Prints as browser.js says.
+// An operator fills in the forms of access control, sinks and products, and follows an access check to its rule.
+// Usage: page_forms.js PROFILE_DIR URL, with the clients pump-0 to pump-11 online
+// biome-ignore-all lint/suspicious/noTemplateCurlyInString: these are the broker's template variables
+import assert from 'node:assert/strict'
+import { once } from 'node:events'
+import { createServer } from 'node:http'
 import process from 'node:process'
-import { open } from './browser.js'
+import { openPage } from './browser.js'
 
-const [profile, url, pictures] = process.argv.slice(2)
-const { page, complaints, judge, see, tabTo, use, picture, row, view } = await open(profile, pictures)
+const [profileDir, url] = process.argv.slice(2)
+const { page, dialog, button, link, row, searchBox, select, audit, see, tabTo, openView, confirm, run } =
+  await openPage(profileDir)
 
-const dialog = page.getByRole('dialog')
-const button = (name) => dialog.getByRole('button', { name, exact: true })
-const save = () => button('Save')
-const box = (name) => dialog.getByRole('textbox', { name, exact: true })
-const stored = (path) => page.evaluate(path => fetch(`/api/v1/${path}`).then(answer => answer.json()), path)
-const expect = (what, seen, wanted) => { if (JSON.stringify(seen) !== JSON.stringify(wanted)) complaints.push(`${what}: ${JSON.stringify(seen)} instead of ${JSON.stringify(wanted)}`) }
-const closed = () => dialog.waitFor({ state: 'detached' })
-const begin = (name) => page.getByRole('button', { name, exact: true }).click()
+const saveButton = button('Save', dialog)
+const textBox = (name) => page.getByRole('textbox', { name, exact: true })
+const fetchApi = async (path) => (await fetch(`${url}/api/v1/${path}`)).json()
 
-const policyByKeyboard = async () => {
-  await tabTo(page.getByRole('button', { name: 'New policy' }))
+const save = async () => {
+  await saveButton.click()
+  await dialog.waitFor({ state: 'detached' })
+}
+
+const createPolicyByKeyboard = async () => {
+  await see('that anonymous clients are allowed', page.getByText(/Anonymous clients Allowed/))
+  await see('the default', page.getByText(/When no rule matches Allow/))
+  await tabTo(button('New policy'))
   await page.keyboard.press('Enter')
-  await tabTo(box('Name'))
+  await tabTo(textBox('Name'))
   await page.keyboard.type('own')
-  await tabTo(dialog.getByLabel('Effect'))
+  await tabTo(select('Effect'))
   await page.keyboard.type('Allow')
   await tabTo(dialog.getByLabel('Publish'))
   await page.keyboard.press('Space')
-  if (await save().isEnabled()) complaints.push('a policy for nobody and nothing can be saved')
-  await see('what is missing', dialog.getByText('Still needed: Which clients, Which topics'))
+  await see('what is missing', dialog.getByText('Required: Clients, Topics'))
+  assert.ok(await saveButton.isDisabled())
   await tabTo(dialog.getByLabel('All clients'))
   await page.keyboard.press('Space')
-  await tabTo(box('Topic filters 1'))
+  await tabTo(textBox('Topic filters 1'))
   await page.keyboard.type('open/#/x')
   await page.keyboard.press('Enter')
-  await page.keyboard.type('plant/${ClientId}/#')
-  await judge('a policy')
-  await tabTo(save())
+  await page.keyboard.type('plant/%c/#')
+  await see('the hint about %c', dialog.getByText('are matched literally'))
+  await audit('policy form')
+  await tabTo(button('Replace'))
   await page.keyboard.press('Enter')
-  await see('what is wrong, beside the form', dialog.getByRole('alert').filter({ hasText: 'Topic filters: ' }))
+  await tabTo(saveButton)
+  await page.keyboard.press('Enter')
+  await see('the error, with the label of its field', dialog.getByRole('alert').filter({ hasText: 'Topic filters: ' }))
   await tabTo(button('Remove Topic filters 1'))
   await page.keyboard.press('Enter')
-  await tabTo(save())
+  await tabTo(saveButton)
   await page.keyboard.press('Enter')
   await see('the policy', row('plant/${ClientId}/#'))
-  expect('the policy', await stored('policies/own'), { name: 'own', priority: 0, effect: 'allow', actions: ['pub'], resources: ['plant/${ClientId}/#'] })
+  assert.deepEqual(await fetchApi('policies/own'), {
+    name: 'own',
+    priority: 0,
+    effect: 'allow',
+    actions: ['pub'],
+    resources: ['plant/${ClientId}/#'],
+  })
+  await searchBox('Search policies').fill('nothing')
+  await see('that no policy matches', page.getByText('No matching policies'))
+  await searchBox('Search policies').fill('clientid')
+  await see('the matching policy', row('own'))
+  await audit('policies')
 }
 
-const blockRule = async () => {
-  await begin('New block rule')
-  await box('Name').fill('noisy')
-  if (await save().isEnabled()) complaints.push('a block rule for nobody can be saved')
-  await dialog.getByRole('radio', { name: 'Client id' }).check()
-  await box('Client id').fill('pump-*')
-  await save().click()
-  await see('whom it would disconnect', dialog.getByText('This disconnects 12 clients'))
-  await see('some of them', dialog.getByText('Some client ids: pump-'))
-  await judge('a grave change')
+const createBlockRule = async () => {
+  await link('Block rules').click()
+  await button('New block rule').click()
+  await textBox('Name').fill('noisy')
+  assert.ok(await saveButton.isDisabled())
+  await textBox('Client ID').fill('pump-*')
+  await audit('block rule form')
+  await saveButton.click()
+  await see('whom it would disconnect', dialog.getByText(/This disconnects 12 clients. Examples: pump-/))
+  await audit('disconnect warning')
   await button('Back').click()
   await page.keyboard.press('Escape')
-  await see('that something would be lost', dialog.getByText('is not saved'))
+  await see('that changes would be lost', dialog.getByText('unsaved changes'))
   await button('Back').click()
-  await box('Client id').fill('pump-3')
-  await save().click()
+  await textBox('Client ID').fill('pump-3')
+  await save()
   await see('the block rule', row('noisy'))
-  await see('that one client alone has gone', page.getByRole('banner').getByText('11 connected'))
-  await row('noisy').getByRole('button', { name: 'Remove' }).click()
-  await see('what its removal does', dialog.getByText('The blocked clients may connect again'))
-  await button('Remove').click()
-  await row('noisy').waitFor({ state: 'detached' })
+  await audit('block rules')
+  await openView('Overview')
+  await see('that only one client has left', page.getByRole('link', { name: 'Online 11 clients' }))
+  await page.goBack()
+  await confirm('Delete', row('noisy'))
+  await see('what to do without rules', page.getByText('No block rules yet'))
 }
 
-const user = async () => {
-  await begin('New user')
-  await box('User name').fill('ann')
-  await dialog.getByRole('radio', { name: 'Password', exact: true }).check()
-  await dialog.getByLabel('Password', { exact: true }).last().fill('secret')
-  await dialog.getByLabel('Repeat to confirm').fill('secrte')
-  await see('that the passwords differ', dialog.getByText('The values do not match'))
-  if (await save().isEnabled()) complaints.push('a mistyped password can be saved')
-  await dialog.getByLabel('Repeat to confirm').fill('secret')
-  await button('As JSON').click()
-  expect('the JSON of a user', JSON.parse(await box('JSON').inputValue()), { password: '…' })
-  await button('As a form').click()
-  await save().click()
+const createUser = async () => {
+  await link('Users').click()
+  await button('New user').click()
+  await textBox('Username').fill('ann')
+  await textBox('Password').fill('secret')
+  await textBox('Confirm password').fill('secrte')
+  await see('that the passwords differ', dialog.getByText('The passwords do not match'))
+  assert.ok(await saveButton.isDisabled())
+  await audit('user form')
+  await textBox('Confirm password').fill('secret')
+  await button('Edit as JSON').click()
+  assert.deepEqual(JSON.parse(await textBox('JSON').inputValue()), { password: '…' })
+  await audit('JSON form')
+  await button('Edit as form').click()
+  await save()
   await see('the user', row('ann'))
+  await audit('users')
 }
 
-/** What the form does not know survives it. */
-const client = async () => {
+const editClientWithFieldsThatTheFormLacks = async () => {
   const certificate = { validation_scheme: 'SubjectMatchesAuthenticationName' }
-  await begin('New client')
-  await box('Name').fill('valve')
-  await button('As JSON').click()
-  await box('JSON').fill(JSON.stringify({ attributes: { floor: 3, code: '07', tags: ['a'] }, certificate }))
-  await save().click()
-  await row('valve').getByRole('button', { name: 'Edit' }).click()
-  await see('what the form does not know', dialog.getByText('certificate: this stays as it is'))
-  if (await save().isEnabled()) complaints.push('an entry can be saved that has not changed')
-  await box('Attributes 1: value').fill('text')
-  await judge('a client')
-  await save().click()
-  await closed()
-  const { attributes, certificate: kept } = await stored('clients/valve')
-  expect('the client', [attributes, kept], [{ floor: 'text', code: '07', tags: ['a'] }, certificate])
+  await link('Registered clients').click()
+  await button('New registered client').click()
+  await textBox('Name').fill('valve')
+  await button('Edit as JSON').click()
+  await textBox('JSON').fill(JSON.stringify({ attributes: { floor: 3, code: '07', tags: ['a'] }, certificate }))
+  await save()
+  await button('Edit valve').click()
+  await see('the field that the form lacks', dialog.getByText('Only editable as JSON: certificate'))
+  assert.ok(await saveButton.isDisabled())
+  await textBox('Attributes 1: value').fill('text')
+  await audit('registered client form')
+  await save()
+  const saved = await fetchApi('clients/valve')
+  assert.deepEqual(saved.attributes, { code: '07', floor: 'text', tags: ['a'] })
+  assert.deepEqual(saved.certificate, certificate)
+  await audit('registered clients')
 }
 
-const sinkAndProduct = async () => {
-  await view('Sinks')
-  await begin('New sink')
-  await box('Name').fill('backend')
-  await dialog.getByLabel('Kind').selectOption('pull')
-  if (await save().isEnabled()) complaints.push('a sink can be saved without its key')
-  await dialog.getByLabel('Secret').fill('of the back end')
-  await judge('a sink')
-  await save().click()
-  await row('backend').getByRole('button', { name: 'Edit' }).click()
-  await dialog.getByLabel('Client disconnected').check()
-  await save().click()
-  await closed()
-  const { secret, types } = await stored('sinks/backend')
-  expect('the sink', [secret, types], ['…', ['Microsoft.EventGrid.MQTTClientSessionDisconnected']])
-  await begin('New sink')
-  await box('Name').fill('readings')
-  await dialog.getByLabel('Kind').selectOption('postgres')
-  await box('Address').fill('postgres://mqtt@127.0.0.1:1/plant')
-  await box('Table').fill('readings')
-  await save().click()
-  const control = async (name) => {
-    await row('readings').getByRole('button', { name }).click()
-    if (name === 'Replay') await dialog.getByRole('spinbutton').fill('0')
-    await button(name).click()
-  }
-  await control('Test')
-  await see('why a test fails', dialog.getByText('Connection refused'))
-  await button('Cancel').click()
-  await control('Pause')
-  await see('a paused sink', row('readings').filter({ hasText: 'paused' }))
-  await control('Replay')
-  await closed()
-  expect('the position after a replay', (await stored('sinks/readings')).position.after, 0)
-  await view('Products')
-  await begin('New product')
-  await box('Key').fill('a1Valve')
-  await dialog.getByLabel('Which devices').selectOption('listed')
-  await dialog.getByLabel('Secret of the product').fill('Xk29dLmQ7v')
-  await save().click()
-  await row('a1Valve').getByRole('button', { name: 'Edit' }).click()
-  await dialog.getByLabel('Which devices').selectOption('off')
-  await save().click()
-  await see('the product', row('a1Valve').filter({ hasText: 'off' }))
-  expect('the product', await stored('products/a1Valve'), { product_key: 'a1Valve', registration: 'off', has_secret: true })
+/** Creates an entry on a tab of access control. `fill` completes the form. */
+const createOnTab = async (tab, noun, name, fill) => {
+  await link(tab).click()
+  await button(`New ${noun}`).click()
+  await textBox('Name').fill(name)
+  await fill()
+  await audit(`${noun} form`)
+  await save()
+  await see(`the ${noun}`, row(name))
+  await audit(tab)
 }
 
-const question = async () => {
-  await view('Access')
-  await page.getByLabel('Client id', { exact: true }).fill('pump-1')
-  await page.getByLabel('Topic', { exact: true }).fill('plant/pump-1/state')
+const grantPermission = async () => {
+  await createOnTab('Client groups', 'client group', 'valves', () => textBox('Query').fill('attributes.code = "07"'))
+  await createOnTab('Topic spaces', 'topic space', 'plant', () => textBox('Topic filters 1').fill('plant/#'))
+  await createOnTab('Permissions', 'permission', 'valves-publish', async () => {
+    await textBox('Client group').fill('valves')
+    await select('Permission').selectOption('Publisher')
+    await textBox('Topic space').fill('plant')
+  })
+}
+
+const checkAccess = async () => {
+  await link('Check access').click()
+  await textBox('Client ID').fill('pump-1')
+  await textBox('Topic').fill('plant/pump-1/state')
   await page.keyboard.press('Enter')
-  await see('what decides it', page.getByRole('status').filter({ hasText: 'allowed by the policy own' }))
-  await judge('access')
-  await picture('page-access')
-  await page.getByRole('button', { name: 'the policy own' }).click()
-  await dialog.getByLabel('Effect').selectOption('deny')
-  await save().click()
-  await see('that it is denied now', page.getByRole('status').filter({ hasText: 'denied by the policy own' }))
-  await page.getByLabel('Search policies').fill('nothing')
-  await see('that nothing is found', page.getByRole('region', { name: 'Policies' }).getByText('No matches'))
-  await page.getByLabel('Search policies').fill('clientid')
-  await see('what is found', row('own'))
+  await see('the deciding rule', page.getByRole('status').filter({ hasText: 'Allowed by the policy own' }))
+  await audit('access check')
+  await button('the policy own').click()
+  await select('Effect').selectOption('deny')
+  await save()
+  await see('the new decision', page.getByRole('status').filter({ hasText: 'Denied by the policy own' }))
 }
 
-await use(async () => {
+const openSinkForm = async (kind, name) => {
+  await button('New sink').click()
+  await dialog
+    .getByRole('button')
+    .filter({ has: page.getByText(kind, { exact: true }) })
+    .click()
+  await textBox('Name').fill(name)
+}
+
+const testWebhookBeforeSaving = async () => {
+  const endpoint = createServer((_, response) => response.end()).listen(0, '127.0.0.1')
+  await once(endpoint, 'listening')
+  await openSinkForm('Webhook', 'alerts')
+  await textBox('URL').fill(`http://127.0.0.1:${endpoint.address().port}/`)
+  await button('Test connection').click()
+  await see('that the endpoint is reachable', dialog.getByText('Test passed'))
+  assert.deepEqual((await fetchApi('sinks')).items, [], 'a test saves nothing')
+  await dialog.getByText('Advanced').click()
+  await audit('webhook form')
+  await button('Cancel').click()
+}
+
+const editPullQueue = async () => {
+  await openSinkForm('Pull queue', 'backend')
+  assert.ok(await saveButton.isDisabled())
+  await textBox('Access key').fill('of the back end')
+  await audit('pull queue form')
+  await save()
+  await button('Edit backend').click()
+  await dialog.getByLabel('Client disconnected').check()
+  await save()
+  const { secret, types } = await fetchApi('sinks/backend')
+  assert.deepEqual([secret, types], ['…', ['Microsoft.EventGrid.MQTTClientSessionDisconnected']])
+}
+
+const operatePostgresSink = async () => {
+  await openSinkForm('PostgreSQL', 'readings')
+  await textBox('Connection URL').fill('postgres://mqtt@127.0.0.1:1/plant')
+  await textBox('Table').fill('readings')
+  await button('Test connection').click()
+  await see('why the connection fails', dialog.getByText(/Test failed.*Connection refused/))
+  await audit('PostgreSQL form')
+  await save()
+  await link('readings').waitFor()
+  assert.equal(await row('readings').count(), 1, 'each sink is listed once')
+  await link('readings').click()
+  await button('Send test message').click()
+  await button('Send test message', dialog).click()
+  await see('why the test message fails', dialog.getByText('Connection refused'))
+  await button('Cancel').click()
+  await confirm('Pause')
+  await see('the paused sink', page.getByText('Paused', { exact: true }))
+  await audit('sink')
+  await button('Replay').click()
+  await dialog.getByRole('spinbutton').fill('0')
+  await audit('replay form')
+  await button('Replay', dialog).click()
+  await see('that the replay has started', page.getByText('The replay has started'))
+  assert.equal((await fetchApi('sinks/readings')).position.after, 0)
+  await confirm('Delete')
+  await see('the remaining sink', row('backend'))
+}
+
+const auditOtherSinkForms = async () => {
+  await button('New sink').click()
+  await audit('sink kinds')
+  await button('Cancel').click()
+  for (const kind of ['Kafka', 'Kafka source', 'MQTT bridge', 'MQTT topic', 'File']) {
+    await openSinkForm(kind, 'draft')
+    await audit(`${kind} form`)
+    await button('Cancel').click()
+  }
+}
+
+const editProduct = async () => {
+  await openView('Products')
+  await button('New product').click()
+  await textBox('Product key').fill('a1Valve')
+  await select('Dynamic registration').selectOption('listed')
+  await textBox('Product secret').fill('Xk29dLmQ7v')
+  await save()
+  await button('Edit a1Valve').click()
+  await select('Dynamic registration').selectOption('off')
+  await audit('product form')
+  await save()
+  await see('the product', row('a1Valve').filter({ hasText: 'Off' }))
+  assert.deepEqual(await fetchApi('products/a1Valve'), {
+    product_key: 'a1Valve',
+    registration: 'off',
+    has_secret: true,
+  })
+  await audit('products')
+}
+
+const auditEmptyViews = async () => {
+  await openView('Certificates')
+  await audit('device certificates')
+  await link('Authorities').click()
+  await see('how to add an authority', page.getByText('No authorities yet'))
+  await audit('authorities')
+  await openView('Firmware updates')
+  await audit('campaigns')
+  await button('New campaign').click()
+  await audit('campaign form')
+}
+
+await run(async () => {
   await page.goto(`${url}/#/access`)
-  await page.getByRole('heading', { name: 'Policies' }).waitFor()
-  await policyByKeyboard()
-  await blockRule()
-  await user()
-  await client()
-  await sinkAndProduct()
-  await question()
+  await createPolicyByKeyboard()
+  await createBlockRule()
+  await createUser()
+  await editClientWithFieldsThatTheFormLacks()
+  await grantPermission()
+  await checkAccess()
+  await openView('Sinks and bridges')
+  await testWebhookBeforeSaving()
+  await editPullQueue()
+  await operatePostgresSink()
+  await auditOtherSinkForms()
+  await editProduct()
+  await auditEmptyViews()
 })

@@ -1,69 +1,92 @@
-// An operator at the live page who wants to know how things are, and how they were: the sentence about the cluster's health, the charts
-// of the last month, the log and the configuration of another node, and the sink that is in trouble.
-// Usage: page_history.js FOLDER URL [PICTURES]. It asks for things by lines on standard output (`lose`, `compare SENTENCE`), and goes on
-// when it has read one in answer.
+// An operator looks at the last month's charts, the shards, log and configuration of a node, a failing sink, and the cluster's health.
+// Usage: page_history.js PROFILE_DIR URL
+// It requests `lose` and `compare SUMMARY`.
+import assert from 'node:assert/strict'
 import process from 'node:process'
-import { createInterface } from 'node:readline'
-import { open } from './browser.js'
+import { openPage, requestAction } from './browser.js'
 
-const [profile, url, pictures] = process.argv.slice(2)
-const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]()
-const { page, complaints, judge, see, tabTo, use, picture, row, view } = await open(profile, pictures)
+const [profileDir, url] = process.argv.slice(2)
+const { page, link, row, searchBox, select, audit, see, tabTo, openView, run } = await openPage(profileDir)
 
-const have = async (what) => {
-  console.log(what)
-  await lines.next()
-}
-const sentence = () => page.getByRole('status').first().innerText()
-const chart = (title) => page.getByRole('figure').filter({ hasText: title })
+const TOKEN = 'let-me-in'
+const health = page.getByRole('banner').getByRole('status')
+const chart = (title) =>
+  page.getByRole('figure').filter({ has: page.getByRole('heading', { name: title, exact: true }) })
 
-await use(async () => {
-  await page.goto(url)
-  await page.getByLabel('Token').fill('let-me-in')
+const showCharts = async () => {
+  await see('the health', health.filter({ hasText: 'Serving' }))
+  await tabTo(link('30d'))
   await page.keyboard.press('Enter')
-
-  await see('how things are', page.getByRole('status').filter({ hasText: 'Serving' }))
-  await see('an hour', page.getByRole('link', { name: '1 hour', exact: true }))
-  await tabTo(page.getByRole('link', { name: '30 days' }))
-  await page.keyboard.press('Enter')
-  await see('a month of connections', chart('Connections').getByText('at most 900'))
-  await see('a month of messages', chart('Messages from clients').getByText('at most 10'))
-  if (!page.url().endsWith('span=30d')) complaints.push(`a link to this chart would not lead back to it: ${page.url()}`)
-  await judge('30 days')
-  await picture('page')
-  const grafana = await page.getByRole('link', { name: 'Grafana' }).getAttribute('href')
-  if (grafana !== 'https://grafana.example.org/d/rollcall-overview?from=now-30d&to=now') complaints.push(`the link to Grafana is ${grafana}`)
-  for (const span of ['15 minutes', '6 hours', '1 day', '7 days', '1 hour']) {
-    await page.getByRole('link', { name: span, exact: true }).click()
-    await see(span, chart('Memory').getByText('at most'))
+  await see('a month of connections', chart('Connections').getByText('peak 900'))
+  await see(
+    'a month of messages, summed over three nodes',
+    chart('Messages').getByText(/Messages in .*peak 30; Messages out .*peak 60/),
+  )
+  assert.match(page.url(), /span=30d$/)
+  assert.equal(
+    await link('Grafana').getAttribute('href'),
+    'https://grafana.example.org/d/rollcall-overview?from=now-30d&to=now',
+  )
+  await openView('Nodes')
+  for (const span of ['15m', '6h', '1d', '7d', '1h']) {
+    await link(span).click()
+    await see(span, chart('Memory').getByText('peak'))
   }
+  await audit('nodes')
+}
 
-  await page.getByRole('link', { name: 'node-1', exact: true }).click()
-  await see('the log of another node', page.getByRole('region', { name: 'Log' }).getByText('starting'))
-  await judge('node')
-  await picture('page-node')
-  await page.getByLabel('Contains').fill('LISTENING')
-  await see('a line that was looked for', page.getByRole('region', { name: 'Log' }).getByText('listener=tcp'))
-  await page.getByRole('region', { name: 'Log' }).getByText('starting').waitFor({ state: 'detached' })
-  await page.getByLabel('Show').selectOption('error')
-  await see('that there are no such errors', page.getByText('There are no such lines'))
-  await see('what somebody has set', row('node.name'))
-  await page.getByLabel('Only non-default keys').uncheck()
-  await page.getByLabel('Key or word').fill('cluster.lease')
+const inspectNode = async () => {
+  await link('node-1').click()
+  await see('its charts', chart('CPU').getByText('node-1 now'))
+  await audit('node metrics')
+  await link('Shards').click()
+  await see('its role in the roster', row('roster').filter({ hasText: /Leader|Follower/ }))
+  await audit('node shards')
+
+  await link('Log').click()
+  const log = page.getByRole('region', { name: 'Log' })
+  await see('the log of another node', log.getByText('starting'))
+  await searchBox('Search the log').fill('LISTENING')
+  await log.getByText('starting').waitFor({ state: 'detached' })
+  await see('the matching line', log.getByText('listener=tcp'))
+  await audit('node log')
+  await select('Level').selectOption('error')
+  await see('that no error matches', page.getByText('No matching log lines'))
+
+  await link('Configuration').click()
+  await see('a key that is set', row('node.name'))
+  await audit('node configuration')
+  await page.getByLabel('Hide defaults').uncheck()
+  await searchBox('Search settings').fill('cluster.lease')
   await see('a default', row('cluster.lease').filter({ hasText: '7s' }))
-  await page.getByLabel('Key or word').fill('http.token')
-  await see('a secret that is not shown', row('http.token').filter({ hasText: '…' }))
-  if ((await page.content()).includes('let-me-in')) complaints.push('the page shows the token')
+  await searchBox('Search settings').fill('http.token')
+  await see('a redacted secret', row('http.token').filter({ hasText: '…' }))
+  assert.ok(!(await page.content()).includes(TOKEN), 'the page shows the token')
+}
 
-  await view('Sinks')
-  const sinks = page.getByRole('region', { name: 'Sink status' }).getByRole('row')
-  await see('the sink that is in trouble', sinks.nth(1).filter({ hasText: 'failing' }))
-  const trouble = await sinks.nth(1).innerText()
-  if (!trouble.includes('backend') || !trouble.includes('Connection refused')) complaints.push(`the first sink is ${trouble}`)
+await run(async () => {
+  await page.goto(url)
+  await page.getByLabel('Token').fill(TOKEN)
+  await page.keyboard.press('Enter')
+  await showCharts()
+  await inspectNode()
 
-  await have('lose')
-  await see('that a node is down', page.getByRole('status').filter({ hasText: 'One node is down, nothing is lost' }))
-  await have(`compare ${await sentence()}`)
-  await see('what to do', page.getByRole('link', { name: 'Runbook' }))
-  await judge('sinks with a node down')
+  await openView('Sinks and bridges')
+  await see(
+    'the failing sink first',
+    page
+      .locator('tbody tr')
+      .first()
+      .filter({ hasText: /webhook-out.*Failing.*Connection refused/ }),
+  )
+  await audit('sinks')
+
+  await requestAction('lose')
+  await see('that a node is down', health.filter({ hasText: 'One node is down, nothing is lost' }))
+  await requestAction(`compare ${await health.innerText()}`)
+  await health.click()
+  await link('Runbook').first().waitFor()
+  await page.goto(new URL(await link('Runbook').first().getAttribute('href'), url).href)
+  await see('the runbook', page.locator(':target'))
+  await audit('runbooks')
 })

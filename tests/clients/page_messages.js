@@ -1,38 +1,45 @@
-// A developer of devices watches messages in headless Chromium: subscribes, opens the tree, looks at a value in all its forms, publishes
-// with properties, and clears what is retained. Then it uses the page under load: two bounded bursts, or 1,000 messages per second.
-// Usage: page_messages.js FOLDER HTTP-URL MQTT-URL bursts|sustained [PICTURES]
+// A developer subscribes, browses the topic tree, republishes with properties, and deletes retained messages. Then it uses the page
+// under load: two bounded bursts, or 1,000 messages per second.
+// Usage: page_messages.js PROFILE_DIR HTTP_URL MQTT_URL bursts|sustained
+import assert from 'node:assert/strict'
 import { Buffer } from 'node:buffer'
 import process from 'node:process'
 import mqtt from 'mqtt'
-import { open } from './browser.js'
+import { openPage } from './browser.js'
 
-const [profile, url, broker, load, pictures] = process.argv.slice(2)
-const { page, complaints, judge, see, tabTo, use, picture, row } = await open(profile, pictures)
-const PNG = Buffer.from('iVBORw0KGgoAAAANSUhEUgAAAAIAAAACCAIAAAD91JpzAAAAEElEQVR4nGP4z8AARAwQCgAf7gP9i18U1AAAAABJRU5ErkJggg==', 'base64')
+const [profileDir, url, broker, load] = process.argv.slice(2)
+const { page, dialog, button, link, row, searchBox, audit, see, tabTo, openView, confirm, run } =
+  await openPage(profileDir)
+
+const PNG = Buffer.from(
+  'iVBORw0KGgoAAAANSUhEUgAAAAIAAAACCAIAAAD91JpzAAAAEElEQVR4nGP4z8AARAwQCgAf7gP9i18U1AAAAABJRU5ErkJggg==',
+  'base64',
+)
 const TOPICS = 500
 const FLOOD_TICK_MS = 20
 const MESSAGES_PER_TICK = 20
 /** Ends a sustained flood after a minute, even if the page never catches up. */
 const MAX_FLOOD_MESSAGES = 60_000
 
-const topic = (name) => page.getByRole('treeitem').filter({ has: page.locator('strong', { hasText: new RegExp(`^${name}$`) }) })
-const form = page.getByRole('form', { name: 'Publish' })
-const details = page.getByRole('region', { name: 'Messages of the topic' })
+const topic = (name) =>
+  page.getByRole('treeitem').filter({ has: page.locator('strong', { hasText: new RegExp(`^${name}$`) }) })
+const textBox = (name) => page.getByRole('textbox', { name, exact: true })
+const details = page.getByRole('region', { name: 'Selected topic' })
 
-/** The effect of a click, as long as the page itself took for it. */
-const clicks = async (what, target, effect) => {
-  const took = await target.evaluate(async (element, effect) => {
-    const began = performance.now()
+/** Clicks, and reports how long the page took to show `effect`, by its own clock. */
+const timeClick = async (what, target, effect) => {
+  const durationMs = await target.evaluate(async (element, effect) => {
+    const startedAt = performance.now()
     element.click()
     while (!document.body.innerText.includes(effect)) await new Promise(requestAnimationFrame)
-    return performance.now() - began
+    return performance.now() - startedAt
   }, effect)
-  console.log(`clicked ${Math.round(took)} ${what}`)
+  console.log(`clicked ${Math.round(durationMs)} ${what}`)
 }
 
 /** Clicks, and waits for a text that is only shown briefly. Polling could miss it on a busy machine. */
 const clickForNotice = async (target, text) => {
-  await page.evaluate(text => {
+  await page.evaluate((text) => {
     window.noticeSeen = false
     const observer = new MutationObserver(() => {
       window.noticeSeen = document.body.textContent.includes(text)
@@ -44,105 +51,138 @@ const clickForNotice = async (target, text) => {
   await page.waitForFunction(() => window.noticeSeen)
 }
 
-/** Selects a topic, pauses and resumes while many messages arrive. No more are published when this returns. */
-const useUnderLoad = async (device) => {
-  let count = 0
-  const publish = (messageCount, qos) => Promise.all(Array.from({ length: messageCount }, () => {
-    count += 1
-    return device.publishAsync(`many/${count % TOPICS}`, `{"count": ${count}, "text": "${'x'.repeat(200)}"}`, { qos })
-  }))
-  const isSustained = load === 'sustained'
-  const flood = isSustained ? setInterval(() => count < MAX_FLOOD_MESSAGES && publish(MESSAGES_PER_TICK, 0), FLOOD_TICK_MS) : undefined
-  if (isSustained) await see('the full rate', page.getByText(/(9\d\d|1,\d\d\d) a second/))
-  else await publish(TOPICS, 1)
-  await page.getByLabel('Search').fill('many')
-  await clicks('a topic in a flood', topic('1'), 'many/1\n')
-  await clicks('a pause', page.getByRole('button', { name: 'Pause' }), 'paused')
-  const before = await page.getByRole('tree').innerText()
-  if (!isSustained) await publish(1000, 1)
-  await see('what comes meanwhile', page.getByText(/paused, \d+,\d\d\d have come since/))
-  if (await page.getByRole('tree').innerText() !== before) complaints.push('the tree changes although it is paused')
-  await clicks('that it goes on', page.getByRole('button', { name: 'Resume' }), 'Pause')
-  clearInterval(flood)
-  await see('that the flood has ended', page.getByText(/messages, 0 a second/))
-}
-
-await use(async () => {
-  const device = await mqtt.connectAsync(broker, { clientId: 'pump-7', protocolVersion: 5 })
-  await device.publishAsync('plant/7/mode', 'auto', { qos: 1, retain: true })
-  await page.goto(`${url}/#/messages`)
-
-  await tabTo(page.getByLabel('Subscribe to'))
+const browseByKeyboard = async (device) => {
+  await tabTo(textBox('Topic filter'))
   await page.keyboard.press('Control+A')
   await page.keyboard.type('plant/#')
   await page.keyboard.press('Enter')
-  await see('what was retained', topic('mode').filter({ hasText: 'auto' }))
-  await device.publishAsync('plant/7/state', '{"rpm": 900, "valves": [1, 2]}', {
-    qos: 2, properties: { contentType: 'application/json', correlationData: Buffer.from([0, 255]), userProperties: { room: '12' } },
-  })
-  await see('a message of another node', topic('state').filter({ hasText: 'rpm' }))
+  await see('the retained message', topic('mode').filter({ hasText: 'auto' }))
+  const properties = {
+    contentType: 'application/json',
+    correlationData: Buffer.from([0, 255]),
+    userProperties: { room: '12' },
+  }
+  await device.publishAsync('plant/7/state', '{"rpm": 900, "valves": [1, 2]}', { qos: 2, properties })
+  await see('a message from another node', topic('state').filter({ hasText: 'rpm' }))
 
   await tabTo(page.getByRole('tree'))
   await page.keyboard.press('Home')
   await page.keyboard.press('ArrowLeft')
-  if (await topic('state').count() > 0) complaints.push('the keyboard does not close a branch')
+  await topic('state').waitFor({ state: 'detached' })
   await page.keyboard.press('ArrowRight')
   await page.keyboard.press('End')
-  await see('its publisher', details.getByRole('link', { name: 'pump-7' }))
-  await see('laid out JSON', details.locator('pre', { hasText: '"rpm": 900,\n' }))
+  await see('its publisher', link('pump-7', details))
+  await see('formatted JSON', details.locator('pre', { hasText: '"rpm": 900,\n' }))
   await see('a property', details.getByText('application/json'))
-  await details.getByRole('button', { name: 'Hex' }).click()
+  await button('Hex', details).click()
   await see('its bytes', details.locator('pre', { hasText: '7b 22 72' }))
-  await clickForNotice(details.getByRole('button', { name: 'Copy topic' }), 'Copied')
-  await judge('a message')
-  await picture('page-messages')
+  await clickForNotice(button('Copy topic'), 'Copied')
+  await audit('live messages')
+}
 
-  await details.getByRole('button', { name: 'Publish again' }).click()
-  await form.getByLabel('Message').fill('{"rpm": 950}')
-  await form.getByRole('button', { name: 'Publish' }).click()
-  await see('that it was published', form.getByText('It was published'))
-  await see('it among the others', details.getByRole('row').filter({ hasText: '950' }).filter({ hasText: '2' }))
-  await form.getByLabel('Write it as').selectOption('Hex')
-  await form.getByLabel('Bytes').fill('ff 0')
-  await form.getByRole('button', { name: 'Publish' }).click()
-  await see('that half a byte is none', form.getByRole('alert'))
-  await judge('a draft')
-  await form.getByLabel('Bytes').fill('ff 00')
-  await form.getByLabel('Topic', { exact: true }).fill('plant/bytes')
-  await form.getByLabel('Content type').fill('application/x-valve')
-  await form.getByRole('button', { name: 'Publish' }).click()
+const republish = async () => {
+  await button('Republish').click()
+  await textBox('Payload').fill('{"rpm": 950}')
+  await button('Publish').click()
+  await see('that it was published', dialog.getByText('Published.'))
+  await button('Hex', dialog).click()
+  await textBox('Payload').fill('ff 0')
+  await button('Publish').click()
+  await see('that half a byte is refused', dialog.getByRole('alert'))
+  await audit('publish form')
+  await textBox('Payload').fill('ff 00')
+  await textBox('Topic').fill('plant/bytes')
+  await textBox('Content type').fill('application/x-valve')
+  await button('Publish').click()
+  await dialog.getByText('Published.').waitFor()
+  await button('Close').click()
+  await see('the republished message', details.getByRole('row').filter({ hasText: '950' }))
   await topic('bytes').click()
-  await see('bytes with a property', details.getByText('application/x-valve'))
-  await see('the property that was taken over', details.getByText('room'))
+  await see('the changed property', details.getByText('application/x-valve'))
+  await see('the copied property', details.getByText('room'))
 
-  await page.getByRole('link', { name: 'Events' }).click()
+  await openView('Events')
   await page.goBack()
   await topic('bytes').click()
-  await see('what came before, after a look at another view', details.locator('pre', { hasText: 'ff 00' }))
+  await see('that messages outlive the view', details.locator('pre', { hasText: 'ff 00' }))
+}
 
+const showImage = async (device) => {
   await device.publishAsync('plant/camera', PNG, { retain: true })
   await topic('camera').click()
-  await see('an image', details.getByRole('img', { name: 'Image on plant/camera' }))
-  const width = await details.getByRole('img').evaluate(async image => { await image.decode(); return image.naturalWidth })
-  if (width !== 2) complaints.push(`the image is ${width} pixels wide`)
+  const image = details.getByRole('img', { name: 'Payload of plant/camera' })
+  await see('an image', image)
+  assert.equal(await image.evaluate((element) => element.decode().then(() => element.naturalWidth)), 2)
+}
 
-  await page.getByLabel('Subscribe to').fill('many/+')
-  await page.getByRole('button', { name: 'Subscribe', exact: true }).click()
-  await see('two subscriptions', page.getByRole('list', { name: 'Subscriptions' }).getByRole('listitem').nth(1))
+const replaceSubscription = async () => {
+  await textBox('Topic filter').fill('many/+')
+  await button('Subscribe').click()
+  await see('two subscriptions', page.getByRole('list', { name: 'Active subscriptions' }).getByRole('listitem').nth(1))
   // Unsubscribing replaces the stream. Messages that are published before the new one is open could be missed.
   await Promise.all([
-    page.waitForResponse(response => new URL(response.url()).searchParams.getAll('filter').join() === 'many/+'),
-    page.getByRole('button', { name: 'Unsubscribe from plant/#' }).click(),
+    page.waitForResponse((response) => new URL(response.url()).searchParams.getAll('filter').join() === 'many/+'),
+    button('Unsubscribe from plant/#').click(),
   ])
-  await useUnderLoad(device)
-  await judge('many topics')
+}
 
-  await page.getByLabel('Topic filter').fill('plant/#')
+/** Selects a topic, pauses and resumes while many messages arrive. No more are published when this returns. */
+const useUnderLoad = async (device) => {
+  let count = 0
+  const publish = (messageCount, qos) =>
+    Promise.all(
+      Array.from({ length: messageCount }, () => {
+        count += 1
+        return device.publishAsync(`many/${count % TOPICS}`, `{"count": ${count}, "text": "${'x'.repeat(200)}"}`, {
+          qos,
+        })
+      }),
+    )
+  const isSustained = load === 'sustained'
+  const flood = isSustained
+    ? setInterval(() => count < MAX_FLOOD_MESSAGES && publish(MESSAGES_PER_TICK, 0), FLOOD_TICK_MS)
+    : undefined
+  if (isSustained) await see('the full rate', page.getByText(/(9\d\d|1,\d\d\d) per second/))
+  else await publish(TOPICS, 1)
+  await searchBox('Search topics and payloads').fill('many')
+  await timeClick('a topic in a flood', topic('1'), 'many/1\n')
+  await timeClick('pause', button('Pause'), 'paused')
+  const pausedTree = await page.getByRole('tree').innerText()
+  if (!isSustained) await publish(1000, 1)
+  await see('the backlog', page.getByText(/paused, \d+,\d\d\d waiting/))
+  assert.equal(await page.getByRole('tree').innerText(), pausedTree)
+  await timeClick('resume', button('Resume'), 'Pause')
+  clearInterval(flood)
+  await see('that the flood has ended', page.getByText('· 0 per second'))
+  await audit('many topics')
+}
+
+const deleteRetained = async () => {
+  await page.goto(`${url}/#/messages?filter=plant/%23`)
   await row('plant/camera').locator('summary').click()
-  await see('a retained image', row('plant/camera').getByRole('img'))
-  await row('plant/mode').or(row('plant/7/mode')).getByRole('button', { name: 'Clear' }).click()
-  await page.getByRole('dialog').getByRole('button', { name: 'Clear' }).click()
+  await see('a retained image, by an old link', row('plant/camera').getByRole('img'))
+  await audit('retained messages')
+  await confirm('Delete', row('plant/7/mode'))
   await row('plant/7/mode').waitFor({ state: 'detached' })
-  await judge('retained messages')
+  await button('Publish message').click()
+  await textBox('Topic').fill('plant/notice')
+  await textBox('Payload').fill('maintenance')
+  await button('Publish').click()
+  await see('the new retained message', row('plant/notice').filter({ hasText: 'maintenance' }))
+  await button('Close').click()
+  await confirm('Delete all')
+  await see('that none is left', page.getByText('No matching messages'))
+}
+
+await run(async () => {
+  const device = await mqtt.connectAsync(broker, { clientId: 'pump-7', protocolVersion: 5 })
+  await device.publishAsync('plant/7/mode', 'auto', { qos: 1, retain: true })
+  await page.goto(`${url}/#/messages`)
+  await browseByKeyboard(device)
+  await republish()
+  await showImage(device)
+  await replaceSubscription()
+  await useUnderLoad(device)
+  await deleteRetained()
   await device.endAsync()
 })

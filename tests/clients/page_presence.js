@@ -1,23 +1,26 @@
 // Uses the presence views in headless Chromium: finds a departed and a refused client, looks at the fleet at an earlier time, and
 // creates, edits and removes a group.
-// Usage: page_presence.js FOLDER HTTP-URL MQTT-URL [PICTURES]
+// Usage: page_presence.js PROFILE_DIR HTTP_URL MQTT_URL
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import process from 'node:process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import mqtt from 'mqtt'
-import { open } from './browser.js'
+import { openPage } from './browser.js'
 
-const [profile, url, broker, pictures] = process.argv.slice(2)
-const { page, judge, see, use, picture, row, view } = await open(profile, pictures)
+const [profileDir, url, broker] = process.argv.slice(2)
+const { page, dialog, button, link, row, select, audit, see, openView, confirm, run } = await openPage(profileDir)
 
 const TAKEOVERS = 5
-const dialog = page.getByRole('dialog')
-const button = (name, scope = page) => scope.getByRole('button', { name, exact: true })
-const link = (name) => page.getByRole('link', { name, exact: true })
 
 const connect = async (clientId, options) => {
-  const client = await mqtt.connectAsync(broker, { clientId, protocolVersion: 5, reconnectPeriod: 0, keepalive: 0, ...options })
+  const client = await mqtt.connectAsync(broker, {
+    clientId,
+    protocolVersion: 5,
+    reconnectPeriod: 0,
+    keepalive: 0,
+    ...options,
+  })
   // A takeover may reset the connection.
   client.on('error', () => {})
   return client
@@ -28,19 +31,8 @@ const downloadCsv = async () => {
   return readFile(await download.path(), 'utf8')
 }
 
-/** Gives the timeline in the screenshot several periods. */
-const addEarlierConnections = async (clientId) => {
-  for (const [onlineMs, offlineMs] of [[12_000, 2_000], [7_000, 4_000], [16_000, 1_000]]) {
-    const client = await connect(clientId)
-    await sleep(onlineMs)
-    await client.endAsync()
-    await sleep(offlineMs)
-  }
-}
-
 /** Creates the clients. Returns a whole second at which north-1 was still online. */
 const createFleet = async () => {
-  if (pictures !== undefined) await addEarlierConnections('north-1')
   const departing = await connect('north-1')
   await connect('north-2')
   await assert.rejects(connect('north-bad', { will: { topic: 'not/#/valid', payload: '' } }))
@@ -57,15 +49,15 @@ const findOfflineClients = async () => {
   await link('north-1').click()
   await see('why it is offline', page.getByText(/Offline since .* the connection broke/))
   await see('its timeline', page.getByRole('figure').filter({ hasText: 'tcp_closed (1)' }))
-  await judge('an offline client')
-  await picture('page-presence')
+  await audit('an offline client')
+
   assert.match(await downloadCsv(), /tcp_closed/)
   await page.goto(`${url}/#/clients/north-bad`)
   await see('why it was refused', page.getByText(/Refused at .* the will has no valid topic/))
 
   for (let count = 0; count <= TAKEOVERS; count += 1) await connect('twin')
   await page.goto(`${url}/#/clients/twin`)
-  await see('an id conflict', page.getByText(/Two devices share this client id: 127\.0\.0\.1.* and 127\.0\.0\.1/))
+  await see('an id conflict', page.getByText(/Two devices share this client ID: 127\.0\.0\.1.* and 127\.0\.0\.1/))
 }
 
 const pickTime = async (ms) => {
@@ -75,44 +67,48 @@ const pickTime = async (ms) => {
 }
 
 const showPastFleet = async (allOnlineAt) => {
-  await view('Presence')
+  await openView('Presence')
   await see('the whole fleet', page.getByText('3 clients now'))
-  await page.getByLabel('State').selectOption('online')
+  await select('Status').selectOption('Online')
   await pickTime(allOnlineAt)
   await page.waitForURL(`**/*at=${allOnlineAt}`)
   await page.reload()
   await see('the earlier fleet', page.getByText('2 clients at'))
   await see('the departed client, still online', row('north-1').filter({ hasText: 'online' }))
-  await judge('the fleet')
+  await audit('the fleet')
   await pickTime(Date.UTC(2020, 0, 1))
-  await see('that the history does not reach back', page.getByRole('alert').filter({ hasText: 'The oldest known time is' }))
+  await see(
+    'that the history does not reach back',
+    page.getByRole('alert').filter({ hasText: 'The oldest known time is' }),
+  )
 }
 
 const manageGroup = async () => {
   await link('Groups').click()
   await button('New group').click()
-  await dialog.getByLabel('Name', { exact: true }).fill('north')
-  await dialog.getByLabel('Client id').fill('north-*')
+  await dialog.getByRole('textbox', { name: 'Name', exact: true }).fill('north')
+  await dialog.getByLabel('Client ID').fill('north-*')
   await button('Save', dialog).click()
   await button('Edit north').click()
   await dialog.getByLabel('Grace period').fill('5m')
+  await audit('group form')
   await button('Save', dialog).click()
   await see('the edited group', row('north-*').filter({ hasText: '5m' }))
+  await audit('groups')
   await link('north').click()
-  await see('its curve', page.getByRole('figure').filter({ hasText: /at most [12]/ }))
-  await judge('a group')
+  await see('its curve', page.getByRole('figure').filter({ hasText: /peak [12]/ }))
+  await audit('a group')
   assert.match(await downloadCsv(), /^"north-2",/m)
 
-  await view('Events')
-  await page.getByRole('combobox', { name: 'Event' }).selectOption('client.online')
+  await openView('Events')
+  await select('Event').selectOption('client.online')
   await see('a settled event', row('north-2').filter({ hasText: 'client.online' }))
   await page.goto(`${url}/#/presence-groups`)
-  await button('Remove').click()
-  await button('Remove', dialog).click()
+  await confirm('Delete')
   await see('that the group is removed', page.getByText('No groups yet'))
 }
 
-await use(async () => {
+await run(async () => {
   const allOnlineAt = await createFleet()
   await findOfflineClients()
   await showPastFleet(allOnlineAt)

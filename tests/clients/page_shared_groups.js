@@ -1,20 +1,20 @@
 // Uses the shared-group views in headless Chromium: declares an existing group, edits it, reads it as a viewer, purges and deletes it.
-// Usage: page_shared_groups.js FOLDER HTTP-URL MQTT-URL
+// Usage: page_shared_groups.js PROFILE_DIR HTTP_URL MQTT_URL
 import assert from 'node:assert/strict'
 import process from 'node:process'
 import mqtt from 'mqtt'
-import { open } from './browser.js'
+import { openPage } from './browser.js'
 
-const [profile, url, broker] = process.argv.slice(2)
-const { page, judge, see, use, row, view } = await open(profile)
+const [profileDir, url, broker] = process.argv.slice(2)
+const { page, dialog, button, row, audit, see, openView, run } = await openPage(profileDir)
 
 const ADMIN_TOKEN = 'adm1n'
 const VIEWER_TOKEN = 'v1ewer'
 const QUEUED_MESSAGES = 3
-const dialog = page.getByRole('dialog')
-const button = (name, scope = page) => scope.getByRole('button', { name, exact: true })
-const fact = (label, value) => page.locator('.facts > div').filter({ hasText: new RegExp(`^${label}${value}$`) })
-const connect = (clientId, options) => mqtt.connectAsync(broker, { clientId, protocolVersion: 5, reconnectPeriod: 0, keepalive: 0, ...options })
+const property = (label, value) =>
+  page.locator('.properties > div').filter({ hasText: new RegExp(`^${label}${value}$`) })
+const connect = (clientId, options) =>
+  mqtt.connectAsync(broker, { clientId, protocolVersion: 5, reconnectPeriod: 0, keepalive: 0, ...options })
 
 const signIn = async (token) => {
   await page.getByLabel('Token').fill(token)
@@ -39,13 +39,14 @@ const createBacklog = async () => {
 const declareAndEdit = async () => {
   await button('Declare group').click()
   await dialog.getByLabel('Strategy').selectOption('client')
+  await audit('shared group form')
   await button('Save', dialog).click()
-  await see('the declared strategy', fact('Strategy', 'client'))
+  await see('the declared strategy', property('Strategy', 'client'))
   await button('Edit').click()
   assert.equal(await dialog.getByLabel('Message limit').inputValue(), '', 'a default must not become a declared value')
   await dialog.getByLabel('Strategy').selectOption('topic')
   await button('Save', dialog).click()
-  await see('the edited strategy', fact('Strategy', 'topic'))
+  await see('the edited strategy', property('Strategy', 'topic'))
 }
 
 const readAsViewer = async () => {
@@ -59,27 +60,32 @@ const purgeAndDelete = async () => {
   await button('Purge').click()
   await see('what a purge deletes', dialog.getByText(`Permanently deletes ${QUEUED_MESSAGES} queued messages`))
   await button('Purge', dialog).click()
-  await see('the empty queue', fact('Queued messages', 0))
+  await see('the empty queue', page.getByText('Queued 0'))
 
   // A clean start ends the session of the last member.
   await connect('worker-1')
-  await see('that the group outlives its members', page.getByText('No members.'))
+  await see('that the group outlives its members', page.getByText('No members'))
   await button('Delete').click()
   await see('what a deletion deletes', dialog.getByText('Permanently deletes the group'))
   await button('Delete', dialog).click()
   await see('the empty list', page.getByText('No shared groups yet'))
 }
 
-await use(async () => {
+await run(async () => {
   await createBacklog()
   await page.goto(url)
   await signIn(ADMIN_TOKEN)
-  await view('Shared groups')
-  await see('the backlog', row('meters/#').filter({ hasText: '0 of 1' }).getByRole('cell', { name: String(QUEUED_MESSAGES), exact: true }))
-  await judge('shared groups')
+  await openView('Shared groups')
+  await see(
+    'the backlog',
+    row('meters/#')
+      .filter({ hasText: '0 of 1' })
+      .getByRole('cell', { name: String(QUEUED_MESSAGES), exact: true }),
+  )
+  await audit('shared groups')
   await page.getByRole('link', { name: 'billing' }).click()
   await see('the offline member', row('worker-1').filter({ hasText: 'offline' }))
-  await judge('a shared group')
+  await audit('a shared group')
   await declareAndEdit()
   await readAsViewer()
   await purgeAndDelete()

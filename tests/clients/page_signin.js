@@ -1,89 +1,97 @@
-// People sign in to the live page through a load balancer, in headless Chromium: at a provider, and with a token. They see who they are and
-// who has changed what, do what their role allows, and sign out.
-// Usage: page_signin.js FOLDER < {"url": "…", "password": "…", "token": "…"}. `cookie COOKIE` on standard output asks what the nodes
-// answer somebody with this cookie; the answer is a line with their statuses.
+// Users sign in through a load balancer, with OpenID Connect and with a token. They see what their role allows, and sign out.
+// Usage: page_signin.js PROFILE_DIR < {"url": "…", "password": "…", "token": "…"}
+// It requests `cookie COOKIE`, and gets the status with which each node responds to that cookie.
+import assert from 'node:assert/strict'
 import process from 'node:process'
-import { createInterface } from 'node:readline'
-import { open } from './browser.js'
+import { openPage, readLine, requestAction } from './browser.js'
 
-const [profile] = process.argv.slice(2)
-const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]()
-const { url, password, token } = JSON.parse((await lines.next()).value)
-const { page, complaints, judge, see, tabTo, use, row, view } = await open(profile)
+const [profileDir] = process.argv.slice(2)
+const { url, password, token } = JSON.parse(await readLine())
+const { page, button, link, row, searchBox, audit, see, tabTo, openView, confirm, run } = await openPage(profileDir)
 
-const button = (name) => page.getByRole('button', { name, exact: true })
-const expect = (what, is, wanted) => { if (is !== wanted) complaints.push(`${what}: ${is} instead of ${wanted}`) }
+const providerLink = link('Sign in with localhost')
+const account = (text) => page.getByRole('complementary').getByText(text)
+const sessionCookie = async () => (await page.context().cookies(url)).find(({ name }) => name === 'rollcall')
+const nodeStatuses = (cookie) => requestAction(`cookie rollcall=${cookie.value}`)
 
-/** The cookie of the session, as it is sent; and what the nodes say to it. */
-const session = async () => {
-  const cookie = (await page.context().cookies(url)).find(({ name }) => name === 'rollcall')
-  return cookie === undefined ? undefined : { ...cookie, sent: `rollcall=${cookie.value}` }
-}
-const statuses = async (cookie) => {
-  console.log(`cookie ${cookie}`)
-  return (await lines.next()).value
-}
-
-const signInAtProvider = async (name) => {
-  await page.getByRole('link', { name: 'Sign in at localhost' }).click()
+const signInWithProvider = async (name) => {
+  await providerLink.click()
   await page.getByLabel('Name').fill(name)
   await page.getByLabel('Password').fill(password)
   await page.keyboard.press('Enter')
 }
 
-await use(async () => {
+const workAsAdmin = async () => {
   await page.goto(`${url}/#/sessions/pump-7`)
-  await see('how to sign in', page.getByRole('link', { name: 'Sign in at localhost' }))
-  await judge('login')
-  await signInAtProvider('ann')
-  await see('who she is', page.getByText('ann (admin)'))
-  await see('the client that she came for', page.getByRole('heading', { level: 1, name: 'pump-7' }))
-  const ann = await session()
-  expect('the cookie', `${ann.httpOnly} ${ann.sameSite}`, 'true Strict')
-  expect('what scripts see of it', await page.evaluate(() => document.cookie), '')
-  expect('the nodes', await statuses(ann.sent), '200 200 200')
-  await button('Disconnect').click()
-  await page.getByRole('dialog').getByRole('button', { name: 'Disconnect' }).click()
-  await see('that it is gone', row('kicked'))
+  await see('how to sign in', providerLink)
+  await audit('sign-in with a provider')
+  await signInWithProvider('ann')
+  await see('the account', account('ann admin'))
+  await see('the view of the original link', page.getByRole('heading', { level: 1, name: 'pump-7' }))
+  const cookie = await sessionCookie()
+  assert.deepEqual([cookie.httpOnly, cookie.sameSite], [true, 'Strict'])
+  assert.equal(await page.evaluate(() => document.cookie), '')
+  assert.equal(await nodeStatuses(cookie), '200 200 200')
+  await confirm('Disconnect')
+  await see('the kick', row('kicked'))
 
-  await view('Audit')
-  await see('what she has done', row('disconnect pump-7').filter({ hasText: 'ann (admin)' }).filter({ hasText: 'done' }).filter({ hasText: '203.0.113.7' }))
-  await see('what somebody has done with a token', row('save the user eve').filter({ hasText: 'http.token (admin)' }).filter({ hasText: 'node-2' }))
-  await judge('audit')
-  await page.getByLabel('Search').fill('USER EVE')
+  await openView('Audit log')
+  await see('her change', row(/ann \(admin\)Disconnect pump-7Succeeded203\.0\.113\.7/))
+  await see('a change made with a token', row(/http\.token \(admin\)Save the user eve.*node-2/))
+  await audit('audit log')
+  await searchBox().fill('USER EVE')
   await page.waitForFunction(() => document.querySelectorAll('tbody tr').length === 1)
 
-  // By the keyboard alone.
   await tabTo(button('Sign out'))
   await page.keyboard.press('Enter')
-  await see('that she is out', page.getByRole('link', { name: 'Sign in at localhost' }))
-  expect('her cookie in the browser', await session(), undefined)
-  expect('the nodes, for a copy of her cookie', await statuses(ann.sent), '401 401 401')
+  await see('that she is signed out', providerLink)
+  assert.equal(await sessionCookie(), undefined)
+  assert.equal(await nodeStatuses(cookie), '401 401 401')
+}
 
-  await signInAtProvider('eve')
-  await see('why she is not let in', page.getByRole('alert').filter({ hasText: 'eve, the provider knows you, but you have no role here' }))
-  await judge('apology')
-  await page.getByRole('link', { name: 'Back to Rollcall' }).click()
+const refuseUserWithoutRole = async () => {
+  await signInWithProvider('eve')
+  await see(
+    'why she is refused',
+    page.getByRole('alert').filter({ hasText: 'eve, the provider knows you, but you have no role here' }),
+  )
+  await audit('sign-in error')
+  await link('Back to Rollcall').click()
+}
 
-  await signInAtProvider('vic')
-  await see('somebody who only looks', page.getByText('vic (viewer)'))
-  await view('Overview')
-  await see('the nodes', row('node-2'))
-  expect('buttons to drain a node', await button('Drain').count(), 0)
-  await view('Access')
-  await see('who may change it', page.getByText('Changes need the role admin'))
-  await judge('access for viewers')
-  await view('Messages')
-  await see('who may read them', page.getByText('You need the role operator'))
+const readAsViewer = async () => {
+  await signInWithProvider('vic')
+  await see('the viewer', account('vic viewer'))
+  await openView('Overview')
+  await see('the top clients', page.getByRole('region', { name: 'Top clients' }))
+  assert.equal(await page.getByRole('region', { name: 'Top topics' }).count(), 0)
+  await link('node-2').click()
+  await see('the node', link('Shards'))
+  assert.equal(await button('Drain').count(), 0)
+  await openView('Access control')
+  await see('who may make changes', page.getByText('Changes need the role admin'))
+  await audit('access control for viewers')
+  await openView('Live messages')
+  await see('who may read messages', page.getByText('You need the role operator'))
+  await audit('messages for viewers')
   await button('Sign out').click()
+}
 
+const signInWithToken = async () => {
   await page.getByLabel('Token').fill('wrong')
   await button('Sign in').click()
   await see('that a wrong token is refused', page.getByRole('alert'))
   await page.getByLabel('Token').fill(token)
   await page.keyboard.press('Enter')
-  await see('which token it is', page.getByText('http.viewer_token (viewer)'))
+  await see('which token it is', account('http.viewer_token viewer'))
   await page.reload()
-  await see('that it is remembered', page.getByText('http.viewer_token (viewer)'))
-  expect('the nodes, for the cookie of a token', await statuses((await session()).sent), '200 200 200')
+  await see('that the session survives a reload', account('http.viewer_token viewer'))
+  assert.equal(await nodeStatuses(await sessionCookie()), '200 200 200')
+}
+
+await run(async () => {
+  await workAsAdmin()
+  await refuseUserWithoutRole()
+  await readAsViewer()
+  await signInWithToken()
 })

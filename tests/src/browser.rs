@@ -64,12 +64,11 @@ pub struct BrowserScript {
 }
 
 impl BrowserScript {
-    /// Starts a script with a directory for the browser's profile, `arguments`, and the directory for screenshots if
-    /// `PICTURES` is set.
+    /// Starts a script with a directory for the browser's profile, followed by `arguments`.
     pub fn start(file_name: &str, cluster: &TestCluster, arguments: &[&str]) -> Self {
         let mut node = command("node", &[]);
         node.arg(clients_dir().join(file_name)).arg(cluster.scratch_path("browser"));
-        node.args(arguments).args(std::env::var_os("PICTURES")).stdin(Stdio::piped());
+        node.args(arguments).stdin(Stdio::piped());
         let mut program = RunningProgram::start(node);
         let input = program.child.stdin.take().expect("stdin is piped");
         Self {

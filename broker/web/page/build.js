@@ -1,21 +1,23 @@
-// Puts the page's files into a folder. Usage: node build.js FOLDER
+// Bundles the page into a directory. Usage: node build.js DIRECTORY
 import { cp, mkdir, readFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import process from 'node:process'
 import { fileURLToPath } from 'node:url'
 import { build } from 'esbuild'
 
-const here = dirname(fileURLToPath(import.meta.url))
-const folder = process.argv[2]
-await mkdir(folder, { recursive: true })
-// What is bundled goes on under its own licence.
-const bundled = ['preact', 'uplot']
-const licences = await Promise.all(bundled.map(name => readFile(join(here, 'node_modules', name, 'LICENSE'), 'utf8')))
+const sourceDir = dirname(fileURLToPath(import.meta.url))
+const outputDir = process.argv[2]
+await mkdir(outputDir, { recursive: true })
+// The licences of the bundled packages must be distributed with them.
+const bundled = ['lucide-preact', 'preact', 'uplot']
+const licences = await Promise.all(
+  bundled.map((name) => readFile(join(sourceDir, 'node_modules', name, 'LICENSE'), 'utf8')),
+)
 await build({
-  footer: { js: bundled.map((name, place) => `/* ${name}\n${licences[place]}*/`).join('\n') },
-  absWorkingDir: here,
+  footer: { js: bundled.map((name, index) => `/* ${name}\n${licences[index]}*/`).join('\n') },
+  absWorkingDir: sourceDir,
   entryPoints: { page: 'src/main.tsx' },
-  outdir: folder,
+  outdir: outputDir,
   bundle: true,
   minify: true,
   format: 'iife',
@@ -25,4 +27,4 @@ await build({
   legalComments: 'eof',
   logLevel: 'warning',
 })
-for (const name of ['index.html', 'icon.svg']) await cp(join(here, 'src', name), join(folder, name))
+for (const name of ['index.html', 'icon.svg']) await cp(join(sourceDir, 'src', name), join(outputDir, name))

@@ -25,8 +25,7 @@ async fn overview_shows_live_changes_and_runs_operator_actions() {
     // The default claim timeout: the script waits for it to expire after the majority is lost.
     let mut cluster = PROFILE.start_with(3, &[&format!("http.token={ADMIN_TOKEN}"), "cluster.claim_timeout=5s"]).await;
     let mut script = BrowserScript::start("page.js", &cluster, &[]);
-    let urls: Vec<String> = cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect();
-    script.send_line(&json!({ "urls": urls, "token": ADMIN_TOKEN }).to_string()).await;
+    script.send_line(&json!({ "url": cluster.nodes[0].api().base(), "token": ADMIN_TOKEN }).to_string()).await;
     let mut clients = Vec::new();
     while let Some(ScriptRequest { action, argument }) = script.next_request().await {
         let number = || argument.parse::<usize>().expect("expected a number");

@@ -52,7 +52,7 @@ async fn page_shows_history_health_and_node_details() {
     let mut cluster = start_with_history().await;
     let api = cluster.nodes[0].api().with_token("let-me-in");
     let sink = json!({ "type": "webhook", "url": "http://127.0.0.1:1/" });
-    api.request(Method::PUT, "/api/v1/sinks/backend", Some(&sink)).await.expect("failed to create sink");
+    api.request(Method::PUT, "/api/v1/sinks/webhook-out", Some(&sink)).await.expect("failed to create sink");
     let topic_sink = json!({ "type": "topic", "topic": "presence" });
     api.request(Method::PUT, "/api/v1/sinks/presence", Some(&topic_sink)).await.expect("failed to create sink");
     RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump-7")).await.disconnect().await;

@@ -1,0 +1,89 @@
+// The cluster's health: the one-line summary that `rollcall ctl health` prints too, and the warnings behind it.
+import { BookOpen, CircleAlert, CircleCheck, MonitorSmartphone, TriangleAlert } from 'lucide-preact'
+import type { Cluster, Warning } from '../api/types'
+import { Card } from '../ui/card'
+import type { Tone } from '../ui/feedback'
+import { capitalize } from '../ui/format'
+import { Time } from '../ui/text'
+import { clientLink } from './route'
+
+const HEALTH_TONES: Record<Cluster['health']['state'], Tone> = {
+  serving: 'good',
+  impaired: 'warning',
+  not_serving: 'bad',
+}
+const CRITICAL_WARNINGS: Warning['about'][] = ['no_majority', 'data_damaged']
+
+export const HealthIndicator = ({ health }: { health: Cluster['health'] }) => (
+  <a class={`health-indicator badge ${HEALTH_TONES[health.state]}`} href="#/" title={health.text}>
+    <span role="status">{health.text}</span>
+  </a>
+)
+
+const WarningItem = ({ warning }: { warning: Warning }) => {
+  const isCritical = CRITICAL_WARNINGS.includes(warning.about)
+  // A warning about a node starts with the node's name, whose case must be kept.
+  const text = warning.about === 'node_silent' ? warning.text : capitalize(warning.text)
+  return (
+    <li class={isCritical ? 'bad' : 'warning'}>
+      {isCritical ? <CircleAlert /> : <TriangleAlert />}
+      <div>
+        <p>{text}.</p>
+        <p class="warning-links">
+          {typeof warning.clientid === 'string' && (
+            <a href={clientLink(warning.clientid)}>
+              <MonitorSmartphone />
+              {warning.clientid || '(empty)'}
+            </a>
+          )}
+          {warning.about === 'sink_failing' && <a href="#/sinks">Sinks</a>}
+          {warning.about === 'open_listener' && <a href="#/access">Access control</a>}
+          {warning.runbook && (
+            <a href={warning.runbook} target="_blank" rel="noopener">
+              <BookOpen />
+              Runbook
+            </a>
+          )}
+          {warning.since && (
+            <span class="muted">
+              Since <Time at={warning.since} />
+            </span>
+          )}
+        </p>
+      </div>
+    </li>
+  )
+}
+
+export const WarningsCard = ({ warnings }: { warnings: Warning[] }) => {
+  if (warnings.length === 0) {
+    return (
+      <p class="card all-clear good">
+        <CircleCheck />
+        <span>
+          <strong>Nothing needs attention.</strong>{' '}
+          <span class="muted desktop-only">
+            Failing nodes and sinks, dropped messages and shared client IDs appear here.
+          </span>
+        </span>
+      </p>
+    )
+  }
+  return (
+    <Card
+      class="warnings"
+      title={
+        <>
+          Needs attention <span class="count-badge warning">{warnings.length}</span>
+        </>
+      }
+    >
+      {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the list scrolls, which must work by keyboard */}
+      <ul aria-label="Warnings" tabIndex={0}>
+        {warnings.map((warning, index) => (
+          <WarningItem key={`${warning.about} ${warning.clientid ?? index}`} warning={warning} />
+        ))}
+      </ul>
+    </Card>
+  )
+}

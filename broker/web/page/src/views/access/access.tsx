@@ -1,0 +1,50 @@
+// Access control: the settings in force, and one tab for each kind of rule.
+import type { ComponentChildren } from 'preact'
+import type { GetRoute } from '../../api/types'
+import { type Resource, ResourceTable } from '../../forms/resource-table'
+import { PageHeader, Tabs } from '../../ui/navigation'
+import { AccessCheck } from './check'
+import { CLIENT_GROUPS, PERMISSIONS, REGISTERED_CLIENTS, TOPIC_SPACES } from './registered-clients'
+import { BLOCK_RULES, POLICIES, USERS } from './rules'
+import { AccessSettings } from './settings'
+
+interface AccessTab {
+  path: string
+  title: string
+  render: () => ComponentChildren
+}
+
+const resourceTab = <Route extends GetRoute>(resource: Resource<Route>): AccessTab => ({
+  path: resource.path,
+  title: resource.title,
+  render: () => <ResourceTable key={resource.path} resource={resource} />,
+})
+
+const TABS: AccessTab[] = [
+  resourceTab(POLICIES),
+  resourceTab(USERS),
+  resourceTab(BLOCK_RULES),
+  resourceTab(REGISTERED_CLIENTS),
+  resourceTab(CLIENT_GROUPS),
+  resourceTab(TOPIC_SPACES),
+  resourceTab(PERMISSIONS),
+  { path: 'check', title: 'Check access', render: () => <AccessCheck /> },
+]
+
+export const AccessView = ({ tab }: { tab?: string }) => {
+  const current = TABS.find(({ path }) => path === tab) ?? TABS[0]
+  return (
+    <>
+      <PageHeader
+        title="Access control"
+        description="Which clients may connect, publish and subscribe. Changes also apply to connected clients."
+      />
+      <AccessSettings />
+      <Tabs
+        label="Access control"
+        options={TABS.map(({ path, title }) => ({ title, href: `#/access/${path}`, isCurrent: path === current.path }))}
+      />
+      {current.render()}
+    </>
+  )
+}

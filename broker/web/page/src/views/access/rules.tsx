@@ -1,0 +1,289 @@
+// Policies, block rules and users: their tables and forms.
+// biome-ignore-all lint/suspicious/noTemplateCurlyInString: these are the broker's template variables
+import { Ban, ShieldCheck, Users } from 'lucide-preact'
+import type { ListItem } from '../../api/types'
+import { asList, type FieldHint, type FormField, type FormSection, type FormValues } from '../../forms/model'
+import type { Resource } from '../../forms/resource-table'
+import { Badge, StatusBadge } from '../../ui/feedback'
+import { formatNumber, NO_VALUE } from '../../ui/format'
+import { CodeList, Time } from '../../ui/text'
+
+export const ACTION_LABELS = { connect: 'Connect', pub: 'Publish', sub: 'Subscribe', receive: 'Receive' }
+
+const WILDCARD_HELP = '`*` and `?` are wildcards.'
+const USERNAME_FIELD: FormField = { name: 'username', label: 'Username', kind: 'text', help: WILDCARD_HELP }
+const CLIENT_ID_FIELD: FormField = { name: 'client_id', label: 'Client ID', kind: 'text', help: WILDCARD_HELP }
+const ADDRESS_FIELD: FormField = {
+  name: 'ip',
+  label: 'IP address',
+  kind: 'text',
+  help: 'An address, a network such as `10.0.0.0/8`, or a pattern such as `10.0.*`.',
+}
+
+/** Detects Mosquitto's `%c` and `%u`, which a policy would match as ordinary characters. */
+const mosquittoPlaceholderHint = (value: unknown): FieldHint | undefined => {
+  const filters = asList(value).map(String)
+  if (!filters.some((filter) => /%[cu]/.test(filter))) return undefined
+  return {
+    text: '`%c` and `%u` are matched literally here. Use `${ClientId}` and `${Username}` instead.',
+    corrected: filters.map((filter) => filter.replaceAll('%c', '${ClientId}').replaceAll('%u', '${Username}')),
+  }
+}
+
+const hasTopicAction = (values: FormValues) => asList(values.actions).some((action) => action !== 'connect')
+
+/** Options that exist for rules imported from other brokers are only shown in policies that use them. */
+const importedField = (field: FormField): FormField => ({
+  ...field,
+  when: (values) => values[field.name] !== undefined,
+})
+
+const POLICY_FORM: FormSection[] = [
+  {
+    title: 'Rule',
+    fields: [
+      {
+        name: 'effect',
+        label: 'Effect',
+        kind: 'select',
+        required: true,
+        options: [
+          ['allow', 'Allow'],
+          ['deny', 'Deny'],
+        ],
+      },
+      { name: 'actions', label: 'Actions', kind: 'checkboxes', required: true, options: Object.entries(ACTION_LABELS) },
+      {
+        name: 'priority',
+        label: 'Priority',
+        kind: 'number',
+        defaultValue: 0,
+        help: 'Lower numbers are checked first, and the first match decides.',
+      },
+    ],
+  },
+  {
+    title: 'Clients',
+    matchAllLabel: 'All clients',
+    fields: [
+      USERNAME_FIELD,
+      CLIENT_ID_FIELD,
+      ADDRESS_FIELD,
+      importedField({ name: 'listeners', label: 'Listeners', kind: 'list', help: 'Only clients of these listeners.' }),
+      importedField({
+        name: 'anonymous',
+        label: 'Authentication',
+        kind: 'select',
+        options: [
+          [true, 'Anonymous clients only'],
+          [false, 'Authenticated clients only'],
+        ],
+      }),
+      importedField({
+        name: 'literal',
+        label: 'No wildcards',
+        kind: 'checkbox',
+        help: '`*` and `?` are ordinary characters.',
+      }),
+    ],
+  },
+  {
+    title: 'Topics',
+    matchAllLabel: 'All topics',
+    when: hasTopicAction,
+    fields: [
+      {
+        name: 'resources',
+        label: 'Topic filters',
+        kind: 'list',
+        placeholder: 'plant/${ClientId}/#',
+        hint: mosquittoPlaceholderHint,
+        help: 'May contain `+`, `#`, `${ClientId}` and `${Username}`.',
+      },
+      importedField({
+        name: 'match',
+        label: 'Matching',
+        kind: 'select',
+        placeholder: 'Default',
+        options: [
+          ['exact', 'Exact'],
+          ['within', 'Only filters within these'],
+        ],
+      }),
+    ],
+  },
+  {
+    title: 'QoS and retain',
+    isCollapsed: true,
+    when: hasTopicAction,
+    fields: [
+      {
+        name: 'qos',
+        label: 'QoS',
+        kind: 'checkboxes',
+        options: [
+          [0, '0'],
+          [1, '1'],
+          [2, '2'],
+        ],
+        help: 'Select none to match all.',
+      },
+      {
+        name: 'retain',
+        label: 'Retain flag',
+        kind: 'select',
+        when: (values) => asList(values.actions).includes('pub'),
+        options: [
+          [true, 'Set'],
+          [false, 'Not set'],
+        ],
+      },
+    ],
+  },
+]
+
+type ClientSelector = Pick<ListItem<'policies'>, 'client_id' | 'username' | 'ip'> &
+  Partial<Pick<ListItem<'policies'>, 'anonymous' | 'listeners'>>
+
+const MatchedClients = ({ rule }: { rule: ClientSelector }) => {
+  const conditions = [
+    ['Client ID', rule.client_id],
+    ['Username', rule.username],
+    ['IP address', rule.ip],
+    ['Listener', rule.listeners?.join(', ')],
+    ['Anonymous', rule.anonymous?.toString()],
+  ].filter(([, value]) => value)
+  if (conditions.length === 0) return <span class="muted">All</span>
+  return (
+    <>
+      {conditions.map(([label, value]) => (
+        <div key={label}>
+          <span class="muted">{label}</span> <code>{value}</code>
+        </div>
+      ))}
+    </>
+  )
+}
+
+const PolicyTopics = ({ policy }: { policy: ListItem<'policies'> }) => (
+  <>
+    <CodeList values={policy.resources} fallback={hasTopicAction(policy) ? 'All' : NO_VALUE} />
+    {mosquittoPlaceholderHint(policy.resources) && (
+      <small class="error-text">%c and %u are matched literally. Edit the policy to replace them.</small>
+    )}
+  </>
+)
+
+export const POLICIES: Resource<'policies'> = {
+  path: 'policies',
+  title: 'Policies',
+  noun: 'policy',
+  plural: 'policies',
+  icon: ShieldCheck,
+  sections: POLICY_FORM,
+  isSearchable: true,
+  description: 'The matching policy with the lowest priority number decides.',
+  emptyHint: 'Add a policy to restrict clients to their own topics, such as `plant/${ClientId}/#`.',
+  deleteConsequence: 'The remaining policies and the default then apply to its clients.',
+  columns: [
+    { header: 'Name', cell: (policy) => <strong>{policy.name}</strong> },
+    { header: 'Priority', desktopOnly: true, cell: (policy) => formatNumber(policy.priority ?? 0) },
+    { header: 'Effect', cell: (policy) => <StatusBadge status={policy.effect} /> },
+    {
+      header: 'Applies to',
+      desktopOnly: true,
+      cell: (policy) => policy.actions.map((action) => ACTION_LABELS[action]).join(', '),
+    },
+    { header: 'Clients', desktopOnly: true, cell: (policy) => <MatchedClients rule={policy} /> },
+    { header: 'Topics', cell: (policy) => <PolicyTopics policy={policy} /> },
+  ],
+}
+
+export const BLOCK_RULES: Resource<'block-rules'> = {
+  path: 'block-rules',
+  title: 'Block rules',
+  noun: 'block rule',
+  plural: 'block rules',
+  icon: Ban,
+  isSearchable: true,
+  description: 'Blocked clients are refused, regardless of policies.',
+  emptyHint: 'Add a rule to block a client ID, a username or a network.',
+  deleteConsequence: 'The blocked clients may connect again.',
+  sections: [
+    { title: 'Block by', isExclusive: true, fields: [CLIENT_ID_FIELD, USERNAME_FIELD, ADDRESS_FIELD] },
+    {
+      title: 'Duration',
+      fields: [
+        {
+          name: 'expires_at',
+          label: 'Expires',
+          kind: 'datetime',
+          help: 'Leave empty to block until the rule is deleted.',
+        },
+      ],
+    },
+  ],
+  columns: [
+    { header: 'Name', cell: (rule) => <strong>{rule.name}</strong> },
+    { header: 'Clients', cell: (rule) => <MatchedClients rule={rule} /> },
+    {
+      header: 'Expires',
+      desktopOnly: true,
+      cell: (rule) => (rule.expires_at ? <Time at={rule.expires_at} /> : 'Never'),
+    },
+  ],
+}
+
+export const USERS: Resource<'users'> = {
+  path: 'users',
+  title: 'Users',
+  noun: 'user',
+  plural: 'users',
+  icon: Users,
+  nameField: 'username',
+  nameLabel: 'Username',
+  readOnlyFields: ['hash'],
+  isSearchable: true,
+  description: 'Clients authenticate with a username and a password.',
+  emptyHint: 'Add a user, then connect your clients with its username and password.',
+  deleteConsequence: 'Clients can no longer connect with this username.',
+  sections: [
+    {
+      title: 'Credentials',
+      isExclusive: true,
+      fields: [
+        { name: 'password', label: 'Password', kind: 'password', help: 'Only a hash is stored.' },
+        {
+          name: 'password_hash',
+          label: 'Password hash',
+          kind: 'text',
+          help: 'Argon2id (`$argon2id$…`), bcrypt, or Mosquitto’s `$7$…`.',
+        },
+      ],
+    },
+    {
+      title: 'Options',
+      fields: [
+        {
+          name: 'superuser',
+          label: 'Superuser',
+          kind: 'checkbox',
+          help: 'May publish, subscribe and receive regardless of policies.',
+        },
+        {
+          name: 'scram',
+          label: 'Allow SCRAM-SHA-256',
+          kind: 'checkbox',
+          when: (values) => values.password_hash === undefined,
+          help: 'For MQTT 5 enhanced authentication.',
+        },
+      ],
+    },
+  ],
+  columns: [
+    { header: 'Username', cell: (user) => <strong>{user.username}</strong> },
+    { header: 'Type', cell: (user) => (user.superuser ? <Badge tone="warning">Superuser</Badge> : 'User') },
+    { header: 'Password hash', desktopOnly: true, cell: (user) => user.hash },
+    { header: 'SCRAM-SHA-256', desktopOnly: true, cell: (user) => (user.scram ? 'Yes' : 'No') },
+  ],
+}

@@ -1,0 +1,149 @@
+// The overview: headline figures, what needs attention, and the busiest clients and topics.
+import { ArrowDownToLine, ArrowUpFromLine, MailX, Wifi } from 'lucide-preact'
+import { useMemo } from 'preact/hooks'
+import { useApi } from '../../api/polling'
+import type { ClusterStats } from '../../api/types'
+import { type Activity, METRICS, seriesPerNode, totalSeries, useActivity } from '../../charts/activity'
+import { COUNT } from '../../charts/axis'
+import { Chart } from '../../charts/chart'
+import { SpanPicker } from '../../charts/span-picker'
+import { Sparkline } from '../../charts/sparkline'
+import { useCluster, useHasRole } from '../../shell/context'
+import { WarningsCard } from '../../shell/health'
+import { Card, Stat } from '../../ui/card'
+import { Alert, ErrorAlert, Loading, MissingNodesAlert } from '../../ui/feedback'
+import { formatBytes, formatOptional, formatRate } from '../../ui/format'
+import { PageHeader } from '../../ui/navigation'
+import { NodeTable } from '../cluster/nodes'
+import { TopClientsCard, TopTopicsCard } from './top'
+
+const STATS_POLL_INTERVAL_MS = 2_000
+
+const overviewSeries = (activity: Activity) => ({
+  window: activity.window,
+  online: totalSeries(activity, METRICS.connections, 'Online'),
+  messages: [
+    totalSeries(activity, METRICS.messagesIn, 'Messages in'),
+    totalSeries(activity, METRICS.messagesOut, 'Messages out'),
+  ],
+  connections: seriesPerNode(activity, METRICS.connections),
+})
+
+const HeadlineFigures = ({ stats, series }: { stats?: ClusterStats; series?: ReturnType<typeof overviewSeries> }) => (
+  <div class="headline">
+    <div class="stats">
+      <Stat
+        label="Online"
+        icon={Wifi}
+        value={formatOptional(stats?.online)}
+        unit="clients"
+        href="#/clients?online=true"
+      >
+        {series && <Sparkline series={series.online} baseline={0} />}
+      </Stat>
+      <Stat
+        label="Messages in"
+        icon={ArrowDownToLine}
+        value={formatOptional(stats?.messages_in_per_second, formatRate)}
+        unit="/s"
+        href="#/top-clients?by=messages_in"
+      >
+        {series && <Sparkline series={series.messages[0]} baseline={0} />}
+      </Stat>
+      <Stat
+        label="Messages out"
+        icon={ArrowUpFromLine}
+        value={formatOptional(stats?.messages_out_per_second, formatRate)}
+        unit="/s"
+        href="#/top-clients?by=messages_out"
+      >
+        {series && <Sparkline series={series.messages[1]} baseline={0} />}
+      </Stat>
+      <Stat
+        label="Dropped"
+        icon={MailX}
+        value={formatOptional(stats?.dropped_last_minute)}
+        unit="/min"
+        detail={stats && (stats.dropped_last_minute > 0 ? 'Show the clients' : 'No messages lost')}
+        tone={stats?.dropped_last_minute ? 'bad' : undefined}
+        href="#/top-clients?by=dropped"
+      />
+    </div>
+    <div class="card stat-strip">
+      <Stat label="Offline" value={formatOptional(stats?.offline)} href="#/clients?online=false" />
+      <Stat label="Subscriptions" value={formatOptional(stats?.subscriptions)} href="#/subscriptions" />
+      <Stat label="Retained" value={formatOptional(stats?.retained)} href="#/retained" />
+      <Stat label="Queued" value={formatOptional(stats?.queued)} href="#/top-clients?by=queued" />
+      <Stat
+        label="Bytes in"
+        value={formatOptional(stats?.bytes_in_per_second, formatBytes)}
+        unit="/s"
+        href="#/top-clients?by=bytes_in"
+      />
+      <Stat
+        label="Bytes out"
+        value={formatOptional(stats?.bytes_out_per_second, formatBytes)}
+        unit="/s"
+        href="#/top-clients?by=bytes_out"
+      />
+    </div>
+  </div>
+)
+
+const GettingStarted = () => (
+  <Alert tone="info">
+    <strong>No clients yet.</strong> Connect one to the MQTT address of any <a href="#/nodes">node</a>, or run{' '}
+    <code>rollcall dev --demo</code> to see a simulated fleet.
+  </Alert>
+)
+
+export const OverviewView = ({ parameters }: { parameters: URLSearchParams }) => {
+  const cluster = useCluster()
+  const stats = useApi('stats', {}, { intervalMs: STATS_POLL_INTERVAL_MS })
+  const activity = useActivity(parameters)
+  const series = useMemo(() => activity.data && overviewSeries(activity.data), [activity.data])
+  const canSeeTopics = useHasRole('operator')
+  return (
+    <>
+      <PageHeader title="Overview">
+        <SpanPicker link="#/" parameters={parameters} />
+      </PageHeader>
+      <ErrorAlert error={stats.error ?? activity.error} />
+      <MissingNodesAlert nodes={stats.data?.missing_nodes} />
+      {cluster?.sessions === 0 && <GettingStarted />}
+      <HeadlineFigures stats={stats.data} series={series} />
+      {cluster && <WarningsCard warnings={cluster.warnings} />}
+      <div class="columns">
+        {series ? (
+          <>
+            <Chart
+              title="Messages"
+              subtitle="per second"
+              unit={COUNT}
+              series={series.messages}
+              window={series.window}
+            />
+            <Chart
+              title="Connections"
+              subtitle="by node"
+              unit={COUNT}
+              series={series.connections}
+              window={series.window}
+            />
+          </>
+        ) : (
+          <Card class="chart">
+            <Loading />
+          </Card>
+        )}
+      </div>
+      <div class="columns">
+        <TopClientsCard />
+        {canSeeTopics && <TopTopicsCard />}
+      </div>
+      <Card title="Nodes" actions={<a href="#/nodes">View all</a>}>
+        <NodeTable />
+      </Card>
+    </>
+  )
+}

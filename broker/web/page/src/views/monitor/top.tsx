@@ -1,0 +1,274 @@
+// The clients and topics with the most traffic, backlog, drops or takeovers: as views, and as cards of the overview.
+import { ChartBarDecreasing } from 'lucide-preact'
+import type { ComponentChildren } from 'preact'
+import { useState } from 'preact/hooks'
+import { useApi } from '../../api/polling'
+import { subscribersLink } from '../../shell/route'
+import { Card } from '../../ui/card'
+import { SegmentedButtons } from '../../ui/controls'
+import { EmptyState, MissingNodesAlert } from '../../ui/feedback'
+import { formatBytes, formatNumber, formatPercent } from '../../ui/format'
+import { PageHeader, Tabs } from '../../ui/navigation'
+import { type Column, Table } from '../../ui/table'
+import { ClientLink, NodeLink } from '../../ui/text'
+
+const CARD_ROWS = 5
+const VIEW_ROWS = 50
+const POLL_INTERVAL_MS = 3_000
+
+interface Ranking {
+  /** The value of the API's parameter `by`. */
+  by: string
+  title: string
+  description: string
+  emptyTitle: string
+  format?: (value: number) => string
+  /** Whether any value above zero is a problem. */
+  isFault?: boolean
+}
+
+const NO_MESSAGES = 'No messages in the last minute'
+
+const CLIENT_RANKINGS: Ranking[] = [
+  {
+    by: 'messages_in',
+    title: 'Messages in',
+    description: 'Messages that each client published in the last minute.',
+    emptyTitle: NO_MESSAGES,
+  },
+  {
+    by: 'messages_out',
+    title: 'Messages out',
+    description: 'Messages delivered to each client in the last minute.',
+    emptyTitle: NO_MESSAGES,
+  },
+  {
+    by: 'bytes_in',
+    title: 'Bytes in',
+    description: 'Bytes received from each client in the last minute.',
+    emptyTitle: NO_MESSAGES,
+    format: formatBytes,
+  },
+  {
+    by: 'bytes_out',
+    title: 'Bytes out',
+    description: 'Bytes sent to each client in the last minute.',
+    emptyTitle: NO_MESSAGES,
+    format: formatBytes,
+  },
+  {
+    by: 'queued',
+    title: 'Queued',
+    description: 'Messages that are waiting for each client now.',
+    emptyTitle: 'No messages are queued',
+  },
+  {
+    by: 'dropped',
+    title: 'Dropped',
+    description: 'Messages lost in the last minute. Open a client to see the cause.',
+    emptyTitle: 'No drops in the last minute',
+    isFault: true,
+  },
+  {
+    by: 'takeovers',
+    title: 'Takeovers',
+    description: 'Connections replaced in the last minute. Many takeovers mean that two devices share a client ID.',
+    emptyTitle: 'No takeovers in the last minute',
+    isFault: true,
+  },
+]
+const CARD_CLIENT_RANKINGS = CLIENT_RANKINGS.filter(({ by }) =>
+  ['messages_in', 'queued', 'dropped', 'takeovers'].includes(by),
+)
+
+const TOPIC_RANKINGS: Ranking[] = [
+  {
+    by: 'messages',
+    title: 'Messages',
+    description: 'Messages published to each topic in the last minute. Open a topic to see its subscribers.',
+    emptyTitle: NO_MESSAGES,
+  },
+  {
+    by: 'bytes',
+    title: 'Bytes',
+    description: 'Bytes published to each topic in the last minute. Open a topic to see its subscribers.',
+    emptyTitle: NO_MESSAGES,
+    format: formatBytes,
+  },
+]
+
+const findRanking = (rankings: Ranking[], by: string | null) =>
+  rankings.find((ranking) => ranking.by === by) ?? rankings[0]
+
+const ShareBar = ({ value, total, isFault }: { value: number; total: number; isFault?: boolean }) => {
+  const percent = Math.min(100, (100 * value) / Math.max(1, total))
+  return (
+    <span class={isFault ? 'share bad' : 'share'}>
+      <span class="share-track">
+        <span style={{ width: `${percent}%` }} />
+      </span>
+      <span>{formatPercent(percent)}</span>
+    </span>
+  )
+}
+
+const valueColumns = (ranking: Ranking, total = 0): Column<{ value: number }>[] => [
+  { header: ranking.title, alignRight: true, cell: ({ value }) => (ranking.format ?? formatNumber)(value) },
+  {
+    header: 'Share',
+    alignRight: true,
+    cell: ({ value }) => <ShareBar value={value} total={total} isFault={ranking.isFault} />,
+  },
+]
+
+const NoRanking = ({ ranking }: { ranking: Ranking }) => (
+  <EmptyState icon={ChartBarDecreasing} title={ranking.emptyTitle}>
+    This list updates automatically.
+  </EmptyState>
+)
+
+interface RankingTableProps {
+  ranking: Ranking
+  isCompact?: boolean
+}
+
+const TopClientsTable = ({ ranking, isCompact }: RankingTableProps) => {
+  const { data, error } = useApi(
+    'top/clients',
+    { by: ranking.by, limit: isCompact ? CARD_ROWS : VIEW_ROWS },
+    { intervalMs: POLL_INTERVAL_MS },
+  )
+  return (
+    <>
+      {!isCompact && <MissingNodesAlert nodes={data?.missing_nodes} />}
+      <Table
+        label="Top clients"
+        rows={data?.items}
+        rowKey={(row) => row.clientid}
+        error={error}
+        empty={<NoRanking ranking={ranking} />}
+        columns={[
+          { header: 'Client ID', cell: (row) => <ClientLink clientId={row.clientid} /> },
+          ...(isCompact
+            ? []
+            : [
+                {
+                  header: 'Node',
+                  desktopOnly: true,
+                  cell: (row: { node?: string | null }) => <NodeLink name={row.node} />,
+                },
+              ]),
+          ...valueColumns(ranking, data?.total),
+        ]}
+      />
+    </>
+  )
+}
+
+const TopTopicsTable = ({ ranking, isCompact }: RankingTableProps) => {
+  const { data, error } = useApi(
+    'top/topics',
+    { by: ranking.by, limit: isCompact ? CARD_ROWS : VIEW_ROWS },
+    { intervalMs: POLL_INTERVAL_MS },
+  )
+  return (
+    <>
+      {!isCompact && <MissingNodesAlert nodes={data?.missing_nodes} />}
+      <Table
+        label="Top topics"
+        rows={data?.items}
+        rowKey={(row) => row.topic}
+        error={error}
+        empty={<NoRanking ranking={ranking} />}
+        columns={[
+          {
+            header: 'Topic',
+            cell: ({ topic }) => (
+              <a class="identifier" href={subscribersLink(topic)} title="Show subscribers">
+                {topic}
+              </a>
+            ),
+          },
+          ...valueColumns(ranking, data?.total),
+        ]}
+      />
+    </>
+  )
+}
+
+interface RankingsProps {
+  title: string
+  link: string
+  rankings: Ranking[]
+  table: (props: RankingTableProps) => ComponentChildren
+}
+
+const RankingCard = ({ title, link, rankings, table: RankingTable }: RankingsProps) => {
+  const [by, setBy] = useState(rankings[0].by)
+  const options = rankings.map((ranking) => [ranking.by, ranking.title] as const)
+  return (
+    <Card
+      class="ranking"
+      title={
+        <a class="subtle" href={`${link}?by=${by}`}>
+          {title}
+        </a>
+      }
+      subtitle={by === 'queued' ? 'now' : 'last minute'}
+      actions={<SegmentedButtons label={`${title} by`} value={by} options={options} onChange={setBy} />}
+    >
+      <RankingTable ranking={findRanking(rankings, by)} isCompact />
+    </Card>
+  )
+}
+
+const RankingView = ({
+  title,
+  link,
+  rankings,
+  table: RankingTable,
+  parameters,
+}: RankingsProps & { parameters: URLSearchParams }) => {
+  const current = findRanking(rankings, parameters.get('by'))
+  return (
+    <>
+      <PageHeader title={title} description={current.description} />
+      <Tabs
+        label="Rank by"
+        options={rankings.map((ranking) => ({
+          title: ranking.title,
+          href: `${link}?by=${ranking.by}`,
+          isCurrent: ranking === current,
+        }))}
+      />
+      <Card class="full-ranking">
+        <RankingTable ranking={current} />
+      </Card>
+    </>
+  )
+}
+
+const TOP_CLIENTS: RankingsProps = {
+  title: 'Top clients',
+  link: '#/top-clients',
+  rankings: CLIENT_RANKINGS,
+  table: TopClientsTable,
+}
+const TOP_TOPICS: RankingsProps = {
+  title: 'Top topics',
+  link: '#/top-topics',
+  rankings: TOPIC_RANKINGS,
+  table: TopTopicsTable,
+}
+
+export const TopClientsCard = () => <RankingCard {...TOP_CLIENTS} rankings={CARD_CLIENT_RANKINGS} />
+
+export const TopTopicsCard = () => <RankingCard {...TOP_TOPICS} />
+
+export const TopClientsView = ({ parameters }: { parameters: URLSearchParams }) => (
+  <RankingView {...TOP_CLIENTS} parameters={parameters} />
+)
+
+export const TopTopicsView = ({ parameters }: { parameters: URLSearchParams }) => (
+  <RankingView {...TOP_TOPICS} parameters={parameters} />
+)

@@ -1,0 +1,173 @@
+// Changes to a shared group: the form that declares or edits it, and the confirmations for purging and deleting.
+import { useState } from 'preact/hooks'
+import { get, hasStatus, request, withQuery } from '../../api/client'
+import type { PostResponse, SharedGroup, SharedGroupDetails } from '../../api/types'
+import type { EditableResource } from '../../forms/draft'
+import { Editor, type EditTarget } from '../../forms/editor'
+import type { FormSection, FormValues } from '../../forms/model'
+import { useHasRole } from '../../shell/context'
+import { ConfirmButton } from '../../ui/dialog'
+import { formatCount } from '../../ui/format'
+import { SHARED_GROUPS_LINK, SHARED_GROUPS_PATH, sharedGroupLink, sharedGroupPath, sharedSubscription } from './links'
+
+const SHARED_GROUP_FORM: FormSection[] = [
+  {
+    title: 'Subscription',
+    fields: [
+      {
+        name: 'filter',
+        label: 'Topic filter',
+        kind: 'text',
+        required: true,
+        help: 'Such as `plant/+/telemetry`. Members subscribe to `$share/NAME/FILTER`.',
+      },
+      {
+        name: 'strategy',
+        label: 'Strategy',
+        kind: 'select',
+        placeholder: 'Default (shared.strategy)',
+        options: [
+          ['round_robin', 'round_robin: members take turns'],
+          ['client', 'client: in order per publisher'],
+          ['topic', 'topic: in order per topic'],
+        ],
+      },
+    ],
+  },
+  {
+    title: 'Limits',
+    isCollapsed: true,
+    fields: [
+      { name: 'max_messages', label: 'Message limit', kind: 'number', min: 1, help: 'Default: `shared.max_messages`.' },
+      {
+        name: 'max_bytes',
+        label: 'Size limit',
+        kind: 'text',
+        help: 'In bytes, or such as `512MiB`. Default: `shared.max_bytes`.',
+      },
+      {
+        name: 'overflow',
+        label: 'Overflow',
+        kind: 'select',
+        placeholder: 'Default (inbox.overflow)',
+        options: [
+          ['drop_oldest', 'Drop the oldest messages'],
+          ['drop_newest', 'Drop new messages'],
+        ],
+      },
+    ],
+  },
+  {
+    title: 'Redelivery',
+    isCollapsed: true,
+    fields: [
+      {
+        name: 'ack_timeout',
+        label: 'Acknowledgement timeout',
+        kind: 'text',
+        help: 'Such as `30s`. An unacknowledged message then goes to another member. Default: `shared.ack_timeout`.',
+      },
+      {
+        name: 'max_deliveries',
+        label: 'Delivery limit',
+        kind: 'number',
+        min: 1,
+        help: 'After this many failed deliveries, a message goes to `$dead-letter/NAME/TOPIC`. Default: `shared.max_deliveries`.',
+      },
+    ],
+  },
+]
+
+/** Without a filter, the API selects the declared group of a name. It responds with 400 if there are only several undeclared ones. */
+const isDeclared = (name: string) =>
+  get('shared-groups/{name}', { name }).then(
+    (group) => group.declared,
+    (cause) => {
+      if (hasStatus(cause, 400, 404)) return false
+      throw cause
+    },
+  )
+
+const DECLARED_GROUPS: EditableResource = {
+  path: SHARED_GROUPS_PATH,
+  noun: 'declared group',
+  sections: SHARED_GROUP_FORM,
+  exists: isDeclared,
+}
+
+/** Opens the form for a new group, or for `group`. Saving leads to the saved group, whose name or filter may differ from `group`'s. */
+export const DeclareButton = ({ group, onDone }: { group?: SharedGroupDetails; onDone: () => void }) => {
+  // Copied when the form opens, so that polling does not change what is being edited.
+  const [target, setTarget] = useState<EditTarget>()
+  if (!useHasRole('admin')) return null
+  const open = () =>
+    setTarget({ entry: { name: group?.name, filter: group?.filter, ...group?.declaration }, isNew: !group?.declared })
+  const showSaved = (name: string, { filter }: FormValues) => {
+    location.hash = sharedGroupLink({ name, filter: String(filter) })
+    onDone()
+  }
+  return (
+    <>
+      <button type="button" class={group ? undefined : 'primary'} onClick={open}>
+        {group?.declared ? 'Edit' : 'Declare group'}
+      </button>
+      {target && (
+        <Editor resource={DECLARED_GROUPS} {...target} onClose={() => setTarget(undefined)} onSaved={showSaved} />
+      )}
+    </>
+  )
+}
+
+const queuedMessages = ({ queued }: SharedGroup) =>
+  typeof queued === 'number' ? formatCount(queued, 'queued message') : 'all queued messages'
+
+export const PurgeButton = ({ group, onDone }: { group: SharedGroup; onDone: (purged: number) => void }) => {
+  const purge = async () => {
+    const path = withQuery(`${sharedGroupPath(group.name)}/purge`, { filter: group.filter })
+    const { purged } = await request<PostResponse<'shared-groups/{name}/purge'>>(path, { method: 'POST' })
+    onDone(purged)
+  }
+  return (
+    <ConfirmButton
+      label="Purge"
+      requires="admin"
+      isDestructive
+      question={`Purge ${sharedSubscription(group)}?`}
+      action={purge}
+    >
+      Permanently deletes <strong>{queuedMessages(group)}</strong>, including unacknowledged ones. The group and its
+      members stay.
+    </ConfirmButton>
+  )
+}
+
+const DeleteConsequence = ({ group }: { group: SharedGroup }) => {
+  const messages = <strong>{queuedMessages(group)}</strong>
+  if (group.members === 0)
+    return <>Permanently deletes the group and {messages}. New messages are no longer queued for it.</>
+  return (
+    <>
+      Removes the declaration and its settings. Members stay subscribed, but the queue with {messages} is deleted when
+      the last member's session ends. Until then it has the limits of an undeclared group, which can drop messages.
+    </>
+  )
+}
+
+export const DeleteButton = ({ group, onDone }: { group: SharedGroup; onDone: () => void }) => {
+  const remove = async () => {
+    await request(sharedGroupPath(group.name), { method: 'DELETE' })
+    if (group.members === 0) location.hash = SHARED_GROUPS_LINK
+  }
+  return (
+    <ConfirmButton
+      label="Delete"
+      requires="admin"
+      isDestructive
+      question={`Delete ${sharedSubscription(group)}?`}
+      action={remove}
+      onDone={onDone}
+    >
+      <DeleteConsequence group={group} />
+    </ConfirmButton>
+  )
+}
