@@ -5,6 +5,7 @@
 
 mod page;
 mod page_clients;
+mod page_culprits;
 mod page_forms;
 mod page_history;
 mod page_messages;
