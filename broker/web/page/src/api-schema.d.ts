@@ -5099,27 +5099,22 @@ export interface components {
             /** @description How many items the cluster already had, or had received in an earlier request. */
             known: number;
         };
+        /** @description A block rule to import. */
+        ImportedBlockRule: {
+            entry: components["schemas"]["Block"];
+            name: string;
+        };
         /** @description One retained message, session, user, policy or block rule to import. */
         ImportedItem: {
             retained: components["schemas"]["ImportedMessage"];
         } | {
             session: components["schemas"]["ImportedSession"];
         } | {
-            user: {
-                name: string;
-                password_hash: string;
-                superuser: boolean;
-            };
+            user: components["schemas"]["ImportedUser"];
         } | {
-            policy: {
-                entry: components["schemas"]["Policy"];
-                name: string;
-            };
+            policy: components["schemas"]["ImportedPolicy"];
         } | {
-            block_rule: {
-                entry: components["schemas"]["Block"];
-                name: string;
-            };
+            block_rule: components["schemas"]["ImportedBlockRule"];
         };
         /** @description A message from another broker in an import request: a retained one, or one that is queued for a session. */
         ImportedMessage: {
@@ -5140,6 +5135,11 @@ export interface components {
             /** @description For a queued message: the identifiers of the subscriptions that it matched. */
             subscription_ids?: number[];
             topic: string;
+        };
+        /** @description A policy to import. */
+        ImportedPolicy: {
+            entry: components["schemas"]["Policy"];
+            name: string;
         };
         /** @description A session in an import request: a persistent session from another broker, whose client is not connected. */
         ImportedSession: {
@@ -5171,6 +5171,12 @@ export interface components {
              * @description The MQTT 5.0 subscription identifier, or 0 for none.
              */
             subscription_id?: number;
+        };
+        /** @description A user to import, with the other broker's password hash. */
+        ImportedUser: {
+            name: string;
+            password_hash: string;
+            superuser: boolean;
         };
         /** @description How far a sink has progressed through its QoS 1 and 2 messages, which are numbered from 1. */
         InboxPosition: {
@@ -5689,6 +5695,11 @@ export interface components {
             /** @description The nodes that did not respond, and whose share of `drops` is therefore missing. */
             missing_nodes: string[];
             queue?: null | components["schemas"]["QueueView"];
+            /**
+             * Format: int64
+             * @description The messages that are waiting for the client: those in `queue`, and those in the memory of its connection.
+             */
+            queued: number;
             subscriptions: components["schemas"]["SubscriptionView"][];
             /** @description Whether the client requested a clean start. */
             clean_start: boolean;
@@ -6415,7 +6426,8 @@ export interface components {
         Scheme: "SubjectMatchesAuthenticationName" | "DnsMatchesAuthenticationName" | "UriMatchesAuthenticationName" | "IpMatchesAuthenticationName" | "EmailMatchesAuthenticationName" | "ThumbprintMatch";
         /** @description A secret that was generated for a new device. */
         Secret: {
-            device_secret: string;
+            /** @description Absent if the request gave the secret. */
+            device_secret?: string | null;
         };
         /** @description The messages that were dropped for one cause, and charged to a client. */
         SessionDrop: {
