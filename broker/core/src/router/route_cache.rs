@@ -31,7 +31,8 @@ struct CachedRoutes {
 /// The routes of recently matched filters. Every worker thread reads it on the hot path.
 #[derive(Default)]
 pub(super) struct RouteCache {
-    entries: DashMap<FilterIds, CachedRoutes>,
+    /// The broker assigns the ids, so a fast hash is safe.
+    entries: DashMap<FilterIds, CachedRoutes, foldhash::fast::RandomState>,
     /// The size of the entries. It is approximate, because the two are not updated atomically.
     size_bytes: AtomicIsize,
 }
