@@ -32,6 +32,7 @@ const KNOWN_PROGRAMS: &[&str] = &[
     "lvextend",
     "mosquitto_pub",
     "mosquitto_sub",
+    "node",
     "npx",
     "openssl",
     "pipx",
