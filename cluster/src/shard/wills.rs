@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rollcall_proto::ids::{GroupId, LogIndex, LogTime};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, WillId, roster_command};
@@ -94,6 +95,7 @@ impl WillPublisher {
         if firing.is_empty() {
             return Ok(());
         }
+        let mut ids = Vec::with_capacity(firing.len());
         let mut responses = Vec::with_capacity(firing.len());
         for will in firing {
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
@@ -104,12 +106,16 @@ impl WillPublisher {
                 origin: Some(origin_of(&will)),
                 limits: self.config.retained_limits_per_shard(&self.replica.roster()),
             };
-            responses.push((will.id(), self.shards.retain(shard, retain, 0)));
+            ids.push(will.id());
+            responses.push(self.shards.retain(shard, retain, 0));
         }
+        // Each may wait a whole route lease for the previous message on its topic, for example after a restart of that
+        // message's node. They wait concurrently, because clients cannot reconnect until their wills are delivered.
+        let responses = join_all(responses).await;
         let mut wills = Vec::with_capacity(responses.len());
         let mut permits = Vec::with_capacity(responses.len());
-        for (id, response) in responses {
-            match response.await {
+        for (id, response) in ids.into_iter().zip(responses) {
+            match response {
                 Ok(response) => {
                     wills.push(WillId { retained_index: response.index.0, ..id });
                     permits.extend(response.ordering_permit);
