@@ -40,7 +40,9 @@ fn device_presence(event: &LifecycleEvent) -> Option<(DeviceId, bool, u64)> {
     let (is_online, last_seen_ms) = match &event.body {
         Some(lifecycle_event::Body::Connected(body)) if body.device => (true, event.time_ms),
         Some(lifecycle_event::Body::Disconnected(body)) if body.device => {
-            (false, body.last_seen_ms.unwrap_or(event.time_ms))
+            // The node's clock may be ahead of the cluster's. Consumers trust the status with the later `lastTime`, so
+            // they would discard the next `online`.
+            (false, body.last_seen_ms.map_or(event.time_ms, |last_seen_ms| last_seen_ms.min(event.time_ms)))
         }
         Some(_) | None => return None,
     };
@@ -153,6 +155,15 @@ mod tests {
             time.len() == 23 && time.ends_with(":28.205") && payload["lastTime"].as_str() < Some(time),
             "{payload}"
         );
+    }
+
+    #[test]
+    fn last_seen_time_is_never_after_the_disconnect() {
+        let last_seen_ms = Some(1_535_700_749_000);
+        let disconnected = DisconnectedEvent { device: true, last_seen_ms, ..DisconnectedEvent::default() };
+        let disconnected = sample_event(lifecycle_event::Body::Disconnected(disconnected));
+        let payload: Value = serde_json::from_slice(&render_status_payload(&disconnected)).expect("invalid JSON");
+        assert_eq!(payload["utcLastTime"], "2018-08-31T07:32:28.205Z");
     }
 
     #[test]
