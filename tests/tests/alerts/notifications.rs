@@ -48,8 +48,9 @@ async fn one_cause_sends_one_notification() {
     .await;
     let disks = disks.into_inner().expect("mutex poisoned");
 
-    let fill = |_: &mut TestCluster| disks.iter().for_each(|disk| disk.fill(50 << 20));
-    let full = collect_notifications(&mut cluster, fill, &["RollcallDiskLow"]).await;
+    // The disks are filled before Prometheus starts, because that can take longer than Alertmanager groups alerts.
+    disks.iter().for_each(|disk| disk.fill(50 << 20));
+    let full = collect_notifications(&mut cluster, |_| {}, &["RollcallDiskLow"]).await;
     assert_eq!(full, [["RollcallDiskLow"; 3]], "all disks are almost full");
     disks.iter().for_each(SmallDisk::remove_filler);
 
