@@ -93,6 +93,8 @@ pub struct Cluster {
     inner: Arc<ClusterInner>,
 }
 
+rollcall_util::impl_send_and_sync!(Cluster: inner);
+
 /// The components that all clones of a [`Cluster`] share.
 struct ClusterInner {
     config: Arc<ClusterNodeConfig>,

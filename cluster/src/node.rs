@@ -10,4 +10,5 @@ pub(crate) mod disk_space;
 pub(crate) mod downtime;
 pub(crate) mod fleet_load;
 pub mod meters;
+pub(crate) mod task;
 pub mod tls;

@@ -86,6 +86,12 @@ pub struct AdminState {
     pub(super) cloud_event_source: Arc<(Option<String>, String)>,
 }
 
+rollcall_util::impl_send_and_sync!(
+    AdminState: node, static_files, metrics, credentials, oidc_provider, audit_journal, reloader, max_event_streams,
+    event_stream_permits, message_stream_permits, backup_permits, presence, event_node_format, max_message_bytes,
+    config_warnings, access_settings, pull, history_retention, grafana_url, is_relayed, cloud_event_source
+);
+
 impl AdminState {
     /// Creates the state of a node that is still starting.
     ///

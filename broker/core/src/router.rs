@@ -85,6 +85,11 @@ pub struct Router {
     pub group_metrics: PresenceGroupMetrics,
 }
 
+rollcall_util::impl_send_and_sync!(
+    Router: weak_self, cluster, connections, route_cache, meters, drain_config, directory, is_rebalancing, history,
+    accounting, recordings, group_metrics
+);
+
 impl Router {
     pub fn new(
         meters: Arc<BrokerMeters>,

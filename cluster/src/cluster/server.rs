@@ -32,6 +32,7 @@ use crate::node::clock::wall_ms;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::downtime::DowntimeClock;
+use crate::node::task::spawn_boxed;
 use crate::presence::transfer::serve_history;
 use crate::recovery::backup::part::serve_backup;
 use crate::recovery::survey;
@@ -182,7 +183,7 @@ impl Node for NodeService {
         // and the survey needs that to detect lost data.
         self.groups.vote_guard().wait_for_first_survey().await;
         let (sender, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
-        tokio::spawn(AppendReceiver::new(self.groups.clone(), sender).run(request.into_inner()));
+        spawn_boxed(AppendReceiver::new(self.groups.clone(), sender).run(request.into_inner()));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
@@ -301,7 +302,7 @@ impl Node for NodeService {
             return Err(Status::failed_precondition("this node does not lead"));
         }
         let (sender, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
-        tokio::spawn(serve_follower(self.leader_service.clone(), request.into_inner(), sender));
+        spawn_boxed(serve_follower(self.leader_service.clone(), request.into_inner(), sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
@@ -331,7 +332,7 @@ impl Node for NodeService {
         let replica = self.shard(open.shard())?;
         let disk_unhealthy = self.wait_until_disk_unhealthy(open.shard());
         let (chunks, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             tokio::select! {
                 biased;
                 () = disk_unhealthy => {}

@@ -35,3 +35,8 @@ pub(crate) struct NodeContext {
     /// directory.
     pub instance_id: u64,
 }
+
+rollcall_util::impl_send_and_sync!(
+    NodeContext: config, replica, groups, leader_service, peers, leases, files, presence, rounds, relay, disk_space,
+    disk_health, instance_id
+);

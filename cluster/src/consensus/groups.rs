@@ -88,6 +88,11 @@ pub(crate) struct RaftGroup {
     read_index_timeout: Duration,
 }
 
+rollcall_util::impl_send_and_sync!(
+    RaftGroup: group_id, raft, batch_committer, store, snapshots, state, leader_term, liveness, heartbeat_acks, env,
+    read_index_timeout
+);
+
 impl RaftGroup {
     /// Returns a copy of openraft's current metrics.
     pub(crate) fn metrics(&self) -> RaftMetrics {
@@ -274,6 +279,8 @@ pub(crate) struct RaftGroups {
     running: RwLock<RunningGroups>,
     heartbeat_responses: HeartbeatResponses,
 }
+
+rollcall_util::impl_send_and_sync!(RaftGroups: env, running, heartbeat_responses);
 
 impl RaftGroups {
     pub(crate) fn new(env: GroupEnvironment) -> Arc<Self> {

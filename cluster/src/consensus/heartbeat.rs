@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::groups::{RaftGroup, RaftGroups};
 use super::liveness::GroupMembers;
 use crate::node::clock::{boottime, next_tick};
+use crate::node::task::spawn_boxed;
 use crate::transport::peers::PeerConnections;
 
 /// The tick interval while this node is the only member of all its groups.
@@ -170,7 +171,7 @@ impl HeartbeatSender {
         }
         let groups = self.groups.clone();
         let max_wait = 2 * self.election_timeout;
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             if let Ok(Ok(reply)) = timeout(max_wait, stream.send_single(request)).await
                 && let Some(append_reply::Result::Heartbeat(response)) = reply.result
             {

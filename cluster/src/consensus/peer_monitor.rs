@@ -12,6 +12,7 @@ use rollcall_proto::time::BootTime;
 
 use crate::consensus::context::NodeContext;
 use crate::node::clock::{boottime, next_tick, wall_ms};
+use crate::node::task::spawn_boxed;
 
 /// How often each peer is pinged per route lease, so that a lost ping does not make it count as unreachable.
 const PINGS_PER_LEASE: u32 = 2;
@@ -100,7 +101,7 @@ impl PeerMonitor {
     pub(crate) async fn run(self, context: Arc<NodeContext>) {
         loop {
             for (node, epoch, address) in self.refresh_peers(&context) {
-                tokio::spawn(self.clone().ping(context.clone(), node, epoch, address));
+                spawn_boxed(self.clone().ping(context.clone(), node, epoch, address));
             }
             next_tick(context.config.route_lease / PINGS_PER_LEASE).await;
         }

@@ -22,6 +22,7 @@ use tonic::Streaming;
 use super::ShardRouter;
 use super::read::{InboxMessage, InboxState};
 use crate::node::clock::boottime;
+use crate::node::task::spawn_boxed;
 use crate::replica::shard::{InboxWatch, ShardReplica};
 use crate::transport::peers::PeerConnections;
 
@@ -69,7 +70,7 @@ impl InboxSource {
         opened: oneshot::Sender<InboxState>,
     ) -> InboxSource {
         let stream = Arc::new(ReceiveBuffer::default());
-        let task = tokio::spawn(RemoteInboxTask { shards, locator, buffer: stream.clone(), after }.run(opened));
+        let task = spawn_boxed(RemoteInboxTask { shards, locator, buffer: stream.clone(), after }.run(opened));
         InboxSource::Remote { stream, _task: AbortOnDrop(task.abort_handle()) }
     }
 }

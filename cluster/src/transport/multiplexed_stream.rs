@@ -18,6 +18,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::node::task::spawn_boxed;
+
 /// The maximum number of requests without a response in one lane. The receiver buffers this many.
 pub(crate) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 /// The maximum size of the requests without a response in one lane. A single larger request is always allowed.
@@ -85,7 +87,7 @@ impl MultiplexedStream {
             ReceiverStream::new(request_receiver),
             |(): &mut ()| PollNext::Left,
         );
-        tokio::spawn(stream.clone().receive_replies(connect(MessageStream::new(outgoing))));
+        spawn_boxed(stream.clone().receive_replies(connect(MessageStream::new(outgoing))));
         stream
     }
 
@@ -161,7 +163,7 @@ impl MultiplexedStream {
             let lane = LaneGuard { stream: self.clone(), number, is_end_sent: false };
             let window = Arc::new(LaneWindow::default());
             let sending =
-                tokio::spawn(send_lane_requests(self.requests.clone(), number, group, requests, window.clone()));
+                spawn_boxed(send_lane_requests(self.requests.clone(), number, group, requests, window.clone()));
             LaneReceiver { lane, incoming, window, sending, sent_all: false }
         });
         stream::unfold(Some(opened), |receiver| async move {

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
+use crate::node::task::spawn_boxed;
 use crate::node::tls::NodeTlsContext;
 use crate::transport::handshake_limiter::HandshakeLimiter;
 use crate::transport::log_once::LogOnce;
@@ -174,7 +175,7 @@ pub(crate) fn accept(
             let accepted = accepted.clone();
             let accepted_links = accepted_links.clone();
             let log_once = log_once.clone();
-            tokio::spawn(async move {
+            spawn_boxed(async move {
                 let handshaken = match address_permit {
                     Some(_) => with_handshake_timeout(max_wait, handshake(stream, tls)).await,
                     None => Err(HandshakeRejection::without_response(

@@ -11,5 +11,6 @@ pub mod spreadsheet;
 pub mod supervisor;
 pub mod template;
 pub mod text;
+mod thread_safe;
 
 pub use rollcall_proto::glob;

@@ -4,6 +4,7 @@
 //! serving, and its process exits. Tasks for one connection or one request do not belong here, because their failure
 //! affects nobody else.
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -32,8 +33,12 @@ impl Supervisor {
     /// Spawns a task whose panic fails the node. The task may return normally, for example when its Raft group has
     /// stopped.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(name, Box::pin(task));
+    }
+
+    /// This is not generic, because Tokio's task code is compiled again for each type of future.
+    fn spawn_boxed(&self, name: &'static str, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let guard = PanicGuard { supervisor: self.clone(), name };
-        let task = Box::pin(task);
         tokio::spawn(async move {
             // A panic drops the guard while it unwinds.
             let _guard = guard;

@@ -19,6 +19,7 @@ use super::heartbeat_acks::HeartbeatAcks;
 use super::network::{decode_append_reply, encode_append_request, unreachable_error};
 use super::{LogId, TypeConfig};
 use crate::node::clock::boottime;
+use crate::node::task::spawn_boxed;
 use crate::transport::multiplexed_stream::MultiplexedStream;
 
 /// A late response to a heartbeat is awaited in the background for this many election timeouts.
@@ -76,7 +77,7 @@ impl HeartbeatClient {
 
         let late_rejection = self.late_rejection.clone();
         let max_wait = self.election_timeout * RESPONSE_WAIT_ELECTION_TIMEOUTS;
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             if let Ok(Ok(Err(rejection))) = timeout(max_wait, response).await {
                 *late_rejection.lock() = Some((prev_log_id, rejection));
             }

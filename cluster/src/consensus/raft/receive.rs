@@ -20,6 +20,7 @@ use super::{LogId, Raft, TypeConfig};
 use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::heartbeat::handle_heartbeat;
 use crate::node::clock::boottime;
+use crate::node::task::spawn_boxed;
 use crate::transport::multiplexed_stream::MAX_IN_FLIGHT_REQUESTS;
 
 /// How many single requests, such as heartbeats, may be processed at the same time.
@@ -109,7 +110,7 @@ impl AppendReceiver {
         if last && !self.lanes.contains_key(&lane) {
             let permit = self.single_permits.clone().try_acquire_owned().map_err(|_| DispatchError::TooManyRequests)?;
             let responses = self.responses.clone();
-            tokio::spawn(async move {
+            spawn_boxed(async move {
                 let reply = serve_single_request(&group, append).await;
                 // Sending fails only if the stream has closed.
                 let _ = responses.send(Ok(AppendReply { lane, ..reply })).await;
@@ -120,7 +121,7 @@ impl AppendReceiver {
         let queue = self.lanes.entry(lane).or_insert_with(|| {
             // The queue holds a whole window, so it only overflows if the sender ignores the limit.
             let (queue, requests) = mpsc::channel(MAX_IN_FLIGHT_REQUESTS);
-            tokio::spawn(serve_lane(group.raft.clone(), lane, requests, self.responses.clone()));
+            spawn_boxed(serve_lane(group.raft.clone(), lane, requests, self.responses.clone()));
             queue
         });
         queue.try_send(append).map_err(|_| DispatchError::LaneUnavailable)?;

@@ -23,6 +23,7 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_client::LeaderClient;
 use crate::node::blocking::run_blocking;
+use crate::node::task::spawn_boxed;
 use crate::replica::replicated::FrozenState;
 
 /// The longest time for which a group pauses its writes.
@@ -160,7 +161,7 @@ pub(crate) fn serve_backup(
     steps: impl Stream<Item = Result<BackupStep, Status>> + Send + Unpin + 'static,
 ) -> ReceiverStream<Result<BackupPart, Status>> {
     let (responses, parts) = mpsc::channel(MAX_BUFFERED_CHUNKS);
-    tokio::spawn(run_backup_steps(group, steps, responses));
+    spawn_boxed(run_backup_steps(group, steps, responses));
     ReceiverStream::new(parts)
 }
 

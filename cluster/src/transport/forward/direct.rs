@@ -23,6 +23,7 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use super::InboundLinks;
 use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
+use crate::node::task::spawn_boxed;
 use crate::replica::RosterReplica;
 use crate::transport::peers::MAX_RPC_MESSAGE_BYTES;
 use crate::transport::protocol::PROTOCOL_VERSION;
@@ -111,7 +112,7 @@ pub(crate) async fn serve_direct_links(
         let links = links.clone();
         let replica = replica.clone();
         let config = config.clone();
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             if let Err(error) = serve(socket, &links, &replica, &config).await {
                 tracing::debug!(%error, "direct link from another node failed");
             }
