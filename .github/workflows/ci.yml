@@ -1,4 +1,4 @@
-# The same checks as .ci/run, as parallel jobs, and a build on macOS.
+# The same checks as .ci/run, and a build on macOS.
 name: CI
 on:
   pull_request:
@@ -13,31 +13,11 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  suite:
-    name: ${{ matrix.suite }}
-    strategy:
-      fail-fast: false
-      matrix:
-        suite:
-          - lint
-          - docs
-          - test
-          - clients
-          - browser
-          - openapi
-          - interop
-          - forwarding
-          - packaging
-          - helm
-          - recovery
-          - alerts
-          - chaos
-          - fuzz
-          - budget
-          - upgrade
+  changes:
     uses: ./.github/workflows/suite.yml
     with:
-      suite: ${{ matrix.suite }}
+      name: ci
+      arguments: ci --base ${{ github.event.pull_request.base.sha || github.event.before }}
 
   macos:
     runs-on: macos-15

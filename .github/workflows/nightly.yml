@@ -1,4 +1,4 @@
-# The long form of every suite.
+# Every suite, in its short and its long form.
 name: Nightly
 on:
   schedule:
@@ -10,29 +10,30 @@ permissions:
 
 jobs:
   suite:
-    name: ${{ matrix.suite }}
+    name: ${{ matrix.arguments }}
     strategy:
       fail-fast: false
       matrix:
-        suite:
-          - lint
-          - docs
-          - test
-          - clients
-          - browser
-          - openapi
-          - interop
-          - forwarding
-          - packaging
-          - helm
-          - recovery
-          - alerts
-          - chaos
-          - fuzz
-          - budget
-          - upgrade
-          - benchmarks
+        arguments:
+          - ci --all
+          - lint --long
+          - docs --long
+          - test --long
+          - clients --long
+          - browser --long
+          - openapi --long
+          - interop --long
+          - forwarding --long
+          - packaging --long
+          - helm --long
+          - recovery --long
+          - alerts --long
+          - chaos --long
+          - fuzz --long
+          - budget --long
+          - upgrade --long
+          - benchmarks --long
     uses: ./.github/workflows/suite.yml
     with:
-      suite: ${{ matrix.suite }}
-      long: true
+      name: ${{ strategy.job-index }}
+      arguments: ${{ matrix.arguments }}

@@ -1,14 +1,14 @@
-# Runs one suite of `cargo xtask`. ci.yml and nightly.yml call this.
+# Runs `cargo xtask` with the given arguments. ci.yml and nightly.yml call this.
 name: Suite
 on:
   workflow_call:
     inputs:
-      suite:
+      name:
         type: string
         required: true
-      long:
-        type: boolean
-        default: false
+      arguments:
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -16,20 +16,17 @@ permissions:
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ inputs.long && 300 || 45 }}
+    timeout-minutes: ${{ contains(inputs.arguments, '--long') && 300 || 90 }}
     # The suites install Debian 12 packages. Namespaces and mounts need the privileges.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init --shm-size 1g --ulimit nofile=262144:262144
-    env:
-      CARGO_INCREMENTAL: 0
-      CARGO_PROFILE_DEV_DEBUG: 0
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-          # The long upgrade builds an old commit.
-          fetch-depth: ${{ inputs.suite == 'upgrade' && '0' || '1' }}
+          # `ci` compares with its base commit, and the long upgrade builds an old one.
+          fetch-depth: 0
       - name: Install Python, Clippy and rustfmt
         run: |
           git config --system --add safe.directory "$PWD"
@@ -44,16 +41,19 @@ jobs:
           init-shell: none
       - uses: Swatinem/rust-cache@779680da715d629ac1d338a641029a2f4372abb5 # v2.8.2
         with:
-          # `lint` builds every dependency of the short forms, and `benchmarks` those of the long forms.
-          shared-key: ${{ inputs.long && 'long' || 'short' }}
-          save-if: ${{ github.ref == 'refs/heads/main' && inputs.suite == (inputs.long && 'benchmarks' || 'lint') }}
+          # `ci --all` builds every dependency of the short forms, and `benchmarks` those of the long forms.
+          shared-key: ${{ contains(inputs.arguments, '--long') && 'long' || 'short' }}
+          save-if: ${{ inputs.arguments == 'ci --all' || inputs.arguments == 'benchmarks --long' }}
       - name: Run the suite
+        shell: bash
         env:
-          SUITE: ${{ inputs.suite }}
-        run: cargo xtask "$SUITE" ${{ inputs.long && '--long' || '' }}
+          ARGUMENTS: ${{ inputs.arguments }}
+        run: |
+          read -ra arguments <<<"$ARGUMENTS"
+          cargo xtask "${arguments[@]}"
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
-          name: logs-${{ inputs.suite }}
+          name: logs-${{ inputs.name }}
           path: target/xtask/logs
           overwrite: true

@@ -8,6 +8,9 @@ pub use rollcall_access::{
     AccessRequest, Authenticator, Authorizer, ClientAuthorizer, Login, Principal, Proof, Refusal,
 };
 pub use rollcall_config::version;
+// Linking this crate registers the Kafka client.
+#[cfg(feature = "kafka")]
+use rollcall_kafka as _;
 pub use rollcall_server::{Builder, ClusterHandle, NodeFailure, NodeHandle, StartError};
 
 /// Returns a [`Builder`] with the default configuration and the embedded web UI (the live page).

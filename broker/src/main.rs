@@ -2,6 +2,10 @@
 
 use std::process::ExitCode;
 
+// Linking this crate registers the Kafka client.
+#[cfg(feature = "kafka")]
+use rollcall_kafka as _;
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -43,12 +43,12 @@ def is_subscribed():
 
 def follow(folder):
     # As if it had been built there.
-    (folder / "target/quick").mkdir(parents=True)
-    (folder / "target/quick/rollcall").symlink_to(PROGRAM)
+    (folder / "target/debug/examples").mkdir(parents=True)
+    (folder / "target/debug/examples/rollcall").symlink_to(PROGRAM)
     running, path = [], os.environ["PATH"]
 
     def begin(line):
-        words = shlex.split(line.replace("cargo run --profile quick --", "target/quick/rollcall"))
+        words = shlex.split(line.replace("cargo run --example rollcall --", "target/debug/examples/rollcall"))
         log = folder / f"{len(running)}.log"
         process = subprocess.Popen(["stdbuf", "-oL", *words], cwd=folder, stdout=log.open("w"), stderr=subprocess.STDOUT)
         running.append((process, log))
@@ -65,7 +65,7 @@ def follow(folder):
                 else:
                     until("the device is subscribed", is_subscribed)
                 continue
-            environment = {**os.environ, "PATH": f"{folder}/target/quick:{path}"}
+            environment = {**os.environ, "PATH": f"{folder}/target/debug/examples:{path}"}
             ran = subprocess.run(["bash", "-euo", "pipefail", "-c", block], cwd=folder, env=environment, capture_output=True, text=True, timeout=60)
             print(ran.stdout)
             assert ran.returncode == 0, f"{block}\n{ran.stdout}\n{ran.stderr}"

@@ -11,7 +11,7 @@
 //! - [`clauses`]: the statements of the MQTT specifications, and the tests that cover them
 //! - [`external`], [`receiver`]: third-party programs, and a fake webhook endpoint
 //! - [`browser`]: scripts that drive the live page in Chromium
-//! - [`forwarding`]: Kafka, PostgreSQL, and numbered messages for them
+//! - [`forwarding`]: the API of sinks, and numbered messages for them
 //! - [`backlog`]: large queues for offline sessions
 //! - [`mod@bench`]: Rollcall and other brokers under benchmark
 //! - [`samples`], [`prometheus`], [`alertmanager`]: a node's metrics, and the servers that scrape them and send alerts

@@ -59,10 +59,6 @@ pub struct SendAttempt {
     /// How many times the first record has been sent before.
     pub earlier_attempts: u32,
     /// The time limit for this attempt (`sinks.timeout`).
-    #[cfg_attr(
-        not(any(feature = "kafka", feature = "postgres")),
-        expect(dead_code, reason = "only Kafka and PostgreSQL read it")
-    )]
     pub timeout: Duration,
 }
 
@@ -83,7 +79,6 @@ impl BatchLimits {
         BatchLimits { max_concurrent: 1, max_records: MAX_ORDERED_BATCH, linger: Duration::ZERO };
 
     /// Like [`Self::ORDERED`] with a short linger, for stores where each request has a high fixed cost.
-    #[cfg(any(feature = "kafka", feature = "postgres"))]
     pub const ORDERED_WITH_LINGER: BatchLimits = BatchLimits { linger: Duration::from_millis(5), ..Self::ORDERED };
 }
 

@@ -1,21 +1,20 @@
-//! Kafka sinks and sources, built on librdkafka.
+//! The parts of Kafka sinks and sources that need no client library.
 //!
-//! - `brokers`: client settings; `check`: tests them; `token`: OAuth tokens; `ffi`: calls that the Rust wrapper lacks
-//! - `producer`: sends a sink's records to Kafka
-//! - `fetcher`: reads a source's records; `consumer` queues them, and `publisher` publishes them as MQTT messages
+//! - `client`: the interface to the library; `msk`: signs requests for Amazon MSK
+//! - `consumer` queues a source's records, and `publisher` publishes them as MQTT messages
 
-mod brokers;
-mod check;
+mod client;
 mod consumer;
 mod error;
-mod fetcher;
-mod ffi;
-mod producer;
+mod msk;
 mod publisher;
-mod token;
 
-pub use consumer::KafkaBacklog;
-pub use error::KafkaDefinitionError;
-pub use fetcher::SourceTopics;
-pub use producer::KafkaDestination;
-pub use publisher::KafkaSourcePublisher;
+pub(crate) use client::linked_client;
+pub use client::{
+    FetchContext, FetchedBatch, KafkaClient, KafkaReader, PartitionCursor, PartitionCursors, SharedOffsets,
+};
+pub(crate) use consumer::KafkaBacklog;
+pub use error::{InvalidKafkaTopic, KafkaDefinitionError, KafkaRecordError, MAX_TOPIC_CHARS, describe_unusable_topic};
+pub use msk::{presigned_msk_url, region_in};
+pub(crate) use publisher::KafkaSourcePublisher;
+pub use publisher::{KAFKA_TOPIC_PROPERTY, originates_from_topic};

@@ -14,7 +14,7 @@
 //! - `log`: the backlog of events; `inbox`: the backlog of messages, whose session is in `messages`. Both produce a
 //!   `record`
 //! - `destination`: the trait of `webhook` (with its `permission`), `topic`, `file`, `kafka`, `postgres` and `bridge`;
-//!   `tls` serves the last three
+//!   `tls` serves the last three. The Kafka client is the crate `rollcall-kafka`
 //! - `pull`: serves consumers that fetch events
 //! - `format`, with `cloudevents`, `eventgrid` and `message_event`: encodes records; `template`: renders topics, keys
 //!   and columns
@@ -24,20 +24,19 @@ pub mod cipher;
 pub mod cloudevents;
 pub mod config_sync;
 pub mod definition;
-mod destination;
+pub mod destination;
 mod entry;
 mod eventgrid;
 mod file;
-mod format;
+pub mod format;
 mod inbox;
 pub mod journal;
-#[cfg(feature = "kafka")]
-mod kafka;
+pub mod kafka;
 mod log;
 mod manager;
 mod message_event;
 pub mod messages;
-mod outcome;
+pub mod outcome;
 pub mod permission;
 pub mod placement;
 #[cfg(feature = "postgres")]
@@ -45,12 +44,11 @@ mod postgres;
 pub mod progress;
 pub mod pull;
 mod queue;
-mod record;
+pub mod record;
 mod secret;
 mod setup;
-#[cfg(any(feature = "kafka", feature = "postgres"))]
-mod template;
-mod tls;
+pub mod template;
+pub mod tls;
 mod topic;
 mod webhook;
 mod worker;

@@ -66,7 +66,6 @@ const DETAILS_SEPARATOR: &str = "; details: ";
 
 /// Joins an error's summary with `details` that may quote a message's topic or payload, so that they can be stripped
 /// later.
-#[cfg(any(feature = "kafka", feature = "postgres"))]
 pub fn with_sensitive_details(summary: &str, details: &str) -> String {
     format!("{summary}{DETAILS_SEPARATOR}{details}")
 }

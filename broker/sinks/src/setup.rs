@@ -22,8 +22,7 @@ use super::file::FileDestination;
 use super::format::RecordFormatter;
 use super::inbox::InboxBacklog;
 use super::journal::SinkJournal;
-#[cfg(feature = "kafka")]
-use super::kafka::{KafkaBacklog, KafkaDefinitionError, KafkaDestination, KafkaSourcePublisher, SourceTopics};
+use super::kafka::{self, KafkaBacklog, KafkaDefinitionError, KafkaReader, KafkaSourcePublisher};
 use super::log::EventLogBacklog;
 use super::messages;
 use super::outcome::{SendOutcome, SharedIngressStatus};
@@ -46,7 +45,6 @@ pub enum InvalidSinkError {
     Definition(#[from] SinkDefinitionError),
     #[error(transparent)]
     Bridge(#[from] BridgeDefinitionError),
-    #[cfg(feature = "kafka")]
     #[error(transparent)]
     Kafka(#[from] KafkaDefinitionError),
     #[cfg(feature = "postgres")]
@@ -98,9 +96,8 @@ pub enum PreparedSink {
     /// A sink that pushes events or messages to a destination.
     Send(SendTarget),
     Bridge(Box<RemoteBroker>),
-    /// A Kafka source: the topics to read, and the destination that publishes their records.
-    #[cfg(feature = "kafka")]
-    KafkaSource(Box<SourceTopics>, SendTarget),
+    /// A Kafka source: the reader of its topics, and the destination that publishes their records.
+    KafkaSource(Box<dyn KafkaReader>, SendTarget),
     /// A pull sink, which needs no worker.
     Pull,
 }
@@ -156,6 +153,7 @@ impl SinkFactory {
         let format = self.formatter(sink);
         let router = self.router.clone();
         let config = &self.config;
+        let kafka_client = kafka::linked_client().ok_or(InvalidSinkError::MissingFeature("kafka"));
         Ok(match sink.r#type {
             SinkKind::Webhook => {
                 let webhook = Arc::new(WebhookDestination::new(name, format, &self.origin, config.timeout));
@@ -174,18 +172,15 @@ impl SinkFactory {
             }
             SinkKind::Bridge => PreparedSink::Bridge(RemoteBroker::new(name, sink, self.cluster_id())?.into()),
             SinkKind::Pull => PreparedSink::Pull,
-            #[cfg(feature = "kafka")]
-            SinkKind::Kafka => PreparedSink::Send(SendTarget::new(KafkaDestination::new(format)?)),
-            #[cfg(feature = "kafka")]
+            SinkKind::Kafka => {
+                PreparedSink::Send(SendTarget { destination: kafka_client?.destination(format)?, validator: None })
+            }
             SinkKind::KafkaSource => {
+                let kafka_client = kafka_client?;
                 let publisher =
                     KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
                 let default_group = format!("rollcall-{}-{name}", self.origin);
-                PreparedSink::KafkaSource(SourceTopics::new(sink, default_group)?.into(), SendTarget::new(publisher))
-            }
-            #[cfg(not(feature = "kafka"))]
-            SinkKind::Kafka | SinkKind::KafkaSource => {
-                return Err(InvalidSinkError::MissingFeature("kafka"));
+                PreparedSink::KafkaSource(kafka_client.reader(sink, default_group)?, SendTarget::new(publisher))
             }
             #[cfg(feature = "postgres")]
             SinkKind::Postgres => PreparedSink::Send(SendTarget::new(PostgresDestination::new(sink)?)),
@@ -222,10 +217,9 @@ impl SinkFactory {
         let open = || messages::open_session(&self.cluster, &self.router, self.limits, name, sink);
         let (session, reader, destination, ingress) = match prepared {
             PreparedSink::Pull => return Ok(()),
-            #[cfg(feature = "kafka")]
-            PreparedSink::KafkaSource(topics, destination) => {
+            PreparedSink::KafkaSource(reader, destination) => {
                 let mut queue = self.new_queue(sink, Seq(0));
-                let consumer = KafkaBacklog::start(*topics, format, ingress.clone(), &mut queue, &journal);
+                let consumer = KafkaBacklog::start(reader, format, ingress.clone(), &mut queue, &journal);
                 return self.new_worker(consumer, queue, journal, destination, Some(ingress)).run(stop).await;
             }
             PreparedSink::Send(destination) if sink.receives_events() => {
@@ -268,9 +262,8 @@ impl SinkFactory {
         let limit = self.config.timeout;
         let outcome = match self.prepare(name, sink)? {
             PreparedSink::Pull => return Err(SinkTestError::PullSink),
-            #[cfg(feature = "kafka")]
-            PreparedSink::KafkaSource(topics, _) => {
-                return with_timeout(limit, topics.check_reachable()).await.map_err(SinkTestError::NotDelivered);
+            PreparedSink::KafkaSource(reader, _) => {
+                return with_timeout(limit, reader.check_reachable()).await.map_err(SinkTestError::NotDelivered);
             }
             PreparedSink::Bridge(remote) => {
                 let testing = BridgeDestination::test(*remote, record);
@@ -292,9 +285,8 @@ impl SinkFactory {
         match prepared {
             PreparedSink::Send(target) => target.destination.check(limit).await,
             PreparedSink::Bridge(remote) => with_timeout(limit, remote.check_connection()).await,
-            #[cfg(feature = "kafka")]
-            PreparedSink::KafkaSource(topics, _) => {
-                with_timeout(limit, topics.check_reachable()).await?;
+            PreparedSink::KafkaSource(reader, _) => {
+                with_timeout(limit, reader.check_reachable()).await?;
                 Ok("connected to Kafka, and found all topics".to_owned())
             }
             PreparedSink::Pull => Ok(NOTHING_TO_CONNECT_TO.to_owned()),

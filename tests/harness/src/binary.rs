@@ -6,15 +6,14 @@ use std::sync::OnceLock;
 
 use crate::repository::workspace_root;
 
-/// A small test target of this crate. Selecting any test target makes cargo enable the features of dev-dependencies.
-const SMALL_TEST_TARGET: &str = "node_process";
 /// Prefixes of the variables that cargo sets for the program that it runs.
 const CARGO_RUN_VARIABLES: [&str; 4] = ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_BIN_", "OUT_DIR"];
 
 /// Returns the path of the `rollcall` binary.
 ///
 /// This is `ROLLCALL_BIN` if it is set. Otherwise it is the workspace's binary in the profile of the running program,
-/// and the first call lets cargo bring it up to date. After `cargo test` at the root, that compiles nothing.
+/// and the first call lets cargo bring it up to date. Tests get the build without Kafka (`broker/lite`), so after
+/// `cargo test` at the root, that compiles nothing.
 pub fn rollcall_binary() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| match std::env::var_os("ROLLCALL_BIN") {
@@ -55,21 +54,22 @@ fn build(workspace: &Path, executable_dir: &Path) -> PathBuf {
     let target_dir = profile_dir.parent().expect("a profile directory is in the target directory");
 
     let mut command = cargo(workspace);
-    command.args(["build", "--quiet", "--bin", "rollcall", "--target-dir"]).arg(target_dir);
+    command.args(["build", "--quiet", "--target-dir"]).arg(target_dir);
     if let Some(profile) = profile_dir.file_name().filter(|name| *name != "debug") {
         command.arg("--profile").arg(profile);
     }
-    if is_deps_dir(executable_dir) {
-        // Resolves the same features as `cargo test` at the root, so that its build is reused.
-        command.args(["--workspace", "--test", SMALL_TEST_TARGET]);
+    let binary = if is_deps_dir(executable_dir) {
+        command.args(["--example", "rollcall"]);
+        profile_dir.join("examples/rollcall")
     } else {
         // Benchmarks measure the binary as it is released.
         command.args(["--package", "rollcall"]);
-    }
+        profile_dir.join("rollcall")
+    };
 
     let output = command.output().expect("failed to run cargo");
     assert!(output.status.success(), "failed to build rollcall:\n{}", String::from_utf8_lossy(&output.stderr));
-    profile_dir.join("rollcall")
+    binary
 }
 
 fn cargo(workspace: &Path) -> Command {
@@ -106,10 +106,10 @@ mod tests {
         package("shared", "[features]\nextra = []");
         write(root, "shared/src/lib.rs", "pub const VERSION: u8 = 1;");
         package("rollcall", "[dependencies]\nshared.path = '../shared'");
-        write(root, "rollcall/src/main.rs", r#"fn main() { print!("{}", shared::VERSION) }"#);
-        write(root, "rollcall/tests/binary.rs", "");
+        write(root, "rollcall/examples/rollcall.rs", r#"fn main() { print!("{}", shared::VERSION) }"#);
+        write(root, "rollcall/src/lib.rs", "");
         package("harness", "[dev-dependencies]\nshared = { path = '../shared', features = ['extra'] }");
-        write(root, &format!("harness/tests/{SMALL_TEST_TARGET}.rs"), "");
+        write(root, "harness/src/lib.rs", "");
     }
 
     #[test]
@@ -130,10 +130,5 @@ mod tests {
         write(root, "shared/src/lib.rs", "pub const VERSION: u8 = 2;");
         let binary = build(root, &deps);
         assert_eq!(Command::new(&binary).output().unwrap().stdout, b"2");
-    }
-
-    #[test]
-    fn small_test_target_exists() {
-        assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/{SMALL_TEST_TARGET}.rs")).exists());
     }
 }

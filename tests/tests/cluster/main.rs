@@ -23,6 +23,7 @@ mod disconnect_reasons;
 mod disconnects;
 mod disk_faults;
 mod dry_run;
+mod embedding;
 mod event_log;
 mod event_subscriptions;
 mod event_times;

@@ -4,10 +4,9 @@ use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
 use rollcall_tests::access::put;
 use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::external::command;
 use rollcall_tests::receiver::WebhookReceiver;
-use rollcall_tests::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;
@@ -44,17 +43,7 @@ async fn secrets_in_urls_are_redacted_in_all_outputs() {
     let jwks = format!("access.jwt.jwks={url}");
     let cluster = PROFILE.start_with(1, &[&jwks, &format!("node.secrets_key={}", "k".repeat(32))]).await;
     let node = &cluster.nodes[0];
-    let sink = json!({
-        "type": "kafka", "url": "kafka://127.0.0.1:1", "topic": "t", "sasl": "oauthbearer", "username": "u", "secret": "s",
-        "token_url": url,
-    });
-    assert_eq!(put(&cluster, "sinks/kafka", sink).await, StatusCode::CREATED);
     RawClient::connect(node.mqtt(), &ClientOptions::v5("client")).await;
-    until("the sink has failed", HANG_TIMEOUT, || async {
-        let sink = node.api().get("sinks/kafka").await?;
-        if sink["last_error"].is_string() { Ok(()) } else { Err(sink.to_string()) }
-    })
-    .await;
     for path in ["sinks", "cluster", "nodes/node-0/configuration", "nodes/node-0/log", "backup"] {
         let response =
             node.api().request(Method::GET, &format!("/api/v1/{path}"), None).await.expect("HTTP request failed");

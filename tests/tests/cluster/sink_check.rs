@@ -32,7 +32,6 @@ async fn every_type_of_sink_is_checked_and_nothing_is_saved_or_delivered() {
         (json!({ "type": "file" }), true, "checked.ndjson"),
         (json!({ "type": "topic", "topic": "presence" }), true, "valid"),
         (json!({ "type": "pull", "secret": "hidden" }), true, "valid"),
-        (json!({ "type": "kafka", "url": format!("kafka://{closed}"), "topic": "a" }), false, "refused"),
         (json!({ "type": "postgres", "url": format!("postgres://a@{closed}/b"), "table": "c" }), false, "refused"),
         (json!({ "type": "bridge", "url": format!("mqtt://{closed}"), "topics": ["# out 1"] }), false, "refused"),
     ] {

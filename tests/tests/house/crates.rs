@@ -28,6 +28,10 @@ fn run_cargo(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("invalid UTF-8")
 }
 
+fn metadata() -> Value {
+    serde_json::from_str(&run_cargo(&["metadata", "--no-deps", "--format-version", "1"])).expect("invalid JSON")
+}
+
 /// Returns the names of all packages that a build of `package` alone links.
 fn transitive_dependencies(package: &str, flags: &[&str]) -> BTreeSet<String> {
     let tree = run_cargo(&[&["tree", "--package", package, "--edges", "normal", "--prefix", "none"], flags].concat());
@@ -59,9 +63,39 @@ fn optional_dependencies_come_only_with_default_features() {
 }
 
 #[test]
-fn cargo_test_covers_every_crate() {
-    let metadata: Value =
-        serde_json::from_str(&run_cargo(&["metadata", "--no-deps", "--format-version", "1"])).unwrap();
-    let ids = |key: &str| metadata[key].as_array().unwrap().iter().map(Value::to_string).collect::<BTreeSet<_>>();
-    assert_eq!(ids("workspace_members"), ids("workspace_default_members"));
+fn cargo_test_covers_every_crate_except_kafka_and_the_tools() {
+    let metadata = metadata();
+    let default_members = metadata["workspace_default_members"].as_array().unwrap();
+    let others =
+        metadata["packages"].as_array().unwrap().iter().filter(|package| !default_members.contains(&package["id"]));
+    let names: BTreeSet<_> = others.map(|package| package["name"].as_str().unwrap()).collect();
+    assert_eq!(names, BTreeSet::from(["rollcall-forwarding-tests", "rollcall-kafka", "rollcall-tools"]));
+}
+
+#[test]
+fn cargo_test_does_not_compile_openssl() {
+    let metadata = metadata();
+    let default_members = metadata["workspace_default_members"].as_array().unwrap();
+    let is_built =
+        |target: &Value| target["test"] == true || target["doctest"] == true || target["kind"][0] == "example";
+    let mut arguments = vec!["tree", "--edges", "normal,build,dev", "--prefix", "none"];
+    for package in metadata["packages"].as_array().unwrap() {
+        if default_members.contains(&package["id"]) && package["targets"].as_array().unwrap().iter().any(is_built) {
+            arguments.extend(["--package", package["name"].as_str().unwrap()]);
+        }
+    }
+    let tree = run_cargo(&arguments);
+    assert!(tree.contains("rollcall-sinks") && !tree.contains("openssl-sys") && !tree.contains("rdkafka"), "{tree}");
+}
+
+/// `cargo xtask` builds with `--workspace`. If that enabled another feature, a dependency would be compiled twice.
+#[test]
+fn crates_outside_cargo_test_enable_no_further_features() {
+    let features = |flags: &[&str]| -> BTreeSet<String> {
+        let tree = run_cargo(&[&["tree", "--prefix", "none", "--format", "{p} {f}"], flags].concat());
+        tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let of_workspace = features(&["--workspace"]);
+    let changed: Vec<_> = features(&[]).into_iter().filter(|package| !of_workspace.contains(package)).collect();
+    assert!(changed.is_empty(), "{changed:?}");
 }

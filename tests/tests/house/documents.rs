@@ -171,9 +171,9 @@ fn command_error(command: &[String]) -> Option<String> {
         ("target/release/rollcall-chaos" | "target/debug/rollcall-chaos", _) => chaos_error(command.get(1).cloned()),
         ("cargo", Some("run")) => match (value_of("-p").map(String::as_str), value_of("--bin")) {
             (Some("rollcall-chaos"), _) => chaos_error(trailing_arguments().next()),
-            (Some("rollcall-tests"), Some(bin)) => {
-                let file = missing_path_error(format!("tests/src/bin/{bin}.rs"));
-                file.and_then(|_| missing_path_error(format!("tests/src/bin/{bin}/main.rs")))
+            (Some("rollcall-tools"), None) => {
+                let tool = trailing_arguments().next().unwrap_or_default().replace('-', "_");
+                missing_path_error(format!("tests/tools/src/{tool}.rs"))
             }
             (None, None) => rollcall_error(&mut trailing_arguments()),
             other => Some(format!("{other:?}")),

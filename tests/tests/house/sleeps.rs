@@ -38,7 +38,9 @@ fn count_sleeps(text: &str) -> usize {
 fn integration_tests_sleep_only_where_time_is_an_input() {
     let mut found = BTreeMap::new();
     for path in rust_files() {
-        let Ok(name) = path.strip_prefix("tests/tests") else { continue };
+        let Ok(name) = path.strip_prefix("tests/tests").or_else(|_| path.strip_prefix("tests/forwarding/tests")) else {
+            continue;
+        };
         let count = count_sleeps(&read_source(&path));
         if count > 0 {
             found.insert(name.to_owned(), count);

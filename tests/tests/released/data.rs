@@ -23,13 +23,19 @@ const WEBHOOK_PORT: u16 = 21_999;
 /// Fields of sinks that change with every attempt to deliver.
 const VOLATILE_FIELDS: [&str; 5] = ["position", "lag_seconds", "waiting", "dead_letters", "last_error"];
 
+/// Counts the records that a sink has not delivered. Each failed attempt may move some from one field to the next.
+fn undelivered_records(sink: &Value) -> u64 {
+    ["lag", "waiting", "dead_letters"].iter().filter_map(|field| sink[field].as_u64()).sum()
+}
+
 /// Returns whether `new` has every field of `old` with the same value, and every item of its lists.
 fn is_superset(new: &Value, old: &Value) -> bool {
     match (new, old) {
-        (Value::Object(_), Value::Object(fields)) => {
+        (Value::Object(_), old_item @ Value::Object(fields)) => {
             fields.iter().all(|(name, old)| match (name.as_str(), new[name].as_u64().zip(old.as_u64())) {
                 // A session's date is computed from log time at each request, so it may shift a little.
                 ("disconnected_at", Some((new, old))) => new.abs_diff(old) < 1_000,
+                ("lag", Some(_)) => undelivered_records(new) >= undelivered_records(old_item),
                 (name, _) => VOLATILE_FIELDS.contains(&name) || is_superset(&new[name], old),
             })
         }

@@ -1,7 +1,8 @@
 //! Compiles what the steps need, in stages, so that some steps can run while the rest compiles.
 //!
 //! Cargo unifies features over the selected packages and targets. A call with another selection than `cargo test`
-//! would compile many dependencies a second time, so every call selects the workspace and its dev-dependencies.
+//! would compile many dependencies a second time, so every call selects all default members and a test or an example,
+//! which brings in the dev-dependencies.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,47 +13,55 @@ use serde_json::Value;
 use crate::error::Result;
 use crate::process::{JobLog, nice_command};
 
-/// The cargo arguments that select every crate except this one, which is already running.
-const PACKAGES: [&str; 4] = ["--locked", "--workspace", "--exclude", "xtask"];
-const TOOLS_FEATURE: &str = "--features=rollcall-tests/tools";
+/// Selects the broker without Kafka. Being an example, it enables the features of the dev-dependencies.
+const LITE_BROKER: [&str; 2] = ["--example", "rollcall"];
 
 /// A cargo build profile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BuildProfile {
     Dev,
+    /// The profile `bench`, in which the broker is the same as in `release`.
     Release,
 }
 
 /// Something that cargo must build before a step starts. The variants are in build order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BuildTarget {
-    /// The `rollcall` binary.
+    /// The broker. In the dev profile, it has no Kafka client (`broker/lite`).
     Broker(BuildProfile),
     /// The `rollcall-chaos` binary.
     Chaos(BuildProfile),
-    /// An integration test, by name.
+    /// An integration test of `rollcall-tests`, by name.
     Test(&'static str),
-    /// A program in `tests/src/bin`.
-    Tool(&'static str, BuildProfile),
+    /// The `rollcall-tools` binary.
+    Tools(BuildProfile),
     /// The unit tests of all libraries.
     UnitTests(BuildProfile),
     /// Everything that `cargo test` runs.
     DefaultTests,
-    /// Every target, including those that `cargo test` leaves out.
+    /// Every other target that has no Kafka client.
     Everything,
+    /// The broker with all features.
+    FullBroker(BuildProfile),
+    /// The tests and the benchmark of `rollcall-forwarding-tests`.
+    Forwarding(BuildProfile),
 }
 
 impl BuildTarget {
     fn stage_name(self) -> &'static str {
+        use BuildProfile::{Dev, Release};
         match self {
-            Self::Broker(BuildProfile::Dev) | Self::Chaos(BuildProfile::Dev) => "build/programs",
-            Self::Broker(BuildProfile::Release) | Self::Chaos(BuildProfile::Release) => "build/release-programs",
-            Self::Test(_) => "build/suites",
-            Self::Tool(_, BuildProfile::Dev) => "build/tools",
-            Self::Tool(_, BuildProfile::Release) => "build/release-tools",
-            Self::UnitTests(BuildProfile::Dev) | Self::DefaultTests => "build/tests",
-            Self::UnitTests(BuildProfile::Release) => "build/release-tests",
+            Self::Broker(Dev) | Self::Chaos(Dev) => "build/programs",
+            Self::Test(_) | Self::Tools(Dev) => "build/suites",
+            Self::UnitTests(Dev) | Self::DefaultTests => "build/tests",
             Self::Everything => "build/rest",
+            Self::FullBroker(Dev) | Self::Forwarding(Dev) => "build/kafka",
+            Self::Broker(Release)
+            | Self::FullBroker(Release)
+            | Self::Chaos(Release)
+            | Self::Tools(Release)
+            | Self::Forwarding(Release) => "build/release",
+            Self::UnitTests(Release) => "build/release-tests",
         }
     }
 }
@@ -80,51 +89,61 @@ impl BuildStage {
 
     /// The arguments of each cargo call.
     fn invocations(&self) -> Vec<Vec<&'static str>> {
-        let mut arguments = Vec::new();
+        // A set, because cargo rejects a repeated flag.
+        let mut arguments = BTreeSet::new();
         for &target in &self.targets {
             match target {
-                BuildTarget::Broker(profile) => arguments.extend(binary_arguments("rollcall", profile)),
+                BuildTarget::Broker(BuildProfile::Dev) => arguments.extend([LITE_BROKER.to_vec()]),
+                BuildTarget::Broker(profile) | BuildTarget::FullBroker(profile) => {
+                    arguments.extend(binary_arguments("rollcall", profile))
+                }
                 BuildTarget::Chaos(profile) => arguments.extend(binary_arguments("rollcall-chaos", profile)),
-                BuildTarget::Test(name) => arguments.push(vec!["--test", name]),
-                BuildTarget::Tool(name, profile) => {
-                    arguments.push(vec![TOOLS_FEATURE]);
-                    arguments.extend(binary_arguments(name, profile));
+                BuildTarget::Tools(profile) => arguments.extend(binary_arguments("rollcall-tools", profile)),
+                BuildTarget::Test(name) => arguments.extend([vec!["--test", name]]),
+                BuildTarget::Forwarding(profile) => {
+                    arguments.extend(binary_arguments("forwarding_cost", profile));
+                    arguments.extend((profile == BuildProfile::Dev).then(|| vec!["--test", "forwarding"]));
                 }
                 BuildTarget::UnitTests(_) if self.targets.contains(&BuildTarget::DefaultTests) => {}
                 BuildTarget::UnitTests(BuildProfile::Dev) => return vec![vec!["test", "--no-run", "--lib"]],
                 BuildTarget::UnitTests(BuildProfile::Release) => {
-                    return vec![vec!["test", "--no-run", "--lib", "--release"]];
+                    return vec![vec!["test", "--no-run", "--lib", "--profile=bench"]];
                 }
                 BuildTarget::DefaultTests => return vec![vec!["test", "--no-run"]],
-                // Separate calls: `--tests` makes cargo ignore `--test`, which selects the targets with `test = false`, and the
-                // feature would recompile every integration test.
+                // A pattern also selects the targets with `test = false`. `--workspace` would add the Kafka tests to it.
                 BuildTarget::Everything => {
                     return vec![
-                        vec!["build", "--tests"],
+                        vec!["test", "--no-run"],
                         vec!["build", "--test", "*", "--bench", "*", "--examples"],
-                        vec!["build", "--bins", "--examples", TOOLS_FEATURE],
+                        vec![
+                            "build",
+                            "--workspace",
+                            "--bin",
+                            "rollcall-chaos",
+                            "--bin",
+                            "rollcall-tools",
+                            "--examples",
+                        ],
                     ];
                 }
             }
         }
-        // Cargo rejects a repeated flag.
-        let arguments: BTreeSet<_> = arguments.into_iter().collect();
-        vec![std::iter::once("build").chain(arguments.into_iter().flatten()).collect()]
+        vec![["build", "--workspace"].into_iter().chain(arguments.into_iter().flatten()).collect()]
     }
 }
 
 fn binary_arguments(name: &'static str, profile: BuildProfile) -> [Vec<&'static str>; 2] {
-    let profile_flag = match profile {
-        // Selecting examples enables the features of the dev-dependencies, as in `cargo test`.
-        BuildProfile::Dev => "--examples",
-        BuildProfile::Release => "--release",
+    let profile_flags = match profile {
+        BuildProfile::Dev => LITE_BROKER.to_vec(),
+        BuildProfile::Release => vec!["--profile=bench"],
     };
-    [vec!["--bin", name], vec![profile_flag]]
+    [vec!["--bin", name], profile_flags]
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExecutableKind {
     Binary,
+    Example,
     IntegrationTest,
     UnitTests,
 }
@@ -144,6 +163,7 @@ impl Executable {
         let is_test = message["profile"]["test"].as_bool()?;
         let kind = match message["target"]["kind"][0].as_str()? {
             "bin" if !is_test => ExecutableKind::Binary,
+            "example" => ExecutableKind::Example,
             "test" => ExecutableKind::IntegrationTest,
             "lib" => ExecutableKind::UnitTests,
             _ => return None,
@@ -180,9 +200,10 @@ impl Cargo<'_> {
     pub fn build(self, stage: &BuildStage, niceness: u8, log: &JobLog) -> Result<Vec<Executable>> {
         let mut executables = Vec::new();
         for arguments in stage.invocations() {
-            let profile = if arguments.contains(&"--release") { BuildProfile::Release } else { BuildProfile::Dev };
+            let profile =
+                if arguments.contains(&"--profile=bench") { BuildProfile::Release } else { BuildProfile::Dev };
             let mut cargo = self.command(niceness);
-            cargo.args(arguments).args(PACKAGES).arg("--message-format=json-render-diagnostics");
+            cargo.args(arguments).args(["--locked", "--message-format=json-render-diagnostics"]);
             for line in log.capture(&mut cargo)?.lines().filter(|line| line.starts_with('{')) {
                 executables.extend(Executable::from_message(&serde_json::from_str(line)?, profile));
             }
@@ -201,25 +222,30 @@ mod tests {
     }
 
     #[test]
-    fn programs_are_built_first_and_in_one_call() {
+    fn programs_are_built_first_and_kafka_last() {
         let targets = [
             BuildTarget::DefaultTests,
             BuildTarget::UnitTests(BuildProfile::Dev),
+            BuildTarget::FullBroker(BuildProfile::Dev),
             BuildTarget::Test("alerts"),
             BuildTarget::Chaos(BuildProfile::Dev),
             BuildTarget::Broker(BuildProfile::Dev),
         ];
-        let expected = ["build --bin rollcall --bin rollcall-chaos --examples", "build --test alerts", "test --no-run"];
+        let expected = [
+            "build --workspace --bin rollcall-chaos --example rollcall",
+            "build --workspace --test alerts",
+            "test --no-run",
+            "build --workspace --bin rollcall --example rollcall",
+        ];
         assert_eq!(invocations(&targets), expected);
     }
 
     #[test]
     fn profiles_are_built_separately() {
-        let targets =
-            [BuildTarget::Tool("budget", BuildProfile::Dev), BuildTarget::Tool("fuzz", BuildProfile::Release)];
+        let targets = [BuildTarget::Tools(BuildProfile::Dev), BuildTarget::Tools(BuildProfile::Release)];
         let expected = [
-            "build --bin budget --examples --features=rollcall-tests/tools",
-            "build --bin fuzz --features=rollcall-tests/tools --release",
+            "build --workspace --bin rollcall-tools --example rollcall",
+            "build --workspace --bin rollcall-tools --profile=bench",
         ];
         assert_eq!(invocations(&targets), expected);
     }

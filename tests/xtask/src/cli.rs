@@ -6,11 +6,13 @@ use crate::suites::SUITES;
 
 const USAGE: &str = "\
 Runs the lints and the test suites that need more than Rust. A suite installs what it needs, with
-sudo if necessary. If it cannot, it fails: nothing is skipped.
+sudo if necessary. If it cannot, it fails.
 
 Usage: cargo xtask [OPTIONS] <SUITE | SUITE/STEP | ci>... [-- ARGUMENTS]
 
 Options:
+  --all          With `ci`: run every suite, whatever has changed
+  --base COMMIT  With `ci`: look for changes since this commit, instead of the upstream branch
   --long         Run the long form: full size, speed limits, a release build, one step at a time
   --serial       Run one step at a time, after everything is compiled
   --list         Print the selected steps without running them
@@ -19,7 +21,8 @@ Options:
   -- ARGUMENTS   Pass these to the program of the selected step, for example a test filter
 
 Environment:
-  ROLLCALL_BIN   Test this broker binary instead of building one
+  ROLLCALL_BIN       Test this broker binary instead of building one
+  ROLLCALL_RELEASED  The interfaces and data directories of earlier releases, for `upgrade/released`
 
 Each step writes its output to target/xtask/logs/. The log of a failed step is printed in full.
 
@@ -40,6 +43,10 @@ pub struct XtaskOptions {
     pub action: CliAction,
     pub form: SuiteForm,
     pub serial: bool,
+    /// Whether `ci` runs every suite, whatever has changed.
+    pub all: bool,
+    /// The commit since which `ci` looks for changes.
+    pub base: Option<String>,
     pub upgrade_from: Option<String>,
     /// Suites, steps (`suite/step`) or `ci`.
     pub selectors: Vec<String>,
@@ -56,6 +63,8 @@ impl XtaskOptions {
                 "--list" => options.action = CliAction::List,
                 "--long" => options.form = SuiteForm::Long,
                 "--serial" => options.serial = true,
+                "--all" => options.all = true,
+                "--base" => options.base = Some(arguments.next().ok_or(UsageError::MissingValue("--base"))?),
                 "--from" => options.upgrade_from = Some(arguments.next().ok_or(UsageError::MissingValue("--from"))?),
                 "--" => options.step_arguments.extend(arguments.by_ref()),
                 option if option.starts_with('-') => return Err(UsageError::UnknownOption(argument)),
@@ -74,7 +83,7 @@ pub fn help() -> String {
     for suite in SUITES {
         help += &format!("  {:<12}{}\n  {:<12}--long: {}\n", suite.name, suite.about, "", suite.about_long);
     }
-    help + "  ci          Every suite except benchmarks\n"
+    help + "  ci          The suites that .ci/tiers.toml selects for the changed files; never benchmarks\n"
 }
 
 #[cfg(test)]

@@ -78,13 +78,30 @@ impl StepContext<'_> {
         self.run(command.args(&self.options.step_arguments))
     }
 
-    /// The broker binary under test. The step must list [`BuildTarget::Broker`].
+    /// The broker binary under test. The step must list [`BuildTarget::Broker`] or [`BuildTarget::FullBroker`].
     pub fn broker(&self) -> Result<PathBuf> {
         if let Some(path) = broker_override() {
             return path.canonicalize().with_path(&path);
         }
-        let is_release = self.step.targets.contains(&BuildTarget::Broker(BuildProfile::Release));
-        self.binary("rollcall", if is_release { BuildProfile::Release } else { BuildProfile::Dev })
+        match self
+            .step
+            .targets
+            .iter()
+            .find(|target| matches!(target, BuildTarget::Broker(_) | BuildTarget::FullBroker(_)))
+        {
+            Some(BuildTarget::Broker(BuildProfile::Dev)) => {
+                Ok(self.executable("rollcall", ExecutableKind::Example, BuildProfile::Dev)?.path.clone())
+            }
+            Some(BuildTarget::Broker(profile) | BuildTarget::FullBroker(profile)) => self.binary("rollcall", *profile),
+            _ => Err(Error::MissingExecutable("rollcall".to_owned())),
+        }
+    }
+
+    /// Creates the command for a subcommand of `rollcall-tools`. The step must list [`BuildTarget::Tools`].
+    pub fn tool(&self, name: &str, profile: BuildProfile) -> Result<Command> {
+        let mut command = self.command(self.binary("rollcall-tools", profile)?);
+        command.arg(name);
+        Ok(command)
     }
 
     pub fn binary(&self, name: &str, profile: BuildProfile) -> Result<PathBuf> {

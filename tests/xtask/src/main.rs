@@ -1,7 +1,8 @@
 //! Runs the lints and the test suites that need more than Rust.
 //!
-//! A suite (`suites/`) is a list of steps (`step.rs`). The scheduler (`scheduler.rs`) installs (`install.rs`) and
-//! compiles (`cargo.rs`) what the selected steps need, and starts each step as soon as it can.
+//! A suite (`suites/`) is a list of steps (`step.rs`). `ci` selects them by the changed files (`tiers.rs`). The scheduler
+//! (`scheduler.rs`) installs (`install.rs`) and compiles (`cargo.rs`) what the selected steps need, and starts each step
+//! as soon as it can.
 
 mod cargo;
 mod cli;
@@ -13,12 +14,14 @@ mod report;
 mod scheduler;
 mod step;
 mod suites;
+mod tiers;
 mod workspace;
 
 use std::process::ExitCode;
 
 use crate::cli::{CliAction, XtaskOptions};
 use crate::error::Error;
+use crate::tiers::{CiScope, TierTable};
 use crate::workspace::Workspace;
 
 fn main() -> ExitCode {
@@ -37,17 +40,27 @@ fn main() -> ExitCode {
 
 fn run() -> Result<(), Error> {
     let options = XtaskOptions::parse(std::env::args().skip(1))?;
-    match options.action {
-        CliAction::Help => print!("{}", cli::help()),
-        CliAction::List => {
-            for selected in suites::select(&options)? {
-                println!("{}", selected.name);
-            }
-        }
-        CliAction::Run => {
-            let steps = suites::select(&options)?;
-            scheduler::run(&Workspace::locate()?, &options, &steps)?;
-        }
+    if options.action == CliAction::Help {
+        print!("{}", cli::help());
+        return Ok(());
     }
-    Ok(())
+    let workspace = Workspace::locate()?;
+    let is_ci = options.selectors.iter().any(|selector| selector == suites::CI_SELECTOR);
+    let scope = if options.all || !is_ci {
+        CiScope::Everything { reason: "as requested".to_owned() }
+    } else {
+        TierTable::load()?.scope(&workspace.root, options.base.as_deref())
+    };
+    let selection = suites::select(&options, &scope)?;
+    let result = if options.action == CliAction::List {
+        selection.steps.iter().for_each(|selected| println!("{}", selected.name));
+        Ok(())
+    } else {
+        scheduler::run(&workspace, &options, &selection.steps)
+    };
+    if is_ci {
+        report::print_scope(&scope);
+    }
+    report::print_skipped(&selection.skipped);
+    result
 }

@@ -1,10 +1,14 @@
 //! Progress lines, the logs of failures, and the final table.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::error::{Error, Result};
+use crate::tiers::CiScope;
 use crate::workspace::Workspace;
 
+pub const INSTALL_JOB: &str = "install";
+const BUILD_JOB_PREFIX: &str = "build/";
 /// How many lines of a failed job's log are repeated at the end, and how many of them for one panic.
 const MAX_EXCERPT_LINES: usize = 12;
 const PANIC_EXCERPT_LINES: usize = 4;
@@ -87,6 +91,12 @@ impl<'a> JobReporter<'a> {
                 row.outcome.label()
             );
         }
+        println!();
+        let (builds, others): (Vec<_>, Vec<_>) =
+            self.rows.iter().partition(|row| row.job.starts_with(BUILD_JOB_PREFIX));
+        let tests: Vec<_> = others.into_iter().filter(|row| row.job != INSTALL_JOB).collect();
+        println!("{:<28}{:>17}", "building", format_minutes(busy_time(&builds)));
+        println!("{:<28}{:>17}", "testing, partly meanwhile", format_minutes(busy_time(&tests)));
         println!("{:<28}{:>17}", "total", format_minutes(self.started.elapsed()));
         let failed = self.rows.into_iter().filter(|row| row.outcome != JobOutcome::Passed);
         let failed: Vec<_> = failed.map(|row| row.job).collect();
@@ -123,6 +133,35 @@ fn print_log_excerpt(workspace: &Workspace, job: &str) {
     for line in if excerpt.is_empty() { tail } else { excerpt } {
         println!("{line:.300}");
     }
+}
+
+/// Prints how a CI run has chosen its steps. It goes to standard error, so that the output of `--list` has only steps.
+pub fn print_scope(scope: &CiScope) {
+    match scope {
+        CiScope::Everything { reason } => eprintln!("\nSelected every suite: {reason}."),
+        CiScope::Changes { base, file_count, .. } => {
+            eprintln!("\nSelected by .ci/tiers.toml. Files changed since {base}: {file_count}.");
+        }
+    }
+}
+
+/// Prints the steps that were left out, by reason.
+pub fn print_skipped(skipped: &BTreeMap<String, Vec<String>>) {
+    for (reason, steps) in skipped {
+        eprintln!("Skipped, because {reason}: {}", steps.join(", "));
+    }
+}
+
+/// Returns for how long at least one of the jobs was running. `rows` is sorted by start.
+fn busy_time(rows: &[&JobRow]) -> Duration {
+    let mut total = Duration::ZERO;
+    let mut counted_until = Duration::ZERO;
+    for row in rows {
+        let end = row.start + row.duration;
+        total += end.saturating_sub(row.start.max(counted_until));
+        counted_until = counted_until.max(end);
+    }
+    total
 }
 
 fn format_minutes(duration: Duration) -> String {

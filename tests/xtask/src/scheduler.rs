@@ -16,12 +16,11 @@ use crate::context::{StepContext, broker_override};
 use crate::error::{Error, Result};
 use crate::install::{self, Requirement};
 use crate::process::JobLog;
-use crate::report::JobReporter;
+use crate::report::{INSTALL_JOB, JobReporter};
 use crate::step::{CpuLoad, SuiteForm};
 use crate::suites::SelectedStep;
 use crate::workspace::Workspace;
 
-const INSTALL_JOB: &str = "install";
 /// The scheduler's capacity per CPU core. A light step takes one slot, a heavy step two.
 const SLOTS_PER_CORE: usize = 2;
 /// The niceness of builds. Their priority is below that of the steps, which have timeouts, and above that of the
@@ -43,7 +42,7 @@ pub fn run(workspace: &Workspace, options: &XtaskOptions, steps: &[SelectedStep]
     let requirements = steps.iter().flat_map(|selected| &selected.step.requirements).copied().collect();
     let mut targets: BTreeSet<_> = steps.iter().flat_map(|selected| &selected.step.targets).copied().collect();
     if broker_override().is_some() {
-        targets.retain(|target| !matches!(target, BuildTarget::Broker(_)));
+        targets.retain(|target| !matches!(target, BuildTarget::Broker(_) | BuildTarget::FullBroker(_)));
     }
     let stages = BuildStage::plan(&targets);
     let cargo = Cargo { root: &workspace.root, clippy: targets.contains(&BuildTarget::Everything) };

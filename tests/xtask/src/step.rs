@@ -50,6 +50,8 @@ pub struct Step {
     pub load: CpuLoad,
     pub requirements: Vec<Requirement>,
     pub targets: Vec<BuildTarget>,
+    /// An environment variable without which the step cannot run. It is then skipped, and the summary says so.
+    pub required_variable: Option<&'static str>,
     pub action: StepAction,
 }
 
@@ -59,10 +61,17 @@ impl Step {
         load: CpuLoad,
         action: impl Fn(&StepContext<'_>) -> Result + Sync + 'static,
     ) -> Self {
-        Self { name, load, requirements: Vec::new(), targets: Vec::new(), action: Box::new(action) }
+        Self {
+            name,
+            load,
+            requirements: Vec::new(),
+            targets: Vec::new(),
+            required_variable: None,
+            action: Box::new(action),
+        }
     }
 
-    /// Creates a step that runs a program of `tests/src/bin` against the broker.
+    /// Creates a step that runs a subcommand of `rollcall-tools` against the broker.
     pub fn tool(
         name: &'static str,
         load: CpuLoad,
@@ -71,10 +80,9 @@ impl Step {
         arguments: &[&'static str],
     ) -> Self {
         let arguments = arguments.to_vec();
-        let step = Self::new(name, load, move |context| {
-            context.run_main(context.command(context.binary(tool, profile)?).args(&arguments))
-        });
-        step.builds(&[BuildTarget::Broker(profile), BuildTarget::Tool(tool, profile)])
+        let step =
+            Self::new(name, load, move |context| context.run_main(context.tool(tool, profile)?.args(&arguments)));
+        step.builds(&[BuildTarget::Broker(profile), BuildTarget::Tools(profile)])
     }
 
     /// Adds `requirements` to what must be installed before this step starts.

@@ -18,9 +18,15 @@ mod recovery;
 mod test;
 mod upgrade;
 
+use std::collections::BTreeMap;
+
 use crate::cli::XtaskOptions;
 use crate::error::UsageError;
 use crate::step::{Step, SuiteForm};
+use crate::tiers::CiScope;
+
+/// Selects the steps that cover the changed files.
+pub const CI_SELECTOR: &str = "ci";
 
 /// A named group of steps that can be selected on the command line.
 pub struct Suite {
@@ -62,29 +68,72 @@ pub struct SelectedStep {
 }
 
 impl SelectedStep {
-    fn matches(&self, selector: &str) -> bool {
-        let is_in_suite = self.name.split_once('/').is_some_and(|(suite, _)| suite == selector);
-        is_in_suite || self.name == selector || (selector == "ci" && !self.is_benchmark)
+    /// Returns whether `selector` is the name of this step or of its suite.
+    pub fn matches(&self, selector: &str) -> bool {
+        self.name == selector || self.name.split_once('/').is_some_and(|(suite, _)| suite == selector)
+    }
+
+    fn is_in_scope(&self, scope: &CiScope) -> bool {
+        match scope {
+            CiScope::Everything { .. } => true,
+            CiScope::Changes { selectors, .. } => selectors.iter().any(|selector| self.matches(selector)),
+        }
     }
 }
 
-/// Returns the steps that match the selectors in `options`, in starting order.
-pub fn select(options: &XtaskOptions) -> Result<Vec<SelectedStep>, UsageError> {
+/// The result of [`select`].
+#[derive(Default)]
+pub struct StepSelection {
+    /// In starting order.
+    pub steps: Vec<SelectedStep>,
+    /// The names of the steps that are left out, by reason.
+    pub skipped: BTreeMap<String, Vec<String>>,
+}
+
+/// Returns the steps of all suites, in starting order.
+pub fn all_steps(form: SuiteForm) -> Vec<SelectedStep> {
     let mut steps = Vec::new();
     for suite in SUITES {
-        for step in (suite.steps)(options.form) {
+        for step in (suite.steps)(form) {
             let name = format!("{}/{}", suite.name, step.name);
             steps.push(SelectedStep { name, is_benchmark: suite.name == benchmarks::SUITE.name, step });
         }
     }
-    if let Some(unknown) = options.selectors.iter().find(|selector| !steps.iter().any(|step| step.matches(selector))) {
-        return Err(UsageError::UnknownSelector(unknown.clone()));
+    steps
+}
+
+/// Selects the steps that `options` names. The selector `ci` stands for those in `scope`.
+pub fn select(options: &XtaskOptions, scope: &CiScope) -> Result<StepSelection, UsageError> {
+    let steps = all_steps(options.form);
+    let (ci, named): (Vec<_>, Vec<_>) = options.selectors.iter().partition(|selector| *selector == CI_SELECTOR);
+    if let Some(unknown) = named.iter().find(|selector| !steps.iter().any(|step| step.matches(selector))) {
+        return Err(UsageError::UnknownSelector((*unknown).clone()));
     }
-    steps.retain(|step| options.selectors.iter().any(|selector| step.matches(selector)));
-    if !options.step_arguments.is_empty() && steps.len() > 1 {
-        return Err(UsageError::AmbiguousArguments(steps.into_iter().map(|step| step.name).collect()));
+
+    let mut selection = StepSelection::default();
+    for candidate in steps {
+        let is_named = named.iter().any(|selector| candidate.matches(selector));
+        if !is_named && (ci.is_empty() || candidate.is_benchmark) {
+            continue;
+        }
+        let missing_variable = candidate.step.required_variable.filter(|name| std::env::var_os(name).is_none());
+        let skip_reason = if !is_named && !candidate.is_in_scope(scope) {
+            "their files have not changed".to_owned()
+        } else if let Some(name) = missing_variable {
+            format!("{name} is not set")
+        } else {
+            selection.steps.push(candidate);
+            continue;
+        };
+        selection.skipped.entry(skip_reason).or_default().push(candidate.name);
     }
-    Ok(steps)
+    if selection.steps.is_empty() {
+        return Err(UsageError::NothingToRun(selection.skipped.into_keys().collect()));
+    }
+    if !options.step_arguments.is_empty() && selection.steps.len() > 1 {
+        return Err(UsageError::AmbiguousArguments(selection.steps.into_iter().map(|step| step.name).collect()));
+    }
+    Ok(selection)
 }
 
 #[cfg(test)]
@@ -95,16 +144,31 @@ mod tests {
 
     fn selected_names(line: &str) -> Result<Vec<String>, UsageError> {
         let options = XtaskOptions::parse(line.split_whitespace().map(str::to_owned))?;
-        Ok(select(&options)?.into_iter().map(|step| step.name).collect())
+        let scope = CiScope::Everything { reason: String::new() };
+        Ok(select(&options, &scope)?.steps.into_iter().map(|step| step.name).collect())
     }
 
     #[test]
     fn ci_has_a_step_of_every_suite_except_benchmarks() {
-        let steps = selected_names("ci").unwrap();
+        let options = XtaskOptions::parse(std::iter::once("ci".to_owned())).unwrap();
+        let selection = select(&options, &CiScope::Everything { reason: String::new() }).unwrap();
+        let mut steps: Vec<_> = selection.steps.into_iter().map(|step| step.name).collect();
+        steps.extend(selection.skipped.get("ROLLCALL_RELEASED is not set").into_iter().flatten().cloned());
         for suite in SUITES {
             let is_selected = steps.iter().any(|step| step.starts_with(&format!("{}/", suite.name)));
             assert_eq!(is_selected, suite.name != "benchmarks", "{}", suite.name);
         }
+    }
+
+    #[test]
+    fn steps_outside_the_scope_are_skipped_unless_they_are_named() {
+        let options = XtaskOptions::parse(["ci", "docs"].map(str::to_owned).into_iter()).unwrap();
+        let scope = CiScope::Changes { base: String::new(), file_count: 1, selectors: ["chaos/run".to_owned()].into() };
+        let selection = select(&options, &scope).unwrap();
+        assert_eq!(Vec::from_iter(selection.steps.iter().map(|step| &step.name)), ["docs/book", "chaos/run"]);
+        let skipped: Vec<_> = selection.skipped.into_values().flatten().collect();
+        let ci_steps = all_steps(SuiteForm::Short).into_iter().filter(|step| !step.is_benchmark);
+        assert_eq!(skipped.len() + 2, ci_steps.count());
     }
 
     #[test]
@@ -128,13 +192,10 @@ mod tests {
     }
 
     #[test]
-    fn workflows_have_a_job_for_every_suite() {
-        let pull_request = include_str!("../../../.github/workflows/ci.yml");
+    fn nightly_workflow_has_a_job_for_every_suite() {
         let nightly = include_str!("../../../.github/workflows/nightly.yml");
         for suite in SUITES {
-            let entry = format!("- {}\n", suite.name);
-            assert_eq!(pull_request.contains(&entry), suite.name != "benchmarks", "{}", suite.name);
-            assert!(nightly.contains(&entry), "{}", suite.name);
+            assert!(nightly.contains(&format!("- {} --long", suite.name)), "{}", suite.name);
         }
     }
 }

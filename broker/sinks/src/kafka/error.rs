@@ -3,9 +3,12 @@
 use rollcall_proto::topic::TopicError;
 use rollcall_util::pem::PemError;
 
-use super::brokers::MAX_TOPIC_CHARS;
+use crate::outcome::with_sensitive_details;
 use crate::template::RecordTemplateError;
 use crate::tls::ServerSettingsError;
+
+/// Kafka's limit on the length of a topic name.
+pub const MAX_TOPIC_CHARS: usize = 249;
 
 /// Why the definition of a Kafka sink or source is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -61,10 +64,16 @@ pub enum InvalidMqttTopic {
 pub enum KafkaRecordError {
     #[error("it has no value for a variable in the topic")]
     MissingTopicVariable,
-    #[error("{}", super::producer::describe_unusable_topic(.0))]
+    #[error("{}", describe_unusable_topic(.0))]
     KafkaTopic(#[from] InvalidKafkaTopic),
     #[error(transparent)]
     MqttTopic(#[from] InvalidMqttTopic),
     #[error("it is larger than the {max_bytes} bytes that listeners accept (max_packet_size)")]
     TooLarge { max_bytes: usize },
+}
+
+/// Describes why a record's Kafka topic cannot be used. The details are marked as sensitive, because the topic may
+/// be derived from the message.
+pub fn describe_unusable_topic(details: &impl ToString) -> String {
+    with_sensitive_details("the Kafka topic of the message cannot be used", &details.to_string())
 }

@@ -41,9 +41,9 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     let forwarding = Step::new("forwarding", CpuLoad::Full, forwarding_cost).installs(&KafkaBroker::requirements());
     steps.push(
         Step::new("brokers", CpuLoad::Full, compare_brokers)
-            .builds(&[BROKER, BuildTarget::Tool("bench", BuildProfile::Release)]),
+            .builds(&[BROKER, BuildTarget::Tools(BuildProfile::Release)]),
     );
-    steps.push(forwarding.builds(&[BROKER, BuildTarget::Tool("forwarding_cost", BuildProfile::Release)]));
+    steps.push(forwarding.builds(&[BROKER, BuildTarget::Forwarding(BuildProfile::Release)]));
     for tool in ["backlog", "growth", "hostile"] {
         steps.push(Step::tool(tool, CpuLoad::Full, tool, BuildProfile::Release, &[]));
     }
@@ -69,7 +69,7 @@ fn compare_brokers(context: &StepContext<'_>) -> Result {
         cargo.args(["build", "--release", "--locked", "--manifest-path=tests/peers/Cargo.toml"]);
         context.run(cargo.arg("--target-dir=tests/peers/target"))?;
     }
-    context.run_main(context.command(context.binary("bench", BuildProfile::Release)?).arg(WRITE_DOCS_FLAG))
+    context.run_main(context.tool("bench", BuildProfile::Release)?.arg(WRITE_DOCS_FLAG))
 }
 
 /// Returns whether the benchmark's `--only` option, a list of name prefixes, is absent or selects `broker`.

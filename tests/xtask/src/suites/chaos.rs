@@ -15,6 +15,9 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
+/// `cargo test` runs the seeds below this one.
+const FIRST_SEED: &str = "4";
+
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = match form {
         SuiteForm::Short => short_runs(),
@@ -80,6 +83,9 @@ fn simulation(form: SuiteForm) -> Step {
         let mut test = context.unit_test(form.build_profile(), "every_seed")?;
         if std::env::var_os("ROLLCALL_SEEDS").is_none() {
             test.env("ROLLCALL_SEEDS", form.pick("100", "10000"));
+        }
+        if std::env::var_os("ROLLCALL_FIRST_SEED").is_none() {
+            test.env("ROLLCALL_FIRST_SEED", FIRST_SEED);
         }
         context.run_main(test.arg("--nocapture"))
     });

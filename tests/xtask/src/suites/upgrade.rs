@@ -11,33 +11,33 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "upgrade",
-    about: "Data directories of earlier formats open with all their data",
+    about: "The interfaces and data directories of earlier releases, in the directory ROLLCALL_RELEASED",
     about_long: "builds an older commit (--from) and upgrades a running cluster node by node",
     steps,
 };
 
-/// The released version from which the upgrade starts unless `--from` is given. Its feature level must be lower than
-/// the current one, because the test waits for it to rise.
+/// The released version from which the upgrade starts unless `--from` is given.
 const DEFAULT_OLD_COMMIT: &str = "070479c";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let broker = BuildTarget::Broker(BuildProfile::Dev);
-    let mut steps =
-        vec![Step::new("data", CpuLoad::Light, test_old_data_formats).builds(&[broker, BuildTarget::Test("cluster")])];
+    let released =
+        Step::new("released", CpuLoad::Light, test_releases).builds(&[broker, BuildTarget::Test("released")]);
+    let mut steps = vec![Step { required_variable: Some("ROLLCALL_RELEASED"), ..released }];
     if form == SuiteForm::Long {
-        let targets = [broker, BuildTarget::Tool("upgrade", BuildProfile::Dev)];
+        let targets = [broker, BuildTarget::Tools(BuildProfile::Dev)];
         steps.push(Step::new("rolling", CpuLoad::Heavy, rolling_upgrade).builds(&targets));
     }
     steps
 }
 
-fn test_old_data_formats(context: &StepContext<'_>) -> Result {
-    context.run_main(&mut context.integration_test(RunAs::Current, "cluster", &["old_formats::"])?)
+fn test_releases(context: &StepContext<'_>) -> Result {
+    context.run_main(&mut context.integration_test(RunAs::Current, "released", &[])?)
 }
 
 fn rolling_upgrade(context: &StepContext<'_>) -> Result {
     let old_broker = build_commit(context, context.options.upgrade_from.as_deref().unwrap_or(DEFAULT_OLD_COMMIT))?;
-    context.run_main(context.command(context.binary("upgrade", BuildProfile::Dev)?).arg("--old").arg(old_broker))
+    context.run_main(context.tool("upgrade", BuildProfile::Dev)?.arg("--old").arg(old_broker))
 }
 
 /// Builds the broker of `revision` below `target/xtask/upgrade`, and returns its path.

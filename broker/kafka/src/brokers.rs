@@ -1,0 +1,205 @@
+//! The settings shared by Kafka producers and consumers, and the errors that a client reports in the background.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use parking_lot::Mutex;
+use rdkafka::consumer::ConsumerContext;
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
+use rollcall_outbound::web::{self, SYSTEM_ROOT_CERTIFICATES};
+use rollcall_sinks::definition::{SaslMechanism, Sink};
+use rollcall_sinks::kafka::{InvalidKafkaTopic, KafkaDefinitionError, MAX_TOPIC_CHARS};
+use rollcall_sinks::tls;
+use rollcall_util::pem::{PemError, PemFile};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::sync::Notify;
+
+use crate::token::TokenRefresher;
+
+const COMMON_SETTINGS: [(&str, &str); 6] = [
+    ("client.id", "rollcall"),
+    ("reconnect.backoff.max.ms", "5000"),
+    // Azure's load balancers silently drop a connection that is idle for four minutes.
+    ("socket.keepalive.enable", "true"),
+    ("connections.max.idle.ms", "180000"),
+    ("topic.metadata.refresh.interval.ms", "60000"),
+    // Brokers could otherwise subscribe to the client's metrics.
+    ("enable.metrics.push", "false"),
+];
+
+/// The addresses, TLS and SASL settings from which the Kafka clients of a sink are created.
+#[derive(Clone)]
+pub struct KafkaClientSettings {
+    pub config: ClientConfig,
+    /// The token source for SASL/OAUTHBEARER. Each client needs its own clone.
+    pub tokens: Option<TokenRefresher>,
+}
+
+impl KafkaClientSettings {
+    /// Builds the settings from a sink definition.
+    ///
+    /// # Errors
+    /// Fails if the URL, the certificates or the SASL fields are invalid.
+    pub fn new(sink: &Sink) -> Result<Self, KafkaDefinitionError> {
+        let (addresses, tls) = tls::parse_server_url(sink, "kafka", [9092, 9093])?;
+        check_sasl(sink, tls.is_some())?;
+        let protocol = match (sink.sasl.is_some(), tls.is_some()) {
+            (false, false) => "plaintext",
+            (false, true) => "ssl",
+            (true, false) => "sasl_plaintext",
+            (true, true) => "sasl_ssl",
+        };
+        let mut config: ClientConfig =
+            COMMON_SETTINGS.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+        config.set("bootstrap.servers", addresses.join(",")).set("security.protocol", protocol);
+        if tls.is_some() {
+            set_certificates(&mut config, sink)?;
+        }
+        let tokens = TokenRefresher::new(sink, &addresses[0]);
+        if let Some(sasl) = sink.sasl {
+            config.set("sasl.mechanism", mechanism_name(sasl));
+        }
+        if let (Some(username), Some(password), None) = (&sink.username, &sink.secret, &tokens) {
+            config.set("sasl.username", username).set("sasl.password", password);
+        }
+        Ok(KafkaClientSettings { config, tokens })
+    }
+}
+
+fn mechanism_name(sasl: SaslMechanism) -> &'static str {
+    match sasl {
+        SaslMechanism::Plain => "PLAIN",
+        SaslMechanism::ScramSha256 => "SCRAM-SHA-256",
+        SaslMechanism::ScramSha512 => "SCRAM-SHA-512",
+        SaslMechanism::OAuthBearer | SaslMechanism::AwsMskIam => "OAUTHBEARER",
+    }
+}
+
+fn check_sasl(sink: &Sink, is_tls: bool) -> Result<(), KafkaDefinitionError> {
+    let is_oauth = sink.sasl == Some(SaslMechanism::OAuthBearer);
+    let is_protected = |url: &str| web::is_url(url) && web::is_confidential(url);
+    if sink.token_url.as_ref().is_some_and(|url| !is_oauth || !is_protected(url.expose())) {
+        return Err(KafkaDefinitionError::InvalidTokenUrl);
+    }
+    // [RFC 7628 §3.1]
+    let is_name = |name: &String| !name.is_empty() && name != "auth" && name.bytes().all(|b| b.is_ascii_alphabetic());
+    if !sink.sasl_extensions.keys().all(|name| is_oauth && is_name(name)) {
+        return Err(KafkaDefinitionError::InvalidSaslExtensions);
+    }
+    if sink.sasl == Some(SaslMechanism::AwsMskIam) {
+        let is_valid = is_tls && sink.username.is_none() && sink.secret.is_none();
+        return is_valid.then_some(()).ok_or(KafkaDefinitionError::InvalidMskIamSettings);
+    }
+    let needs_username = sink.sasl.is_some() && (!is_oauth || sink.token_url.is_some());
+    if sink.sasl.is_some() != sink.secret.is_some() || needs_username != sink.username.is_some() {
+        return Err(KafkaDefinitionError::IncompleteCredentials);
+    }
+    Ok(())
+}
+
+/// Passes the certificates to OpenSSL as re-encoded PEM, so that Kafka accepts the same files as all other sinks.
+fn set_certificates(config: &mut ClientConfig, sink: &Sink) -> Result<(), PemError> {
+    let to_pem = |all: &[CertificateDer<'_>]| all.iter().map(|der| encode_pem("CERTIFICATE", der)).collect::<String>();
+    let authorities = match sink.ca.as_deref() {
+        Some(ca) => PemFile::new("ca", ca).certificates()?,
+        None => SYSTEM_ROOT_CERTIFICATES.clone(),
+    };
+    config.set("ssl.ca.pem", to_pem(&authorities));
+    if let (Some(cert), Some(key)) = (sink.cert.as_deref(), sink.cert_key.as_deref()) {
+        let key = PemFile::new("cert_key", key);
+        config.set("ssl.certificate.pem", to_pem(&PemFile::new("cert", cert).certified_key(&key)?.cert));
+        let key = key.private_key()?;
+        let label = match key {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        config.set("ssl.key.pem", encode_pem(label, key.secret_der()));
+    }
+    Ok(())
+}
+
+fn encode_pem(label: &str, der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}
+
+/// Describes why a client could not be created. The library's own message would quote the setting's value, which may be
+/// a secret.
+pub fn describe_creation_error(error: KafkaError) -> String {
+    match error {
+        KafkaError::ClientConfig(_, _, key, _) => format!("the Kafka client does not accept the value for {key}"),
+        KafkaError::Nul(_) => "a setting of the Kafka client contains a NUL character".to_owned(),
+        error => error.to_string(),
+    }
+}
+
+/// The errors and the commit state that a Kafka client reports from its own threads.
+#[derive(Default)]
+pub struct KafkaClientStatus {
+    last_error: Mutex<Option<String>>,
+    /// Notified when no broker can be used, or the client has failed for good.
+    pub failed: Notify,
+    /// Whether a consumer has an asynchronous offset commit in flight.
+    pub is_committing: AtomicBool,
+    has_commit_failed: AtomicBool,
+}
+
+impl KafkaClientStatus {
+    /// Returns the last error since [`Self::clear_error`]. It names the cause, whereas a failed request only reports a
+    /// timeout.
+    pub fn last_error(&self) -> Option<String> {
+        self.last_error.lock().clone()
+    }
+
+    pub fn clear_error(&self) {
+        *self.last_error.lock() = None;
+    }
+}
+
+/// The librdkafka callbacks of a client, which update its [`KafkaClientStatus`].
+#[derive(Clone, Default)]
+pub struct KafkaCallbacks(pub Arc<KafkaClientStatus>);
+
+impl ClientContext for KafkaCallbacks {
+    fn error(&self, error: KafkaError, reason: &str) {
+        use RDKafkaErrorCode::{AllBrokersDown, Authentication, Fatal, SSL};
+        let code = error.rdkafka_error_code();
+        let mut last_error = self.0.last_error.lock();
+        // Prefer the error of a single broker, which comes first and is more specific.
+        if code != Some(AllBrokersDown) || last_error.is_none() {
+            *last_error = Some(reason.to_owned());
+        }
+        if matches!(code, Some(AllBrokersDown | Authentication | Fatal | SSL)) {
+            self.0.failed.notify_one();
+        }
+    }
+}
+
+impl ConsumerContext for KafkaCallbacks {
+    fn commit_callback(&self, result: KafkaResult<()>, _offsets: &TopicPartitionList) {
+        let had_failed = self.0.has_commit_failed.swap(result.is_err(), Ordering::Relaxed);
+        if let Some(error) = result.err().filter(|_| !had_failed) {
+            tracing::warn!(%error, "failed to commit offsets, so Kafka's tools do not show the lag of this source");
+        }
+        self.0.is_committing.store(false, Ordering::Relaxed);
+    }
+}
+
+pub fn is_topic_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
+}
+
+/// Checks that `name` is a valid Kafka topic name.
+///
+/// # Errors
+/// Fails if it is empty, too long or has other characters than Kafka allows.
+pub fn check_topic(name: &str) -> Result<(), InvalidKafkaTopic> {
+    if name.len() <= MAX_TOPIC_CHARS && name.bytes().all(is_topic_byte) && !["", ".", ".."].contains(&name) {
+        return Ok(());
+    }
+    Err(InvalidKafkaTopic)
+}

@@ -1,0 +1,70 @@
+//! Draws the CPU time per message and per connect as an SVG bar chart with a logarithmic axis.
+
+use std::fmt::Write as _;
+
+use super::report::{ComparisonRow, format_value};
+use super::workloads::WorkloadMetric;
+
+const IMAGE_WIDTH: f64 = 900.0;
+const LABEL_WIDTH: f64 = 300.0;
+const BAR_HEIGHT: f64 = 13.0;
+/// The space between the bars of two workloads.
+const GROUP_GAP: f64 = 14.0;
+/// The value at which the logarithmic axis starts.
+const AXIS_MIN_US: f64 = 0.1;
+/// How many powers of ten the axis covers.
+const AXIS_DECADES: f64 = 5.0;
+/// A palette that is distinguishable with colour blindness.
+const BROKER_COLOURS: [&str; 10] =
+    ["#999999", "#0072b2", "#003f66", "#e69f00", "#d55e00", "#56b4e9", "#cc79a7", "#7a3f61", "#009e73", "#005c43"];
+
+/// Renders one group of bars for each CPU row, with one bar per broker.
+pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
+    let mut body = String::new();
+    let mut y = 24.0;
+    let mut x = 10.0;
+    for (broker, colour) in brokers.iter().zip(BROKER_COLOURS) {
+        let width = 30.0 + 7.0 * broker.len() as f64;
+        if x + width > IMAGE_WIDTH {
+            x = 10.0;
+            y += GROUP_GAP;
+        }
+        let _ = writeln!(body, r#"<rect x="{x}" y="{}" width="10" height="10" fill="{colour}"/>"#, y - 16.0);
+        let _ = writeln!(body, r#"<text x="{}" y="{}">{broker}</text>"#, x + 14.0, y - 7.0);
+        x += width;
+    }
+    y += GROUP_GAP;
+    for row in rows.iter().filter(|row| row.metric == WorkloadMetric::Cpu) {
+        let _ = writeln!(
+            body,
+            r#"<text x="{}" y="{}" text-anchor="end">{}</text>"#,
+            LABEL_WIDTH - 8.0,
+            y + BAR_HEIGHT,
+            row.workload
+        );
+        for (broker, colour) in brokers.iter().zip(BROKER_COLOURS) {
+            let Some(value) = row.median(broker) else { continue };
+            let share = (value / AXIS_MIN_US).log10().clamp(0.0, AXIS_DECADES) / AXIS_DECADES;
+            let length = (share * (IMAGE_WIDTH - LABEL_WIDTH - 60.0)).max(1.0);
+            let height = BAR_HEIGHT - 2.0;
+            let text = y + BAR_HEIGHT - 3.0;
+            let _ = writeln!(
+                body,
+                r#"<rect x="{LABEL_WIDTH}" y="{y}" width="{length:.0}" height="{height}" fill="{colour}"><title>{broker}</title></rect>"#
+            );
+            let _ = writeln!(
+                body,
+                r#"<text x="{:.0}" y="{text}">{}</text>"#,
+                LABEL_WIDTH + length + 4.0,
+                format_value(value)
+            );
+            y += BAR_HEIGHT;
+        }
+        y += GROUP_GAP;
+    }
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {IMAGE_WIDTH} {y}\" font-family=\"sans-serif\" font-size=\"11\">\n\
+         <title>CPU µs of the broker for each message or connect, on a scale of tens</title>\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n{body}</svg>\n"
+    )
+}

@@ -1,0 +1,97 @@
+//! Counts the instructions and allocations that a message and a connect cost one node.
+//!
+//! Unlike timings, the counts do not depend on how busy the machine is. Only one operation is in flight at a time. That
+//! is the most expensive case, because under load many operations share the cost of a wakeup.
+//!
+//! `cargo run -p rollcall-tools -- budget --check` fails if a dev build exceeds a budget. It needs the Debian package
+//! valgrind.
+
+mod callgrind;
+mod paths;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use rollcall_tests::doc_section;
+use tokio::time::sleep;
+
+use callgrind::{CallgrindNode, CostCounts};
+use paths::{BUDGETED_PATHS, BudgetedPath};
+
+/// What a message and a connect cost, in instructions and allocations.
+#[derive(Debug, Args)]
+pub struct BudgetArgs {
+    /// Fail if a path exceeds its budget. The budgets are for the dev profile.
+    #[arg(long)]
+    check: bool,
+    /// Rewrite the part of this document between `<!-- budget -->` and `<!-- end -->`.
+    #[arg(long)]
+    write: Option<PathBuf>,
+    /// Save a profile of each row in this directory, for `callgrind_annotate`.
+    #[arg(long)]
+    profiles: Option<PathBuf>,
+}
+
+/// How long the idle node is measured. Its cost per second is subtracted from every path.
+const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(2);
+/// The factor by which a count may exceed its budget. Runs differ by about 3 %, and CPUs differ in the instructions
+/// that they use to copy memory.
+const BUDGET_TOLERANCE: f64 = 1.08;
+/// How long the node gets to finish the background work that the setup of a path causes, such as indexing presence.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// How often each path is measured. The median ignores a run that included infrequent background work.
+const RUN_COUNT: usize = 3;
+
+/// Returns the cost of one operation of a path, given the cost of an idle second.
+async fn measure(node: &CallgrindNode, path: &BudgetedPath, idle: &CostCounts, profile: Option<PathBuf>) -> CostCounts {
+    let mut clients = path.prepare(node.mqtt()).await;
+    // Warm up with one operation.
+    path.run(&mut clients, 1).await;
+    sleep(SETTLE_TIME).await;
+    let mut runs = Vec::new();
+    for _ in 0..RUN_COUNT {
+        node.reset().await;
+        let started = Instant::now();
+        let times = path.run(&mut clients, path.repetitions).await;
+        let idle_cost = idle.multiplied_by(started.elapsed().as_secs_f64());
+        runs.push(node.dump_counts(profile.clone()).await.minus(&idle_cost).divided_by(times as f64));
+    }
+    CostCounts::median(&runs)
+}
+
+#[tokio::main]
+pub async fn run(arguments: BudgetArgs) -> ExitCode {
+    let node = CallgrindNode::start().await;
+    sleep(SETTLE_TIME).await;
+    node.reset().await;
+    sleep(IDLE_MEASUREMENT_TIME).await;
+    let idle = node.dump_counts(None).await.divided_by(IDLE_MEASUREMENT_TIME.as_secs_f64());
+    let mut table = "| | instructions | allocations |\n|---|--:|--:|\n".to_owned();
+    let mut within_budget = true;
+    for (path, row) in BUDGETED_PATHS.iter().zip(1..) {
+        let profile = arguments.profiles.as_ref().map(|dir| dir.join(format!("row-{row}")));
+        let CostCounts { instructions, allocations } = measure(&node, path, &idle, profile).await;
+        table += &format!("| {} | {instructions:.0} | {allocations:.1} |\n", path.name);
+        let over_budget = instructions > path.max_instructions * BUDGET_TOLERANCE
+            || allocations > path.max_allocations * BUDGET_TOLERANCE;
+        if arguments.check && over_budget {
+            eprintln!(
+                "{} exceeds its budget of {} instructions and {} allocations",
+                path.name, path.max_instructions, path.max_allocations
+            );
+            within_budget = false;
+        }
+    }
+    println!("{table}");
+    if let Some(document) = &arguments.write {
+        doc_section::rewrite(document, "budget", &table);
+    }
+    if !within_budget {
+        eprintln!(
+            "Use --profiles to find what became more expensive. If it is worth the cost, raise the budget in tests/tools/src/budget/paths.rs."
+        );
+    }
+    if within_budget { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}

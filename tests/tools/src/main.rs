@@ -1,0 +1,45 @@
+//! Benchmarks, fuzzers and other programs that measure the broker, as subcommands. `cargo xtask` runs them.
+
+mod backlog;
+mod bench;
+mod budget;
+mod fuzz;
+mod growth;
+mod hostile;
+mod reconnects;
+mod shared_queue;
+mod upgrade;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+/// Programs that measure the broker.
+#[derive(Debug, Parser)]
+enum Tool {
+    Backlog(backlog::BacklogArgs),
+    Bench(bench::ComparisonArgs),
+    Budget(budget::BudgetArgs),
+    Fuzz(fuzz::FuzzArgs),
+    Growth(growth::GrowthArgs),
+    Hostile(hostile::HostileArgs),
+    Reconnects(reconnects::ReconnectsArgs),
+    #[command(subcommand)]
+    SharedQueue(shared_queue::SharedQueueCommand),
+    Upgrade(upgrade::UpgradeArgs),
+}
+
+fn main() -> ExitCode {
+    match Tool::parse() {
+        Tool::Backlog(arguments) => return backlog::run(arguments),
+        Tool::Bench(arguments) => bench::run(arguments),
+        Tool::Budget(arguments) => return budget::run(arguments),
+        Tool::Fuzz(arguments) => return fuzz::run(arguments),
+        Tool::Growth(arguments) => return growth::run(arguments),
+        Tool::Hostile(arguments) => return hostile::run(arguments),
+        Tool::Reconnects(arguments) => return reconnects::run(arguments),
+        Tool::SharedQueue(command) => shared_queue::run(command),
+        Tool::Upgrade(arguments) => upgrade::run(arguments),
+    }
+    ExitCode::SUCCESS
+}
