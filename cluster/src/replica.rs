@@ -191,6 +191,7 @@ impl RosterReplica {
     }
 
     /// Returns a counter that increases whenever the routes change. It can be read without a lock.
+    #[inline]
     pub fn routes_generation(&self) -> u64 {
         self.routes_generation.load(Ordering::Acquire)
     }

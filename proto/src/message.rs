@@ -107,6 +107,7 @@ impl Message {
     }
 
     /// Returns the bytes of the topic, payload and properties, to which limits on the size of one message apply.
+    #[inline]
     pub fn content_len(&self) -> usize {
         self.topic.len() + self.payload.len() + self.properties.as_ref().map_or(0, |p| p.content_len())
     }

@@ -195,12 +195,14 @@ impl Session {
     }
 
     /// Returns the next action for the caller to execute.
+    #[inline]
     pub fn poll_action(&mut self) -> Option<SessionAction> {
         self.actions.pop_front()
     }
 
     /// Returns whether the caller should pass in the client's next packet. It is `false` while a claim is pending or
     /// too many requests await their acknowledgement. Passing a packet during a claim closes the session.
+    #[inline]
     pub fn accepts_packets(&self) -> bool {
         match self.stage {
             SessionStage::AwaitConnect | SessionStage::Authenticating => true,

@@ -52,6 +52,7 @@ impl LatencyProbe {
     }
 
     /// Notes that a message has arrived for a client of this node, and starts tracking it if it is sampled.
+    #[inline]
     pub fn on_arrival(&self, message: &Arc<Message>, source: ArrivalPath) {
         let remaining = MESSAGES_UNTIL_SAMPLE.get();
         if remaining > 0 {
@@ -73,6 +74,7 @@ impl LatencyProbe {
     }
 
     /// Notes that a message has been written to a client, and records its latency if it is the tracked one.
+    #[inline]
     pub fn on_delivery(&self, message: &Arc<Message>) {
         if self.address.load(Ordering::Relaxed) == address(message) {
             self.record_latency(message);

@@ -50,6 +50,7 @@ impl NodeLeases {
     }
 
     /// Returns whether the route lease is valid. Check it after reading a PUBLISH and before matching it.
+    #[inline]
     pub fn may_route(&self) -> bool {
         boottime().as_nanos() < self.route_expiry_ns.load(Ordering::Acquire)
     }
