@@ -33,10 +33,16 @@ pub struct IssuedCertificate {
 impl TestCa {
     /// Creates a CA. Its certificate (`{name}.pem`) and all that it issues are written to `dir`.
     pub fn new(dir: &Path, name: &str) -> Self {
+        Self::new_with(dir, name, |_| {})
+    }
+
+    /// Like [`Self::new`], but `change` can give the certificate other dates, constraints or usages.
+    pub fn new_with(dir: &Path, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("invalid certificate parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, name);
+        change(&mut params);
         let key = KeyPair::generate().expect("failed to generate a key");
         let certificate = params.self_signed(&key).expect("failed to sign the CA certificate");
         std::fs::write(dir.join(format!("{name}.pem")), certificate.pem()).expect("failed to write the CA certificate");

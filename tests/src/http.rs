@@ -253,3 +253,11 @@ async fn assert_documented(
     *copy.headers_mut() = headers;
     Ok(copy.into())
 }
+
+/// Serves `router` on a free local port for as long as the test runs.
+pub async fn spawn_http_server(router: axum::Router) -> std::net::SocketAddr {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
+    let address = listener.local_addr().expect("failed to get local address");
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    address
+}

@@ -3,7 +3,8 @@
 //! Each listener has an ordered list of methods (password, JWT, SAS, HTTP). The first method that recognizes the
 //! client's credentials decides. This module also handles MQTT 5 enhanced authentication.
 
-pub mod password;
+pub mod account;
+mod password;
 mod rehash;
 pub mod remote;
 pub mod scram;
@@ -15,6 +16,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rollcall_config::{self as config, AuthenticationMethod, UnknownUsernameAction, UsernameSource};
 use rollcall_proto::session::ConnectRequest;
 
@@ -37,6 +39,15 @@ pub enum AuthenticationSetupError {
     Jwt(#[from] JwtKeyError),
     #[error(transparent)]
     Http(#[from] HttpAuthConfigError),
+}
+
+/// A source of keys or decisions whose last request has failed.
+#[derive(Clone, Copy, Debug)]
+pub struct AuthenticationOutage {
+    /// The setting that names the source.
+    pub config_key: &'static str,
+    /// When the failures began, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
 }
 
 /// The state of all configured authentication methods, shared by all listeners of a node.
@@ -79,8 +90,20 @@ impl AuthenticationBackends {
     /// Reloads the JWT keys periodically for as long as the node runs. Returns at once if there is nothing to reload.
     pub async fn refresh_keys_periodically(self: Arc<Self>) {
         if let Some(tokens) = self.jwt.clone() {
-            tokens.refresh_keys_periodically().await;
+            tokens.keys.clone().refresh_periodically().await;
         }
+    }
+
+    /// Returns the servers and key files on which the node depends for judging clients, and that are failing.
+    pub fn outages(&self) -> Vec<AuthenticationOutage> {
+        let sources = [
+            ("access.jwt", self.jwt.as_ref().and_then(|tokens| tokens.keys.failing_since_ms())),
+            ("access.http.url", self.http_authenticator.as_ref().and_then(|http| http.server.failing_since_ms())),
+            ("access.http.acl_url", self.http_authorizer.as_ref().and_then(|http| http.server.failing_since_ms())),
+        ];
+        let failing =
+            |(config_key, since_ms): (_, Option<u64>)| Some(AuthenticationOutage { config_key, since_ms: since_ms? });
+        sources.into_iter().filter_map(failing).collect()
     }
 }
 
@@ -99,6 +122,8 @@ pub struct ListenerAccessControl {
     /// Whether a valid client certificate is enough to authenticate.
     certificate_authenticates: bool,
     username_source: UsernameSource,
+    /// Whether usernames come from the certificates that a proxy has verified. A client without one is never anonymous.
+    takes_name_from_proxy: bool,
     /// Whether a client's username replaces its client id.
     pub client_id_from_username: bool,
     /// Whether requests that match no policy are allowed (`access.default`).
@@ -117,6 +142,8 @@ pub enum EnhancedAuthStep {
     Challenge(Box<ScramExchange>, Bytes),
     /// The client is authenticated. The bytes, if any, are the method's final data for the client.
     Authenticated(Box<Proof>, Option<Bytes>),
+    /// The client's token is being verified, which ends the exchange.
+    Verifying(BoxFuture<'static, Result<Proof, Refusal>>),
 }
 
 /// Azure's names for the enhanced authentication methods whose data is a JWT.
@@ -146,6 +173,7 @@ impl ListenerAccessControl {
             unknown_username: listener.unknown_username,
             certificate_authenticates: listener.tls.client_cert_authenticates,
             username_source: listener.tls.username_from,
+            takes_name_from_proxy: listener.takes_name_from_proxy(),
             client_id_from_username: listener.client_id_from_username,
             allows_by_default: config.default == config::AccessDefault::Allow && !plugins.policies_only,
             drops_forbidden_wills: config.deny_action == config::access::DenyAction::Drop,
@@ -186,7 +214,7 @@ impl ListenerAccessControl {
         for method in &self.methods {
             let result = match method {
                 AuthenticationMethod::Password => self.authenticate_by_password(request, source).await?,
-                AuthenticationMethod::Jwt => self.authenticate_by_jwt(request)?,
+                AuthenticationMethod::Jwt => self.authenticate_by_jwt(request).await?,
                 AuthenticationMethod::Sas => self.authenticate_by_sas(request)?,
                 AuthenticationMethod::Http => self.authenticate_by_http(request, certificate, source).await?,
             };
@@ -194,7 +222,8 @@ impl ListenerAccessControl {
                 return Ok(proof);
             }
         }
-        if self.allows_anonymous || (certificate.is_some() && self.certificate_authenticates) {
+        let allows_anonymous = self.allows_anonymous && (certificate.is_some() || !self.takes_name_from_proxy);
+        if allows_anonymous || (certificate.is_some() && self.certificate_authenticates) {
             match (request.username.as_deref(), self.unknown_username) {
                 (None, _) | (_, UnknownUsernameAction::Anonymous) => return Ok(Proof::default()),
                 (Some(name), UnknownUsernameAction::Trust) => return Ok(Proof::of_user(name)),
@@ -203,7 +232,8 @@ impl ListenerAccessControl {
         }
         if let Some(password) = &request.password {
             // Hash anyway, so that neither the timing nor the response reveals whether the user exists.
-            self.backends.passwords.check_unknown_user(password.to_vec(), source).await?;
+            let username = request.username.as_deref().unwrap_or_default();
+            self.backends.passwords.check(username, None, password, source).await?;
         }
         Err(Refusal::NotAuthenticated)
     }
@@ -240,7 +270,7 @@ impl ListenerAccessControl {
         let Some(username) = request.username.as_deref() else { return Ok(None) };
         let Some(account) = self.account(username) else { return Ok(None) };
         let password = request.password.as_deref().ok_or(Refusal::NotAuthenticated)?;
-        self.backends.passwords.check(&account, password, source).await?;
+        self.backends.passwords.check(username, Some(&account), password, source).await?;
         if let Some(rehasher) = &self.backends.rehasher
             && let Some(cluster) = self.directory.cluster.get()
         {
@@ -249,10 +279,13 @@ impl ListenerAccessControl {
         Ok(Some(Proof::of_password(username, account)))
     }
 
-    fn authenticate_by_jwt(&self, request: &ConnectRequest) -> Result<Option<Proof>, Refusal> {
+    async fn authenticate_by_jwt(&self, request: &ConnectRequest) -> Result<Option<Proof>, Refusal> {
         let Some(tokens) = &self.backends.jwt else { return Ok(None) };
-        let token = tokens.extract_token(request.username.as_deref(), request.password.as_deref());
-        token.map(|token| tokens.verify(token, &request.client_id)).transpose()
+        let Some(token) = tokens.extract_token(request.username.as_deref(), request.password.as_deref()) else {
+            return Ok(None);
+        };
+        // Boxed, so that this large future takes no memory in other logins.
+        Box::pin(tokens.verify(token, &request.client_id)).await.map(Some)
     }
 
     fn authenticate_by_sas(&self, request: &ConnectRequest) -> Result<Option<Proof>, Refusal> {
@@ -326,20 +359,21 @@ impl ListenerAccessControl {
         source: IpAddr,
     ) -> Result<EnhancedAuthStep, Refusal> {
         if method == scram::METHOD_NAME && self.methods.contains(&AuthenticationMethod::Password) {
-            if !self.backends.passwords.allows_attempt(source) {
-                return Err(Refusal::TooManyFailedLogins);
-            }
             let account = |name: &str| self.account(name);
             // This key is the same on every node and after a restart, so that unknown users always get the same salt,
             // as real ones do.
             let key = self.directory.cluster_id().to_be_bytes();
             let (exchange, challenge) = scram::begin(data, account, &key)?;
+            if !self.backends.passwords.allows_attempt(&exchange.username, source) {
+                return Err(Refusal::TooManyFailedLogins);
+            }
             return Ok(EnhancedAuthStep::Challenge(Box::new(exchange), challenge));
         }
-        let tokens = self.backends.jwt.as_ref().filter(|_| self.methods.contains(&AuthenticationMethod::Jwt));
+        let tokens = self.backends.jwt.clone().filter(|_| self.methods.contains(&AuthenticationMethod::Jwt));
         let tokens = tokens.filter(|_| JWT_METHOD_NAMES.contains(&method)).ok_or(Refusal::UnsupportedMethod)?;
-        let token = std::str::from_utf8(data).map_err(|_| Refusal::NotAuthenticated)?;
-        Ok(EnhancedAuthStep::Authenticated(Box::new(tokens.verify(token, client_id)?), None))
+        let token = std::str::from_utf8(data).map_err(|_| Refusal::NotAuthenticated)?.to_owned();
+        let client_id = client_id.to_owned();
+        Ok(EnhancedAuthStep::Verifying(Box::pin(async move { tokens.verify(&token, &client_id).await })))
     }
 
     /// Verifies the client's response to a SCRAM challenge.
@@ -352,7 +386,13 @@ impl ListenerAccessControl {
         data: &[u8],
         source: IpAddr,
     ) -> Result<EnhancedAuthStep, Refusal> {
-        let verified = exchange.finish(data).inspect_err(|_| self.backends.passwords.record_failure(source));
+        let passwords = &self.backends.passwords;
+        let claimed = exchange.username.clone();
+        // Check again: a client can open many exchanges before the first one fails.
+        if !passwords.allows_attempt(&claimed, source) {
+            return Err(Refusal::TooManyFailedLogins);
+        }
+        let verified = exchange.finish(data).inspect_err(|_| passwords.record_failure(&claimed, source));
         verified.map(|(username, account, server_final)| {
             EnhancedAuthStep::Authenticated(Box::new(Proof::of_password(&username, account)), Some(server_final))
         })

@@ -2,13 +2,14 @@
 //! one address cannot use up the node's budget.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
 
-/// The maximum number of source addresses that have a bucket.
+/// The maximum number of sources that have a bucket.
 const MAX_TRACKED_SOURCES: usize = 65_536;
 /// The number of buckets that an eviction keeps at most. The headroom spreads its cost over many new sources.
 const SOURCES_AFTER_EVICTION: usize = MAX_TRACKED_SOURCES / 4 * 3;
@@ -53,16 +54,34 @@ impl TokenBucket {
     }
 }
 
-/// Limits how often something may happen, for each source address and optionally for the node as a whole.
+/// What has its own bucket: an address, or an address with the hash of a username.
+pub trait RateSource: Copy + Ord + Hash {
+    /// Returns the source whose bucket this one uses.
+    fn bucket_key(self) -> Self;
+}
+
+impl RateSource for IpAddr {
+    fn bucket_key(self) -> Self {
+        network_of(self)
+    }
+}
+
+impl RateSource for (IpAddr, u64) {
+    fn bucket_key(self) -> Self {
+        (network_of(self.0), self.1)
+    }
+}
+
+/// Limits how often something may happen, for each source and optionally for the node as a whole.
 #[derive(Debug)]
-pub struct SourceRateLimiter {
+pub struct SourceRateLimiter<S = IpAddr> {
     rate: Mutex<BucketRate>,
     /// The bucket that all addresses share, if there is one.
     node: Option<Mutex<TokenBucket>>,
-    sources: Mutex<HashMap<IpAddr, TokenBucket>>,
+    sources: Mutex<HashMap<S, TokenBucket>>,
 }
 
-impl SourceRateLimiter {
+impl<S: RateSource> SourceRateLimiter<S> {
     /// Creates a limiter that applies `rate` both to each source and to all sources together.
     pub fn new(rate: BucketRate, now: BootTime) -> Self {
         SourceRateLimiter {
@@ -82,9 +101,9 @@ impl SourceRateLimiter {
     }
 
     /// Returns whether the source has a token left, without taking it.
-    pub fn has_token(&self, source: IpAddr, now: BootTime) -> bool {
+    pub fn has_token(&self, source: S, now: BootTime) -> bool {
         let rate = *self.rate.lock();
-        self.sources.lock().get_mut(&network_of(source)).is_none_or(|bucket| {
+        self.sources.lock().get_mut(&source.bucket_key()).is_none_or(|bucket| {
             bucket.refill(rate, now);
             bucket.has_token()
         })
@@ -92,10 +111,10 @@ impl SourceRateLimiter {
 
     /// Takes one token from the source's bucket and one from the node's. Returns false and takes nothing if either is
     /// empty.
-    pub fn try_acquire(&self, source: IpAddr, now: BootTime) -> bool {
+    pub fn try_acquire(&self, source: S, now: BootTime) -> bool {
         let rate = *self.rate.lock();
         let mut sources = self.sources.lock();
-        let source = network_of(source);
+        let source = source.bucket_key();
         if sources.len() >= MAX_TRACKED_SOURCES && !sources.contains_key(&source) {
             evict_fullest_buckets(&mut sources, rate, now);
         }
@@ -121,7 +140,7 @@ impl SourceRateLimiter {
 /// An evicted source starts again with a full bucket. With an LRU cache, a throttled client could therefore reset its
 /// limit by sending from many other addresses. Instead, the fullest buckets are evicted first: an empty one is only
 /// evicted if [`SOURCES_AFTER_EVICTION`] others are just as empty.
-fn evict_fullest_buckets(sources: &mut HashMap<IpAddr, TokenBucket>, rate: BucketRate, now: BootTime) {
+fn evict_fullest_buckets<S: RateSource>(sources: &mut HashMap<S, TokenBucket>, rate: BucketRate, now: BootTime) {
     sources.retain(|_, bucket| {
         bucket.refill(rate, now);
         !bucket.is_full(rate)

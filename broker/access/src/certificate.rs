@@ -10,28 +10,28 @@ mod tests;
 pub mod trust;
 pub mod verification;
 
-use std::collections::HashSet;
 use std::net::IpAddr;
 
 use rollcall_outbound::web;
-use rollcall_x509::distinguished_name;
+pub use rollcall_x509::is_signed_by;
+use rollcall_x509::{IssuedSerial, attribute_text, distinguished_name};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use x509_parser::error::{PEMError, X509Error};
-use x509_parser::prelude::{
-    CertificateRevocationList, FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Name,
-};
+use x509_parser::error::X509Error;
+use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Name};
 
 use super::policy::ClientAttributes;
 
 /// How many of the certificates that a client sends after its own are searched for issuers. This bounds the signature
-/// checks of one handshake, and exceeds the six intermediates that webpki allows in a path.
+/// checks of one handshake.
 const MAX_INTERMEDIATES: usize = 16;
 
 /// The name of the attribute that holds a certificate's full subject.
 pub const SUBJECT_ATTRIBUTE: &str = "Certificate.Subject.DN";
+/// The two names of the attribute that holds a certificate's common name.
+const COMMON_NAME_ATTRIBUTES: [&str; 2] = ["Certificate.Subject.CN", "Certificate.Subject.CommonName"];
 /// The OID of the access method that denotes an OCSP responder [RFC 5280 §4.2.2.1].
 const OCSP_ACCESS_METHOD_OID: &str = "1.3.6.1.5.5.7.48.1";
 
@@ -107,8 +107,9 @@ pub struct DeviceCertificateEntry {
     pub source: RegistrationSource,
 }
 
-/// The parsed certificate that a client presented in its TLS handshake.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The parsed certificate that a client presented in its TLS handshake, or the common name of one that a trusted proxy
+/// has verified.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerCertificate {
     /// The serial number, in lowercase hexadecimal.
     pub sn: String,
@@ -130,6 +131,8 @@ pub struct PeerCertificate {
     pub is_registered: bool,
     /// Whether it was accepted without a known issuer, because a client in the registry lists its thumbprint.
     pub is_trusted_by_thumbprint: bool,
+    /// The verified path of a registered certificate. The connection ends when one of these is revoked.
+    path: Vec<IssuedSerial>,
 }
 
 /// The OCSP responder of a certificate.
@@ -147,17 +150,6 @@ pub enum CertificateError {
     Pem,
     #[error("not a valid X.509 certificate: {0}")]
     Unreadable(x509_parser::nom::Err<X509Error>),
-}
-
-/// An authority's certificate revocation list is invalid.
-#[derive(Debug, thiserror::Error)]
-pub enum CrlError {
-    #[error(transparent)]
-    Pem(#[from] x509_parser::nom::Err<PEMError>),
-    #[error(transparent)]
-    Malformed(#[from] x509_parser::nom::Err<X509Error>),
-    #[error("that authority has not signed it")]
-    BadSignature,
 }
 
 /// Decodes the first certificate in a PEM text.
@@ -179,10 +171,7 @@ pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
 
 /// Returns the serial number in lowercase hexadecimal, without the leading zero byte that keeps it positive in DER.
 pub fn serial_number_hex(certificate: &X509Certificate<'_>) -> String {
-    hex_serial(certificate.raw_serial())
-}
-
-fn hex_serial(raw: &[u8]) -> String {
+    let raw = certificate.raw_serial();
     let bytes = raw.strip_prefix(&[0]).filter(|rest| !rest.is_empty()).unwrap_or(raw);
     hex::encode(bytes)
 }
@@ -194,29 +183,12 @@ pub fn fingerprint(der: &[u8]) -> String {
 
 /// Returns the first common name (CN) in `name`, or an empty string.
 pub fn common_name(name: &X509Name<'_>) -> String {
-    name.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned()
+    name.iter_common_name().next().and_then(attribute_text).unwrap_or_default()
 }
 
 /// Returns the end of the certificate's validity, in milliseconds since the Unix epoch.
 pub fn expires_at_ms(certificate: &X509Certificate<'_>) -> u64 {
     u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000)
-}
-
-/// Parses a PEM revocation list, verifies that `authority` signed it, and returns the revoked serial numbers.
-///
-/// # Errors
-/// Fails if the list is malformed or has another signer.
-pub fn parse_revoked_serials(crl: &str, authority: &X509Certificate<'_>) -> Result<HashSet<String>, CrlError> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(crl.as_bytes())?;
-    let (_, list) = CertificateRevocationList::from_der(&pem.contents)?;
-    list.verify_signature(authority.public_key()).map_err(|_| CrlError::BadSignature)?;
-    Ok(list.iter_revoked_certificates().map(|revoked| hex_serial(revoked.raw_serial())).collect())
-}
-
-/// Returns whether `certificate` names `issuer` and was signed with its key.
-fn is_signed_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
-    certificate.issuer().as_raw() == issuer.subject().as_raw()
-        && certificate.verify_signature(Some(issuer.public_key())).is_ok()
 }
 
 impl PeerCertificate {
@@ -239,10 +211,20 @@ impl PeerCertificate {
             expires_at_ms: expires_at_ms(&parsed),
             attributes: subject_attributes(parsed.subject()),
             alternative_names: alternative_names(&parsed),
-            responder: find_ocsp_responder(&parsed, issuers),
-            is_registered: false,
-            is_trusted_by_thumbprint: false,
+            responder: find_ocsp_responder(device, &parsed, issuers),
+            ..PeerCertificate::default()
         })
+    }
+
+    /// Stands for a certificate that a trusted proxy has verified, and of which it has passed on only the common name.
+    pub fn verified_by_proxy(common_name: String) -> Self {
+        let attributes = COMMON_NAME_ATTRIBUTES.map(|name| (name.to_owned(), common_name.clone())).into();
+        PeerCertificate { common_name, attributes, expires_at_ms: u64::MAX, ..PeerCertificate::default() }
+    }
+
+    /// Returns whether it was created by [`Self::verified_by_proxy`], and so has no serial number and no dates.
+    pub fn is_from_proxy(&self) -> bool {
+        self.fingerprint.is_empty()
     }
 
     /// Returns the full subject, such as `CN=pump,O=Example`.
@@ -261,6 +243,7 @@ impl PeerCertificate {
 }
 
 fn find_ocsp_responder(
+    der: &[u8],
     certificate: &X509Certificate<'_>,
     issuers: &[CertificateDer<'_>],
 ) -> Option<Box<OcspResponder>> {
@@ -277,7 +260,7 @@ fn find_ocsp_responder(
         _ => None,
     })?;
     // The client chooses what it sends, so a matching name alone would let it choose the key that signs the response.
-    let is_issuer = |der: &&CertificateDer<'_>| parse(der).is_ok_and(|issuer| is_signed_by(certificate, &issuer));
+    let is_issuer = |issuer: &&CertificateDer<'_>| parse(issuer).is_ok_and(|issuer| is_signed_by(der, &issuer));
     let issuer = issuers.iter().take(MAX_INTERMEDIATES).find(is_issuer).map(|der| der.to_vec());
     Some(Box::new(OcspResponder { url, issuer }))
 }
@@ -313,13 +296,15 @@ fn subject_attributes(name: &X509Name<'_>) -> ClientAttributes {
     let mut found = ClientAttributes::from([(SUBJECT_ATTRIBUTE.to_owned(), distinguished_name(name))]);
     for attribute in name.iter_attributes() {
         let oid = attribute.attr_type().to_id_string();
-        if let (Some((_, short)), Ok(value)) = (SHORT_NAMES.iter().find(|(known, _)| *known == oid), attribute.as_str())
+        if let Some((_, short)) = SHORT_NAMES.iter().find(|(known, _)| *known == oid)
+            && let Some(value) = attribute_text(attribute)
         {
-            found.entry(format!("Certificate.Subject.{short}")).or_insert_with(|| value.to_owned());
+            found.entry(format!("Certificate.Subject.{short}")).or_insert(value);
         }
     }
-    if let Some(name) = found.get("Certificate.Subject.CN").cloned() {
-        found.insert("Certificate.Subject.CommonName".into(), name);
+    let [short, long] = COMMON_NAME_ATTRIBUTES;
+    if let Some(name) = found.get(short).cloned() {
+        found.insert(long.into(), name);
     }
     found
 }

@@ -59,6 +59,17 @@ struct LastCompilation {
     budget_used_until: Instant,
 }
 
+/// The client for which [`AccessDirectory::decide`] evaluates a request.
+#[derive(Clone, Copy, Debug)]
+pub struct AssumedIdentity<'a> {
+    pub client_id: &'a str,
+    pub username: Option<&'a str>,
+    /// Whether the client has authenticated as that user.
+    pub is_proven: bool,
+    pub address: IpAddr,
+    pub listener: &'a str,
+}
+
 /// Looks up users, clients and certificates in the registry, and evaluates policies and block rules.
 #[derive(Default)]
 pub struct AccessDirectory {
@@ -324,22 +335,21 @@ impl AccessDirectory {
         }
     }
 
-    /// Evaluates one request for a hypothetical client with a proven username, and reports the deciding rule. See
+    /// Evaluates one request for a client that need not be connected, and reports the deciding rule. See
     /// [`CompiledRules::decide`].
     pub fn decide(
         &self,
-        client_id: &str,
-        username: Option<&str>,
-        address: IpAddr,
-        listener: &str,
+        identity: AssumedIdentity<'_>,
         allows_by_default: bool,
         request: AccessRequest<'_>,
     ) -> RuleDecision {
-        let client = username.and_then(|name| self.entry::<ClientEntry>(CLIENTS_SECTION, &client_key(name)));
+        let AssumedIdentity { client_id, username, is_proven, address, listener } = identity;
+        let proven_username = username.filter(|_| is_proven);
+        let client = proven_username.and_then(|name| self.entry::<ClientEntry>(CLIENTS_SECTION, &client_key(name)));
         if let Some(entry) = client.as_ref().filter(|entry| entry.client.state == ClientState::Disabled) {
             return RuleDecision {
                 is_allowed: false,
-                deciding_rule: Some(format!("the entry of the client {}, which is disabled", entry.name)),
+                decided_by: format!("the entry of the client {}, which is disabled", entry.name),
                 entry: Some((CLIENTS_SECTION, entry.name.clone())),
             };
         }
@@ -348,8 +358,8 @@ impl AccessDirectory {
         let principal = Principal {
             client_id,
             username,
-            is_proven: true,
-            is_superuser: self.is_superuser(listener, username),
+            is_proven,
+            is_superuser: self.is_superuser(listener, proven_username),
             address,
             listener,
             attributes,

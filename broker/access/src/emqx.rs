@@ -5,6 +5,7 @@
 
 use crate::mosquitto::literal_resource;
 use crate::policy::{PolicyEffect, ResourceMatch};
+use rollcall_proto::topic::SHARE_PREFIX;
 use rollcall_util::template::{Segment, segments};
 
 /// EMQX's variable names, each with Rollcall's equivalent.
@@ -42,6 +43,10 @@ impl RuleTopics {
 
     /// Adds a topic in EMQX's syntax: a filter with variables, or `eq` followed by a literal filter.
     pub fn add(&mut self, topic: &str) {
+        // EMQX removes the group's name before it checks a subscription, so such a rule allows nothing there.
+        if self.effect == PolicyEffect::Allow && topic.trim_start_matches("eq ").starts_with(SHARE_PREFIX) {
+            return;
+        }
         if let Some(filter) = topic.strip_prefix("eq ") {
             return self.exact.push(literal_resource(filter));
         }

@@ -5,7 +5,7 @@
 //!   [`DeviceRegistry`]
 //! - `certificate`: client certificates and the authorities that issue them
 //! - `client`: registered clients; `space` grants them permissions by their attributes
-//! - `policy` and `block`: single rules; `rules`: evaluates all of them for one client
+//! - `policy` and `block`: single rules; `rules`: selects those of one client; `permissions`: decides its `request`s
 //! - `directory`: this node's view of the registry's `sections`, and of changes to them
 //! - `hash`: password hashes, including those of other brokers; `mosquitto`: Mosquitto's password and ACL files
 //! - `files`: users and policies from files
@@ -26,6 +26,7 @@ pub mod files;
 pub mod hash;
 pub mod keys;
 pub mod mosquitto;
+mod permissions;
 mod plugin;
 mod policy;
 mod principal;
@@ -34,28 +35,33 @@ pub mod quota;
 mod refusal;
 pub mod refusal_events;
 pub mod registry;
+mod request;
 mod rules;
 mod sections;
 pub mod space;
 
-pub use authentication::password::Account;
+pub use authentication::account::Account;
 pub use authentication::scram::ScramExchange;
-pub use authentication::{AuthenticationBackends, AuthenticationSetupError, EnhancedAuthStep, ListenerAccessControl};
+pub use authentication::{
+    AuthenticationBackends, AuthenticationOutage, AuthenticationSetupError, EnhancedAuthStep, ListenerAccessControl,
+};
 pub use block::{BlockRule, BlockRuleError};
 pub use certificate::PeerCertificate;
 pub use certificate::verification::{
     CertificateVerdict, RejectedCertificate, registration_command, verdict_from_listener_ca,
 };
-pub use directory::AccessDirectory;
 pub use directory::changes::AccessChanges;
+pub use directory::{AccessDirectory, AssumedIdentity};
 pub use dry_run::{DisconnectEstimate, ProposedChange};
 pub use mosquitto::{LineError, LineErrorKind};
+pub use permissions::ClientPermissions;
 pub use plugin::{AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, DeviceIdentity, DeviceRegistry, Login};
 pub use policy::{ClientAttributes, NO_ATTRIBUTES, Policy, PolicyAction, PolicyEffect, PolicyError};
 pub use principal::Principal;
 pub use proof::Proof;
 pub use refusal::Refusal;
-pub use rules::{AccessRequest, ClientPermissions, CompiledRules, RuleDecision};
+pub use request::AccessRequest;
+pub use rules::{CompiledRules, RuleDecision};
 pub use sections::{
     BLOCK_RULES_SECTION, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DEVICE_CERTIFICATES_SECTION,
     MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, TOPIC_SPACES_SECTION, USERS_SECTION,

@@ -166,6 +166,9 @@ fn add_acl_line(policies: &mut BTreeMap<String, Policy>, scope: AclScope<'_>, te
     let (_, effect, actions) = keyword.ok_or_else(|| LineErrorKind::UnknownAccessKeyword(word.to_owned()))?;
     topic::validate_filter(filter)
         .map_err(|source| LineErrorKind::InvalidFilter { filter: filter.to_owned(), source })?;
+    // Mosquitto ignores such a line, but its purpose can only be to keep clients out of the group.
+    let denies_group = effect == PolicyEffect::Deny && filter.starts_with(topic::SHARE_PREFIX);
+    let (word, actions) = if denies_group { ("deny-group", &[PolicyAction::Subscribe][..]) } else { (word, actions) };
     let policy_at =
         |priority: u32| policy_for_all_topics(priority + u32::from(effect == PolicyEffect::Allow), effect, actions);
     let (clients, policy, resource) = match scope {

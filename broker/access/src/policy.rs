@@ -1,5 +1,7 @@
 //! Policies, which allow or deny clients to connect, publish, subscribe and receive.
 
+mod effectiveness;
+pub(super) mod origin;
 pub(super) mod resolved;
 
 use std::collections::BTreeMap;
@@ -71,7 +73,7 @@ pub struct Policy {
     /// Topic filters. They may contain variables: `${Username}` and `${ClientId}`; `${Certificate.Subject.CN}` (or `O`,
     /// `OU` …) from the client's certificate; `${Claim.NAME}` from its token; `${client.attributes.NAME}` from its
     /// entry in the registry; `${Device.ProductKey}` and `${Device.Name}` for devices of products. Filters that begin
-    /// with a wildcard do not match `$events/…`. `${$}` is a plain `$`.
+    /// with a wildcard do not match `$events/…`. `${$}` is a plain `$`. `$share/GROUP/#` decides who may join that group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) resources: Vec<String>,
     /// May contain the wildcards `*` and `?`. An allow policy only matches clients that have authenticated as this
@@ -128,6 +130,8 @@ pub enum PolicyError {
     InvalidIp(InvalidAddressMatcher),
     #[error("resources: {0}")]
     InvalidResource(#[from] ResourceError),
+    #[error("{field} can never match: {reason}")]
+    NeverMatches { field: String, reason: &'static str },
 }
 
 /// Why a topic filter with variables is invalid, in a policy or a topic space.
@@ -222,7 +226,8 @@ pub(super) fn check_resource(resource: &str) -> Result<(), ResourceError> {
     };
     let example = expand_variables(resource, |name| is_known(name).then_some("x"))
         .ok_or_else(|| ResourceError::UnknownVariable { resource: resource.to_owned() })?;
-    topic::validate_filter(&example)
+    // Unlike in a subscription, the name of a group may be a wildcard.
+    topic::validate_filter(example.strip_prefix(topic::SHARE_PREFIX).unwrap_or(&example))
         .map_err(|source| ResourceError::InvalidFilter { resource: resource.to_owned(), source })
 }
 

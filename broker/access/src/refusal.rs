@@ -11,7 +11,7 @@ pub enum Refusal {
     /// The credentials cannot be checked right now. The client should retry later.
     #[error("authentication is temporarily unavailable")]
     Busy,
-    /// The password was not checked, because the client's address has had too many failed logins.
+    /// The password was not checked, because too many others were wrong for this user from this address.
     #[error("too many failed logins from this address (access.failed_login_burst): the password was not checked")]
     TooManyFailedLogins,
     #[error("the token, signature or certificate has expired")]
@@ -82,10 +82,10 @@ impl Refusal {
             Refusal::NotAuthenticated | Refusal::Disabled | Refusal::Removed | Refusal::MalformedDeviceLogin => {
                 ReasonCode::BadUserNameOrPassword
             }
-            Refusal::InvalidDeviceToken => ReasonCode::ServerUnavailable,
+            Refusal::Busy | Refusal::InvalidDeviceToken => ReasonCode::ServerUnavailable,
             Refusal::UnsupportedMethod => ReasonCode::BadAuthenticationMethod,
             Refusal::ConnectRateExceeded => ReasonCode::ConnectionRateExceeded,
-            Refusal::Busy | Refusal::TooManyFailedLogins => ReasonCode::ServerBusy,
+            Refusal::TooManyFailedLogins => ReasonCode::ServerBusy,
             Refusal::Blocked | Refusal::AddressBlocked => ReasonCode::Banned,
             Refusal::Expired
             | Refusal::NotAuthorized

@@ -73,12 +73,16 @@ impl RefusalReporter {
         }
     }
 
-    /// Emits the event about a rejected certificate, unless the rate limit is exceeded.
+    /// Logs a rejected certificate and emits the event about it, unless the rate limit is exceeded.
     pub async fn report_certificate(&self, cluster: &Cluster, source: SocketAddr, rejected: &RejectedCertificate) {
         if !self.rate_limiter.try_acquire(source.ip(), boottime()) {
             self.dropped.increment(1);
             return;
         }
+        let RejectedCertificate { peer_certificate, status, detail } = rejected;
+        let subject = truncate_name(peer_certificate.subject());
+        let cause = if detail.is_empty() { status.as_str() } else { detail };
+        tracing::info!(peername = %source, subject, cause, "refused client certificate");
         let _permit = self.permits.acquire().await;
         if let Err(error) = cluster.record_rejected_certificate(rejected.to_event(source.to_string())).await {
             tracing::debug!(%error, "failed to emit the event for a rejected certificate");

@@ -1,21 +1,18 @@
 //! Evaluates policies, block rules and permission bindings for a client.
 
 use std::collections::HashMap;
-use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rollcall_proto::message::{Delivery, Message};
-use rollcall_proto::packet::{QoS, Will};
-use rollcall_proto::topic::{DEAD_LETTER_PREFIX, TopicFilter};
+use rollcall_proto::topic;
 
-use super::files::PolicyFile;
 use super::policy::PolicyAction;
+use super::policy::origin::PolicyOrigin;
 use super::policy::resolved::ResolvedPolicy;
 use super::principal::RuleSubject;
 use super::space::ResolvedBinding;
 use super::{
-    BLOCK_RULES_SECTION, BlockRule, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, PolicyEffect, Principal,
-    Refusal,
+    AccessRequest, BLOCK_RULES_SECTION, BlockRule, ClientPermissions, Policy, PolicyEffect, Principal, Refusal,
 };
 
 /// All policies, block rules and permission bindings, prepared for evaluation.
@@ -24,7 +21,7 @@ use super::{
 #[derive(Default)]
 pub struct CompiledRules {
     /// All policies with their names, in evaluation order.
-    policies: Vec<(String, Policy)>,
+    policies: Vec<(Arc<str>, Policy)>,
     /// Indexes into `policies` for the policies that name one user.
     by_username: HashMap<String, Vec<usize>>,
     by_client_id: HashMap<String, Vec<usize>>,
@@ -39,109 +36,16 @@ pub struct CompiledRules {
 
 /// A policy that applies to a client, with its origin.
 struct ApplicablePolicy<'a> {
-    origin: PolicyOrigin<'a>,
+    origin: PolicyOrigin,
     policy: &'a Policy,
-}
-
-#[derive(Clone, Copy)]
-enum PolicyOrigin<'a> {
-    Policy(&'a str),
-    /// A policy from an ACL file.
-    File(&'a str, &'a PolicyFile),
-    /// A permission binding.
-    Binding(&'a str),
-    Token,
-}
-
-impl PolicyOrigin<'_> {
-    fn registry_entry(self) -> Option<(&'static str, String)> {
-        match self {
-            PolicyOrigin::Policy(name) => Some((POLICIES_SECTION, name.to_owned())),
-            PolicyOrigin::Binding(name) => Some((PERMISSION_BINDINGS_SECTION, name.to_owned())),
-            PolicyOrigin::File(..) | PolicyOrigin::Token => None,
-        }
-    }
-}
-
-impl fmt::Display for PolicyOrigin<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PolicyOrigin::Policy(name) => write!(f, "the policy {name}"),
-            PolicyOrigin::Binding(name) => write!(f, "the permission binding {name}"),
-            PolicyOrigin::File(name, file) => write!(f, "the policy {name} of {}", file.id),
-            PolicyOrigin::Token => f.write_str("the client's token"),
-        }
-    }
-}
-
-/// An operation that a client requests and that needs authorization.
-#[derive(Clone, Copy, Debug)]
-pub enum AccessRequest<'a> {
-    Connect,
-    Publish {
-        topic: &'a str,
-        qos: QoS,
-        retain: bool,
-    },
-    Receive {
-        topic: &'a str,
-        qos: QoS,
-        retain: bool,
-    },
-    /// A subscription. `filter` may have a `$share/GROUP/` prefix.
-    Subscribe {
-        filter: &'a str,
-        qos: QoS,
-    },
-}
-
-impl<'a> AccessRequest<'a> {
-    /// Returns the request to publish this message.
-    pub fn to_publish(message: &'a Message) -> Self {
-        AccessRequest::Publish { topic: &message.topic, qos: message.qos, retain: message.retain }
-    }
-
-    /// Returns the request to receive this message.
-    pub fn to_receive(message: &'a Message) -> Self {
-        AccessRequest::Receive { topic: &message.topic, qos: message.qos, retain: message.retain }
-    }
-
-    /// Returns the request to subscribe to exactly the topic of this delivery.
-    pub fn subscribe_from_delivery(delivery: &'a Delivery) -> Self {
-        AccessRequest::Subscribe { filter: &delivery.message.topic, qos: delivery.qos }
-    }
-
-    /// Returns the request to publish this will.
-    pub fn to_publish_will(will: &'a Will) -> Self {
-        AccessRequest::Publish { topic: &will.topic, qos: will.qos, retain: will.retain }
-    }
-
-    /// Returns the topic or filter of the request, or `None` for a connect.
-    pub fn topic(self) -> Option<&'a str> {
-        match self {
-            AccessRequest::Connect => None,
-            AccessRequest::Publish { topic, .. }
-            | AccessRequest::Receive { topic, .. }
-            | AccessRequest::Subscribe { filter: topic, .. } => Some(topic),
-        }
-    }
-
-    fn matches(self, policy: &ResolvedPolicy) -> bool {
-        match self {
-            AccessRequest::Connect => false,
-            AccessRequest::Publish { topic, qos, retain } => policy.matches_publish(topic, qos, retain),
-            AccessRequest::Receive { topic, qos, retain } => policy.matches_receive(topic, qos, retain),
-            AccessRequest::Subscribe { filter, qos } => policy.matches_subscribe(strip_share_prefix(filter), qos),
-        }
-    }
 }
 
 /// Whether a request is allowed, and which rule decided.
 #[derive(Debug, PartialEq, Eq)]
 pub struct RuleDecision {
     pub is_allowed: bool,
-    /// A description of the deciding rule, or `None` if no rule matches.
-    pub deciding_rule: Option<String>,
+    /// A description of the deciding rule, or of the default that applies.
+    pub decided_by: String,
     /// The section and name of the deciding rule, if it is in the registry.
     pub entry: Option<(&'static str, String)>,
 }
@@ -161,7 +65,7 @@ impl CompiledRules {
                 Some(RuleSubject::Client(name)) => rules.by_client_id.entry(name.to_owned()).or_default().push(index),
                 None => rules.general.push(index),
             }
-            rules.policies.push((name, policy));
+            rules.policies.push((name.into(), policy));
         }
         rules
     }
@@ -180,13 +84,16 @@ impl CompiledRules {
         let registered = indexes.into_iter().map(|index| &self.policies[index]);
         let registered = registered.filter(|(_, policy)| policy.applies_to(principal));
         let registered = registered.map(|(name, policy)| ApplicablePolicy {
-            origin: policy.file.as_deref().map_or(PolicyOrigin::Policy(name), |file| PolicyOrigin::File(name, file)),
+            origin: match policy.file.clone() {
+                Some(file) => PolicyOrigin::File(name.clone(), file),
+                None => PolicyOrigin::Policy(name.clone()),
+            },
             policy,
         });
         let granted = principal.client.map(|client| self.bindings.iter().filter(|grant| grant.applies_to(client)));
         let granted = granted.into_iter().flatten();
-        let granted =
-            granted.map(|grant| ApplicablePolicy { origin: PolicyOrigin::Binding(&grant.name), policy: &grant.policy });
+        let granted = granted
+            .map(|grant| ApplicablePolicy { origin: PolicyOrigin::Binding(grant.name.clone()), policy: &grant.policy });
         let token_policies = principal.policies.iter().filter(|policy| policy.applies_to(principal));
         let token_policies = token_policies.map(|policy| ApplicablePolicy { origin: PolicyOrigin::Token, policy });
         registered.chain(granted).chain(token_policies).collect()
@@ -212,17 +119,13 @@ impl CompiledRules {
             return Err(if block.is_address_rule() { Refusal::AddressBlocked } else { Refusal::Blocked });
         }
         let applicable = self.applicable_policies(principal);
-        if !decide_connect(&applicable, principal, allows_by_default).is_allowed {
+        if !may_connect(connect_policy(&applicable), principal, allows_by_default) {
             return Err(Refusal::NotAuthorized);
         }
         if principal.is_superuser {
-            return Ok(ClientPermissions { policies: Vec::new(), allows_by_default: true, receives_all: true });
+            return Ok(ClientPermissions::new(Vec::new(), true));
         }
-        let policies: Vec<ResolvedPolicy> = applicable
-            .iter()
-            .map(|candidate| candidate.policy.resolve_for(principal))
-            .filter(ResolvedPolicy::has_topic_actions)
-            .collect();
+        let policies = resolve_policies(applicable, principal);
         if let Some(resource) = policies.iter().find_map(|policy| policy.unresolved_resource.as_ref())
             && !self.has_logged_unresolved.swap(true, Ordering::Relaxed)
         {
@@ -233,18 +136,14 @@ impl CompiledRules {
                 "unresolved policy variable: its value is missing or contains /, + or #, so the resource allows nothing or denies all values; logged once for all clients"
             );
         }
-        let receives_all = !policies.iter().any(|policy| policy.receive && policy.effect == PolicyEffect::Deny);
-        Ok(ClientPermissions { policies, allows_by_default, receives_all })
+        Ok(ClientPermissions::new(policies, allows_by_default))
     }
 
     /// Returns whether a block rule matches the client, or a policy explicitly denies the request.
     pub fn denies(&self, principal: Principal<'_>, now_ms: u64, request: AccessRequest<'_>) -> bool {
-        let first = self
-            .applicable_policies(principal)
-            .into_iter()
-            .find(|candidate| request.matches(&candidate.policy.resolve_for(principal)));
+        let policies = resolve_policies(self.applicable_policies(principal), principal);
         self.matching_block_rule(principal, now_ms).is_some()
-            || first.is_some_and(|candidate| candidate.policy.effect == PolicyEffect::Deny)
+            || ClientPermissions::new(policies, true).policy_decision(request) == Some(false)
     }
 
     /// Evaluates one request like [`Self::admit`] and [`ClientPermissions`] would, and also reports the deciding rule.
@@ -256,110 +155,52 @@ impl CompiledRules {
         request: AccessRequest<'_>,
     ) -> RuleDecision {
         if let Some((name, _)) = self.matching_block_rule(principal, now_ms) {
-            let deciding_rule = Some(format!("the block rule {name}"));
             let entry = Some((BLOCK_RULES_SECTION, name.clone()));
-            return RuleDecision { is_allowed: false, deciding_rule, entry };
+            return RuleDecision { is_allowed: false, decided_by: format!("the block rule {name}"), entry };
         }
         let applicable = self.applicable_policies(principal);
-        let connect_decision = decide_connect(&applicable, principal, allows_by_default);
-        if principal.is_superuser && connect_decision.is_allowed {
-            return RuleDecision {
-                is_allowed: true,
-                deciding_rule: Some("the user's entry, as it is a superuser".into()),
-                entry: None,
-            };
+        let about_connecting = connect_policy(&applicable);
+        let may_connect = may_connect(about_connecting, principal, allows_by_default);
+        if matches!(request, AccessRequest::Publish { topic, .. } if topic::is_reserved(topic)) {
+            return RuleDecision::new(false, None, "the rule that only the broker publishes events and $SYS");
         }
-        if !connect_decision.is_allowed || matches!(request, AccessRequest::Connect) {
-            return connect_decision;
+        if principal.is_superuser && may_connect {
+            return RuleDecision::new(true, None, "the user's entry, as it is a superuser");
         }
-        let first = applicable.iter().find(|candidate| request.matches(&candidate.policy.resolve_for(principal)));
-        let policies = applicable.iter().map(|candidate| candidate.policy.resolve_for(principal));
-        let policies = policies.filter(ResolvedPolicy::has_topic_actions).collect();
-        let permissions = ClientPermissions { policies, allows_by_default, receives_all: false };
-        RuleDecision::from_first_match(first, permissions.default_decision(request))
+        if !may_connect || matches!(request, AccessRequest::Connect) {
+            let origin = about_connecting.map(|candidate| &candidate.origin);
+            return RuleDecision::new(may_connect, origin, "access.default, as no policy fits");
+        }
+        let permissions = ClientPermissions::new(resolve_policies(applicable, principal), allows_by_default);
+        let mut required = [request].into_iter().chain(request.for_original_topic().into_iter().flatten());
+        let deciding = required.find(|request| !permissions.allows(*request)).unwrap_or(request);
+        let origin = permissions.deciding_policy(deciding).map(|policy| &policy.origin);
+        RuleDecision::new(permissions.allows(deciding), origin, permissions.describe_default(deciding))
     }
 }
 
 impl RuleDecision {
-    /// Builds the decision from the first matching policy, or from `default_decision` if there is none.
-    fn from_first_match(first: Option<&ApplicablePolicy<'_>>, default_decision: bool) -> Self {
-        let is_allowed = first.map_or(default_decision, |candidate| candidate.policy.effect == PolicyEffect::Allow);
-        let entry = first.and_then(|candidate| candidate.origin.registry_entry());
-        RuleDecision { is_allowed, deciding_rule: first.map(|candidate| candidate.origin.to_string()), entry }
+    /// `otherwise` describes what has decided if it was no policy.
+    fn new(is_allowed: bool, origin: Option<&PolicyOrigin>, otherwise: &str) -> Self {
+        let decided_by = origin.map_or_else(|| otherwise.to_owned(), ToString::to_string);
+        RuleDecision { is_allowed, decided_by, entry: origin.and_then(PolicyOrigin::registry_entry) }
     }
+}
+
+fn connect_policy<'a>(applicable: &'a [ApplicablePolicy<'a>]) -> Option<&'a ApplicablePolicy<'a>> {
+    applicable.iter().find(|candidate| candidate.policy.actions.contains(&PolicyAction::Connect))
 }
 
 /// Decides whether the client may connect. Superusers and registered clients may unless a policy denies it.
-fn decide_connect(
-    applicable: &[ApplicablePolicy<'_>],
-    principal: Principal<'_>,
-    allows_by_default: bool,
-) -> RuleDecision {
-    let first = applicable.iter().find(|candidate| candidate.policy.actions.contains(&PolicyAction::Connect));
-    RuleDecision::from_first_match(first, principal.is_superuser || allows_by_default || principal.client.is_some())
+fn may_connect(first: Option<&ApplicablePolicy<'_>>, principal: Principal<'_>, allows_by_default: bool) -> bool {
+    let by_default = principal.is_superuser || allows_by_default || principal.client.is_some();
+    first.map_or(by_default, |candidate| candidate.policy.effect == PolicyEffect::Allow)
 }
 
-/// Removes the `$share/GROUP/` prefix of a shared subscription.
-pub(super) fn strip_share_prefix(filter: &str) -> &str {
-    TopicFilter::parse(filter).map_or(filter, |parsed| parsed.filter)
-}
-
-/// Returns whether a subscription is for dead letters. They carry messages past the policies on their original topics,
-/// so a client that is denied anything needs an explicit permission.
-fn is_dead_letter_filter(filter: &str) -> bool {
-    strip_share_prefix(filter).starts_with(DEAD_LETTER_PREFIX)
-}
-
-/// The permissions of one connected client: its resolved policies and the default decision.
-#[derive(Clone, Debug)]
-pub struct ClientPermissions {
-    policies: Vec<ResolvedPolicy>,
-    allows_by_default: bool,
-    /// True if no policy denies receiving, so that deliveries need no check.
-    receives_all: bool,
-}
-
-impl ClientPermissions {
-    /// Returns whether nothing is denied, so that publishes and subscriptions need no check.
-    pub fn is_unrestricted(&self) -> bool {
-        self.allows_by_default && self.policies.iter().all(|policy| policy.effect == PolicyEffect::Allow)
-    }
-
-    /// Returns whether the first matching policy allows the request, or `None` if no policy matches.
-    pub fn policy_decision(&self, request: AccessRequest<'_>) -> Option<bool> {
-        self.policies.iter().find(|policy| request.matches(policy)).map(|policy| policy.effect == PolicyEffect::Allow)
-    }
-
-    /// Returns whether the request is allowed if no policy matches it.
-    pub fn default_decision(&self, request: AccessRequest<'_>) -> bool {
-        match request {
-            AccessRequest::Receive { .. } => true,
-            AccessRequest::Subscribe { filter, .. } if is_dead_letter_filter(filter) => self.is_unrestricted(),
-            AccessRequest::Connect | AccessRequest::Publish { .. } | AccessRequest::Subscribe { .. } => {
-                self.allows_by_default
-            }
-        }
-    }
-
-    pub fn may_receive_all(&self) -> bool {
-        self.receives_all
-    }
-
-    /// Allows whatever matches no policy, for clients whose external authorizer decides those requests.
-    pub(super) fn with_default_allow(self) -> Self {
-        ClientPermissions { allows_by_default: true, ..self }
-    }
-
-    pub fn may_publish(&self, topic: &str, qos: QoS, retain: bool) -> bool {
-        let first = self.policies.iter().find(|policy| policy.matches_publish(topic, qos, retain));
-        first.map_or(self.allows_by_default, |policy| policy.effect == PolicyEffect::Allow)
-    }
-
-    /// Returns whether the client may subscribe to `filter`, which may have a `$share/GROUP/` prefix.
-    pub fn may_subscribe(&self, filter: &str, qos: QoS) -> bool {
-        let request = AccessRequest::Subscribe { filter, qos };
-        self.policy_decision(request).unwrap_or_else(|| self.default_decision(request))
-    }
+/// Resolves the policies about topics for a client.
+fn resolve_policies(applicable: Vec<ApplicablePolicy<'_>>, principal: Principal<'_>) -> Vec<ResolvedPolicy> {
+    let resolved = applicable.into_iter().map(|candidate| candidate.policy.resolve_for(principal, candidate.origin));
+    resolved.filter(ResolvedPolicy::has_topic_actions).collect()
 }
 
 #[cfg(test)]

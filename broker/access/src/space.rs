@@ -1,6 +1,7 @@
 //! Client groups, topic spaces and the permission bindings between them, as in Azure Event Grid.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use rollcall_state::group_query::{GroupQuery, QueryError};
 use serde::{Deserialize, Serialize};
@@ -106,7 +107,7 @@ impl TopicSpace {
 #[derive(Clone, Debug)]
 pub struct ResolvedBinding {
     /// The name of the binding.
-    pub name: String,
+    pub name: Arc<str>,
     /// The group's query, or `None` for all registered clients.
     group: Option<GroupQuery>,
     pub policy: Policy,
@@ -131,7 +132,11 @@ pub fn resolve_bindings(
             ALL_CLIENTS_GROUP => None,
             group => Some(GroupQuery::parse(&groups.get(group)?.query).ok()?),
         };
-        Some(ResolvedBinding { name, group, policy: spaces.get(&binding.topic_space)?.to_policy(binding.permission) })
+        Some(ResolvedBinding {
+            name: name.into(),
+            group,
+            policy: spaces.get(&binding.topic_space)?.to_policy(binding.permission),
+        })
     };
     bindings.into_iter().filter_map(resolve).collect()
 }

@@ -123,6 +123,7 @@ pub(super) async fn get_cluster_status(
         client_warnings,
         &state.config_warnings.load(),
         state.listener_tls_identities(),
+        state.authentication_outages(),
     );
     Ok(Json(ClusterStatusView {
         name: config.cluster_name.clone(),

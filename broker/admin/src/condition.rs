@@ -118,6 +118,9 @@ fn summary_text_for_warning_kind(about: WarningKind, count: usize) -> String {
         (WarningKind::SinkFailing, 1) => "Serving, but a sink accepts nothing".into(),
         (WarningKind::SinkFailing, count) => format!("Serving, but {count} sinks accept nothing"),
         (WarningKind::AccessFile, _) => "A users or ACL file is not active".into(),
+        (WarningKind::AuthenticationUnavailable, _) => {
+            "Authentication is unavailable: some clients cannot connect".into()
+        }
         (WarningKind::ClientDropping, 1) => "Serving, but a client loses messages".into(),
         (WarningKind::ClientDropping, _) => "Serving, but several clients lose messages".into(),
         (WarningKind::ClientIdShared, _) => "Serving, but clients share a client id".into(),

@@ -86,7 +86,7 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         R::NotAuthenticated,
         "CONNACK 0x86; 4 or 5. While connected: 0x87; closed",
         "the credentials are wrong or missing, or the user, client or device was changed, disabled or removed",
-        "compare the event's `username` with what is registered: `rollcall ctl users list`, `clients list`, `certs list`",
+        "if there is no `detail`, compare the `username` with what is registered: `rollcall ctl users list`, `clients list`, `certs list`",
     ),
     explanation_without_detail(
         R::AuthenticationExpired,
@@ -98,7 +98,7 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         R::NotAuthorized,
         "0x87, 0x8A; 5 or closed",
         "no policy allows what the client did, or a block rule applies to it (`address blocked`: to its address)",
-        "see `rollcall ctl policies list` and `block-rules list`",
+        "if a policy has denied it, `detail` names that and the topic; see also `rollcall ctl access check` and `block-rules list`",
     ),
     explanation_without_detail(
         R::TooManyConnections,

@@ -24,7 +24,7 @@ use super::{
     state::AdminState,
 };
 use crate::responses::{BadRequest, ClusterUnavailable, NodeStarting, NotFound};
-use drops::{ClientDrops, SessionDrop, SessionQueueStats};
+use drops::{ClientDrops, DenialView, SessionDrop, SessionQueueStats};
 use search::{SessionSearch, SessionSearchPage};
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -150,13 +150,16 @@ pub struct SessionDetails {
     /// first. A node forgets its share when it restarts, or when 10,000 other clients have had drops since. A queue
     /// keeps its own count.
     drops: Vec<SessionDrop>,
+    /// The last publish or subscription of this client id that was denied, also on an earlier connection. A node forgets
+    /// it when it restarts, or when 10,000 other clients have been denied since.
+    last_denial: Option<DenialView>,
     /// The nodes that did not respond, and whose share of `drops` is therefore missing.
     missing_nodes: Vec<String>,
 }
 
 impl SessionDetails {
     fn new(cluster: &Cluster, client_id: &str, drops: ClientDrops) -> Result<Self, Problem> {
-        let ClientDrops { queue, queued, drops, missing_nodes } = drops;
+        let ClientDrops { queue, queued, drops, last_denial, missing_nodes, .. } = drops;
         let roster = cluster.roster();
         let session = roster.session(client_id).ok_or_else(|| session_not_found_problem(client_id))?;
         let subscriptions =
@@ -168,6 +171,7 @@ impl SessionDetails {
             queued,
             dropped: drops.iter().map(|drop| drop.count).sum(),
             drops,
+            last_denial: last_denial.map(Into::into),
             missing_nodes,
         })
     }

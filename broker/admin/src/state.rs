@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use metrics_exporter_prometheus::PrometheusHandle;
-use rollcall_access::AccessDirectory;
+use rollcall_access::{AccessDirectory, AuthenticationBackends, AuthenticationOutage};
 use rollcall_cluster::Cluster;
 use rollcall_config::{self as config, AccessDefault, Config, ConfigErrors, EventNodeFormat};
 use rollcall_core::listener::transport::tls::TlsIdentity;
@@ -35,6 +35,7 @@ struct StartedNodeComponents {
     cluster: Cluster,
     router: Arc<Router>,
     directory: Arc<AccessDirectory>,
+    authenticators: Arc<AuthenticationBackends>,
     sinks: Arc<SinkManager>,
     /// The TLS certificates, each with the name of its listener.
     certificates: Vec<(String, Arc<TlsIdentity>)>,
@@ -137,6 +138,7 @@ impl AdminState {
             cluster: node.cluster.clone(),
             router: node.router.clone(),
             directory: node.directory.clone(),
+            authenticators: node.authenticators.clone(),
             certificates: node.tls_identities(),
             sinks,
         });
@@ -197,6 +199,10 @@ impl AdminState {
 
     pub(super) fn reloader(&self) -> Result<&Arc<ConfigReloader>, Problem> {
         self.reloader.get().ok_or_else(Problem::starting)
+    }
+
+    pub(super) fn authentication_outages(&self) -> Vec<AuthenticationOutage> {
+        self.node.get().map_or_else(Vec::new, |node| node.authenticators.outages())
     }
 
     pub(super) fn listener_tls_identities(&self) -> &[(String, Arc<TlsIdentity>)] {

@@ -4,7 +4,7 @@ pub(super) mod clients;
 
 use std::{sync::Arc, time::Duration};
 
-use rollcall_access::files;
+use rollcall_access::{AuthenticationOutage, files};
 use rollcall_cluster::forward::LINK_STALL_THRESHOLD;
 use rollcall_cluster::{Cluster, GroupStatus};
 use rollcall_config::Config;
@@ -34,6 +34,7 @@ pub enum WarningKind {
     SinkFailing,
     OpenListener,
     AccessFile,
+    AuthenticationUnavailable,
     ClientDropping,
     ClientIdShared,
 }
@@ -61,6 +62,7 @@ pub fn collect_warnings(
     client_warnings: Vec<ClusterWarning>,
     config_warnings: &[ClusterWarning],
     certificates: &[(String, Arc<TlsIdentity>)],
+    outages: Vec<AuthenticationOutage>,
 ) -> Vec<ClusterWarning> {
     let mut warnings: Vec<ClusterWarning> = no_majority_warning(cluster).into_iter().collect();
     if warnings.is_empty() {
@@ -73,6 +75,7 @@ pub fn collect_warnings(
         warnings.extend(silent);
         warnings.extend(stalled_link_warnings(cluster));
     }
+    warnings.extend(outages.into_iter().map(authentication_warning));
     warnings.extend(slow_disk_warnings(cluster));
     warnings.extend(cluster.damage_status().unrepaired.into_iter().map(|(part, since)| ClusterWarning {
         about: WarningKind::DataDamaged,
@@ -120,6 +123,19 @@ pub fn collect_warnings(
     warnings.extend(zone_loss_majority_warnings(cluster, roster));
     warnings.extend_from_slice(config_warnings);
     warnings
+}
+
+fn authentication_warning(AuthenticationOutage { config_key, since_ms }: AuthenticationOutage) -> ClusterWarning {
+    ClusterWarning {
+        about: WarningKind::AuthenticationUnavailable,
+        since: Some(since_ms),
+        text: format!(
+            "this node's last request to {config_key} has failed, and its log says why. Clients that it cannot judge \
+             without it are told that the server is unavailable"
+        ),
+        runbook: Some("/docs/runbooks#authentication-is-unavailable"),
+        clientid: None,
+    }
 }
 
 /// Returns a warning if the certificate of a listener has expired.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use rollcall_terminal::parse_duration_arg;
 use rollcall_util::pem::{PemError, PemFile};
+use rollcall_x509::{ChainVerifier, ServerVerifier};
 use rustls::ClientConfig;
 
 /// The broker, and how clients connect to it.
@@ -67,9 +68,9 @@ impl TargetBroker {
     /// Reads the file of `--ca`. Call it before the first client connects.
     pub fn load_ca(&mut self) -> Result<(), PemError> {
         let Some(file) = &self.ca else { return Ok(()) };
-        let authorities = PemFile::read(file)?.root_store()?;
-        let config = ClientConfig::builder().with_root_certificates(authorities).with_no_client_auth();
-        self.tls = Some(Arc::new(config));
+        let verifier = ServerVerifier::new(ChainVerifier::new(PemFile::read(file)?.trusted_certificates()?));
+        let builder = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        self.tls = Some(Arc::new(builder.with_no_client_auth()));
         Ok(())
     }
 }

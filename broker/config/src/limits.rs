@@ -56,7 +56,7 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["access.failed_login_burst", "access.failed_login_rate", "access.max_pending_password_checks"],
-        effect: "CONNECT is refused without a password check: 0x89 (3).",
+        effect: "CONNECT is refused without a password check: 0x89, or 0x88 if too many are waiting (3).",
         signals: "`rollcall_client_refused_total`, events",
     },
     LimitEffect {

@@ -138,9 +138,15 @@ fn check_transport(key: &impl Fn(&str) -> String, listener: &ListenerSection, va
             .require(!is_set || tls.client_ca.is_some(), &key(leaf), |_| format!("needs {}", key("tls.client_ca")));
     }
     validator.require(
-        requests_certificate || tls.username_from == UsernameSource::Connect,
+        requests_certificate || tls.username_from == UsernameSource::Connect || listener.takes_name_from_proxy(),
         &key("tls.username_from"),
-        |_| format!("needs client certificates: set {} to optional or required", key("tls.client_auth")),
+        |_| {
+            format!(
+                "needs client certificates: set {} to optional or required, or take the common_name from a proxy with {} = v2",
+                key("tls.client_auth"),
+                key("proxy_protocol")
+            )
+        },
     );
     if listener.proxy_protocol != ProxyProtocol::Off && listener.trusted_proxies.is_empty() {
         let rule = "proxy_protocol requires it: list the load balancer's addresses".to_owned();

@@ -1,8 +1,9 @@
-//! Attributes this node's traffic, dropped messages and takeovers to clients and topics, so that an operator can find
+//! Attributes this node's traffic, dropped messages, denials and takeovers to clients and topics, so that an operator can find
 //! the client that causes a problem.
 //!
 //! Nothing is stored per connection. The counts are in sketches of a fixed size, and outlive the connection.
 
+pub mod denials;
 pub mod drop_cause;
 pub mod drops;
 mod log_limiter;
@@ -13,6 +14,7 @@ use rollcall_state::roster::presence::GroupCandidate;
 use rollcall_util::clock::boottime;
 use tokio::time::interval;
 
+use denials::RecentDenials;
 use drops::DropAccounting;
 use log_limiter::ClientLogLimiter;
 
@@ -32,6 +34,7 @@ pub struct TrafficAccounting {
     /// The takeovers by connections to this node, by client id.
     pub takeovers: TopSketch,
     pub drops: DropAccounting,
+    pub denials: RecentDenials,
     takeover_log: ClientLogLimiter,
 }
 

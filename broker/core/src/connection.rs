@@ -18,6 +18,7 @@ mod client_handle;
 pub mod close;
 mod connect;
 mod deliver;
+mod denial;
 mod drops;
 mod events;
 mod external_authorization;
@@ -65,6 +66,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::accounting::drop_cause::DropCause;
 use crate::listener::handshake::AcceptedConnection;
+use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::{Transport, TransportReady};
 use crate::plugin::{Dialect, LoopDetector, StatusFormat};
 use crate::router::mailbox::{Mailbox, MailboxLimits};
@@ -88,6 +90,8 @@ pub struct ListenerContext {
     pub cluster: Cluster,
     pub router: Arc<Router>,
     pub access: ListenerAccessControl,
+    /// The proxies that may give the client's address in each HTTP request.
+    pub forwarding_proxies: ForwardingProxies,
     /// The rate limits of the node and the listener, which all clients draw from.
     pub quotas: quota::SharedQuotas,
     /// The rate limits that apply to each client separately.
@@ -468,6 +472,7 @@ impl Connection {
         match response {
             ConnectionResponse::ReadinessWaitEnded(request) => self.on_readiness_wait_ended(request),
             ConnectionResponse::Authenticated(request, proof) => self.on_authenticated(request, proof),
+            ConnectionResponse::TokenVerified(enhanced, proof) => self.on_token_verified(enhanced, proof),
             ConnectionResponse::WillAuthorized(request, decision) => self.on_will_authorized(request, decision),
             ConnectionResponse::DeliveryAuthorized(decision) => return self.on_delivery_authorized(decision),
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),

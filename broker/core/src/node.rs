@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::connection::ListenerContext;
 use crate::connection::close::GO_AWAY_TIMEOUT;
 use crate::listener::handshake::ListenerHandshake;
+use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::tls::TlsIdentity;
 use crate::plugin::Plugins;
 use crate::router::Router;
@@ -51,7 +52,7 @@ pub struct BrokerNode {
     drain_config: Arc<ArcSwap<config::DrainSection>>,
     system_topics: Arc<SystemTopics>,
     refusal_reporter: Arc<RefusalReporter>,
-    authenticators: Arc<AuthenticationBackends>,
+    pub authenticators: Arc<AuthenticationBackends>,
     plugins: Plugins,
 }
 
@@ -88,6 +89,7 @@ impl BrokerNode {
                 self.authenticators.clone(),
                 access_plugins,
             ),
+            forwarding_proxies: ForwardingProxies::of(listener),
             quotas: quotas.with_quota(&listener.rate_limits(), boottime()),
             client_rates: listener.client_rate_limits(),
             rate_limit_action: listener.rate_limit_action,

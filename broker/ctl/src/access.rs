@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{format_labeled, format_value, parse_duration_arg, print_json_table};
+use rollcall_terminal::{format_field, format_labeled, format_value, parse_duration_arg, print_json_table};
 use rollcall_util::clock::wall_ms;
 use rollcall_util::percent;
 use serde::Serialize;
@@ -218,6 +218,10 @@ impl AdminClient<'_> {
         self.show(&format!("access/check?{query}"), |response| {
             let decision = if response["allowed"] == true { "allowed" } else { "denied" };
             println!("{decision} by {}", format_value(&response["decided_by"]));
+            println!("{}", describe_identity(response));
+            if let Some(denial) = describe_denial(&response["last_denial"]) {
+                println!("last denial: {denial}");
+            }
         })
     }
 
@@ -331,6 +335,35 @@ impl AdminClient<'_> {
         client["state"] = json!(state);
         self.set_entry("clients", name, &client)
     }
+}
+
+/// Describes the client that an access check has assumed.
+fn describe_identity(check: &Value) -> String {
+    let user = match (&check["username"], check["authenticated"] == false) {
+        (Value::Null, _) => "anonymous".to_owned(),
+        (name, true) => format!("anonymous with the unproved username {}", format_value(name)),
+        (name, false) => format!("the user {}", format_value(name)),
+    };
+    let address = check["ip"].as_str().map(|ip| format!(" from {ip}")).unwrap_or_default();
+    let source = match check["identity_from"].as_str() {
+        Some("session") => " (defaults from its session)",
+        Some("last_connection") => " (defaults from its last connection)",
+        Some("last_refusal") => " (defaults from its last refused connection)",
+        Some("none") => " (no connection with this client id is on record)",
+        _ => "",
+    };
+    let listener = format_value(&check["listener"]);
+    let guess = if check["listener_guessed"] == true { "; the listener is a guess, so give --listener" } else { "" };
+    format!(
+        "checked as {user}{address} on the listener {listener}{source}{guess}\n\
+         not considered: what a token, a certificate or an authorization server says"
+    )
+}
+
+/// Describes a `last_denial`, unless it is null.
+pub(crate) fn describe_denial(denial: &Value) -> Option<String> {
+    let [action, topic, rule] = ["action", "topic", "decided_by"].map(|name| format_value(&denial[name]));
+    denial.is_object().then(|| format!("{action} {topic}, by {rule}, at {}", format_field("time", &denial["at"])))
 }
 
 fn print_access_settings(settings: &Value) {

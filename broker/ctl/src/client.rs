@@ -63,15 +63,13 @@ impl<'a> AdminClient<'a> {
     pub fn new(connect_args: &'a ConnectArgs) -> Self {
         // If the CA file cannot be read, no certificate is trusted, and `check_response` reports the file.
         let issuer = connect_args.ca_file.as_ref().map(|file| text::read(file).unwrap_or_default());
-        let agent = Agent::config_builder()
-            .tls_config(web::tls_config(issuer.as_deref()))
+        let config = Agent::config_builder()
             .http_status_as_error(false)
             .proxy(None)
             .timeout_connect(Some(RESPONSE_TIMEOUT))
             .timeout_recv_response(Some(RESPONSE_TIMEOUT))
-            .timeout_per_read(Some(READ_TIMEOUT))
-            .build()
-            .new_agent();
+            .timeout_per_read(Some(READ_TIMEOUT));
+        let agent = web::configured_agent(config.build(), issuer.as_deref());
         Self { agent, connect_args, url: connect_args.url.clone(), json: false, read_only: false, dry_run: false }
     }
 
@@ -322,7 +320,7 @@ impl<'a> AdminClient<'a> {
 fn is_untrusted_certificate(cause: &ureq::Error) -> bool {
     let ureq::Error::Io(cause) = cause else { return false };
     let cause = cause.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    matches!(cause, Some(rustls::Error::InvalidCertificate(_)))
+    matches!(cause, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::Other(_)))
 }
 
 /// Parses a node's URL from the command line, and adds `http://` if the scheme is missing.

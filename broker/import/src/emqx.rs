@@ -8,6 +8,7 @@ mod bridges;
 mod export;
 mod hocon;
 mod http;
+mod identity;
 mod includes;
 mod listeners;
 mod rule;
@@ -26,7 +27,7 @@ use export::EmqxExport;
 use section::{HoconSection, ValueFormat};
 
 /// Settings that map directly: EMQX's key, our key, the value's format, and how our key differs, if it does.
-const SETTING_MAPPINGS: [(&str, &str, ValueFormat, &str); 16] = [
+const SETTING_MAPPINGS: [(&str, &str, ValueFormat, &str); 15] = [
     ("mqtt.max_packet_size", "listeners.*.max_packet_size", ValueFormat::Size, ""),
     ("mqtt.max_clientid_len", "listeners.*.client_id_max_length", ValueFormat::Number, ""),
     ("mqtt.max_topic_levels", "listeners.*.max_topic_levels", ValueFormat::Number, "only for subscriptions"),
@@ -42,7 +43,6 @@ const SETTING_MAPPINGS: [(&str, &str, ValueFormat, &str); 16] = [
     ("sys_topics.sys_msg_interval", "system_topics.interval", ValueFormat::Duration, ""),
     ("sys_topics.sys_event_messages.client_connected", "system_topics.emqx_connected", ValueFormat::Flag, ""),
     ("sys_topics.sys_event_messages.client_disconnected", "system_topics.emqx_disconnected", ValueFormat::Flag, ""),
-    ("mqtt.use_username_as_clientid", "listeners.*.client_id_from_username", ValueFormat::Flag, ""),
 ];
 
 /// EMQX's defaults where they differ from ours. An export only contains the settings that were changed.
@@ -54,14 +54,8 @@ const EMQX_DEFAULTS: &str = r#"
 "#;
 
 /// Client restrictions that Rollcall lacks, each with the value that disables it.
-const UNSUPPORTED_RESTRICTIONS: [(&str, &str); 6] = [
-    ("mqtt.wildcard_subscription", "true"),
-    ("mqtt.shared_subscription", "true"),
-    ("mqtt.peer_cert_as_username", "disabled"),
-    ("mqtt.peer_cert_as_clientid", "disabled"),
-    ("mqtt.clientid_override", "disabled"),
-    ("flapping_detect.enable", "false"),
-];
+const UNSUPPORTED_RESTRICTIONS: [(&str, &str); 3] =
+    [("mqtt.wildcard_subscription", "true"), ("mqtt.shared_subscription", "true"), ("flapping_detect.enable", "false")];
 
 /// Sections that are skipped entirely, as space-separated names with the advice to report.
 const UNSUPPORTED_SECTIONS: [(&str, &str); 9] = [
@@ -101,8 +95,8 @@ pub fn read(
     }
     let mut config = HoconSection::new(settings);
     bridges::translate(&mut config, plan);
-    listeners::translate(config.take_section("listeners"), root, plan)?;
-    listeners::translate_peer_cert_as_username(&mut config, plan);
+    let listeners = listeners::translate(config.take_section("listeners"), root, plan)?;
+    identity::translate(&mut config, &listeners, plan);
     for (emqx_key, key, format, difference) in SETTING_MAPPINGS {
         config.translate_setting(emqx_key, key, format, difference, plan);
     }

@@ -9,7 +9,7 @@ use rollcall_util::pem::PemFile;
 
 use super::error::ImportError;
 use super::plan::ImportPlan;
-use super::report::ImportOutcome::{MorePermissive, Unchanged};
+use super::report::ImportOutcome::{Different, Unchanged};
 use super::source;
 
 /// PEM text, and the path of its file if it came from exactly one.
@@ -59,7 +59,7 @@ impl ImportPlan {
         self.set_unreported(&key, true);
     }
 
-    /// Reports each expired CA certificate, because a node trusts a CA regardless of its validity period.
+    /// Reports each expired CA certificate, because a node refuses the certificates below it.
     pub fn report_expired_authorities(&mut self, subject: impl Display, authorities: &PemText) {
         for der in PemFile::new("", &*authorities.text).certificates().unwrap_or_default() {
             let Some(expired) = parse(&der).ok().filter(|authority| expires_at_ms(authority) < wall_ms()) else {
@@ -67,9 +67,9 @@ impl ImportPlan {
             };
             let name = common_name(expired.subject());
             self.note(
-                MorePermissive,
+                Different,
                 &subject,
-                format!("the authority {name} has expired, but is still trusted: remove it"),
+                format!("the authority {name} has expired, so the certificates that it has issued are refused"),
             );
         }
     }

@@ -31,6 +31,8 @@ pub struct ImportPlan {
     pub report: ImportReport,
     /// The configuration to write, by full key name.
     pub settings: BTreeMap<String, toml::Value>,
+    /// The keys in `settings` that later translations must not change.
+    pub fixed_keys: BTreeSet<String>,
     /// The name and contents of each file to write, by the key that references it.
     pub files: BTreeMap<String, (String, String)>,
     /// The users in `files`. Like `file_policies`, they are only uploaded to a cluster that does not read such a file.
@@ -66,6 +68,9 @@ impl ImportPlan {
     /// Sets a key without validating or reporting it. `listeners.*.…` sets it on all listeners that do not have it yet.
     pub fn set_unreported(&mut self, key: &str, value: impl Into<toml::Value>) {
         let value = value.into();
+        if self.fixed_keys.contains(key) {
+            return;
+        }
         if !key.contains('*') {
             self.settings.insert(key.to_owned(), value);
             return;
@@ -141,6 +146,24 @@ impl ImportPlan {
         self.set_unreported(&format!("listeners.{listener}.trusted_proxies"), vec!["127.0.0.1"]);
     }
 
+    /// Makes a listener refuse all clients, because `subject` decides who they are and has no equivalent.
+    pub fn close_listener(&mut self, subject: impl Display, listener: &str, reason: &str) {
+        let result = format!(
+            "{reason}, so the listener {listener} refuses all clients until you change its anonymous, authentication \
+             or tls.client_cert_authenticates"
+        );
+        self.note(ImportOutcome::Different, subject, result);
+        self.set_fixed(&format!("listeners.{listener}.anonymous"), false);
+        self.set_fixed(&format!("listeners.{listener}.authentication"), Vec::<String>::new());
+        self.set_fixed(&format!("listeners.{listener}.tls.client_cert_authenticates"), false);
+    }
+
+    /// Sets a key without reporting it, and keeps later translations from changing it.
+    pub fn set_fixed(&mut self, key: &str, value: impl Into<toml::Value>) {
+        self.settings.insert(key.to_owned(), value.into());
+        self.fixed_keys.insert(key.to_owned());
+    }
+
     /// Adds a user, or reports it as skipped if its name or password hash is invalid.
     pub fn add_user(&mut self, name: &str, password_hash: &str, superuser: bool) {
         let is_valid_name = (1..=MAX_NAME_CHARS).contains(&name.chars().count()) && !name.contains(char::is_control);
@@ -170,8 +193,8 @@ impl ImportPlan {
         }
         let mut resources = policy["resources"].as_array().into_iter().flatten().filter_map(Value::as_str);
         if resources.any(|resource| resource.starts_with(topic::SHARE_PREFIX)) {
-            let outcome = if is_deny { ImportOutcome::MorePermissive } else { ImportOutcome::Different };
-            self.note(outcome, subject, "a rule for $share/… has no effect: the filter after the group's name counts");
+            let result = "a rule for $share/… decides who may join, and the rules for the group's topics apply too";
+            self.note(ImportOutcome::Different, subject, result);
         }
         match parse_policy(policy.clone()) {
             Ok(parsed) => self.policies.push((self.next_policy_name(), parsed.on_listeners(self.policy_scope.clone()))),

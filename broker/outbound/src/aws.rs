@@ -131,8 +131,7 @@ fn fetch_from_container_agent(url: &SecretUrl) -> Result<AwsCredentials, AwsCred
     }
     // The agent runs on this machine, and no proxy may see the credentials.
     let config = Agent::config_builder().proxy(None).timeout_global(Some(REQUEST_TIMEOUT));
-    let agent =
-        config.http_status_as_error(false).max_redirects(0).tls_config(web::tls_config(None)).build().new_agent();
+    let agent = web::configured_agent(config.http_status_as_error(false).max_redirects(0).build(), None);
     let mut request = agent.get(url.expose());
     let token = read_token("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
     if let Some(token) = token.or_else(|| env_variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")) {

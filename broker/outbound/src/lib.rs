@@ -3,6 +3,7 @@
 
 pub mod aws;
 pub mod dial;
+mod https;
 mod url;
 pub mod web;
 

@@ -4,13 +4,17 @@ use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use rustls::crypto::ring;
+use rollcall_x509::TrustedCertificates;
 use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use ureq::config::Config;
 use ureq::http::{Response, Uri};
-use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnector};
 use ureq::{Agent, Body};
 
 use crate::SecretUrl;
+use crate::https::HttpsConnector;
 
 /// An HTTP request has failed. URLs are displayed with their secrets redacted.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +46,10 @@ pub static SYSTEM_ROOT_CERTIFICATES: LazyLock<Vec<CertificateDer<'static>>> = La
     found.certs
 });
 
+/// [`SYSTEM_ROOT_CERTIFICATES`], parsed once.
+pub static SYSTEM_TRUST_STORE: LazyLock<Arc<TrustedCertificates>> =
+    LazyLock::new(|| Arc::new(TrustedCertificates::parse_valid(&SYSTEM_ROOT_CERTIFICATES)));
+
 type RequestResult = Result<Response<Body>, ureq::Error>;
 
 /// Returns whether `text` starts with `http://` or `https://`.
@@ -62,23 +70,22 @@ pub fn agent(timeout: Duration) -> Agent {
     custom_agent(timeout, None, MAX_REDIRECTS)
 }
 
-/// Creates an HTTP client's TLS settings. It trusts only the certificates in `ca_pem`, or the system's root certificates if it
-/// is `None`.
-pub fn tls_config(ca_pem: Option<&str>) -> TlsConfig {
-    /// [`SYSTEM_ROOT_CERTIFICATES`], converted once into ureq's type.
-    static UREQ_ROOT_CERTS: LazyLock<RootCerts> =
-        LazyLock::new(|| SYSTEM_ROOT_CERTIFICATES.iter().map(|der| Certificate::from_der(der).to_owned()).into());
-    let certificate = |item| if let Ok(PemItem::Certificate(found)) = item { Some(found) } else { None };
+/// Creates an HTTP client from `config`, whose TLS settings are not used. It trusts only the certificates in `ca_pem`, or
+/// the system's root certificates if it is `None`.
+pub fn configured_agent(config: Config, ca_pem: Option<&str>) -> Agent {
     let trusted = match ca_pem {
         // The PEM was validated when it was stored. Anything that is unreadable nevertheless is not trusted.
-        Some(pem) => parse_pem(pem.as_bytes()).filter_map(certificate).collect::<Vec<_>>().into(),
-        None => UREQ_ROOT_CERTS.clone(),
+        Some(pem) => {
+            let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+            Arc::new(TrustedCertificates::parse_valid(&certificates))
+        }
+        None => SYSTEM_TRUST_STORE.clone(),
     };
-    let provider = Arc::new(ring::default_provider());
-    TlsConfig::builder().root_certs(trusted).unversioned_rustls_crypto_provider(provider).build()
+    let plain = Connector::<()>::chain(ConnectProxyConnector::default(), TcpConnector::default());
+    Agent::with_parts(config, plain.chain(HttpsConnector::new(trusted)), DefaultResolver::default())
 }
 
-/// Creates an HTTP client with its own trust and redirect settings. For `ca_pem`, see [`tls_config`]. A redirect beyond
+/// Creates an HTTP client with its own trust and redirect settings. For `ca_pem`, see [`configured_agent`]. A redirect beyond
 /// `max_redirects` is returned as the response.
 pub fn custom_agent(timeout: Duration, ca_pem: Option<&str>, max_redirects: u32) -> Agent {
     let config = Agent::config_builder()
@@ -86,9 +93,8 @@ pub fn custom_agent(timeout: Duration, ca_pem: Option<&str>, max_redirects: u32)
         .http_status_as_error(false)
         .max_redirects(max_redirects)
         .max_redirects_will_error(false)
-        .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS_PER_HOST)
-        .tls_config(tls_config(ca_pem));
-    config.build().into()
+        .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS_PER_HOST);
+    configured_agent(config.build(), ca_pem)
 }
 
 /// Fetches `url` and returns the response body.

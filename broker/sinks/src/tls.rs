@@ -6,12 +6,11 @@ mod unverified;
 use std::sync::Arc;
 
 use rollcall_outbound::SecretUrl;
-use rollcall_outbound::web::SYSTEM_ROOT_CERTIFICATES;
+use rollcall_outbound::web::SYSTEM_TRUST_STORE;
 use rollcall_util::pem::{PemError, PemFile};
-use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationLists, ServerVerifier};
-use rustls::crypto::ring;
+use rollcall_x509::{CertificateProfile, ChainVerifier, ServerVerifier};
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, DEFAULT_VERSIONS};
 
 use super::definition::Sink;
 
@@ -40,21 +39,14 @@ pub enum ServerSettingsError {
 /// # Errors
 /// Fails if any of them is invalid.
 pub fn client_config(sink: &Sink) -> Result<ClientConfig, ServerSettingsError> {
-    let authorities = if let Some(ca) = sink.ca.as_deref() {
-        PemFile::new("ca", ca).root_store()?
-    } else {
-        let mut authorities = RootCertStore::empty();
-        authorities.add_parsable_certificates(SYSTEM_ROOT_CERTIFICATES.iter().cloned());
-        authorities
+    let trusted = match sink.ca.as_deref() {
+        Some(ca) => Arc::new(PemFile::new("ca", ca).trusted_certificates()?),
+        None => SYSTEM_TRUST_STORE.clone(),
     };
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions()?;
     let profile = CertificateProfile::from_setting(sink.legacy_certificates);
-    let verifier = ServerVerifier {
-        chain: ChainVerifier::new(authorities, RevocationLists::default(), profile),
-        verify_hostname: sink.verify_hostname != Some(false),
-    };
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let chain = ChainVerifier { profile, ..ChainVerifier::new(trusted) };
+    let verifier = ServerVerifier { chain, verify_hostname: sink.verify_hostname != Some(false) };
+    let builder = verifier.into_client_config(DEFAULT_VERSIONS)?;
     let mut config = match (sink.cert.as_deref(), sink.cert_key.as_deref()) {
         (None, None) => builder.with_no_client_auth(),
         (Some(cert), Some(key)) => {

@@ -3,13 +3,13 @@
 //! Writing a page of the database costs far more than changing a row in it, so a large fleet is only cheap to index in
 //! batches of many events. A batch takes about a quarter of the memory of the events themselves.
 
-use rollcall_proto::schema::roster::{LifecycleEvent, lifecycle_event};
+use rollcall_proto::schema::roster::{CertificateEvent, CertificateStep, LifecycleEvent, Reason, lifecycle_event};
 use rollcall_state::roster::presence::GroupCandidate;
 
 /// A batch counts as full at this size, which is about half a million connects.
 const MAX_BATCH_BYTES: usize = 64 << 20;
-/// The length to which the username of a refused connection is cut. Anyone can send a very long one.
-const MAX_REFUSED_USERNAME_BYTES: usize = 256;
+/// The length to which the names of a refused connection are cut. Anyone can send very long ones.
+const MAX_REFUSED_NAME_BYTES: usize = 256;
 
 /// Consecutive events that are indexed in one transaction.
 #[derive(Default)]
@@ -51,7 +51,7 @@ pub(crate) struct ClientChange {
     has_username: bool,
     /// Where each of its texts begins in the batch's text, and where the last one ends. The client id comes
     /// first, and then the fields of [`ChangeTexts`].
-    text_offsets: [u32; 6],
+    text_offsets: [u32; 7],
 }
 
 /// The texts of a [`ClientChange`], apart from its client id.
@@ -62,38 +62,66 @@ pub(crate) struct ChangeTexts<'a> {
     pub node_name: &'a str,
     /// For a refusal: the registered client or device that the username names, or else empty.
     pub registered_name: &'a str,
+    /// For a refusal: its cause, or else empty.
+    pub detail: &'a str,
 }
 
 impl EventBatch {
     /// Adds the event that follows the last one in the batch.
     pub fn push(&mut self, event: &LifecycleEvent) {
         self.extend_to(event);
-        if GroupCandidate::of_event(event).is_none() {
-            return;
-        }
-        let (kind, reason, registered, device, registered_name) = match &event.body {
+        let LifecycleEvent { seq, time_ms, .. } = *event;
+        let change = ClientChange {
+            seq,
+            time_ms,
+            kind: ChangeKind::Refused,
+            reason: 0,
+            registered: false,
+            device: false,
+            has_username: event.username.is_some(),
+            text_offsets: [0; 7],
+        };
+        let mut texts = [&event.client_id, event.username(), &event.peername, &event.node_name, "", ""];
+        match &event.body {
+            // Such a client is refused before its CONNECT, so it is known only by the name in its certificate.
+            Some(lifecycle_event::Body::Certificate(body)) if body.step() == CertificateStep::Rejected => {
+                let detail = describe_rejection(body);
+                let name = cut_name(&body.common_name);
+                let change = ClientChange { reason: Reason::NotAuthenticated as u8, has_username: true, ..change };
+                self.add_change(change, [name, name, &event.peername, &event.node_name, "", &detail]);
+            }
+            _ if GroupCandidate::of_event(event).is_none() => {}
             Some(lifecycle_event::Body::Connected(body)) => {
-                (ChangeKind::Connected, 0, body.registered, body.device, "")
+                let kind = ChangeKind::Connected;
+                self.add_change(
+                    ClientChange { kind, registered: body.registered, device: body.device, ..change },
+                    texts,
+                );
             }
             Some(lifecycle_event::Body::Disconnected(body)) => {
                 let kind = if event.epoch == 0 { ChangeKind::Refused } else { ChangeKind::Disconnected };
-                (kind, body.reason as u8, body.registered, body.device, body.registered_name.as_str())
+                if kind == ChangeKind::Refused {
+                    let [_, username, _, _, registered_name, detail] = &mut texts;
+                    *username = cut_name(username);
+                    *registered_name = &body.registered_name;
+                    *detail = &body.detail;
+                }
+                let reason = body.reason as u8;
+                let change = ClientChange { kind, reason, registered: body.registered, device: body.device, ..change };
+                self.add_change(change, texts);
             }
-            Some(_) | None => return,
-        };
-        let mut username = event.username();
-        if kind == ChangeKind::Refused {
-            username = &username[..username.floor_char_boundary(MAX_REFUSED_USERNAME_BYTES)];
+            Some(_) | None => {}
         }
-        let texts = [&event.client_id, username, &event.peername, &event.node_name, registered_name];
-        let mut text_offsets = [self.text.len() as u32; 6];
-        for (text, end) in texts.into_iter().zip(&mut text_offsets[1..]) {
+    }
+
+    /// `texts` are the client id and the fields of [`ChangeTexts`].
+    fn add_change(&mut self, mut change: ClientChange, texts: [&str; 6]) {
+        change.text_offsets[0] = self.text.len() as u32;
+        for (text, end) in texts.into_iter().zip(&mut change.text_offsets[1..]) {
             self.text.push_str(text);
             *end = self.text.len() as u32;
         }
-        let LifecycleEvent { seq, time_ms, .. } = *event;
-        let has_username = event.username.is_some();
-        self.changes.push(ClientChange { seq, time_ms, kind, reason, registered, device, has_username, text_offsets });
+        self.changes.push(change);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -115,6 +143,7 @@ impl EventBatch {
             peername: self.text_at(change, 2),
             node_name: self.text_at(change, 3),
             registered_name: self.text_at(change, 4),
+            detail: self.text_at(change, 5),
         }
     }
 
@@ -145,5 +174,18 @@ impl<'a> FromIterator<&'a LifecycleEvent> for EventBatch {
         let mut batch = EventBatch::default();
         events.into_iter().for_each(|event| batch.push(event));
         batch
+    }
+}
+
+fn cut_name(name: &str) -> &str {
+    &name[..name.floor_char_boundary(MAX_REFUSED_NAME_BYTES)]
+}
+
+fn describe_rejection(certificate: &CertificateEvent) -> String {
+    let CertificateEvent { status, detail, .. } = certificate;
+    match (status.as_str(), detail.as_str()) {
+        (status, "") => format!("certificate: {status}"),
+        ("revoked", detail) => format!("certificate: revoked ({detail})"),
+        (_, detail) => format!("certificate: {detail}"),
     }
 }

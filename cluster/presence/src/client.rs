@@ -50,6 +50,8 @@ pub struct IdConflict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastRefusal {
     pub reason: Reason,
+    /// The cause, if the reason alone is ambiguous.
+    pub detail: Option<String>,
     pub at_ms: u64,
     pub username: Option<String>,
     pub peername: String,
@@ -209,6 +211,7 @@ impl PresenceView {
             refusals.filter(|refusal| self.is_refusal_visible_at(refusal, at_ms)).max_by_key(|refusal| refusal.seq);
         Ok(latest.map(|refusal| LastRefusal {
             reason: known_reason(refusal.reason).unwrap_or(Reason::ServerInternalError),
+            detail: Some(refusal.detail).filter(|detail| !detail.is_empty()),
             at_ms: refusal.at_ms,
             node: self.meta.node_name(refusal.node),
             username: refusal.username,

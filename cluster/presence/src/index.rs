@@ -229,6 +229,7 @@ fn refusal_row(meta: &mut StoreMeta, batch: &EventBatch, change: &ClientChange) 
         username: texts.username.map(Into::into),
         peername: texts.peername.to_owned(),
         node: meta.node_number(texts.node_name),
+        detail: texts.detail.to_owned(),
     }
 }
 

@@ -153,6 +153,8 @@ pub(crate) struct RefusalRow {
     pub peername: String,
     #[prost(uint32, tag = "6")]
     pub node: u32,
+    #[prost(string, tag = "7")]
+    pub detail: String,
 }
 
 /// What is known about the name of a registered client or device, whatever client id it used.

@@ -9,9 +9,10 @@ use arc_swap::ArcSwap;
 use metrics::Gauge;
 use parking_lot::Mutex;
 use rollcall_util::pem::{PemError, PemFile, ReloadStatus, chain_expiry_secs, reload_periodically};
+use rollcall_x509::{ChainVerifier, ClientVerifier, ServerVerifier};
 use rustls::client::Resumption;
 use rustls::crypto::ring;
-use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
@@ -33,8 +34,6 @@ pub struct NodeTlsConfig {
 pub enum NodeTlsError {
     #[error(transparent)]
     Pem(#[from] PemError),
-    #[error("TLS between nodes cannot be set up: {0}")]
-    ClientVerifier(VerifierBuilderError),
     #[error("TLS between nodes cannot be set up: {0}")]
     ProtocolVersions(rustls::Error),
 }
@@ -65,21 +64,20 @@ struct RustlsConfigs {
 impl RustlsConfigs {
     fn new([ca, cert, key]: &[PemFile; 3]) -> Result<Self, NodeTlsError> {
         let provider = Arc::new(ring::default_provider());
-        let roots = Arc::new(ca.root_store()?);
+        let trusted = Arc::new(ca.trusted_certificates()?);
         let own = cert.certified_key(key)?;
         let expires_at = chain_expiry_secs(&own);
         let own = Arc::new(SingleCertAndKey::from(own));
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let verifier = verifier.build().map_err(NodeTlsError::ClientVerifier)?;
-        let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
+        let verifier = Arc::new(ClientVerifier(ChainVerifier::new(trusted.clone())));
+        let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(NodeTlsError::ProtocolVersions)?;
         let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(own.clone());
         // Disable resumption, because a resumed session does not present its certificate again.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
+        let client = ServerVerifier::new(ChainVerifier::new(trusted)).into_client_config(&[&TLS13]);
         let client = client.map_err(NodeTlsError::ProtocolVersions)?;
-        let mut client = client.with_root_certificates(roots).with_client_cert_resolver(own);
+        let mut client = client.with_client_cert_resolver(own);
         client.resumption = Resumption::disabled();
         for alpn in [&mut server.alpn_protocols, &mut client.alpn_protocols] {
             *alpn = vec![b"h2".to_vec()];

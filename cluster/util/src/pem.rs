@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use metrics::Gauge;
+use rollcall_x509::{ChainError, TrustedCertificates};
+use rustls::CertificateError;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, RootCertStore};
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -40,7 +41,7 @@ pub enum PemError {
     #[error("the key in {key} does not belong to the certificate in {cert}", cert = .cert.display(), key = .key.display())]
     KeyMismatch { cert: PathBuf, key: PathBuf },
     #[error("{path} has a certificate that can be no authority's: {source}", path = .path.display())]
-    InvalidAuthority { path: PathBuf, source: rustls::Error },
+    InvalidAuthority { path: PathBuf, source: ChainError },
     #[error("the certificate in {cert} and the key in {key} cannot be used together: {source}", cert = .cert.display(), key = .key.display())]
     UnusableKeyPair { cert: PathBuf, key: PathBuf, source: rustls::Error },
 }
@@ -113,17 +114,13 @@ impl PemFile {
         })
     }
 
-    /// Returns the certificates in the file as trusted roots.
+    /// Returns the certificates in the file as trusted ones.
     ///
     /// # Errors
-    /// [`PemError`] if there are none, or one cannot be a trust anchor.
-    pub fn root_store(&self) -> Result<RootCertStore, PemError> {
-        let mut roots = RootCertStore::empty();
-        for certificate in self.certificates()? {
-            let failed = |source| PemError::InvalidAuthority { path: self.path.clone(), source };
-            roots.add(certificate).map_err(failed)?;
-        }
-        Ok(roots)
+    /// [`PemError`] if there are none, or one is malformed.
+    pub fn trusted_certificates(&self) -> Result<TrustedCertificates, PemError> {
+        TrustedCertificates::parse(&self.certificates()?)
+            .map_err(|source| PemError::InvalidAuthority { path: self.path.clone(), source })
     }
 
     /// Combines the certificate chain in this file with the private key in `key`. A chain in reverse order, as some
@@ -270,11 +267,11 @@ mod tests {
             format!("{one}{other}").replace('\n', " \t\n").into_bytes(),
             [&[0xFF, 0xFE], &utf16[..]].concat(),
         ] {
-            assert_eq!(pem_file(file).root_store().unwrap().len(), 2);
+            assert_eq!(pem_file(file).certificates().unwrap().len(), 2);
         }
-        assert_eq!(pem_file(self_signed_authority("alone").der().to_vec()).root_store().unwrap().len(), 1, "as DER");
+        assert_eq!(pem_file(self_signed_authority("alone").der().to_vec()).certificates().unwrap().len(), 1, "as DER");
         let cut = format!("{}{other}", &one[..one.len() / 2]);
-        assert!(matches!(pem_file(cut).root_store(), Err(PemError::Corrupt { .. } | PemError::Pem { .. })));
+        assert!(matches!(pem_file(cut).certificates(), Err(PemError::Corrupt { .. } | PemError::Pem { .. })));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::PROFILE;
 
 pub const JWT_SECRET: &str = "signing-secret";
-const JWT_AUTH_METHOD: &str = "OAUTH2-JWT";
+pub const JWT_AUTH_METHOD: &str = "OAUTH2-JWT";
 
 /// Returns a Unix time that is at least `seconds` in the future.
 fn unix_time_after_secs(seconds: u64) -> u64 {
@@ -37,7 +37,7 @@ pub fn sign_jwt(expires_at: u64, extra_claims: Value) -> String {
     encode(&Header::default(), &claims, &EncodingKey::from_secret(JWT_SECRET.as_bytes())).expect("failed to sign token")
 }
 
-fn enhanced_auth_connect(client_id: &str, method: &str, data: impl Into<Bytes>) -> Connect {
+pub fn enhanced_auth_connect(client_id: &str, method: &str, data: impl Into<Bytes>) -> Connect {
     let mut connect = ClientOptions::v5(client_id).to_packet();
     connect.properties.authentication_method = Some(method.into());
     connect.properties.authentication_data = Some(data.into());

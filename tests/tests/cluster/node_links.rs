@@ -112,6 +112,16 @@ async fn only_nodes_with_certificates_of_cluster_ca_can_join() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificate_that_is_no_authority_admits_no_node() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let device = TestCa::new_with(dir.path(), "ca", |params| params.is_ca = rcgen::IsCa::ExplicitNoCa);
+    let settings = tls_settings("ca", &dir, &device.issue("member"));
+    let cluster = PROFILE.start_with(1, &settings.each_ref().map(String::as_str)).await;
+    let node = start_extra_node(&cluster, "impostor", &tls_settings("ca", &dir, &device.issue("impostor")));
+    wait_for_log_line(&node, "is not an authority").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_mismatch_is_logged_on_both_nodes() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let authority = TestCa::new(dir.path(), "ca");

@@ -3,6 +3,7 @@
 mod access_files;
 mod access_hashes;
 mod certificates;
+mod chains;
 mod full_disk;
 mod import;
 mod tour;

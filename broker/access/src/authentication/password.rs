@@ -1,256 +1,237 @@
-//! Password accounts and password verification.
+//! Password verification.
 //!
-//! Only hashes are stored. Hashing is expensive, so it is limited in concurrency and per source address: a flood of
-//! failed logins must not lock other clients out.
+//! Hashing is expensive, and many clients can share one address. So a wrong password must cost little, and must not
+//! lock out the right ones:
+//!
+//! - A password that was hashed once is known to be right or wrong from then on.
+//! - Guesses are limited for each username and address together.
+//! - An address with too many failures is not refused, but its logins wait in a slow queue.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
 use std::num::NonZero;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 
-use argon2::Argon2;
-use argon2::password_hash::{Error, PasswordHasher as _};
 use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_util::cache::{LruCache, lru_cache};
 use rollcall_util::clock::boottime;
-use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep_until};
 
-use super::scram::ScramVerifier;
-use crate::buckets::{BucketRate, SourceRateLimiter};
-use crate::certificate::fingerprint;
-use crate::hash::HashError;
-use crate::{Refusal, hash};
+use crate::buckets::{BucketRate, RateSource as _, SourceRateLimiter};
+use crate::{Account, Refusal, hash};
 
-/// The capacity of the cache of verified passwords, which saves hashing on later logins.
-const MAX_CACHED_PASSWORDS: usize = 1 << 20;
+/// The capacity of the cache of right passwords.
+const MAX_RIGHT_PASSWORDS: usize = 1 << 20;
+/// The capacity of the cache of wrong passwords. It is separate, so that a flood cannot evict the right ones.
+const MAX_WRONG_PASSWORDS: usize = 1 << 16;
+/// After a wrong password, the slow queue pauses for this many times as long as the hashing took. A flood of them
+/// therefore uses a quarter of one CPU.
+const SLOW_QUEUE_PAUSE_FACTOR: u32 = 3;
+/// The length of the slow queue is `access.max_pending_password_checks` divided by this.
+const SLOW_QUEUE_DIVISOR: usize = 10;
 
 /// The hash of a random password. It is verified for unknown users, so that their failed logins take the usual time.
 static DUMMY_HASH: LazyLock<String> = LazyLock::new(|| {
     let account = Account::with_password(&rand::random::<u128>().to_string(), false);
-    account.map(|account| account.password_hash).unwrap_or_default()
+    account.map(|account| account.password_hash().to_owned()).unwrap_or_default()
 });
 
-/// A user's credentials, as stored in the registry.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Account {
-    /// The password hash, in one of the formats that [`hash`] supports.
-    password_hash: String,
-    /// The verifier for clients that authenticate with SCRAM-SHA-256.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) scram: Option<ScramVerifier>,
-    /// Whether the user is exempt from all policies about topics.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub superuser: bool,
-    /// The fingerprint of an imported hash that was replaced during a login. It proves that the password itself is
-    /// unchanged.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "replaced")]
-    replaced_hash_fingerprint: Option<String>,
-}
+type CacheKey = [u8; 32];
 
-impl Account {
-    /// Creates an account by hashing `password`, which is slow on purpose. With `scram`, the password also works with
-    /// SCRAM-SHA-256.
-    ///
-    /// # Errors
-    /// Fails if the system provides no random numbers.
-    pub fn with_password(password: &str, scram: bool) -> Result<Self, Error> {
-        let password_hash = Argon2::default().hash_password(password.as_bytes())?.to_string();
-        Ok(Account {
-            password_hash,
-            scram: scram.then(|| ScramVerifier::with_password(password)),
-            superuser: false,
-            replaced_hash_fingerprint: None,
-        })
-    }
-
-    /// Creates an account from an existing password hash.
-    ///
-    /// # Errors
-    /// See [`hash::check`].
-    pub fn with_hash(password_hash: &str) -> Result<Self, HashError> {
-        hash::check(password_hash)?;
-        Ok(Account {
-            password_hash: password_hash.to_owned(),
-            scram: None,
-            superuser: false,
-            replaced_hash_fingerprint: None,
-        })
-    }
-
-    pub fn password_hash(&self) -> &str {
-        &self.password_hash
-    }
-
-    /// Returns whether the account uses features that nodes below the feature level `MIGRATION` cannot read.
-    pub fn needs_migration_level(&self) -> bool {
-        self.superuser || self.replaced_hash_fingerprint.is_some() || !hash::is_argon2id(&self.password_hash)
-    }
-
-    /// Returns whether a serialized account from the registry belongs to a superuser.
-    pub fn is_superuser(stored: &[u8]) -> bool {
-        serde_json::from_slice(stored).is_ok_and(|account: Account| account.superuser)
-    }
-
-    /// Returns whether this account's hash was created by rehashing the password of `earlier` during a login.
-    pub fn has_replaced(&self, earlier: &Account) -> bool {
-        self.replaced_hash_fingerprint
-            .as_ref()
-            .is_some_and(|replaced| *replaced == fingerprint(earlier.password_hash.as_bytes()))
-    }
-
-    /// Returns whether this account is known to have the same password as `earlier`.
-    pub fn has_same_password(&self, earlier: &Account) -> bool {
-        self.has_replaced(earlier)
-            || self.password_hash == earlier.password_hash && self.has_scram() == earlier.has_scram()
-    }
-
-    /// Replaces the hash with an argon2id hash of `password`. This is slow.
-    fn into_rehashed(self, password: &[u8]) -> Result<Self, Error> {
-        // The fingerprint is only stored if the old salt, which is discarded, cannot be guessed. Otherwise it would
-        // help to brute-force the password.
-        let replaced_hash_fingerprint =
-            hash::has_strong_salt(&self.password_hash).then(|| fingerprint(self.password_hash.as_bytes()));
-        Ok(Account {
-            password_hash: Argon2::default().hash_password(password)?.to_string(),
-            replaced_hash_fingerprint,
-            ..self
-        })
-    }
-
-    pub fn has_scram(&self) -> bool {
-        self.scram.is_some()
-    }
-}
-
-/// Verifies passwords, with a cache of successful logins and a rate limit on failed ones.
+/// Verifies passwords, with caches of the results and limits on failed logins.
 pub struct PasswordVerifier {
-    /// Keys the cache. It is random for each run, so cache entries are useless outside this process.
+    /// Keys the caches. It is random for each run, so cache entries are useless outside this process.
     cache_secret: [u8; 32],
-    /// The cache keys of the account and password pairs that have been verified.
-    verified: Mutex<LruCache<[u8; 32], ()>>,
+    /// The passwords that are known to be right, each with the address of its last login.
+    right: Mutex<LruCache<CacheKey, Option<IpAddr>>>,
+    wrong: Mutex<LruCache<CacheKey, ()>>,
     /// Limits concurrent hashing to half of the CPUs.
-    hash_permits: Semaphore,
-    /// The number of logins that are being hashed or wait for a permit.
+    hash_permits: Arc<Semaphore>,
+    /// The number of logins that wait for a permit.
     waiting: AtomicUsize,
     max_waiting: usize,
-    /// The rate limit on failed logins per source address.
-    failed_logins: SourceRateLimiter,
+    /// Lets one login at a time wait for a permit. It holds the time at which the next one may go on.
+    slow_queue: Arc<tokio::sync::Mutex<Instant>>,
+    slow_queue_length: AtomicUsize,
+    username_hasher: RandomState,
+    failures_by_user: SourceRateLimiter<(IpAddr, u64)>,
+    failures_by_address: SourceRateLimiter,
+}
+
+/// One login with a password.
+#[derive(Clone, Copy)]
+struct LoginAttempt {
+    /// The address, and the hash of the username.
+    source: (IpAddr, u64),
+    /// The key in the cache of right passwords.
+    right_key: CacheKey,
+    /// It includes the username, so that unknown users, which all have no account, behave like known ones.
+    wrong_key: CacheKey,
+}
+
+/// The right to compute one hash.
+struct HashingTurn {
+    _permit: OwnedSemaphorePermit,
+    slow_queue: Option<OwnedMutexGuard<Instant>>,
 }
 
 impl PasswordVerifier {
     pub fn new(config: &config::AccessSection) -> Self {
         let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let rate = BucketRate { burst: config.failed_login_burst, per_second: config.failed_login_rate };
         PasswordVerifier {
             cache_secret: rand::random(),
-            verified: Mutex::new(lru_cache(MAX_CACHED_PASSWORDS)),
-            hash_permits: Semaphore::new(processors.div_ceil(2)),
+            right: Mutex::new(lru_cache(MAX_RIGHT_PASSWORDS)),
+            wrong: Mutex::new(lru_cache(MAX_WRONG_PASSWORDS)),
+            hash_permits: Arc::new(Semaphore::new(processors.div_ceil(2))),
             waiting: AtomicUsize::new(0),
             max_waiting: config.max_pending_password_checks,
-            failed_logins: SourceRateLimiter::per_source_only(BucketRate {
-                burst: config.failed_login_burst,
-                per_second: config.failed_login_rate,
-            }),
+            slow_queue: Arc::new(Instant::now().into()),
+            slow_queue_length: AtomicUsize::new(0),
+            username_hasher: RandomState::new(),
+            failures_by_user: SourceRateLimiter::per_source_only(rate),
+            failures_by_address: SourceRateLimiter::per_source_only(rate),
         }
     }
 
-    /// Returns whether this password has already been verified for this account.
-    fn is_cached(&self, account: &[u8], password: &[u8]) -> bool {
-        let cache_key = self.cache_key(account, password);
-        self.verified.lock().get(&cache_key).is_some()
-    }
-
-    fn cache_key(&self, account: &[u8], password: &[u8]) -> [u8; 32] {
-        let length = (account.len() as u64).to_le_bytes();
-        let digest = Sha256::new().chain_update(self.cache_secret).chain_update(length).chain_update(account);
-        digest.chain_update(password).finalize().into()
-    }
-
-    /// Verifies `password` against a serialized account. This is slow unless the pair is cached.
+    /// Verifies `password` against a user's serialized account. Without an account it fails, and takes just as long.
     ///
     /// # Errors
-    /// Returns [`Refusal::NotAuthenticated`] for a wrong password, [`Refusal::TooManyFailedLogins`] if `source` has failed too
-    /// often, and [`Refusal::Busy`] if too many logins are waiting.
-    pub async fn check(&self, account: &[u8], password: &[u8], source: IpAddr) -> Result<(), Refusal> {
-        if self.is_cached(account, password) {
+    /// Returns [`Refusal::NotAuthenticated`] for a wrong password, [`Refusal::TooManyFailedLogins`] if `address` has
+    /// failed too often, and [`Refusal::Busy`] if too many logins are waiting.
+    pub async fn check(
+        self: &Arc<Self>,
+        username: &str,
+        account: Option<&[u8]>,
+        password: &[u8],
+        address: IpAddr,
+    ) -> Result<(), Refusal> {
+        let right_key = self.cache_key(account.unwrap_or_default(), password);
+        let wrong_key = self.cache_key(username.as_bytes(), &right_key);
+        let attempt = LoginAttempt { source: self.source_of(username, address), right_key, wrong_key };
+        // From any other address, a right password waits and is limited like a guess. If it were accepted at once, guesses
+        // could be tested without ever being counted.
+        if self.right.lock().get(&right_key).is_some_and(|last| *last == Some(address.bucket_key())) {
             return Ok(());
         }
-        let Ok(Account { password_hash, .. }) = serde_json::from_slice(account) else {
+        self.check_earlier_failures(attempt)?;
+        let account: Option<Account> = account.map(serde_json::from_slice).transpose().map_err(|_| {
             tracing::error!("failed to parse user entry; set the password again");
-            return Err(Refusal::NotAuthenticated);
-        };
-        self.verify_hash(password_hash, password.to_vec(), source).await?;
-        self.insert_into_cache(account, password);
-        Ok(())
+            Refusal::NotAuthenticated
+        })?;
+        let turn = self.wait_for_turn(address).await?;
+        // Other logins may have been verified while this one waited.
+        self.check_earlier_failures(attempt)?;
+        if let Some(last) = self.right.lock().get_mut(&right_key) {
+            *last = Some(address.bucket_key());
+            return Ok(());
+        }
+        let verifier = self.clone();
+        let password = password.to_vec();
+        // The turn moves into the task, so that a client cannot evade the limits by disconnecting.
+        let hashed = spawn_blocking(move || verifier.hash_and_record(attempt, account.as_ref(), &password, turn));
+        hashed.await.unwrap_or(Err(Refusal::Busy))
     }
 
-    fn insert_into_cache(&self, account: &[u8], password: &[u8]) {
-        let cache_key = self.cache_key(account, password);
-        self.verified.lock().put(cache_key, ());
+    fn check_earlier_failures(&self, attempt: LoginAttempt) -> Result<(), Refusal> {
+        if self.wrong.lock().get(&attempt.wrong_key).is_some() {
+            return Err(Refusal::NotAuthenticated);
+        }
+        if self.failures_by_user.has_token(attempt.source, boottime()) {
+            Ok(())
+        } else {
+            Err(Refusal::TooManyFailedLogins)
+        }
+    }
+
+    async fn wait_for_turn(&self, address: IpAddr) -> Result<HashingTurn, Refusal> {
+        let is_within_limit = || self.failures_by_address.has_token(address, boottime());
+        if is_within_limit() {
+            let permit = self.wait_for_permit().await?;
+            // Check again: other logins from the same address may have failed while this one waited.
+            if is_within_limit() {
+                return Ok(HashingTurn { _permit: permit, slow_queue: None });
+            }
+        }
+        let max_length = self.max_waiting.div_ceil(SLOW_QUEUE_DIVISOR);
+        let _queued = WaitingGuard::try_new(&self.slow_queue_length, max_length).ok_or(Refusal::TooManyFailedLogins)?;
+        let slow_queue = self.slow_queue.clone().lock_owned().await;
+        sleep_until(*slow_queue).await;
+        Ok(HashingTurn { _permit: self.wait_for_permit().await?, slow_queue: Some(slow_queue) })
+    }
+
+    async fn wait_for_permit(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        let _waiting = WaitingGuard::try_new(&self.waiting, self.max_waiting).ok_or(Refusal::Busy)?;
+        // The semaphore is never closed.
+        self.hash_permits.clone().acquire_owned().await.map_err(|_| Refusal::Busy)
+    }
+
+    /// Hashes the password, which blocks, and records the result.
+    fn hash_and_record(
+        &self,
+        attempt: LoginAttempt,
+        account: Option<&Account>,
+        password: &[u8],
+        mut turn: HashingTurn,
+    ) -> Result<(), Refusal> {
+        let began = Instant::now();
+        let password_hash = account.map(Account::password_hash);
+        if password_hash.is_some_and(|password_hash| hash::verify(password_hash, password)) {
+            self.right.lock().put(attempt.right_key, Some(attempt.source.0.bucket_key()));
+            return Ok(());
+        }
+        if !password_hash.is_some_and(hash::is_argon2id) {
+            // Imported hashes are often fast, and the time of a refusal must not reveal whether the user exists.
+            std::hint::black_box(hash::verify(&DUMMY_HASH, password));
+        }
+        self.wrong.lock().put(attempt.wrong_key, ());
+        self.failures_by_user.try_acquire(attempt.source, boottime());
+        self.failures_by_address.try_acquire(attempt.source.0, boottime());
+        if let Some(resumes_at) = &mut turn.slow_queue {
+            **resumes_at = Instant::now() + began.elapsed() * SLOW_QUEUE_PAUSE_FACTOR;
+        }
+        Err(Refusal::NotAuthenticated)
+    }
+
+    fn cache_key(&self, first: &[u8], second: &[u8]) -> CacheKey {
+        let length = (first.len() as u64).to_le_bytes();
+        let digest = Sha256::new().chain_update(self.cache_secret).chain_update(length).chain_update(first);
+        digest.chain_update(second).finalize().into()
+    }
+
+    fn source_of(&self, username: &str, address: IpAddr) -> (IpAddr, u64) {
+        (address, self.username_hasher.hash_one(username))
     }
 
     /// Rehashes `password` with argon2id and returns the new serialized account, for which the password is cached as
-    /// verified.
+    /// right.
     pub async fn rehash(&self, account: Account, password: Vec<u8>) -> Option<Vec<u8>> {
         let _permit = self.hash_permits.acquire().await.ok()?;
         let (account, password) = spawn_blocking(move || (account.into_rehashed(&password), password)).await.ok()?;
         let stored = serde_json::to_vec(&account.ok()?).ok()?;
-        self.insert_into_cache(&stored, &password);
+        let right_key = self.cache_key(&stored, &password);
+        self.right.lock().put(right_key, None);
         Some(stored)
     }
 
-    /// Returns whether `source` is below its limit of failed logins. Methods that do not hash, such as SCRAM, call this
-    /// themselves.
-    pub fn allows_attempt(&self, source: IpAddr) -> bool {
-        self.failed_logins.has_token(source, boottime())
+    /// Returns whether the user is below the limit of failed logins from `address`. Methods that do not hash, such as
+    /// SCRAM, call this themselves.
+    pub fn allows_attempt(&self, username: &str, address: IpAddr) -> bool {
+        self.failures_by_user.has_token(self.source_of(username, address), boottime())
     }
 
-    /// Counts a failed login against the rate limit of `source`.
-    pub fn record_failure(&self, source: IpAddr) {
-        self.failed_logins.try_acquire(source, boottime());
-    }
-
-    /// Rejects a login of a user that does not exist, and takes as long as for one that does.
-    ///
-    /// # Errors
-    /// Always fails, like [`Self::check`] for a wrong password.
-    pub async fn check_unknown_user(&self, password: Vec<u8>, source: IpAddr) -> Result<(), Refusal> {
-        self.verify_hash(DUMMY_HASH.clone(), password, source).await
-    }
-
-    async fn verify_hash(&self, password_hash: String, password: Vec<u8>, source: IpAddr) -> Result<(), Refusal> {
-        if !self.allows_attempt(source) {
-            return Err(Refusal::TooManyFailedLogins);
-        }
-        let _waiting = WaitingGuard::try_new(&self.waiting, self.max_waiting).ok_or(Refusal::Busy)?;
-        // The semaphore is never closed.
-        let Ok(_permit) = self.hash_permits.acquire().await else { return Err(Refusal::Busy) };
-        // Check again: other logins from the same address may have failed while this one waited.
-        if !self.allows_attempt(source) {
-            return Err(Refusal::TooManyFailedLogins);
-        }
-        let hashed = spawn_blocking(move || {
-            let is_valid = hash::verify(&password_hash, &password);
-            if !is_valid && !hash::is_argon2id(&password_hash) {
-                // Imported hashes are often fast, and a fast refusal would reveal that this user exists.
-                std::hint::black_box(hash::verify(&DUMMY_HASH, &password));
-            }
-            is_valid
-        });
-        if !matches!(hashed.await, Ok(true)) {
-            self.record_failure(source);
-            return Err(Refusal::NotAuthenticated);
-        }
-        Ok(())
+    /// Counts a failed login of such a method.
+    pub fn record_failure(&self, username: &str, address: IpAddr) {
+        self.failures_by_user.try_acquire(self.source_of(username, address), boottime());
     }
 }
 
-/// Counts a login as waiting or being hashed until it is dropped.
+/// Counts a login as waiting until it is dropped.
 struct WaitingGuard<'a>(&'a AtomicUsize);
 
 impl<'a> WaitingGuard<'a> {
@@ -268,32 +249,58 @@ impl Drop for WaitingGuard<'_> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+
     use super::*;
 
+    const GATEWAY: [u8; 4] = [10, 0, 0, 1];
+    const BURST: u64 = 3;
+
+    /// Returns a verifier whose limits never refill, and an account with the password `right`.
+    fn new_verifier() -> (Arc<PasswordVerifier>, Vec<u8>) {
+        let mut config = config::EffectiveConfig::load(&config::ConfigSources::default()).unwrap().config.access;
+        config.failed_login_burst = BURST;
+        config.failed_login_rate = 0;
+        config.max_pending_password_checks = 2 * SLOW_QUEUE_DIVISOR;
+        let account = serde_json::to_vec(&Account::with_password("right", false).unwrap()).unwrap();
+        (Arc::new(PasswordVerifier::new(&config)), account)
+    }
+
     #[tokio::test]
-    async fn valid_password_is_cached_and_failing_source_is_rate_limited() {
-        let sources = config::ConfigSources {
-            set: vec!["access.failed_login_burst=3".into(), "access.failed_login_rate=1".into()],
-            ..config::ConfigSources::default()
+    async fn guessing_locks_out_only_that_user_at_that_address() {
+        let (passwords, account) = new_verifier();
+        let check = async |username, password: &str, address: [u8; 4]| {
+            passwords.check(username, Some(&account), password.as_bytes(), address.into()).await
         };
-        let passwords = PasswordVerifier::new(
-            &config::EffectiveConfig::load(&sources).expect("input should be valid").config.access,
-        );
-        let account = serde_json::to_vec(&Account::with_password("right", false).expect("failed to hash password"))
-            .expect("JSON conversion failed");
-        let trusted_source = IpAddr::from([10, 0, 0, 1]);
-        let failing_source = IpAddr::from([10, 0, 0, 2]);
-        assert!(!passwords.is_cached(&account, b"right"));
-        while passwords.failed_logins.has_token(failing_source, boottime()) {
-            let result = passwords.check(&account, b"wrong", failing_source).await;
+        assert_eq!(check("app", "right", [10, 0, 0, 3]).await, Ok(()));
+        for guess in 0..BURST {
+            assert_eq!(check("app", &guess.to_string(), GATEWAY).await, Err(Refusal::NotAuthenticated));
+        }
+        assert_eq!(check("app", "right", GATEWAY).await, Err(Refusal::TooManyFailedLogins));
+        assert_eq!(check("app", "another guess", [10, 0, 0, 2]).await, Err(Refusal::NotAuthenticated));
+        assert_eq!(check("pump", "right", GATEWAY).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn repeating_an_old_password_locks_nobody_out() {
+        let (passwords, account) = new_verifier();
+        for _ in 0..10 * BURST {
+            let result = passwords.check("app", Some(&account), b"old", GATEWAY.into()).await;
             assert_eq!(result, Err(Refusal::NotAuthenticated));
         }
-        assert_eq!(
-            passwords.check(&account, b"right", failing_source).await,
-            Err(Refusal::TooManyFailedLogins),
-            "even a valid password is not checked"
-        );
-        assert_eq!(passwords.check(&account, b"right", trusted_source).await, Ok(()));
-        assert!(passwords.is_cached(&account, b"right") && !passwords.is_cached(&account, b"wrong"));
+        assert_eq!(passwords.check("app", Some(&account), b"right", GATEWAY.into()).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn flood_of_usernames_from_one_address_waits_in_a_bounded_queue() {
+        let (passwords, account) = new_verifier();
+        let guess = async |number: u64| passwords.check(&number.to_string(), None, b"guess", GATEWAY.into()).await;
+        for number in 0..BURST {
+            assert_eq!(guess(number).await, Err(Refusal::NotAuthenticated));
+        }
+        let elsewhere = passwords.check("pump", Some(&account), b"right", [10, 0, 0, 2].into());
+        let (flood, elsewhere) = tokio::join!(join_all((100..200).map(guess)), elsewhere);
+        let hashed = flood.iter().filter(|result| **result == Err(Refusal::NotAuthenticated)).count();
+        assert_eq!((hashed, elsewhere), (3, Ok(())), "one is hashed at once, and two fit into the queue");
     }
 }

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use rollcall_cluster::Cluster;
 use tokio::sync::mpsc;
 
-use super::password::{Account, PasswordVerifier};
+use super::account::Account;
+use super::password::PasswordVerifier;
 use crate::registry::parse_value;
 use crate::{USERS_SECTION, hash};
 

@@ -135,7 +135,7 @@ impl RequestFormat {
 
 /// Authenticates clients by sending their credentials to an HTTP server.
 pub struct HttpAuthenticator {
-    server: AuthServerClient,
+    pub server: AuthServerClient,
     format: RequestFormat,
     cache_ttl: Duration,
     /// Keys the cache, which holds hashes instead of passwords. It is random for each run.

@@ -14,7 +14,7 @@ use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
 
-use super::password::Account;
+use super::account::Account;
 use crate::Refusal;
 
 /// The MQTT 5 authentication method that selects SCRAM.
@@ -71,7 +71,7 @@ fn hmac_sha256(key: &[u8], text: &[u8]) -> Sha256Digest {
 /// The state of a SCRAM authentication between the server's challenge and the client's response.
 #[derive(Debug)]
 pub struct ScramExchange {
-    username: String,
+    pub(super) username: String,
     /// The serialized account and its verifier, or `None` for an unknown user, which the client only learns at the end.
     account: Option<(Bytes, ScramVerifier)>,
     /// The header of the client's first message, in base64.

@@ -2,67 +2,35 @@
 //!
 //! A valid token determines the client's username, attributes and policies until it expires.
 
-use std::path::{Path, PathBuf};
+mod key_store;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
+use jsonwebtoken::{Algorithm, Header, Validation, decode, decode_header};
 use rollcall_config::{self as config, JwtLocation};
-use rollcall_outbound::web::WebError;
-use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::clock::wall_ms;
-use rollcall_util::text;
 use serde_json::{Map, Value};
-use tokio::task::{JoinError, spawn_blocking};
-use tokio::time::sleep;
+use tokio::time::timeout;
 
-use crate::keys::{
-    ECDSA_ALGORITHMS, EDDSA_ALGORITHMS, HMAC_ALGORITHMS, JsonWebKeySet, RSA_ALGORITHMS, VerificationKey,
-};
 use crate::{ClientAttributes, Policy, Proof, Refusal};
+pub use key_store::JwtKeyError;
+use key_store::JwtKeyStore;
 
-/// The keys for verifying JWTs cannot be loaded.
-#[derive(Debug, thiserror::Error)]
-pub enum JwtKeyError {
-    #[error("{path} cannot be read: {source}", path = .path.display())]
-    File { path: PathBuf, source: std::io::Error },
-    #[error("{path} holds no public key (PEM: RSA, EC or Ed25519)", path = .path.display())]
-    PublicKey { path: PathBuf },
-    #[error(
-        "{path} holds a private key, which only the token issuer may have: give the public one, as `openssl pkey -in {path} -pubout` prints it",
-        path = .path.display()
-    )]
-    PrivateKey { path: PathBuf },
-    #[error("{from} has no set of JSON Web Keys: {source}")]
-    InvalidKeySet { from: SecretUrl, source: serde_json::Error },
-    #[error("{from} has no JSON Web Key that can be used, only {unusable}")]
-    NoUsableKey { from: SecretUrl, unusable: String },
-    #[error(transparent)]
-    Web(#[from] WebError),
-    #[error(transparent)]
-    Task(JoinError),
-}
+/// How long a login waits for the key set. It is less than the time that a client has for its CONNECT.
+const KEY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Default)]
-struct LoadedKeys {
-    usable: Vec<VerificationKey>,
-    /// Descriptions of the keys in the key set that are not supported. Providers add new key types while the old ones
-    /// are still in use.
-    skipped: Vec<String>,
-}
+type Claims = Map<String, Value>;
 
 /// Verifies JWTs against the configured secret, public key and key set.
 pub struct JwtVerifier {
     config: config::JwtSection,
-    keys: ArcSwap<LoadedKeys>,
+    pub keys: Arc<JwtKeyStore>,
 }
 
 impl JwtVerifier {
     /// Creates the verifier, or returns `None` if no key is configured.
-    ///
-    /// A key set from a URL is not fetched here. Its tokens are refused until the first refresh succeeds.
     ///
     /// # Errors
     /// Fails if a key file is unreadable or invalid.
@@ -70,44 +38,7 @@ impl JwtVerifier {
         if config.secret.is_none() && config.public_key.is_none() && config.jwks.is_none() {
             return Ok(None);
         }
-        let is_remote = config.jwks.as_ref().is_some_and(|from| web::is_url(from.expose()));
-        let local_only = config::JwtSection { jwks: config.jwks.clone().filter(|_| !is_remote), ..config.clone() };
-        let tokens = JwtVerifier { config: config.clone(), keys: ArcSwap::default() };
-        tokens.replace_keys(load_keys(&local_only)?);
-        Ok(Some(Arc::new(tokens)))
-    }
-
-    /// Installs new keys. Returns whether it logged a warning because the set of skipped keys has changed.
-    fn replace_keys(&self, keys: LoadedKeys) -> bool {
-        let is_new = !keys.skipped.is_empty() && keys.skipped != self.keys.load().skipped;
-        if is_new {
-            let skipped = keys.skipped.join(", ");
-            tracing::warn!(skipped, "skipping unsupported keys in access.jwt.jwks; their tokens are refused");
-        }
-        self.keys.store(Arc::new(keys));
-        is_new
-    }
-
-    /// Reloads the keys periodically. Returns at once if they come from neither a file nor a URL.
-    pub async fn refresh_keys_periodically(self: Arc<Self>) {
-        if self.config.public_key.is_none() && self.config.jwks.is_none() {
-            return;
-        }
-        loop {
-            let config = self.config.clone();
-            let loaded = spawn_blocking(move || load_keys(&config)).await;
-            let delay = match loaded.unwrap_or_else(|error| Err(JwtKeyError::Task(error))) {
-                Ok(keys) => {
-                    self.replace_keys(keys);
-                    self.config.refresh_interval
-                }
-                Err(error) => {
-                    tracing::error!(%error, "failed to reload JWT keys; keeping the previous ones");
-                    KEY_RETRY_INTERVAL.min(self.config.refresh_interval)
-                }
-            };
-            sleep(delay).await;
-        }
+        Ok(Some(Arc::new(JwtVerifier { config: config.clone(), keys: JwtKeyStore::new(config)? })))
     }
 
     /// Returns the token in a CONNECT's username or password, if there is one.
@@ -127,9 +58,16 @@ impl JwtVerifier {
     /// Verifies a token and converts its claims into a [`Proof`].
     ///
     /// # Errors
-    /// Returns [`Refusal::Expired`] or [`Refusal::NotAuthenticated`].
-    pub fn verify(&self, token: &str, client_id: &str) -> Result<Proof, Refusal> {
-        let claims = self.decode_claims(token)?;
+    /// Returns [`Refusal::Expired`] or [`Refusal::NotAuthenticated`], or [`Refusal::Busy`] if its key cannot be looked up.
+    pub async fn verify(&self, token: &str, client_id: &str) -> Result<Proof, Refusal> {
+        let header = decode_header(token).map_err(|_| Refusal::NotAuthenticated)?;
+        let claims = match self.decode_claims(token, &header)? {
+            Some(claims) => claims,
+            // Boxed, because it is rare.
+            None => timeout(KEY_LOOKUP_TIMEOUT, Box::pin(self.decode_with_new_keys(token, &header)))
+                .await
+                .unwrap_or(Err(Refusal::Busy))?,
+        };
         let text = |name: &Option<String>| name.as_ref().and_then(|name| claims.get(name)).and_then(Value::as_str);
         if self.config.client_id_claim.is_some() && text(&self.config.client_id_claim) != Some(client_id) {
             tracing::debug!(client_id, "refusing JWT that was issued for another client id");
@@ -155,19 +93,37 @@ impl JwtVerifier {
         })
     }
 
-    fn decode_claims(&self, token: &str) -> Result<Map<String, Value>, Refusal> {
-        let header = decode_header(token).map_err(|_| Refusal::NotAuthenticated)?;
-        let keys = self.keys.load();
-        let matches_header = |key: &&VerificationKey| key.matches_header(&header);
+    /// Verifies a token with the current keys. Returns `None` if its key may be one that is new in the key set.
+    fn decode_claims(&self, token: &str, header: &Header) -> Result<Option<Claims>, Refusal> {
+        let keys = self.keys.current.load();
+        let mut is_key_known = self.config.jwks.is_none();
         let mut refusal = Refusal::NotAuthenticated;
-        for key in keys.usable.iter().filter(matches_header) {
-            match decode(token, &key.key, &self.validation(key.algorithms)) {
-                Ok(decoded) => return Ok(decoded.claims),
-                Err(error) if *error.kind() == ErrorKind::ExpiredSignature => refusal = Refusal::Expired,
-                Err(error) => tracing::debug!(%error, "invalid JWT"),
+        for key in &keys.usable {
+            is_key_known |= key.id.is_some() && key.id == header.kid;
+            if !key.matches_header(header) {
+                continue;
+            }
+            let error = match decode(token, &key.key, &self.validation(key.algorithms)) {
+                Ok(decoded) => return Ok(Some(decoded.claims)),
+                Err(error) => error,
+            };
+            tracing::debug!(%error, "invalid JWT");
+            is_key_known |= *error.kind() != ErrorKind::InvalidSignature;
+            if *error.kind() == ErrorKind::ExpiredSignature {
+                refusal = Refusal::Expired;
             }
         }
-        Err(refusal)
+        if is_key_known { Err(refusal) } else { Ok(None) }
+    }
+
+    async fn decode_with_new_keys(&self, token: &str, header: &Header) -> Result<Claims, Refusal> {
+        let guard = self.keys.lock_for_loading().await;
+        // Another login may have loaded the key in the meantime.
+        if let Some(claims) = self.decode_claims(token, header)? {
+            return Ok(claims);
+        }
+        self.keys.look_up(guard, header.kid.clone()).await?;
+        self.decode_claims(token, header)?.ok_or(Refusal::NotAuthenticated)
     }
 
     fn validation(&self, algorithms: &[Algorithm]) -> Validation {
@@ -189,64 +145,13 @@ impl JwtVerifier {
     }
 }
 
-/// The delay before the next attempt after loading the keys has failed.
-const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Returns whether the text looks like a JWT: three parts, of which the first is a base64-encoded JSON object.
 fn is_token(text: &str) -> bool {
     text.starts_with("eyJ") && text.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
-/// Loads all configured keys. This blocks.
-fn load_keys(config: &config::JwtSection) -> Result<LoadedKeys, JwtKeyError> {
-    let mut keys = LoadedKeys::default();
-    if let Some(secret) = &config.secret {
-        keys.usable.push(VerificationKey {
-            id: None,
-            algorithms: HMAC_ALGORITHMS,
-            key: DecodingKey::from_secret(secret.as_bytes()),
-        });
-    }
-    if let Some(path) = &config.public_key {
-        let pem = read_key_file(path)?;
-        if String::from_utf8_lossy(&pem).contains("PRIVATE KEY-----") {
-            return Err(JwtKeyError::PrivateKey { path: path.clone() });
-        }
-        let known = [
-            (RSA_ALGORITHMS, DecodingKey::from_rsa_pem(&pem)),
-            (ECDSA_ALGORITHMS, DecodingKey::from_ec_pem(&pem)),
-            (EDDSA_ALGORITHMS, DecodingKey::from_ed_pem(&pem)),
-        ];
-        let found = known
-            .into_iter()
-            .find_map(|(algorithms, key)| Some(VerificationKey { id: None, algorithms, key: key.ok()? }));
-        keys.usable.push(found.ok_or_else(|| JwtKeyError::PublicKey { path: path.clone() })?);
-    }
-    if let Some(from) = &config.jwks {
-        let text = if web::is_url(from.expose()) { web::get(from)? } else { read_key_file(Path::new(from.expose()))? };
-        let set: JsonWebKeySet = serde_json::from_slice(&text)
-            .map_err(|source| JwtKeyError::InvalidKeySet { from: from.clone(), source })?;
-        let before = keys.usable.len();
-        for jwk in set.keys {
-            let name = VerificationKey::describe_jwk(&jwk);
-            match VerificationKey::from_jwk(jwk) {
-                Some(key) => keys.usable.push(key),
-                None => keys.skipped.push(name),
-            }
-        }
-        if keys.usable.len() == before && !keys.skipped.is_empty() {
-            return Err(JwtKeyError::NoUsableKey { from: from.clone(), unusable: keys.skipped.join(", ") });
-        }
-    }
-    Ok(keys)
-}
-
-fn read_key_file(path: &Path) -> Result<Vec<u8>, JwtKeyError> {
-    text::read(path).map(String::into_bytes).map_err(|source| JwtKeyError::File { path: path.into(), source })
-}
-
 /// Returns the values for `${Claim.…}` in policies: all claims that are strings, numbers or booleans.
-fn claim_attributes(claims: &Map<String, Value>) -> ClientAttributes {
+fn claim_attributes(claims: &Claims) -> ClientAttributes {
     let attributes = claims.iter().filter_map(|(name, value)| {
         let text = match value {
             Value::String(text) => text.clone(),
@@ -272,10 +177,18 @@ fn parse_policies_claim(claim: &Value) -> Result<Vec<Policy>, Refusal> {
 
 #[cfg(test)]
 mod tests {
-    use jsonwebtoken::{EncodingKey, Header, encode};
+    use jsonwebtoken::{EncodingKey, encode};
     use serde_json::json;
 
+    use super::key_store::load_keys;
     use super::*;
+
+    impl JwtVerifier {
+        fn verify_blocking(&self, token: &str, client_id: &str) -> Result<Proof, Refusal> {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+            runtime.block_on(self.verify(token, client_id))
+        }
+    }
 
     fn test_config() -> config::JwtSection {
         let username_claim = Some("sub".to_owned());
@@ -311,7 +224,8 @@ mod tests {
             "sub": "eve", "exp": 4_000_000_000_u64, "tenant": 7, "groups": ["a"],
             "policies": [{ "effect": "allow", "actions": ["pub"], "resources": ["${Claim.tenant}/#"] }],
         });
-        let proof = new_verifier(test_config()).verify(&sign_token(&claims), "c").expect("input should be valid");
+        let proof =
+            new_verifier(test_config()).verify_blocking(&sign_token(&claims), "c").expect("input should be valid");
         assert_eq!((proof.username.as_deref(), proof.expires_at_ms), (Some("eve"), Some(4_000_000_060_000)));
         assert_eq!((&*proof.attributes["Claim.tenant"], proof.policies.len()), ("7", 1));
         assert!(!proof.attributes.contains_key("Claim.groups"));
@@ -326,25 +240,31 @@ mod tests {
             ..test_config()
         };
         let good = json!({ "iss": "us", "aud": "broker", "client": "c" });
-        assert!(new_verifier(strict.clone()).verify(&sign_token(&good), "c").is_ok());
+        assert!(new_verifier(strict.clone()).verify_blocking(&sign_token(&good), "c").is_ok());
         for (name, value) in
             [("iss", json!("them")), ("aud", json!("web")), ("client", json!("d")), ("nbf", json!(4e9))]
         {
             let mut claims = good.clone();
             claims[name] = value;
             assert_eq!(
-                new_verifier(strict.clone()).verify(&sign_token(&claims), "c").err(),
+                new_verifier(strict.clone()).verify_blocking(&sign_token(&claims), "c").err(),
                 Some(Refusal::NotAuthenticated),
                 "{name}"
             );
         }
-        assert!(new_verifier(strict).verify(&sign_token(&json!({})), "c").is_err(), "required claims must be present");
+        assert!(
+            new_verifier(strict).verify_blocking(&sign_token(&json!({})), "c").is_err(),
+            "required claims must be present"
+        );
         let old = sign_token(&json!({ "exp": 1_000_000_000 }));
-        assert_eq!(new_verifier(test_config()).verify(&old, "c").err(), Some(Refusal::Expired));
+        assert_eq!(new_verifier(test_config()).verify_blocking(&old, "c").err(), Some(Refusal::Expired));
         let forged = format!("{}x", sign_token(&json!({})));
-        assert_eq!(new_verifier(test_config()).verify(&forged, "c").err(), Some(Refusal::NotAuthenticated));
+        assert_eq!(new_verifier(test_config()).verify_blocking(&forged, "c").err(), Some(Refusal::NotAuthenticated));
         let unreadable = sign_token(&json!({ "policies": [{ "effect": "deny" }] }));
-        assert_eq!(new_verifier(test_config()).verify(&unreadable, "c").err(), Some(Refusal::NotAuthenticated));
+        assert_eq!(
+            new_verifier(test_config()).verify_blocking(&unreadable, "c").err(),
+            Some(Refusal::NotAuthenticated)
+        );
     }
 
     #[test]
@@ -357,10 +277,10 @@ mod tests {
         let header = Header::new(Algorithm::ES256);
         let signer = EncodingKey::from_ec_der(key.serialized_der());
         let good = encode(&header, &json!({ "sub": "eve" }), &signer).expect("failed to encode token");
-        assert!(tokens.verify(&good, "c").is_ok());
+        assert!(tokens.verify_blocking(&good, "c").is_ok());
         let forger = EncodingKey::from_secret(key.public_key_pem().as_bytes());
         let forged = encode(&Header::default(), &json!({ "sub": "eve" }), &forger).expect("failed to encode token");
-        assert_eq!(tokens.verify(&forged, "c").err(), Some(Refusal::NotAuthenticated));
+        assert_eq!(tokens.verify_blocking(&forged, "c").err(), Some(Refusal::NotAuthenticated));
     }
     #[test]
     fn clock_skew_is_tolerated_up_to_the_leeway() {
@@ -371,10 +291,17 @@ mod tests {
             (json!({ "nbf": now + 30 }), None),
             (json!({ "nbf": now + 90 }), Some(Refusal::NotAuthenticated)),
         ] {
-            assert_eq!(new_verifier(test_config()).verify(&sign_token(&claims), "c").err(), refusal, "{claims}");
+            assert_eq!(
+                new_verifier(test_config()).verify_blocking(&sign_token(&claims), "c").err(),
+                refusal,
+                "{claims}"
+            );
         }
         let exact = config::JwtSection { leeway: Duration::ZERO, ..test_config() };
-        assert_eq!(new_verifier(exact).verify(&sign_token(&json!({ "exp": now })), "c").err(), Some(Refusal::Expired));
+        assert_eq!(
+            new_verifier(exact).verify_blocking(&sign_token(&json!({ "exp": now })), "c").err(),
+            Some(Refusal::Expired)
+        );
     }
 
     #[test]
@@ -392,9 +319,10 @@ mod tests {
         let agreement = json!({ "kty": "OKP", "crv": "X25519", "x": "AAAA" });
         write(json!([newest, known, agreement]));
         let tokens = new_verifier(jwks_config.clone());
-        assert!(tokens.verify(&sign_token(&json!({ "sub": "eve" })), "c").is_ok());
-        assert_eq!(tokens.keys.load().skipped, ["kid=new kty=AKP alg=ML-DSA-65", "kty=OKP crv=X25519"]);
-        let reload_logs_warning = || tokens.replace_keys(load_keys(&jwks_config).expect("one key should be usable"));
+        assert!(tokens.verify_blocking(&sign_token(&json!({ "sub": "eve" })), "c").is_ok());
+        assert_eq!(tokens.keys.current.load().skipped, ["kid=new kty=AKP alg=ML-DSA-65", "kty=OKP crv=X25519"]);
+        let reload_logs_warning =
+            || tokens.keys.replace_keys(load_keys(&jwks_config).expect("one key should be usable"));
         assert!(!reload_logs_warning(), "the skipped keys were already logged");
         write(json!([known, { "kty": "EC", "crv": "secp256k1", "x": "AAAA", "y": "AAAA" }]));
         assert!(reload_logs_warning() && !reload_logs_warning());

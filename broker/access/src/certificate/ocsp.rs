@@ -14,11 +14,9 @@ use x509_cert::der::{Decode as _, Encode as _, Error as DerError};
 use x509_cert::serial_number::SerialNumber;
 use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_ocsp::{BasicOcspResponse, CertId, CertStatus, OcspRequest, OcspResponse, Request, TbsRequest};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
-use x509_parser::verify::verify_signature;
-use x509_parser::x509::AlgorithmIdentifier;
+use x509_parser::prelude::X509Certificate;
 
-use super::{OcspResponder, PeerCertificate, parse};
+use super::{OcspResponder, PeerCertificate, is_signed_by, parse};
 
 /// The hash algorithm that identifies the issuer in a request. It is the only one that all responders support.
 const SHA1_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.14.3.2.26");
@@ -142,25 +140,16 @@ fn is_signed_by_issuer_or_delegate(
     ocsp_response: &BasicOcspResponse,
     issuer: &X509Certificate<'_>,
 ) -> Result<bool, OcspError> {
-    let signed = ocsp_response.tbs_response_data.to_der()?;
-    let algorithm = ocsp_response.signature_algorithm.to_der()?;
-    let signature = ocsp_response.signature.to_der()?;
-    let (Ok((_, algorithm)), Ok((_, signature))) =
-        (AlgorithmIdentifier::from_der(&algorithm), x509_parser::asn1_rs::BitString::from_der(&signature))
-    else {
-        return Ok(false);
-    };
-    let is_signed_by =
-        |signer: &X509Certificate<'_>| verify_signature(signer.public_key(), &algorithm, &signature, &signed).is_ok();
-    if is_signed_by(issuer) {
+    let signed = ocsp_response.to_der()?;
+    if is_signed_by(&signed, issuer) {
         return Ok(true);
     }
     for delegate in ocsp_response.certs.iter().flatten() {
-        let delegate = delegate.to_der()?;
-        let Ok(delegate) = parse(&delegate) else { continue };
+        let delegate_der = delegate.to_der()?;
+        let Ok(delegate) = parse(&delegate_der) else { continue };
         let purposes = delegate.extended_key_usage().ok().flatten();
         let may_sign = purposes.is_some_and(|purposes| purposes.value.ocsp_signing) && delegate.validity().is_valid();
-        if may_sign && delegate.verify_signature(Some(issuer.public_key())).is_ok() && is_signed_by(&delegate) {
+        if may_sign && is_signed_by(&delegate_der, issuer) && is_signed_by(&signed, &delegate) {
             return Ok(true);
         }
     }

@@ -1,8 +1,9 @@
 //! Tests that a client cannot choose the authority against which its certificate is checked for revocation.
 
 use rcgen::{BasicConstraints, CertificateParams, CustomExtension, DnType, IsCa, Issuer, KeyPair};
+use rollcall_x509::{ChainVerifier, RevocationLists, TrustedCertificates};
+use rustls::pki_types::UnixTime;
 
-use super::trust::{TrustStore, TrustedAuthority};
 use super::*;
 
 const AUTHORITY_INFO_ACCESS_OID: &[u64] = &[1, 3, 6, 1, 5, 5, 7, 1, 1];
@@ -41,14 +42,12 @@ fn chosen_authority(
     device: &TestCertificate,
     sent: &[&TestCertificate],
 ) -> Option<String> {
-    let mut store = TrustStore::default();
-    for (name, authority) in trusted {
-        let certificate = authority.der.to_vec();
-        let authority = TrustedAuthority { certificate, automatic_activation: true, revoked_serials: HashSet::new() };
-        store.by_sn.insert((*name).to_owned(), authority);
-    }
+    let certificates: Vec<_> = trusted.iter().map(|(_, authority)| authority.der.clone()).collect();
+    let verifier = ChainVerifier::new(TrustedCertificates::parse(&certificates).unwrap());
     let sent: Vec<_> = sent.iter().map(|certificate| certificate.der.clone()).collect();
-    store.issuer_of(&device.der, &sent).map(|(name, _)| name.clone())
+    let checked = verifier.verify_client(&device.der, &sent, UnixTime::now());
+    let chosen = checked.authority.filter(|_| checked.path.is_ok())?;
+    trusted.iter().find(|(_, authority)| *authority.der == *chosen).map(|(name, _)| (*name).to_owned())
 }
 
 #[test]
@@ -77,6 +76,43 @@ fn device_certificate_is_not_followed_as_an_intermediate() {
     let device = issue("pump", IsCa::NoCa, Some(&root));
     let forged = issue("valve", IsCa::NoCa, Some(&device));
     assert_eq!(chosen_authority(&[("root", &root)], &forged, &[&device]), None);
+}
+
+#[test]
+fn list_of_one_key_does_not_revoke_what_another_key_of_the_same_name_has_issued() {
+    let authorities = [issue_ca("plant", None), issue_ca("plant", None)];
+    let serial = || rcgen::SerialNumber::from(2_u64);
+    let devices = authorities.each_ref().map(|authority| {
+        let mut params = CertificateParams::default();
+        params.serial_number = Some(serial());
+        params.signed_by(&KeyPair::generate().unwrap(), &authority.issuer).unwrap()
+    });
+    let list = |authority: &TestCertificate, count| {
+        let time = rcgen::date_time_ymd(2020, 1, 1);
+        let entry = |_| rcgen::RevokedCertParams {
+            serial_number: serial(),
+            revocation_time: time,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let params = rcgen::CertificateRevocationListParams {
+            this_update: time,
+            next_update: rcgen::date_time_ymd(2100, 1, 1),
+            crl_number: serial(),
+            issuing_distribution_point: None,
+            revoked_certs: (0..count).map(entry).collect(),
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        params.signed_by(&authority.issuer).unwrap().pem().unwrap()
+    };
+    let trusted = authorities.each_ref().map(|authority| authority.der.clone());
+    let accepted = |lists: &str| {
+        let revoked = RevocationLists::parse(lists, &trusted).unwrap();
+        let verifier = ChainVerifier { revoked, ..ChainVerifier::new(TrustedCertificates::parse(&trusted).unwrap()) };
+        devices.each_ref().map(|device| verifier.verify_client(device.der(), &[], UnixTime::now()).path.is_ok())
+    };
+    assert_eq!(accepted(&(list(&authorities[0], 1) + &list(&authorities[1], 0))), [false, true]);
+    assert_eq!(accepted(&list(&authorities[0], 1)), [false, false], "the only list is for both keys");
 }
 
 #[test]

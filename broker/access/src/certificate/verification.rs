@@ -6,6 +6,7 @@ use rollcall_proto::schema::roster::{
     CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, SetRegistryEntry,
 };
 use rollcall_util::clock::wall_ms;
+use rollcall_x509::ChainError;
 use rustls::CertificateError as Invalid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
@@ -21,6 +22,13 @@ pub enum CertificateVerdict {
     /// The issuer is trusted, but the certificate is not in the registry yet. It must be registered with this status.
     Unregistered(PeerCertificate, CertificateStatus),
     Rejected(RejectedCertificate),
+}
+
+impl CertificateVerdict {
+    fn for_chain_error(peer_certificate: PeerCertificate, error: &ChainError) -> Self {
+        let status = if error.is_revocation() { CertificateStatus::Revoked } else { CertificateStatus::Inactive };
+        CertificateVerdict::Rejected(RejectedCertificate { peer_certificate, status, detail: error.to_string() })
+    }
 }
 
 /// A client certificate that was rejected, with the reason.
@@ -75,29 +83,27 @@ impl AccessDirectory {
         let Ok(mut peer_certificate) = PeerCertificate::from_chain(device, issuers) else {
             return (Err(invalid_certificate(Invalid::BadEncoding)), None);
         };
-        peer_certificate.is_registered = true;
         let trust = self.trust_store();
-        let found = trust.issuer_of(device, issuers);
+        let checked = trust.verifier.verify_client(device, issuers, now);
+        let found = checked.authority.and_then(|certificate| trust.authority_with(certificate));
         if let Some((sn, _)) = found {
             peer_certificate.set_issuer(sn);
         }
-        let unknown = || invalid_certificate(Invalid::UnknownIssuer);
-        let verified = trust.verifier.as_ref().ok_or_else(unknown);
-        let verified = verified.and_then(|verifier| verifier.verify_client_cert(device, issuers, now));
-        let authority = match verified.and_then(|_| found.ok_or_else(unknown)) {
-            Ok((_, authority)) => authority,
-            Err(_) if self.client_with_thumbprint(&peer_certificate.fingerprint).is_some() => {
-                peer_certificate.is_registered = false;
+        let authority = match checked.path.and_then(|path| Ok((path, found.ok_or(ChainError::UnknownIssuer)?))) {
+            Ok((path, (_, authority))) => {
+                peer_certificate.is_registered = true;
+                peer_certificate.path = path;
+                authority
+            }
+            Err(error)
+                if !error.is_revocation() && self.client_with_thumbprint(&peer_certificate.fingerprint).is_some() =>
+            {
                 peer_certificate.is_trusted_by_thumbprint = true;
                 return (Ok(()), Some(CertificateVerdict::Accepted(peer_certificate)));
             }
             Err(error) => {
-                let rejected = RejectedCertificate {
-                    peer_certificate,
-                    status: CertificateStatus::Inactive,
-                    detail: describe_tls_error(&error),
-                };
-                return (Err(error), Some(CertificateVerdict::Rejected(rejected)));
+                let verdict = CertificateVerdict::for_chain_error(peer_certificate, &error);
+                return (Err(error.into()), Some(verdict));
             }
         };
         let rejected = |peer_certificate, status, detail: &str| {
@@ -112,9 +118,6 @@ impl AccessDirectory {
                 })),
             )
         };
-        if authority.revoked_serials.contains(&peer_certificate.sn) {
-            return rejected(peer_certificate, CertificateStatus::Revoked, "on its authority's list");
-        }
         match self.device_certificate(&peer_certificate.sn) {
             Some(device) if device.fingerprint != peer_certificate.fingerprint => {
                 rejected(peer_certificate, CertificateStatus::Inactive, "another certificate has its serial number")
@@ -190,7 +193,7 @@ impl AccessDirectory {
         };
         let issuer = responder.issuer.clone();
         let issuer =
-            issuer.or_else(|| Some(self.trust_store().by_sn.get(&peer_certificate.ca_sn)?.certificate.clone()));
+            issuer.or_else(|| Some(self.trust_store().by_sn.get(&peer_certificate.ca_sn)?.certificate.to_vec()));
         let is_revoked = match issuer {
             Some(issuer) => ocsp_client.is_revoked(&peer_certificate, responder, issuer).await,
             None => Err(OcspError::NoIssuer),
@@ -223,10 +226,8 @@ impl AccessDirectory {
         }
         let trust = self.trust_store();
         // `ca_sn` is the authority that it was verified against, which may be anywhere in the chain.
-        let is_trusted = trust
-            .by_sn
-            .get(&peer_certificate.ca_sn)
-            .is_some_and(|trusted| !trusted.revoked_serials.contains(&peer_certificate.sn));
+        let is_trusted = trust.by_sn.contains_key(&peer_certificate.ca_sn)
+            && !peer_certificate.path.iter().any(|issued| trust.verifier.revoked.contains(issued));
         let device = self
             .device_certificate(&peer_certificate.sn)
             .filter(|device| device.fingerprint == peer_certificate.fingerprint);
@@ -260,33 +261,15 @@ fn invalid_certificate(reason: Invalid) -> rustls::Error {
     rustls::Error::InvalidCertificate(reason)
 }
 
-fn describe_tls_error(error: &rustls::Error) -> String {
-    match error {
-        rustls::Error::InvalidCertificate(Invalid::Expired | Invalid::ExpiredContext { .. }) => "expired".into(),
-        rustls::Error::InvalidCertificate(Invalid::UnknownIssuer) => "unknown issuer".into(),
-        rustls::Error::Other(other) => other.to_string(),
-        other => other.to_string(),
-    }
-}
-
 /// Converts the result of verifying against a listener's own `client_ca` into a verdict. The registry is not consulted.
 pub fn verdict_from_listener_ca(
     device: &CertificateDer<'_>,
     issuers: &[CertificateDer<'_>],
-    verified: &Result<(), rustls::Error>,
+    verified: &Result<(), ChainError>,
 ) -> Option<CertificateVerdict> {
     let peer_certificate = PeerCertificate::from_chain(device, issuers).ok()?;
     Some(match verified {
         Ok(()) => CertificateVerdict::Accepted(peer_certificate),
-        Err(rustls::Error::InvalidCertificate(Invalid::Revoked)) => CertificateVerdict::Rejected(RejectedCertificate {
-            peer_certificate,
-            status: CertificateStatus::Revoked,
-            detail: "on its authority's list".into(),
-        }),
-        Err(error) => CertificateVerdict::Rejected(RejectedCertificate {
-            peer_certificate,
-            status: CertificateStatus::Inactive,
-            detail: describe_tls_error(error),
-        }),
+        Err(error) => CertificateVerdict::for_chain_error(peer_certificate, error),
     })
 }

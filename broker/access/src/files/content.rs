@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use toml::Spanned;
 
 use super::id::AccessFileKind;
-use crate::{Account, LineError, LineErrorKind, Policy, hash, mosquitto};
+use crate::{Account, LineError, LineErrorKind, Policy, PolicyError, hash, mosquitto};
 
 /// The text of a users file or an ACL file is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +97,9 @@ fn parse_toml_users(text: &str) -> Result<Vec<(String, Account)>, LineError> {
 fn parse_toml_policies(text: &str) -> Result<Vec<(String, Policy)>, LineError> {
     let AclFile { policies } = parse_toml(text)?;
     check_entries(text, policies, |name, policy| {
+        if let Err(error @ PolicyError::NeverMatches { .. }) = policy.check_effective() {
+            tracing::warn!(policy = name, %error, "policy in ACL file has no effect");
+        }
         policy.check().map_err(|source| LineErrorKind::InvalidPolicy { name: name.to_owned(), source })
     })
 }

@@ -1,8 +1,9 @@
 //! Resolves a policy for one client, and matches that client's requests against it.
 
 use rollcall_proto::packet::QoS;
-use rollcall_proto::topic;
+use rollcall_proto::topic::{self, SHARE_PREFIX, TopicFilter};
 
+use super::origin::PolicyOrigin;
 use super::{
     CLIENT_ID_VARIABLE, ESCAPED_DOLLAR, Policy, PolicyAction, PolicyEffect, ResourceMatch, USERNAME_VARIABLE,
     expand_variables,
@@ -13,6 +14,7 @@ use crate::principal::{RuleSubject, matches_name_pattern};
 /// A policy with its variables replaced for one client.
 #[derive(Clone, Debug)]
 pub struct ResolvedPolicy {
+    pub origin: PolicyOrigin,
     pub effect: PolicyEffect,
     publish: bool,
     subscribe: bool,
@@ -24,6 +26,29 @@ pub struct ResolvedPolicy {
     pub unresolved_resource: Option<String>,
     qos: Vec<u8>,
     retain: Option<bool>,
+}
+
+/// A resource of the form `$share/GROUP/FILTER`.
+#[derive(Clone, Copy)]
+struct GroupResource<'a> {
+    /// A name or a wildcard.
+    group: &'a str,
+    filter: &'a str,
+}
+
+impl<'a> GroupResource<'a> {
+    fn parse(resource: &'a str) -> Option<Self> {
+        let (group, filter) = match resource.strip_prefix(SHARE_PREFIX)? {
+            "#" => ("+", "#"),
+            shared => shared.split_once('/')?,
+        };
+        Some(GroupResource { group, filter })
+    }
+
+    /// Returns whether it stands for the group whatever its topics are.
+    fn is_whole_group(self) -> bool {
+        self.filter == "#"
+    }
 }
 
 impl ResolvedPolicy {
@@ -49,15 +74,47 @@ impl ResolvedPolicy {
             && (self.matches_all_topics || self.resources.iter().any(matches))
     }
 
-    /// Returns whether the policy matches a subscription. By default, an allow policy must cover all topics that the
-    /// filter matches, while a deny policy only needs to overlap with it.
-    pub fn matches_subscribe(&self, filter: &str, qos: QoS) -> bool {
-        let matches = |resource: &String| match (self.matching, self.effect) {
+    /// Returns whether the policy decides about the topics of a subscription. A resource for a group does so only if it
+    /// is allowed and names topics, so that admitting a client to a whole group lets it read nothing more.
+    pub fn matches_subscribe(&self, subscription: TopicFilter<'_>, qos: QoS) -> bool {
+        let matches = |resource: &String| match GroupResource::parse(resource) {
+            Some(shared) => {
+                self.effect == PolicyEffect::Allow
+                    && !shared.is_whole_group()
+                    && self.matches_group(shared, subscription)
+            }
+            None => self.matches_filter(resource, subscription.filter),
+        };
+        self.subscribe && self.matches_qos(qos) && (self.matches_all_topics || self.resources.iter().any(matches))
+    }
+
+    /// Returns whether the policy decides about joining the group of a shared subscription. It does if it names the
+    /// group, or allows everything.
+    pub fn matches_membership(&self, subscription: TopicFilter<'_>, qos: QoS) -> bool {
+        let mut groups = self.resources.iter().filter_map(|resource| GroupResource::parse(resource));
+        let allows_everything = self.matches_all_topics && self.effect == PolicyEffect::Allow;
+        self.subscribe
+            && self.matches_qos(qos)
+            && (allows_everything || groups.any(|shared| self.matches_group(shared, subscription)))
+    }
+
+    fn matches_group(&self, resource: GroupResource<'_>, subscription: TopicFilter<'_>) -> bool {
+        let Some(group) = subscription.group else { return false };
+        if self.matching == Some(ResourceMatch::Exact) {
+            return resource.group == group && resource.filter == subscription.filter;
+        }
+        [group, "+"].contains(&resource.group)
+            && (resource.is_whole_group() || self.matches_filter(resource.filter, subscription.filter))
+    }
+
+    /// By default, an allow policy must cover all topics that the filter matches, while a deny policy only needs to
+    /// overlap with it.
+    fn matches_filter(&self, resource: &str, filter: &str) -> bool {
+        match (self.matching, self.effect) {
             (Some(ResourceMatch::Exact), _) => resource == filter,
             (Some(ResourceMatch::Within), _) | (None, PolicyEffect::Allow) => topic::covers(resource, filter),
             (None, PolicyEffect::Deny) => topic::overlap(resource, filter),
-        };
-        self.subscribe && self.matches_qos(qos) && (self.matches_all_topics || self.resources.iter().any(matches))
+        }
     }
 
     fn matches_qos(&self, qos: QoS) -> bool {
@@ -93,7 +150,7 @@ impl Policy {
     }
 
     /// Substitutes the client's values for the variables in the policy's resources.
-    pub fn resolve_for(&self, principal: Principal<'_>) -> ResolvedPolicy {
+    pub fn resolve_for(&self, principal: Principal<'_>, origin: PolicyOrigin) -> ResolvedPolicy {
         let matches_all_topics = self.resources.is_empty();
         let value = |name: &str| match name {
             USERNAME_VARIABLE => self.matchable_username(principal),
@@ -118,6 +175,7 @@ impl Policy {
             }
         }
         ResolvedPolicy {
+            origin,
             effect: self.effect,
             publish: self.actions.contains(&PolicyAction::Publish),
             subscribe: self.actions.contains(&PolicyAction::Subscribe),

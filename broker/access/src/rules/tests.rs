@@ -1,5 +1,7 @@
 //! Tests of policy evaluation.
 
+use rollcall_proto::packet::QoS;
+
 use super::*;
 use crate::{ClientAttributes, NO_ATTRIBUTES};
 
@@ -72,9 +74,9 @@ fn decision_names_the_deciding_rule() {
     let block = serde_json::from_str(r#"{"client_id":"bad"}"#).expect("invalid block rule");
     let rules = CompiledRules { block_rules: vec![("noisy".to_owned(), block)], ..compile_policies(&policies) };
     let decide = |client_id, allows_by_default, request| {
-        let RuleDecision { is_allowed, deciding_rule, .. } =
+        let RuleDecision { is_allowed, decided_by, .. } =
             rules.decide(proven_principal(client_id, None), allows_by_default, 0, request);
-        (is_allowed, deciding_rule.unwrap_or_default())
+        (is_allowed, decided_by.replace("access.default, as no policy fits", ""))
     };
     let publish = |topic| AccessRequest::Publish { topic, qos: QoS::AtMostOnce, retain: false };
     let subscribe = |filter| AccessRequest::Subscribe { filter, qos: QoS::AtMostOnce };
@@ -204,4 +206,64 @@ fn wildcards_in_client_id_grant_nothing() {
         let permissions = rules.admit(proven_principal(client_id, None), false, 0).expect("client should be admitted");
         assert!(!permissions.may_subscribe(filter, QoS::AtMostOnce), "{client_id}");
     }
+}
+
+#[test]
+fn policy_for_a_group_decides_who_joins_and_grants_only_topics_that_it_names() {
+    let rules = compile_policies(&[
+        ("connect", r#"{"effect":"allow","actions":["connect"]}"#),
+        ("admin", r#"{"effect":"allow","actions":["sub"],"username":"admin"}"#),
+        ("read", r#"{"effect":"allow","actions":["sub"],"resources":["jobs/#"]}"#),
+        ("bill", r#"{"effect":"allow","actions":["sub"],"resources":["$share/billing/bills/#"],"username":"clerk"}"#),
+        (
+            "join",
+            r#"{"priority":1,"effect":"allow","actions":["sub"],"resources":["$share/workers/#"],"username":"worker"}"#,
+        ),
+        (
+            "closed",
+            r#"{"priority":2,"effect":"deny","actions":["sub"],"resources":["$share/workers/#","$share/+/jobs/urgent"]}"#,
+        ),
+        ("rest", r#"{"priority":3,"effect":"deny","actions":["sub"]}"#),
+    ]);
+    for (username, filter, is_allowed, policy) in [
+        ("dashboard", "jobs/#", true, "read"),
+        ("dashboard", "$share/own/jobs/a", true, "read"),
+        ("dashboard", "$share/own/jobs/+", false, "closed"),
+        ("dashboard", "$share/workers/jobs/#", false, "closed"),
+        ("worker", "$share/workers/jobs/#", true, "read"),
+        ("worker", "$share/workers/payroll/#", false, "rest"),
+        ("clerk", "$share/billing/bills/#", true, "bill"),
+        ("clerk", "bills/#", false, "rest"),
+        ("admin", "$share/workers/jobs/#", true, "admin"),
+    ] {
+        let request = AccessRequest::Subscribe { filter, qos: QoS::AtMostOnce };
+        let decision = rules.decide(proven_principal("c", Some(username)), false, 0, request);
+        let expected = (is_allowed, format!("the policy {policy}"));
+        assert_eq!((decision.is_allowed, decision.decided_by), expected, "{username} {filter}");
+    }
+}
+
+#[test]
+fn policy_that_can_never_match_is_refused_with_the_reason() {
+    let check = |fields: &str| {
+        let policy: Policy = serde_json::from_str(&format!(r#"{{"effect":"allow",{fields}}}"#)).unwrap();
+        policy.check().unwrap();
+        policy.check_effective().map_err(|error| error.to_string())
+    };
+    for (fields, reason) in [
+        (r#""actions":["pub"],"username":"""#, "username can never match: it is empty"),
+        (r#""actions":["pub"],"client_id":"""#, "client_id can never match: it is empty"),
+        (r#""actions":["pub"],"username":"a","anonymous":true"#, "has proved no username"),
+        (r#""actions":["pub"],"resources":["${Username}"],"anonymous":true"#, "has proved no username"),
+        (r#""actions":["receive"],"resources":["$share/g/#"]"#, "needs the action sub"),
+        (r#""actions":["sub"],"resources":["$share/g"]"#, "$share/GROUP/FILTER"),
+        (r#""actions":["pub"],"resources":["a/#"],"match":"exact""#, "topics have none"),
+    ] {
+        let error = check(fields).unwrap_err();
+        assert!(error.contains(reason), "{fields}: {error}");
+    }
+    assert_eq!(
+        check(r#""actions":["pub","sub"],"resources":["$share/#","$share/+/a","$share/${ClientId}/#"]"#),
+        Ok(())
+    );
 }

@@ -77,7 +77,7 @@ pub struct PresenceRecord {
     flapping: bool,
     /// Set if two devices keep taking this client id from each other.
     conflict: Option<PresenceConflict>,
-    /// The latest connection with its client id or registered name that was refused.
+    /// The latest refused connection with its client id or registered name, or with a certificate of that common name.
     last_refusal: Option<PresenceRefusal>,
 }
 
@@ -95,6 +95,8 @@ pub struct PresenceConflict {
 pub struct PresenceRefusal {
     #[schema(value_type = DisconnectReasonName)]
     reason: &'static str,
+    /// The cause in words, such as what is wrong with a certificate. Null if the reason says it all.
+    detail: Option<String>,
     at: u64,
     username: Option<String>,
     peername: String,
@@ -145,6 +147,7 @@ impl From<ClientPresence> for PresenceRecord {
             }),
             last_refusal: client.last_refusal.map(|refusal| PresenceRefusal {
                 reason: reason_name(refusal.reason),
+                detail: refusal.detail,
                 at: refusal.at_ms,
                 username: refusal.username,
                 peername: refusal.peername,
@@ -228,6 +231,14 @@ pub(crate) async fn get_presence(
         Ok(Json(PresenceDetails { record: client.into(), seq: view.seq().0 }))
     })
     .await
+}
+
+/// Returns the current record of a client, or `None` if it has none or the history is unavailable.
+pub(crate) async fn find_client(state: &AdminState, client_id: &str) -> Option<ClientPresence> {
+    let client_id = client_id.to_owned();
+    let query =
+        run_query(state, QueryScope::Client, move |view, registered| Ok(view.client(&client_id, None, registered)?));
+    query.await.ok().flatten()
 }
 
 fn parse_offline_for(text: &str) -> Result<u64, Problem> {

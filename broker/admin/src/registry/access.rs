@@ -258,7 +258,7 @@ async fn upsert_permission_binding(
 }
 
 async fn validate_and_upsert_policy(state: &AdminState, name: &str, policy: &Policy) -> Result<bool, Problem> {
-    policy.check().map_err(Problem::invalid)?;
+    policy.check_effective().map_err(Problem::invalid)?;
     if let Some(level) = policy.required_level() {
         require_cluster_feature_level(state, level).await?;
     }

@@ -3,15 +3,18 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use axum::{Json, extract::State};
-use rollcall_access::{AccessRequest, PolicyAction, RuleDecision};
+use rollcall_access::{AccessRequest, AssumedIdentity, PolicyAction, RuleDecision};
+use rollcall_core::accounting::denials::Denial;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::extract::ApiQuery;
+use crate::presence::records::find_client;
 use crate::problem::Problem;
 use crate::responses::{BadRequest, NodeStarting};
+use crate::sessions::drops::{ClientDrops, DenialView};
 use crate::state::AdminState;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -31,12 +34,12 @@ pub struct AccessCheckQuery {
     /// Whether the message has the retain flag.
     #[serde(default)]
     retain: bool,
-    /// The client's username. By default that of its session.
+    /// The client's username. By default its last one.
     username: Option<String>,
-    /// The client's IP address. By default that of its session.
+    /// The client's IP address. By default its last one.
     #[param(value_type = Option<String>)]
     ip: Option<IpAddr>,
-    /// The listener that the client connects to. By default that of its session, or else the first one by name.
+    /// The listener that the client connects to. By default its last one if that is known, or else the first one by name.
     listener: Option<String>,
 }
 
@@ -79,16 +82,71 @@ pub struct AccessCheckResult {
     rule: Option<DecidingRuleRef>,
     /// The username that the check assumed.
     username: Option<String>,
+    /// Whether the check assumed that the client has proved this username. It does unless its connection or its last denial shows
+    /// otherwise.
+    authenticated: bool,
     /// The IP address that the check assumed. Null if none is known.
     #[schema(value_type = Option<String>)]
     ip: Option<IpAddr>,
     /// The listener that the check assumed.
     listener: String,
+    /// Whether the listener is only a guess, because the client has no session.
+    listener_guessed: bool,
+    identity_from: IdentitySource,
+    /// The last publish or subscription of this client id that a node has really denied.
+    last_denial: Option<DenialView>,
+}
+
+/// Where the username, address and listener come from that the request does not give. With `none`, the client is not known,
+/// and is checked as anonymous.
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum IdentitySource {
+    Session,
+    LastConnection,
+    LastRefusal,
+    #[default]
+    None,
+}
+
+/// Who a client was when it last connected or tried to.
+#[derive(Default)]
+struct LastIdentity {
+    source: IdentitySource,
+    username: Option<String>,
+    peername: Option<SocketAddr>,
+    /// The node's address, which tells the listener. Empty if it is not known.
+    sockname: String,
+}
+
+impl LastIdentity {
+    async fn find(state: &AdminState, client_id: &str, last_denial: Option<&Denial>) -> Result<Self, Problem> {
+        let identity = |source, username, peername: &str| LastIdentity {
+            source,
+            username,
+            peername: peername.parse().ok(),
+            sockname: String::new(),
+        };
+        if let Some(peer) = state.cluster()?.roster().session(client_id).map(|session| &session.peer) {
+            let found = identity(IdentitySource::Session, peer.username().map(Into::into), peer.peername());
+            return Ok(LastIdentity { sockname: peer.sockname().to_owned(), ..found });
+        }
+        let record = find_client(state, client_id).await.unwrap_or_default();
+        // Anyone can be refused with any client id, so a refusal counts only for a client that has never connected.
+        Ok(match (record.peername, last_denial, record.last_refusal) {
+            (Some(peername), ..) => identity(IdentitySource::LastConnection, record.username, &peername),
+            (_, Some(denial), _) => {
+                identity(IdentitySource::LastConnection, denial.username.clone(), &denial.peername.to_string())
+            }
+            (.., Some(refusal)) => identity(IdentitySource::LastRefusal, refusal.username, &refusal.peername),
+            (None, None, None) => LastIdentity::default(),
+        })
+    }
 }
 
 /// Checks whether a client may connect, publish, subscribe or receive, and returns the deciding rule.
 ///
-/// The check assumes that the client has authenticated as its username. The claims of its token and certificate are not
+/// The check uses the client's last identity, and returns it. The claims of its token and certificate are not
 /// available, so policies with `${Claim.…}` or `${Certificate.…}` allow nothing. The `access.http` server is not
 /// queried.
 #[utoipa::path(
@@ -104,22 +162,38 @@ pub async fn check_access(
 ) -> Result<Json<AccessCheckResult>, Problem> {
     let request = query.to_access_request()?;
     let directory = state.access_directory()?;
-    let peer = state.cluster()?.roster().session(&query.clientid).map(|session| session.peer.clone());
-    let username = query.username.clone().or_else(|| peer.as_ref()?.username().map(str::to_owned));
-    let ip = query.ip.or_else(|| Some(peer.as_ref()?.peername().parse::<SocketAddr>().ok()?.ip()));
-    let address = ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-    let candidate_listeners = directory.listeners_at(peer.as_ref().map_or("", |peer| peer.sockname()));
-    let listener = query.listener.as_deref().or(candidate_listeners.first().copied()).unwrap_or_default().to_owned();
-    let RuleDecision { is_allowed: allowed, deciding_rule, entry } = directory.decide(
-        &query.clientid,
-        username.as_deref(),
-        address,
-        &listener,
-        state.is_access_allowed_by_default(),
-        request,
-    );
-    let fallback = if query.action == PolicyAction::Receive { "the subscription alone" } else { "access.default" };
-    let decided_by = deciding_rule.unwrap_or_else(|| format!("{fallback}, as no policy fits"));
-    let rule = entry.map(|(section, name)| DecidingRuleRef { section, name });
-    Ok(Json(AccessCheckResult { allowed, decided_by, rule, username, ip, listener }))
+    let ClientDrops { last_denial, has_unproven_username, .. } = ClientDrops::collect(&state, &query.clientid).await?;
+    let last = LastIdentity::find(&state, &query.clientid, last_denial.as_ref()).await?;
+    // A denial on that very connection also tells its listener, and whether it had proved its username.
+    let same_connection = last_denial.as_ref().filter(|denial| Some(denial.peername) == last.peername);
+    let is_unproven = has_unproven_username || same_connection.is_some_and(|denial| !denial.is_proven);
+    let is_proven = query.username.is_some() || !is_unproven;
+    let username = query.username.clone().or(last.username);
+    let ip = query.ip.or(last.peername.map(|peername| peername.ip()));
+    let candidates = directory.listeners_at(&last.sockname);
+    let known_listener = query.listener.as_deref().or(same_connection.map(|denial| &*denial.listener));
+    let known_listener = known_listener.or(candidates.first().copied().filter(|_| candidates.len() == 1));
+    let likely_listener = last_denial.as_ref().map(|denial| &*denial.listener).or(candidates.first().copied());
+    let listener = known_listener.or(likely_listener).unwrap_or_default().to_owned();
+    let identity = AssumedIdentity {
+        client_id: &query.clientid,
+        username: username.as_deref(),
+        is_proven,
+        address: ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+        listener: &listener,
+    };
+    let RuleDecision { is_allowed, decided_by, entry } =
+        directory.decide(identity, state.is_access_allowed_by_default(), request);
+    Ok(Json(AccessCheckResult {
+        allowed: is_allowed,
+        decided_by,
+        rule: entry.map(|(section, name)| DecidingRuleRef { section, name }),
+        authenticated: is_proven && username.is_some(),
+        username,
+        ip,
+        listener,
+        listener_guessed: known_listener.is_none(),
+        identity_from: last.source,
+        last_denial: last_denial.map(Into::into),
+    }))
 }

@@ -142,6 +142,8 @@ enum RegisterCaError {
     InvalidCertificate(CertificateError),
     #[error("certificate: this is not the certificate of an authority (basic constraints CA:TRUE)")]
     NotCa,
+    #[error("certificate: its keyUsage lacks keyCertSign, or its extendedKeyUsage lacks clientAuth")]
+    NotForClients,
     #[error("certificate: it has expired")]
     Expired,
     #[error("verification_certificate: {0}")]
@@ -162,14 +164,17 @@ fn validate_ca_and_build_entry(
     if !parsed.is_ca() {
         return Err(RegisterCaError::NotCa);
     }
+    let may_sign = parsed.key_usage().ok().flatten().is_none_or(|usage| usage.value.key_cert_sign());
+    if !may_sign || parsed.extended_key_usage().ok().flatten().is_some_and(|usage| !usage.value.client_auth) {
+        return Err(RegisterCaError::NotForClients);
+    }
     let expires_at = certificate::expires_at_ms(&parsed);
     if expires_at <= wall_ms() {
         return Err(RegisterCaError::Expired);
     }
-    let proof = certificate::from_pem(&new.verification_certificate);
-    let proof = proof.map_err(RegisterCaError::InvalidProof)?;
-    let proof = certificate::parse(&proof).map_err(RegisterCaError::InvalidProof)?;
-    if proof.verify_signature(Some(parsed.public_key())).is_err() {
+    let proof_der = certificate::from_pem(&new.verification_certificate).map_err(RegisterCaError::InvalidProof)?;
+    let proof = certificate::parse(&proof_der).map_err(RegisterCaError::InvalidProof)?;
+    if !certificate::is_signed_by(&proof_der, &parsed) {
         return Err(RegisterCaError::ProofFromOtherIssuer);
     }
     if certificate::common_name(proof.subject()) != code {
@@ -281,10 +286,9 @@ pub async fn set_ca_revocation_list(
     ApiJson(SetCrlRequest { crl }): ApiJson<SetCrlRequest>,
 ) -> Result<StatusCode, Problem> {
     edit_and_store_ca_entry(&state, &sn, |authority| {
-        let der = certificate::from_pem(&authority.certificate).map_err(Problem::invalid)?;
-        let parsed = certificate::parse(&der).map_err(Problem::invalid)?;
-        certificate::parse_revoked_serials(&crl, &parsed).map_err(|error| Problem::invalid(format!("crl: {error}")))?;
-        Ok(CaCertificateEntry { crl: Some(crl), ..authority })
+        let authority = CaCertificateEntry { crl: Some(crl), ..authority };
+        authority.parse().map_err(Problem::invalid)?;
+        Ok(authority)
     })
     .await
 }

@@ -98,8 +98,8 @@ fn verify_issuer_and_build_entry(
     let der = certificate::from_pem(&new.certificate)?;
     let issuer = certificate::from_pem(&authority.certificate)?;
     let issuer = certificate::parse(&issuer)?;
-    let parsed = certificate::parse(&der)?;
-    if parsed.verify_signature(Some(issuer.public_key())).is_err() {
+    certificate::parse(&der)?;
+    if !certificate::is_signed_by(&der, &issuer) {
         return Err(RegisterDeviceCertificateError::OtherIssuer { ca_sn: new.ca_sn });
     }
     let mut presented = PeerCertificate::from_chain(&der, &[])?;

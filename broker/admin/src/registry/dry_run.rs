@@ -57,7 +57,7 @@ impl AccessChangeDryRunQuery {
             }
             DryRunRegistrySection::Users => (USERS_SECTION, None),
             DryRunRegistrySection::Policies => {
-                (POLICIES_SECTION, validate_and_encode_proposed_entry(entry, Policy::check)?)
+                (POLICIES_SECTION, validate_and_encode_proposed_entry(entry, Policy::check_effective)?)
             }
             DryRunRegistrySection::BlockRules => {
                 (BLOCK_RULES_SECTION, validate_and_encode_proposed_entry(entry, BlockRule::check)?)

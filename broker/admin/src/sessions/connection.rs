@@ -102,7 +102,7 @@ pub async fn get_client_connection_details(
         node: node_name(&cluster.roster(), owner.node),
         received: (&mailbox.traffic.received).into(),
         sent: (&mailbox.traffic.sent).into(),
-        certificate: mailbox.certificate().map(Into::into),
+        certificate: mailbox.certificate().filter(|certificate| !certificate.is_from_proxy()).map(Into::into),
     };
     Ok(Json(connection).into_response())
 }

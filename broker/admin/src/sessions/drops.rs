@@ -1,4 +1,4 @@
-//! Collects a client's queue and its dropped messages from all nodes.
+//! Collects a client's queue, its dropped messages and its last denial from all nodes.
 //!
 //! Messages are dropped wherever the client was connected and in the shard of its inbox, which any node may lead.
 
@@ -6,6 +6,8 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use axum::{Json, extract::State};
+use rollcall_access::PolicyAction;
+use rollcall_core::accounting::denials::Denial;
 use rollcall_core::accounting::drop_cause::{DropCause, QueueLimit};
 use rollcall_core::accounting::drops::DropRecord;
 use rollcall_core::node_query::NodeQuery;
@@ -52,6 +54,24 @@ pub struct SessionDrop {
     setting: Option<&'static str>,
 }
 
+/// A publish or a subscription that was denied.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DenialView {
+    action: PolicyAction,
+    /// The topic, or the filter of a subscription. It is cut after 256 bytes.
+    topic: String,
+    /// The deciding rule in words, such as `the policy own`.
+    decided_by: String,
+    /// When it was denied, in milliseconds since the Unix epoch.
+    at: u64,
+}
+
+impl From<Denial> for DenialView {
+    fn from(Denial { action, topic, decided_by, at_ms, .. }: Denial) -> Self {
+        DenialView { action, topic, decided_by, at: at_ms }
+    }
+}
+
 fn drop_reason_schema() -> Object {
     let reasons = MESSAGES_DROPPED.labels.first().and_then(|label| label.values.known());
     let description = "The `reason` label of `rollcall_messages_dropped_total`.";
@@ -59,12 +79,15 @@ fn drop_reason_schema() -> Object {
 }
 
 /// A client's queue and its dropped messages in the whole cluster.
-pub(super) struct ClientDrops {
+pub(crate) struct ClientDrops {
     pub queue: Option<SessionQueueStats>,
     /// The messages that wait in the inbox and in the connection.
     pub queued: u64,
     /// The most frequent cause first.
     pub drops: Vec<SessionDrop>,
+    pub last_denial: Option<Denial>,
+    /// Whether the client is connected with a username that it has not proved.
+    pub has_unproven_username: bool,
     pub missing_nodes: Vec<String>,
 }
 
@@ -76,6 +99,9 @@ pub(crate) struct NodeDrops {
     backlog: u64,
     /// The client's inbox, if it has one and the node has a replica of it.
     inbox: Option<InboxSummary>,
+    last_denial: Option<Denial>,
+    #[serde(default)]
+    has_unproven_username: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -103,13 +129,19 @@ impl NodeDrops {
             })
         });
         let router = state.router()?;
-        let backlog = router.mailbox_of(client_id).map_or(0, |mailbox| mailbox.backlog());
-        Ok(NodeDrops { records: router.accounting.drops.records_of(client_id), backlog, inbox })
+        let mailbox = router.mailbox_of(client_id);
+        Ok(NodeDrops {
+            records: router.accounting.drops.records_of(client_id),
+            backlog: mailbox.as_ref().map_or(0, |mailbox| mailbox.backlog()),
+            inbox,
+            last_denial: router.accounting.denials.last_of(client_id),
+            has_unproven_username: mailbox.is_some_and(|mailbox| mailbox.has_unproven_username()),
+        })
     }
 }
 
 impl ClientDrops {
-    pub(super) async fn collect(state: &AdminState, client_id: &str) -> Result<Self, Problem> {
+    pub(crate) async fn collect(state: &AdminState, client_id: &str) -> Result<Self, Problem> {
         let path = format!("{NODE_DROPS_PATH}?clientid={}", percent::encode(client_id));
         let query = NodeQuery { path_and_query: &path, timeout: NODE_DROPS_TIMEOUT };
         let nodes = query.send_to_all(state.cluster()?, async { NodeDrops::local(state, client_id) }).await?;
@@ -125,6 +157,12 @@ impl ClientDrops {
             queue: inbox.map(Into::into),
             queued: backlog + inbox.map_or(0, |inbox| inbox.messages as u64),
             drops: records.into_iter().map(Into::into).collect(),
+            has_unproven_username: nodes.responses.iter().any(|node| node.has_unproven_username),
+            last_denial: nodes
+                .responses
+                .into_iter()
+                .filter_map(|node| node.last_denial)
+                .max_by_key(|denial| denial.at_ms),
             missing_nodes: nodes.missing_nodes,
         })
     }

@@ -53,16 +53,14 @@ impl Bucket {
         let url = endpoint.parse().map_err(|cause| invalid_input(format!("AWS_ENDPOINT_URL is not a URL: {cause}")))?;
         let bucket = rusty_s3::Bucket::new(url, style, name.to_owned(), region)
             .map_err(|cause| invalid_input(format!("invalid bucket name or endpoint {endpoint}: {cause}")))?;
-        let agent = Agent::config_builder()
-            .tls_config(web::tls_config(None))
+        let config = Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
             .timeout_connect(Some(REQUEST_TIMEOUT))
             .timeout_send_body(Some(REQUEST_TIMEOUT))
             .timeout_recv_response(Some(REQUEST_TIMEOUT))
-            .timeout_per_read(Some(REQUEST_TIMEOUT))
-            .build()
-            .new_agent();
+            .timeout_per_read(Some(REQUEST_TIMEOUT));
+        let agent = web::configured_agent(config.build(), None);
         Ok(Self { agent, bucket, credentials })
     }
 

@@ -45,13 +45,9 @@ impl KubeClient {
                 .map(|text| text.trim().to_owned())
                 .map_err(|cause| KubeError::ReadServiceAccount { path, cause })
         };
-        let agent = Agent::config_builder()
-            .tls_config(web::tls_config(Some(&read("ca.crt")?)))
-            .http_status_as_error(false)
-            .proxy(None)
-            .timeout_global(Some(REQUEST_TIMEOUT))
-            .build()
-            .new_agent();
+        let config =
+            Agent::config_builder().http_status_as_error(false).proxy(None).timeout_global(Some(REQUEST_TIMEOUT));
+        let agent = web::configured_agent(config.build(), Some(&read("ca.crt")?));
         let namespace = read("namespace")?;
         let token = read("token")?;
         Ok(KubeClient { agent, server: format!("https://{host}:{port}"), namespace, token })

@@ -132,7 +132,9 @@ impl HttpPublisher {
         payload: Bytes,
     ) -> Result<(), HttpPublishError> {
         let connect = self.build_connect(query, headers)?;
-        let mut client = self.admit(connect).await?;
+        let peername = self.listener.forwarding_proxies.client_address(self.peername, headers);
+        let peername = peername.map_err(|error| invalid_parameter("Forwarded", error))?;
+        let mut client = self.admit(connect, peername).await?;
         drop(self.handshake_permit.lock().take());
         let mut message =
             query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
@@ -194,15 +196,14 @@ impl HttpPublisher {
     }
 
     /// Authenticates the client as the listener would for a CONNECT.
-    async fn admit(&self, connect: Connect) -> Result<SessionlessClient, HttpPublishError> {
-        let admitted =
-            SessionlessClient::admit(&self.listener, connect, self.certificate.clone(), self.peername.ip()).await;
+    async fn admit(&self, connect: Connect, peername: SocketAddr) -> Result<SessionlessClient, HttpPublishError> {
+        let admitted = SessionlessClient::admit(&self.listener, connect, self.certificate.clone(), peername.ip()).await;
         admitted.map_err(|error| match error {
             AdmissionError::NotReady(_) | AdmissionError::NoLease => HttpPublishError::NodeNotReady(error),
             AdmissionError::RateLimited => HttpPublishError::Rejected(StatusCode::TOO_MANY_REQUESTS),
             AdmissionError::InvalidClientId => invalid_parameter("client_id", "the listener does not accept it"),
             AdmissionError::Refused(refusal) => {
-                tracing::debug!(peername = %self.peername, error = %refusal, "rejected HTTP publish");
+                tracing::debug!(%peername, error = %refusal, "rejected HTTP publish");
                 HttpPublishError::Rejected(match refusal.disconnect_reason() {
                     DisconnectReason::NotAuthenticated | DisconnectReason::AuthenticationExpired => {
                         StatusCode::UNAUTHORIZED

@@ -34,11 +34,11 @@ config_section! {
         /// Replaces another broker's password hash with argon2id when its user logs in, except in `users_file`.
         #[config(ValueType::Bool, default = "false", formerly = "rehash")]
         pub rehash_passwords: bool,
-        /// Wrong passwords in a row from one address before its clients are refused unchecked, unless their password is
-        /// already known to be correct.
+        /// Different wrong passwords in a row for one username from one address before further ones are refused unchecked,
+        /// unless they last succeeded from there. After as many for any usernames, the address's logins are checked slowly.
         #[config(integer(1, 1_000_000), default = "20", formerly = "wrong_burst")]
         pub failed_login_burst: u64,
-        /// Further wrong passwords allowed per second from one address.
+        /// Further wrong passwords allowed per second.
         #[config(integer(1, 1_000_000), default = "2", formerly = "wrong_rate")]
         pub failed_login_rate: u64,
         /// Maximum passwords waiting for verification on one node.

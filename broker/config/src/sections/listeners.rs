@@ -43,7 +43,8 @@ config_section! {
         /// show the client's own address.
         #[config(choice(&["off", "v1", "v2", "any"]), default = "off", change = Reload)]
         pub proxy_protocol: ProxyProtocol,
-        /// The addresses that may send a PROXY header. Connections from others are closed.
+        /// The addresses that may send a PROXY header; connections from others are closed. Without `proxy_protocol`, those
+        /// whose `X-Forwarded-For` or `Forwarded` header gives the address of a WebSocket client.
         #[config(ValueType::Networks, change = Reload)]
         pub trusted_proxies: Vec<String>,
         /// The authentication methods, in order: registry user, JSON Web Token, shared access signature, HTTP server.
@@ -145,6 +146,13 @@ impl ListenerSection {
         self.anonymous.unwrap_or(access.anonymous)
     }
 
+    /// Returns whether usernames come from the certificates that a proxy has verified.
+    pub fn takes_name_from_proxy(&self) -> bool {
+        self.tls.username_from == UsernameSource::CommonName
+            && self.tls.client_auth == ClientAuth::None
+            && matches!(self.proxy_protocol, ProxyProtocol::V2 | ProxyProtocol::Any)
+    }
+
     /// Returns the rate limits for all clients of this listener together.
     pub fn rate_limits(&self) -> RateLimits {
         let ListenerSection { connect_rate, publish_rate, publish_byte_rate, .. } = *self;
@@ -181,7 +189,8 @@ config_section! {
         /// Whether clients are asked for a certificate. Any certificate that is presented must be valid.
         #[config(choice(&["none", "optional", "required"]), default = "none")]
         pub client_auth: ClientAuth,
-        /// PEM file with revocation lists for `client_ca`, checked for new connections. An outdated list still applies.
+        /// PEM file with revocation lists, checked for new connections. One must be from an authority in `client_ca`. An
+        /// outdated list still applies.
         #[config(ValueType::OptionalPath)]
         pub crl: Option<PathBuf>,
         /// Accepts X.509 version 1 and CA certificates, such as self-signed ones, from clients. Signatures, validity
@@ -192,7 +201,7 @@ config_section! {
         #[config(ValueType::Bool, default = "true", change = Reload)]
         pub client_cert_authenticates: bool,
         /// The username of a client with a certificate: that in its CONNECT, the common name, or the whole subject
-        /// (`CN=pump,O=Example`).
+        /// (`CN=pump,O=Example`). Without `client_auth`, the common name comes from a PROXY v2 header.
         #[config(choice(&["connect", "common_name", "subject"]), default = "connect", change = Reload)]
         pub username_from: UsernameSource,
         /// How often the certificate and key are checked for changes, which apply to new connections.

@@ -16,6 +16,7 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::{QoS, Will};
 use rollcall_proto::session::{ConnectRequest, Session};
 use rollcall_proto::time::BootTime;
+use rollcall_proto::topic::DEAD_LETTER_PREFIX;
 use rollcall_util::clock::{boottime, wall_ms};
 
 use super::restrictions::{AccessGrants, AuthorizationState, PendingDeliveries, PermissionCheck};
@@ -54,6 +55,18 @@ pub(super) struct EnhancedAuthentication {
     pub exchange: Option<Box<ScramExchange>>,
     /// The CONNECT to continue after authentication, or `None` if an online client is re-authenticating.
     pub request: Option<Box<ConnectRequest>>,
+}
+
+/// The subscriptions that a client may no longer have after a registry change.
+pub(super) enum LostSubscriptions {
+    None,
+    /// The filters of sub-devices for which a gateway no longer acts. They are removed.
+    Delegated(Vec<String>),
+    /// The first of the client's own. The client is disconnected.
+    Own {
+        filter: String,
+        qos: QoS,
+    },
 }
 
 impl ClientAuthorization {
@@ -138,13 +151,14 @@ impl ClientAuthorization {
         self.restrictions.as_ref().map_or(PermissionCheck::Known(true), |restrictions| restrictions.decide(request))
     }
 
-    /// Returns whether each message has to be authorized before it is delivered to this client.
-    pub(super) fn checks_deliveries(&self) -> bool {
+    /// Returns whether a message on this topic has to be authorized before it is delivered to this client.
+    pub(super) fn checks_delivery(&self, topic: &str) -> bool {
         let Some(restrictions) = &self.restrictions else { return false };
         !restrictions.permissions.may_receive_all()
             || restrictions.authorizer.is_some()
             || !restrictions.pending_deliveries.is_empty()
             || self.device().is_some()
+            || topic.starts_with(DEAD_LETTER_PREFIX)
     }
 
     pub(super) fn has_pending_deliveries(&self) -> bool {
@@ -185,6 +199,31 @@ impl ClientAuthorization {
         self.device().is_some_and(|device| device.is_foreign(request))
     }
 
+    /// Describes what has denied a request.
+    pub(super) fn denied_by(&self, request: AccessRequest<'_>) -> String {
+        let Some(AuthorizationState { permissions, authorizer, .. }) = self.restrictions.as_deref() else {
+            return "a policy that has changed since".to_owned();
+        };
+        permissions.denying_policy(request).unwrap_or_else(|| match authorizer {
+            _ if self.belongs_to_another_device(request) => {
+                "the rule that a device uses only its own topics".to_owned()
+            }
+            Some(_) if permissions.default_decision(request) => "the authorization server".to_owned(),
+            Some(_) | None => permissions.describe_default(request).to_owned(),
+        })
+    }
+
+    /// Keeps the description of the denial that is closing the connection, for its disconnect event.
+    pub(super) fn set_closing_denial(&mut self, description: String) {
+        if let Some(restrictions) = &mut self.restrictions {
+            restrictions.closing_denial = Some(description.into());
+        }
+    }
+
+    pub(super) fn closing_denial(&self) -> Option<&str> {
+        self.restrictions.as_ref()?.closing_denial.as_deref()
+    }
+
     /// Returns whether an unauthorized publish should be logged now, and if so starts the next log interval.
     pub(super) fn may_log_refusal(&mut self) -> bool {
         self.restrictions.as_deref_mut().is_some_and(AuthorizationState::may_log_refusal)
@@ -205,31 +244,29 @@ impl ClientAuthorization {
         permissions.may_subscribe(filter, qos) || allowed_as_gateway().unwrap_or(false)
     }
 
-    /// Returns the filters of the session's subscriptions that `permissions` do not allow.
-    fn filters_forbidden_by(
+    /// Returns the session's subscriptions that `permissions` do not allow.
+    fn subscriptions_forbidden_by(
         &self,
         session: &Session,
         cluster: &Cluster,
         permissions: &ClientPermissions,
-    ) -> Vec<String> {
+    ) -> Vec<(String, QoS)> {
         if permissions.is_unrestricted() {
             return Vec::new();
         }
         let roster = cluster.roster();
         let Some(session) = roster.session(session.client_id()) else { return Vec::new() };
-        let forbidden = session.subscriptions.iter().filter(|(filter, options)| {
-            let qos = QoS::from_bits(options.qos as u8).unwrap_or_default();
-            !self.rights_allow_subscription(permissions, filter, qos)
-        });
-        forbidden.map(|(filter, _)| filter.to_string()).collect()
+        let all = session.subscriptions.iter();
+        let all = all.map(|(filter, options)| (filter, QoS::from_bits(options.qos as u8).unwrap_or_default()));
+        let forbidden = all.filter(|(filter, qos)| !self.rights_allow_subscription(permissions, filter, *qos));
+        forbidden.map(|(filter, qos)| (filter.to_string(), qos)).collect()
     }
 
     /// Returns the filters of the session's subscriptions that the client's current permissions do not allow.
     pub(super) fn forbidden_filters(&self, session: &Session, cluster: &Cluster) -> Vec<String> {
-        let restrictions = self.restrictions.as_deref();
-        restrictions.map_or_else(Vec::new, |restrictions| {
-            self.filters_forbidden_by(session, cluster, &restrictions.permissions)
-        })
+        let Some(restrictions) = &self.restrictions else { return Vec::new() };
+        let forbidden = self.subscriptions_forbidden_by(session, cluster, &restrictions.permissions);
+        forbidden.into_iter().map(|(filter, _)| filter).collect()
     }
 
     /// Applies a successful authentication: sets the client's username and client id, resolves its permissions and
@@ -271,11 +308,9 @@ impl ClientAuthorization {
             !permissions.may_publish(&will.topic, will.qos, will.retain)
                 || self.belongs_to_another_device(AccessRequest::to_publish_will(will))
         };
-        if request.will.as_ref().is_some_and(is_forbidden) {
-            access.handle_forbidden_will(request)?;
-        }
+        let has_forbidden_will = request.will.as_ref().is_some_and(is_forbidden);
         self.set_grants((permissions, authorizer));
-        Ok(())
+        if has_forbidden_will { access.handle_forbidden_will(request) } else { Ok(()) }
     }
 
     /// Checks the client again after its claim was granted. A registry change between [`Self::admit`] and the claim
@@ -300,19 +335,17 @@ impl ClientAuthorization {
         if self.forbidden_filters(session, cluster).is_empty() { Ok(()) } else { Err(Refusal::NotAuthorized) }
     }
 
-    /// Resolves the permissions again after a registry change. Returns the filters to remove from a gateway because it
-    /// no longer acts for their sub-devices.
+    /// Resolves the permissions again after a registry change.
     ///
     /// # Errors
-    /// Returns the reason if the client may no longer be connected, or if one of its own subscriptions is no longer
-    /// allowed.
+    /// Returns the reason if the client may no longer be connected.
     pub(super) fn refresh(
         &mut self,
         session: &mut Session,
         access: &ListenerAccessControl,
         cluster: &Cluster,
         source: IpAddr,
-    ) -> Result<Vec<String>, Refusal> {
+    ) -> Result<LostSubscriptions, Refusal> {
         if self.has_account_changed(session, access) && !self.adopt_changed_account(access) {
             return Err(Refusal::NotAuthenticated);
         }
@@ -323,12 +356,14 @@ impl ClientAuthorization {
             return Err(Refusal::Removed);
         }
         let (permissions, authorizer) = self.resolve_grants(session, access, source)?;
-        let forbidden = self.filters_forbidden_by(session, cluster, &permissions);
-        if !forbidden.iter().all(|filter| self.was_delegated(filter)) {
-            return Err(Refusal::NotAuthorized);
-        }
+        let forbidden = self.subscriptions_forbidden_by(session, cluster, &permissions);
+        let lost = match forbidden.iter().find(|(filter, _)| !self.was_delegated(filter)).cloned() {
+            Some((filter, qos)) => LostSubscriptions::Own { filter, qos },
+            None if forbidden.is_empty() => LostSubscriptions::None,
+            None => LostSubscriptions::Delegated(forbidden.into_iter().map(|(filter, _)| filter).collect()),
+        };
         self.set_grants((permissions, authorizer));
-        Ok(forbidden)
+        Ok(lost)
     }
 
     /// Returns whether a subscription was allowed only because the client is a gateway.
@@ -390,6 +425,11 @@ impl ClientAuthorization {
         Ok(())
     }
 
+    /// Returns whether the client has proved its username, by its credentials or as a registered client.
+    pub(super) fn is_proven(&self) -> bool {
+        self.is_registered() || self.has_proven_username()
+    }
+
     fn has_proven_username(&self) -> bool {
         self.proof.as_ref().is_some_and(|proof| proof.username.is_some())
     }
@@ -409,7 +449,7 @@ impl ClientAuthorization {
         let principal = Principal {
             client_id,
             username: session.username().map(|name| &**name),
-            is_proven: registered_client.is_some() || self.has_proven_username(),
+            is_proven: self.is_proven(),
             is_superuser: self.is_superuser(),
             address: source,
             listener: &access.listener,
@@ -426,7 +466,8 @@ impl ClientAuthorization {
 
     /// Stores the result of an authentication, and when it or the client certificate expires.
     pub(super) fn set_proof(&mut self, proof: Proof) {
-        let certificate = self.certificate.as_ref().map(|presented| presented.expires_at_ms);
+        let certificate = self.certificate.as_ref().filter(|presented| !presented.is_from_proxy());
+        let certificate = certificate.map(|presented| presented.expires_at_ms);
         let expires_at = proof.expires_at_ms.into_iter().chain(certificate).min();
         // The wall clock and the boot clock have different origins, so convert through the remaining time.
         self.expires_at = expires_at.map(|at| boottime() + Duration::from_millis(at.saturating_sub(wall_ms())));

@@ -258,6 +258,7 @@ impl Connection {
         let detail = match close.reason {
             DisconnectReason::TcpClosed => close.detail,
             DisconnectReason::NotAuthorized if is_address_blocked => Some(ADDRESS_BLOCKED),
+            DisconnectReason::NotAuthorized | DisconnectReason::BadWillMessage => self.authorization.closing_denial(),
             _ => None,
         };
         detail.unwrap_or_default().into()

@@ -4,7 +4,7 @@
 
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
-use rollcall_access::{EnhancedAuthStep, Proof, Refusal};
+use rollcall_access::{AccessRequest, EnhancedAuthStep, Proof, Refusal};
 use rollcall_cluster::{ClaimOutcome, ClusterError, InboxReader, InboxState, NotReadyReason};
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
@@ -18,7 +18,7 @@ use rollcall_state::routes::is_events_filter;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, timeout};
 
-use super::authorization::EnhancedAuthentication;
+use super::authorization::{EnhancedAuthentication, LostSubscriptions};
 use super::events::EventCursor;
 use super::inbox::InboxCursor;
 use super::requests::ConnectionResponse;
@@ -131,12 +131,23 @@ impl Connection {
         match admitted {
             Ok(()) if self.authorization.has_external_authorizer() => self.authorize_will_externally(request),
             Ok(()) => self.claim(*request),
-            Err(refusal) => self.refuse(refusal),
+            Err(refusal) => self.refuse_connect(&request, refusal),
+        }
+    }
+
+    /// Refuses a CONNECT, and records the denial if its will is the reason.
+    pub(super) fn refuse_connect(&mut self, request: &ConnectRequest, refusal: Refusal) {
+        self.refuse(refusal);
+        if let Some(will) = request.will.as_ref().filter(|_| refusal == Refusal::WillNotAuthorized) {
+            self.record_denial(AccessRequest::to_publish_will(will));
         }
     }
 
     /// Asks the cluster for ownership of the client's session.
     pub(super) fn claim(&mut self, request: ConnectRequest) {
+        if request.username.is_some() && !self.authorization.is_proven() {
+            self.mailbox.mark_username_unproven();
+        }
         let inherited = self.inherited_subscriptions(&request);
         let automatic = self.automatic_subscriptions(&request);
         let will = request.will.as_ref().map(|will| to_roster_will(will, request.client_id.clone()));
@@ -302,6 +313,14 @@ impl Connection {
         self.on_authentication_step(enhanced, step);
     }
 
+    pub(super) fn on_token_verified(
+        &mut self,
+        enhanced: Box<EnhancedAuthentication>,
+        proof: Result<Box<Proof>, Refusal>,
+    ) {
+        self.on_authentication_step(enhanced, proof.map(|proof| EnhancedAuthStep::Authenticated(proof, None)));
+    }
+
     fn on_authentication_step(
         &mut self,
         mut enhanced: Box<EnhancedAuthentication>,
@@ -312,6 +331,10 @@ impl Connection {
                 enhanced.exchange = Some(exchange);
                 self.authorization.set_enhanced_authentication(enhanced);
                 self.session.send_challenge(data);
+            }
+            Ok(EnhancedAuthStep::Verifying(verifying)) => {
+                self.requests
+                    .push(verifying.map(|proof| ConnectionResponse::TokenVerified(enhanced, proof.map(Box::new))));
             }
             Ok(EnhancedAuthStep::Authenticated(proof, final_data)) => match enhanced.request {
                 Some(request) => {
@@ -341,15 +364,21 @@ impl Connection {
         }
         let ListenerContext { access, cluster, .. } = &*self.listener;
         match self.authorization.refresh(&mut self.session, access, cluster, self.peername.ip()) {
-            Ok(revoked) if revoked.is_empty() => {}
-            Ok(revoked) => self.revoke_subscriptions(revoked),
-            Err(refusal) => {
-                let client_id = self.session.client_id();
-                tracing::info!(%client_id, %refusal, "disconnecting client that is no longer authorized");
-                self.authorization.set_refusal(refusal);
-                self.session.disconnect(refusal.disconnect_reason(), None);
+            Ok(LostSubscriptions::None) => {}
+            Ok(LostSubscriptions::Delegated(filters)) => self.revoke_subscriptions(filters),
+            Ok(LostSubscriptions::Own { filter, qos }) => {
+                self.disconnect_unauthorized(Refusal::NotAuthorized);
+                self.record_denial(AccessRequest::Subscribe { filter: &filter, qos });
             }
+            Err(refusal) => self.disconnect_unauthorized(refusal),
         }
+    }
+
+    fn disconnect_unauthorized(&mut self, refusal: Refusal) {
+        let client_id = self.session.client_id();
+        tracing::info!(%client_id, %refusal, "disconnecting client that is no longer authorized");
+        self.authorization.set_refusal(refusal);
+        self.session.disconnect(refusal.disconnect_reason(), None);
     }
 
     /// Refuses the CONNECT for an authentication or authorization failure.

@@ -57,7 +57,7 @@ impl Connection {
 
     /// Delivers a message, after authorizing it if the client's permissions require that.
     pub(super) fn deliver(&mut self, delivery: Delivery, now: BootTime) {
-        if self.authorization.checks_deliveries() {
+        if self.authorization.checks_delivery(&delivery.message.topic) {
             self.authorize_and_deliver(None, delivery, now);
         } else {
             self.send_delivery(delivery, now);

@@ -37,7 +37,7 @@ impl Connection {
             if is_allowed { Ok(()) } else { self.listener.access.handle_forbidden_will(&mut request) }
         }) {
             Ok(()) => self.claim(*request),
-            Err(refusal) => self.refuse(refusal),
+            Err(refusal) => self.refuse_connect(&request, refusal),
         }
     }
 
@@ -122,26 +122,36 @@ impl Connection {
     /// Returns whether the client may receive the message, or `None` if a request to the authorizer was started.
     fn check_delivery(&mut self, id: Option<PacketId>, delivery: &Delivery) -> Option<bool> {
         let request = AccessRequest::to_receive(&delivery.message);
-        if delivery.message.recipient.is_none() && self.authorization.belongs_to_another_device(request) {
+        let is_foreign = |request| self.authorization.belongs_to_another_device(request);
+        let original = request.for_original_topic();
+        if delivery.message.recipient.is_none() && is_foreign(original.map_or(request, |[_, receive]| receive)) {
             return Some(false);
         }
         let is_from_inbox = id.is_some_and(|id| u64::from(id.get()) <= MAX_INBOX_PACKET_ID);
-        let may_subscribe =
-            if is_from_inbox { self.decide_stored_delivery(delivery) } else { PermissionCheck::Known(true) };
-        match (may_subscribe, self.authorization.decide(request)) {
-            (PermissionCheck::Known(false), _) | (_, PermissionCheck::Known(false)) => Some(false),
-            (PermissionCheck::Known(true), PermissionCheck::Known(true)) => Some(true),
-            (may_subscribe, may_receive) => {
-                let delivery = delivery.clone();
-                let authorizing = async move {
-                    let may_subscribe =
-                        may_subscribe.resolve(AccessRequest::subscribe_from_delivery(&delivery)).await?;
-                    Ok(may_subscribe && may_receive.resolve(AccessRequest::to_receive(&delivery.message)).await?)
-                };
-                self.requests.push(authorizing.map(ConnectionResponse::DeliveryAuthorized));
-                None
-            }
+        let [stored, others @ ..] = delivery_requests(delivery);
+        let stored = stored.filter(|_| is_from_inbox).map(|_| self.decide_stored_delivery(delivery));
+        let [receive, subscribe_original, receive_original] =
+            others.map(|request| request.map(|request| self.authorization.decide(request)));
+        let checks = [stored, receive, subscribe_original, receive_original];
+        if checks.iter().flatten().any(|check| matches!(check, PermissionCheck::Known(false))) {
+            return Some(false);
         }
+        if checks.iter().flatten().all(|check| matches!(check, PermissionCheck::Known(true))) {
+            return Some(true);
+        }
+        let delivery = delivery.clone();
+        let authorizing = async move {
+            for (check, request) in checks.into_iter().zip(delivery_requests(&delivery)) {
+                if let Some((check, request)) = check.zip(request)
+                    && !check.resolve(request).await?
+                {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        };
+        self.requests.push(authorizing.map(ConnectionResponse::DeliveryAuthorized));
+        None
     }
 
     /// Applies the authorizer's decision to the first pending delivery, and continues with the others.
@@ -179,4 +189,12 @@ impl Connection {
             (false, None) => {}
         }
     }
+}
+
+/// Returns the requests that a delivery may need: subscribing to its topic and receiving from it, and for a dead letter
+/// the same for its original topic.
+fn delivery_requests(delivery: &Delivery) -> [Option<AccessRequest<'_>>; 4] {
+    let receive = AccessRequest::to_receive(&delivery.message);
+    let [subscribe_original, receive_original] = receive.for_original_topic().map_or([None; 2], |both| both.map(Some));
+    [Some(AccessRequest::subscribe_from_delivery(delivery)), Some(receive), subscribe_original, receive_original]
 }

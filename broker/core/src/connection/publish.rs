@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rollcall_access::AccessRequest;
 use rollcall_cluster::{ClusterError, OrderingPermit};
 use rollcall_config::LowSpaceAction;
 use rollcall_proto::message::Message;
@@ -101,6 +102,7 @@ impl Connection {
             dialect.on_forbidden_publish(ClientHandle(self), message);
         }
         self.session.reject_forbidden_publish(publish.token);
+        self.record_denial(AccessRequest::to_publish(message));
     }
 
     /// Submits a retained message to its shard, and defers routing it until the shard has committed it.

@@ -14,6 +14,7 @@ use rollcall_proto::packet::PacketId;
 use rollcall_proto::session::{ConnectRequest, SubscribeRequest};
 use tokio::time::Instant;
 
+use super::authorization::EnhancedAuthentication;
 use super::group_delivery::TakeOutcome;
 use super::retained::RetainedScan;
 
@@ -22,6 +23,8 @@ pub(super) enum ConnectionResponse {
     /// A CONNECT has finished waiting for this node to become ready.
     ReadinessWaitEnded(Box<ConnectRequest>),
     Authenticated(Box<ConnectRequest>, Result<Proof, Refusal>),
+    /// The token of an enhanced authentication has been verified.
+    TokenVerified(Box<EnhancedAuthentication>, Result<Box<Proof>, Refusal>),
     /// The external authorizer has decided on the client's will.
     WillAuthorized(Box<ConnectRequest>, Result<bool, Refusal>),
     /// The external authorizer has decided on the first pending delivery.

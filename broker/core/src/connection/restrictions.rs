@@ -30,6 +30,8 @@ pub(super) struct AuthorizationState {
     last_allowed_publish: Option<(String, QoS, bool)>,
     /// When an unauthorized publish was last logged.
     refusal_logged_at: Option<Instant>,
+    /// Describes the denied request for which the connection is closed.
+    pub closing_denial: Option<Box<str>>,
 }
 
 /// The decision on an access request, or the authorizer that has to be called for it.
@@ -82,6 +84,7 @@ impl AuthorizationState {
                 pending_deliveries,
                 last_allowed_publish: None,
                 refusal_logged_at: None,
+                closing_denial: None,
             })
         })
     }

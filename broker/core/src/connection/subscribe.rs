@@ -2,6 +2,7 @@
 //! applied them.
 
 use bytestring::ByteString;
+use rollcall_access::AccessRequest;
 use rollcall_cluster::{ClusterError, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::packet::{PacketId, QoS, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
@@ -31,6 +32,10 @@ impl Connection {
 
     /// Submits the authorized filters of SUBSCRIBEs to the roster.
     pub(super) fn subscribe_allowed(&mut self, mut requests: Vec<PendingSubscribe>) {
+        let filters = requests.iter().flat_map(|pending| pending.request.filters.iter().zip(&pending.allowed));
+        if let Some(((filter, options), _)) = filters.filter(|(_, is_allowed)| !**is_allowed).last() {
+            self.record_denial(AccessRequest::Subscribe { filter, qos: options.qos });
+        }
         for PendingSubscribe { request, allowed, .. } in
             requests.extract_if(.., |pending| !pending.allowed.contains(&true))
         {

@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
+use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::peeked::PeekedStream;
 use crate::listener::transport::proxy_protocol::ProxyHeaderError;
 use crate::listener::transport::tls::{TlsError, TlsIdentity, TlsStream};
@@ -24,6 +25,8 @@ use crate::listener::transport::{LayeredStream, Transport, proxy_protocol, tls, 
 pub struct ListenerHandshake {
     proxy_protocol: ProxyProtocol,
     trusted_proxies: Vec<AddressMatcher>,
+    takes_name_from_proxy: bool,
+    forwarding_proxies: ForwardingProxies,
     tls: Option<(TlsAcceptor, Arc<TlsIdentity>)>,
     /// The URL path for WebSocket upgrades, if this is a WebSocket listener.
     websocket_path: Option<String>,
@@ -55,7 +58,7 @@ enum NegotiatedTransport {
 /// A connection that has completed its handshakes. Its CONNECT, or first HTTP request, is still unread.
 pub struct AcceptedConnection<T = Transport> {
     pub transport: T,
-    /// The client's address, taken from the PROXY header if there was one.
+    /// The client's address, as a trusted proxy gives it if there is one.
     pub peername: SocketAddr,
     pub sockname: SocketAddr,
     /// When the socket was accepted. The handshakes count towards the CONNECT timeout.
@@ -122,6 +125,8 @@ impl ListenerHandshake {
         ListenerHandshake {
             proxy_protocol: listener.proxy_protocol,
             trusted_proxies: listener.trusted_proxies.iter().cloned().map(AddressMatcher::from).collect(),
+            takes_name_from_proxy: listener.takes_name_from_proxy(),
+            forwarding_proxies: ForwardingProxies::of(listener),
             tls,
             websocket_path: is_websocket.then(|| listener.path.clone()),
             max_packet_bytes: listener.max_packet_size as usize,
@@ -186,11 +191,14 @@ impl ListenerHandshake {
         mut peername: SocketAddr,
         accepts_http: bool,
     ) -> Result<(NegotiatedTransport, SocketAddr, TlsClientInfo), HandshakeError> {
+        let mut proxied_name = None;
         if self.proxy_protocol != ProxyProtocol::Off {
             if !self.trusted_proxies.iter().any(|trusted| trusted.contains(peername.ip())) {
                 return Err(HandshakeError::UntrustedProxy);
             }
-            peername = proxy_protocol::read(&mut stream, self.proxy_protocol).await?.unwrap_or(peername);
+            let header = proxy_protocol::read(&mut stream, self.proxy_protocol).await?;
+            peername = header.source.unwrap_or(peername);
+            proxied_name = header.common_name.filter(|_| self.takes_name_from_proxy);
         }
         let mut client = TlsClientInfo::default();
         let negotiated = match (&self.tls, &self.websocket_path) {
@@ -200,13 +208,16 @@ impl ListenerHandshake {
                 (encrypted, client) = self.accept_tls(acceptor, stream, peername).await?;
                 NegotiatedTransport::Mqtt(Transport::layered(encrypted))
             }
-            (None, Some(path)) => self.open_websocket(stream, path, accepts_http).await?,
+            (None, Some(path)) => self.open_websocket(stream, path, accepts_http, &mut peername).await?,
             (Some((acceptor, _)), Some(path)) => {
                 let encrypted;
                 (encrypted, client) = self.accept_tls(acceptor, stream, peername).await?;
-                self.open_websocket(encrypted, path, accepts_http).await?
+                self.open_websocket(encrypted, path, accepts_http, &mut peername).await?
             }
         };
+        if let Some(common_name) = proxied_name {
+            client.certificate = Some(Arc::new(PeerCertificate::verified_by_proxy(common_name)));
+        }
         Ok((negotiated, peername, client))
     }
 
@@ -215,12 +226,14 @@ impl ListenerHandshake {
         stream: S,
         path: &str,
         accepts_http: bool,
+        peername: &mut SocketAddr,
     ) -> Result<NegotiatedTransport, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + AsFd + Send + Unpin + 'static,
     {
         if !accepts_http {
-            let accepted = websocket::accept(stream, path, self.max_packet_bytes).await;
+            let accepted =
+                websocket::accept(stream, path, self.max_packet_bytes, &self.forwarding_proxies, peername).await;
             return Ok(NegotiatedTransport::Mqtt(Transport::layered(accepted.map_err(HandshakeError::WebSocket)?)));
         }
         // A WebSocket upgrade starts with GET, and an HTTP publish with POST.
@@ -228,7 +241,7 @@ impl ListenerHandshake {
         if first == b'P' {
             return Ok(NegotiatedTransport::Http(Box::new(stream)));
         }
-        let accepted = websocket::accept(stream, path, self.max_packet_bytes).await;
+        let accepted = websocket::accept(stream, path, self.max_packet_bytes, &self.forwarding_proxies, peername).await;
         Ok(NegotiatedTransport::Mqtt(Transport::layered(accepted.map_err(HandshakeError::WebSocket)?)))
     }
 

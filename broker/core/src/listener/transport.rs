@@ -4,6 +4,7 @@
 //! API, so they are read and written when the task is polled, and the result is kept for the next `try_read` or
 //! `try_write`.
 
+pub mod forwarded;
 pub mod peeked;
 pub mod proxy_protocol;
 pub mod tls;

@@ -26,6 +26,9 @@ const RECORDING_STARTED: u8 = 1 << 1;
 /// A notice to a connection: one of its client's shared subscriptions has got a queue.
 const GROUPS_CHANGED: u8 = 1 << 2;
 
+/// The bit in `Mailbox::notices` that is set if the client has sent a username without proving it. It is never taken.
+const UNPROVEN_USERNAME: u8 = 1 << 7;
+
 /// A request to a connection to close.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CloseRequest {
@@ -92,7 +95,7 @@ pub struct Mailbox {
     state: Mutex<MailboxState>,
     /// Set when the connection has been woken and has not checked the mailbox since.
     woken: AtomicBool,
-    /// The notices that the connection has not taken yet, as bits.
+    /// The notices that the connection has not taken yet, and [`UNPROVEN_USERNAME`], as bits.
     notices: AtomicU8,
     /// Set while the client is not keeping up with its messages.
     busy: AtomicBool,
@@ -136,6 +139,15 @@ impl Mailbox {
 
     pub fn with_certificate(self, certificate: Option<Arc<PeerCertificate>>) -> Self {
         Mailbox { certificate, ..self }
+    }
+
+    /// Notes that the client has sent a username without proving it.
+    pub fn mark_username_unproven(&self) {
+        self.notices.fetch_or(UNPROVEN_USERNAME, Ordering::Relaxed);
+    }
+
+    pub fn has_unproven_username(&self) -> bool {
+        self.notices.load(Ordering::Relaxed) & UNPROVEN_USERNAME != 0
     }
 
     /// Returns the serial number of the client's certificate.

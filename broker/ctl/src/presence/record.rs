@@ -20,7 +20,8 @@ impl AdminClient<'_> {
             record["detail"] = self.find_disconnect_detail(&record["clientid"], &record["since"], &record["reason"]);
         }
         let refusal = &record["last_refusal"];
-        if refusal.is_object() {
+        // Nodes of earlier versions keep no detail with a refusal.
+        if refusal.is_object() && refusal["detail"].is_null() {
             let detail = self.find_disconnect_detail(&record["clientid"], &refusal["at"], &refusal["reason"]);
             record["last_refusal"]["detail"] = detail;
         }

@@ -4,6 +4,7 @@ use rollcall_terminal::{format_bytes, format_field, format_labeled, format_value
 use rollcall_util::percent;
 use serde_json::Value;
 
+use crate::access::describe_denial;
 use crate::client::AdminClient;
 use crate::error::CtlError;
 use crate::events::{EVENT_TABLE_HEADER, format_event_row};
@@ -92,6 +93,7 @@ fn session_fields(session: &Value) -> Vec<(&'static str, String)> {
         ("Messages out", counter("sent")),
         ("Queued", field("queued").or_else(|| counter("queue"))),
         ("Dropped", dropped.map(|count| count.to_string())),
+        ("Last denial", describe_denial(&session["last_denial"])),
     ];
     fields.into_iter().filter_map(|(label, value)| Some((label, value?))).collect()
 }

@@ -2,23 +2,43 @@
 
 use std::net::SocketAddr;
 
+use super::identity::IDENTITY_KEYS;
 use super::section::{HoconSection, ValueFormat};
 use crate::error::ImportError;
 use crate::plan::ImportPlan;
 use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
 use crate::source::PathResolver;
 
+/// A listener that was added to the plan.
+pub struct ImportedListener {
+    pub name: String,
+    /// The name of its zone in EMQX.
+    pub zone: String,
+    /// The settings that replace usernames and client ids, if they stand in the listener as in EMQX 4, each with its path
+    /// and its value.
+    pub own_settings: Vec<(&'static str, String, String)>,
+    /// Whether it asks clients for certificates.
+    pub verifies_peer: bool,
+    /// Whether it expects a PROXY header.
+    pub is_proxied: bool,
+}
+
 /// Adds every supported listener to the plan, and reports the others as skipped.
-pub fn translate(listeners: HoconSection, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+pub fn translate(
+    listeners: HoconSection,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<Vec<ImportedListener>, ImportError> {
+    let mut imported = Vec::new();
     for (kind, group) in listeners.into_children() {
         for (_, mut listener) in group.into_children() {
             match skip_reason(&kind, &mut listener) {
                 Some(reason) => plan.note(Skipped, listener, reason),
-                None => add_listener(if kind == "ssl" { "tls" } else { &kind }, listener, root, plan)?,
+                None => imported.extend(add_listener(if kind == "ssl" { "tls" } else { &kind }, listener, root, plan)?),
             }
         }
     }
-    Ok(())
+    Ok(imported)
 }
 
 /// Returns why the listener cannot be imported, or would be less secure if it were.
@@ -47,12 +67,12 @@ fn add_listener(
     mut listener: HoconSection,
     root: &PathResolver,
     plan: &mut ImportPlan,
-) -> Result<(), ImportError> {
+) -> Result<Option<ImportedListener>, ImportError> {
     let bind = listener.take_text("bind").unwrap_or_default();
     let only_port = format!("0.0.0.0:{}", bind.trim_start_matches(':'));
     let Ok(bind) = bind.parse::<SocketAddr>().or_else(|_| only_port.parse()) else {
         plan.note(Skipped, listener, "its bind is not an IP address with a port");
-        return Ok(());
+        return Ok(None);
     };
     let is_tls = ["tls", "wss"].contains(&kind);
     let verifies_peer = is_tls && listener.take_equals("ssl_options.verify", "verify_peer");
@@ -72,7 +92,7 @@ fn add_listener(
             }
         };
         plan.note(Skipped, listener, format!("its {emqx_key} {reason}"));
-        return Ok(());
+        return Ok(None);
     }
     let name = plan.add_listener(kind);
     let key = |leaf: &str| format!("listeners.{name}.{leaf}");
@@ -100,32 +120,31 @@ fn add_listener(
         plan.accept_legacy_certificates(&subject, &key("tls"));
         plan.report_expired_authorities(&subject, &authorities);
     }
+    let is_proxied = translate_proxy(kind, &name, &mut listener, plan);
     translate_options(&name, &mut listener, plan);
+    let own_settings =
+        IDENTITY_KEYS.into_iter().filter_map(|key| Some((key, listener.path(key), listener.take_text(key)?)));
+    let own_settings = own_settings.collect();
+    let zone = listener.take_text("zone").unwrap_or_else(|| "default".to_owned());
     listener.report_remaining(plan);
-    Ok(())
+    Ok(Some(ImportedListener { name, zone, own_settings, verifies_peer, is_proxied }))
 }
 
-/// Translates `mqtt.peer_cert_as_username` for the listeners that request client certificates. Values other than `cn`
-/// and `dn` are left in place, to be reported.
-pub fn translate_peer_cert_as_username(config: &mut HoconSection, plan: &mut ImportPlan) {
-    const EMQX_KEY: &str = "mqtt.peer_cert_as_username";
-    let (source, difference) = match config.peek(EMQX_KEY) {
-        Some("cn") => ("common_name", ""),
-        Some("dn") => ("subject", "it is written as openssl -nameopt RFC2253 writes it: compare the two"),
-        _ => return,
-    };
-    let subject = config.take_section(EMQX_KEY);
-    let sections = plan.settings.keys().filter_map(|key| key.strip_suffix(".client_auth"));
-    let keys: Vec<_> = sections.map(|section| format!("{section}.username_from")).collect();
-    if keys.is_empty() {
-        plan.note(Skipped, &subject, "no listener asks for certificates");
+/// Translates how a listener learns the addresses of clients behind a proxy. Returns whether it uses the PROXY protocol.
+fn translate_proxy(kind: &str, name: &str, listener: &mut HoconSection, plan: &mut ImportPlan) -> bool {
+    let is_proxied = listener.take_equals("proxy_protocol", "true");
+    if is_proxied {
+        plan.set_proxy_protocol(listener.path("proxy_protocol"), name, "any");
+    } else if kind.starts_with("ws") {
+        // EMQX believes `X-Forwarded-For` from anyone.
+        let advice = "only X-Forwarded-For and Forwarded are read, and only from these: add your reverse proxy";
+        let subject = listener.take_section("websocket.proxy_address_header");
+        plan.set_with_difference(subject, &format!("listeners.{name}.trusted_proxies"), vec!["127.0.0.1"], advice);
     }
-    for key in keys {
-        plan.set_with_difference(&subject, &key, source, difference);
-    }
+    is_proxied
 }
 
-/// Translates a listener's limits, WebSocket path, PROXY protocol and authentication switch, and reports its
+/// Translates a listener's limits, WebSocket path and authentication switch, and reports its
 /// unsupported checks.
 fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportPlan) {
     // In EMQX's paths, `[...]` stands for any rest.
@@ -145,9 +164,6 @@ fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportP
         ("websocket.mqtt_path", "path", ValueFormat::Text),
     ] {
         listener.translate_setting(emqx_key, &format!("listeners.{name}.{leaf}"), format, "", plan);
-    }
-    if listener.take_equals("proxy_protocol", "true") {
-        plan.set_proxy_protocol(listener.path("proxy_protocol"), name, "any");
     }
     let subject = listener.path("enable_authn");
     match listener.take_text("enable_authn").as_deref() {

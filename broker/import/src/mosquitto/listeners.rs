@@ -53,7 +53,11 @@ pub fn translate(
         }
     }
     if let Some(line) = lines.take("enable_proxy_protocol") {
-        plan.set_proxy_protocol(&line, &name, &format!("v{}", line.parse_integer()?));
+        let version = line.parse_integer()?;
+        plan.set_proxy_protocol(&line, &name, &format!("v{version}"));
+        if !is_tls {
+            translate_proxied_certificates(&name, version == 2, lines, plan)?;
+        }
     }
     if let Some(line) = lines.take("use_username_as_clientid") {
         plan.set(&line, &key("client_id_from_username"), line.parse_bool()?);
@@ -62,6 +66,31 @@ pub fn translate(
         tls::translate_listener(&name, first, lines, root, plan)?;
     }
     Ok(name)
+}
+
+/// Translates the settings about client certificates for a listener whose proxy terminates TLS.
+fn translate_proxied_certificates(
+    name: &str,
+    has_tls_fields: bool,
+    lines: &mut ConfLines,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
+    let identity = lines.take_if_on("use_identity_as_username")?;
+    let others = [lines.take_if_on("use_subject_as_username")?, lines.take_if_on("require_certificate")?];
+    let is_supported = identity.is_some() && has_tls_fields;
+    for line in identity.into_iter().chain(others.into_iter().flatten()) {
+        if is_supported {
+            plan.set(line, &format!("listeners.{name}.tls.username_from"), "common_name");
+            plan.set_fixed(&format!("listeners.{name}.authentication"), Vec::<String>::new());
+        } else {
+            plan.close_listener(
+                line,
+                name,
+                "a proxy's certificate counts only as the common name in a PROXY v2 header",
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a listener can be imported without becoming less secure. If not, reports it and its lines as

@@ -1,6 +1,6 @@
 //! A verifier for opportunistic encryption: it accepts any certificate whose key the server has.
 
-use rollcall_x509::CertificateProfile;
+use rollcall_x509::{signature_schemes, verify_tls12_signature, verify_tls13_signature};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
@@ -26,7 +26,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        CertificateProfile::Strict.verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -35,10 +35,10 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        CertificateProfile::Strict.verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        CertificateProfile::signature_schemes()
+        signature_schemes()
     }
 }

@@ -4293,7 +4293,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, such as a lost majority, a slow disk or a failing sink.
          * @enum {string}
          */
-        About: "no_majority" | "shard_without_majority" | "node_silent" | "link_stalled" | "disk_slow" | "data_damaged" | "zone_at_risk" | "disk_low" | "certificate_expired" | "sink_failing" | "open_listener" | "access_file" | "client_dropping" | "client_id_shared";
+        About: "no_majority" | "shard_without_majority" | "node_silent" | "link_stalled" | "disk_slow" | "data_damaged" | "zone_at_risk" | "disk_low" | "certificate_expired" | "sink_failing" | "open_listener" | "access_file" | "authentication_unavailable" | "client_dropping" | "client_id_shared";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -4581,12 +4581,21 @@ export interface components {
         /** @description The result of an access check: whether the client's action is allowed, and which rule decided that. */
         CheckView: {
             allowed: boolean;
+            /**
+             * @description Whether the check assumed that the client has proved this username. It does unless its connection or its last denial shows
+             *     otherwise.
+             */
+            authenticated: boolean;
             /** @description The deciding rule in words, such as `the policy own`. */
             decided_by: string;
+            identity_from: components["schemas"]["IdentitySource"];
             /** @description The IP address that the check assumed. Null if none is known. */
             ip?: string | null;
+            last_denial?: null | components["schemas"]["DenialView"];
             /** @description The listener that the check assumed. */
             listener: string;
+            /** @description Whether the listener is only a guess, because the client has no session. */
+            listener_guessed: boolean;
             rule?: null | components["schemas"]["RuleView"];
             /** @description The username that the check assumed. */
             username?: string | null;
@@ -4914,6 +4923,19 @@ export interface components {
              */
             seq: number;
         };
+        /** @description A publish or a subscription that was denied. */
+        DenialView: {
+            action: components["schemas"]["Action"];
+            /**
+             * Format: int64
+             * @description When it was denied, in milliseconds since the Unix epoch.
+             */
+            at: number;
+            /** @description The deciding rule in words, such as `the policy own`. */
+            decided_by: string;
+            /** @description The topic, or the filter of a subscription. It is cut after 256 bytes. */
+            topic: string;
+        };
         /**
          * @description What happens after a denied publish if MQTT cannot report the denial to the client.
          * @enum {string}
@@ -5084,6 +5106,12 @@ export interface components {
             /** @description Always `ok`. */
             status: string;
         };
+        /**
+         * @description Where the username, address and listener come from that the request does not give. With `none`, the client is not known,
+         *     and is checked as anonymous.
+         * @enum {string}
+         */
+        IdentitySource: "session" | "last_connection" | "last_refusal" | "none";
         /** @description The body of an import request: retained messages, sessions, users and rules from another broker. */
         Import: {
             /** @description Up to 1000 items, which are stored in no particular order. */
@@ -5528,7 +5556,7 @@ export interface components {
              * @description Topic filters. They may contain variables: `${Username}` and `${ClientId}`; `${Certificate.Subject.CN}` (or `O`,
              *     `OU` …) from the client's certificate; `${Claim.NAME}` from its token; `${client.attributes.NAME}` from its
              *     entry in the registry; `${Device.ProductKey}` and `${Device.Name}` for devices of products. Filters that begin
-             *     with a wildcard do not match `$events/…`. `${$}` is a plain `$`.
+             *     with a wildcard do not match `$events/…`. `${$}` is a plain `$`. `$share/GROUP/#` decides who may join that group.
              */
             resources?: string[];
             /** @description Matches only publishes with this RETAIN flag. */
@@ -5692,6 +5720,7 @@ export interface components {
              *     keeps its own count.
              */
             drops: components["schemas"]["SessionDrop"][];
+            last_denial?: null | components["schemas"]["DenialView"];
             /** @description The nodes that did not respond, and whose share of `drops` is therefore missing. */
             missing_nodes: string[];
             queue?: null | components["schemas"]["QueueView"];
@@ -5822,7 +5851,7 @@ export interface components {
              * @description Topic filters. They may contain variables: `${Username}` and `${ClientId}`; `${Certificate.Subject.CN}` (or `O`,
              *     `OU` …) from the client's certificate; `${Claim.NAME}` from its token; `${client.attributes.NAME}` from its
              *     entry in the registry; `${Device.ProductKey}` and `${Device.Name}` for devices of products. Filters that begin
-             *     with a wildcard do not match `$events/…`. `${$}` is a plain `$`.
+             *     with a wildcard do not match `$events/…`. `${$}` is a plain `$`. `$share/GROUP/#` decides who may join that group.
              */
             resources?: string[];
             /** @description Matches only publishes with this RETAIN flag. */
@@ -6088,6 +6117,8 @@ export interface components {
         PresenceRefusal: {
             /** Format: int64 */
             at: number;
+            /** @description The cause in words, such as what is wrong with a certificate. Null if the reason says it all. */
+            detail?: string | null;
             node?: string | null;
             peername: string;
             reason: components["schemas"]["DisconnectReasonName"];

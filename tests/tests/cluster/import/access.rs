@@ -1,6 +1,5 @@
 //! Authentication and authorization on a node that runs with an imported configuration.
 
-use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,19 +13,12 @@ use ring::pbkdf2::{PBKDF2_HMAC_SHA512, derive};
 use rollcall_proto::packet::QoS::AtMostOnce;
 use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, may_publish, user_options};
 use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_tests::http::spawn_http_server;
 use rollcall_tests::import::{LegacyHost, assert_contains_all, can_connect, free_address, section_under};
 use rollcall_tests::tunnel;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 
 const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --write out";
-
-async fn spawn_http_server(router: Router) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
-    let address = listener.local_addr().expect("failed to get local address");
-    tokio::spawn(async move { axum::serve(listener, router).await });
-    address
-}
 
 /// Returns [`PASSWORD`] as the `pw` tool of mosquitto-go-auth hashes it.
 fn go_auth_hash() -> String {

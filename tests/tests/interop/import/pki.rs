@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use rollcall_tests::external::{command, run_successfully};
 use rollcall_tests::import::LegacyHost;
-use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationLists, ServerVerifier};
+use rollcall_x509::{CertificateProfile, ChainVerifier, ServerVerifier, TrustedCertificates};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
+use rustls::{ClientConfig, SupportedProtocolVersion};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
 const NEW_KEY_ARGS: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
@@ -101,13 +101,9 @@ impl OpensslPki {
         version: &'static SupportedProtocolVersion,
         identity: Option<(&str, &str)>,
     ) -> Arc<ClientConfig> {
-        let mut roots = RootCertStore::empty();
-        roots.add(self.read_certificate("root")).expect("failed to add root certificate");
-        let chain = ChainVerifier::new(roots, RevocationLists::default(), CertificateProfile::Legacy);
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-        let builder = builder.with_protocol_versions(&[version]).expect("unsupported protocol version").dangerous();
-        let builder =
-            builder.with_custom_certificate_verifier(Arc::new(ServerVerifier { chain, verify_hostname: true }));
+        let trusted = TrustedCertificates::parse(&[self.read_certificate("root")]).expect("invalid root certificate");
+        let chain = ChainVerifier { profile: CertificateProfile::Legacy, ..ChainVerifier::new(trusted) };
+        let builder = ServerVerifier::new(chain).into_client_config(&[version]).expect("unsupported protocol version");
         let Some((certificate, key)) = identity else { return Arc::new(builder.with_no_client_auth()) };
         let key = PrivateKeyDer::from_pem_file(self.path(&format!("{key}.key"))).expect("failed to read key");
         let certified = CertifiedKey::new(

@@ -122,6 +122,30 @@ async fn v1_device_certificates_are_accepted_but_still_verified() {
 }
 
 #[tokio::test]
+async fn devices_with_p521_keys_and_sha512_signatures_connect() {
+    let pki = OpensslPki::new().await;
+    for line in [
+        "req -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes -keyout large.key -out large.csr -subj /CN=large",
+        "x509 -req -sha512 -in large.csr -CA root.crt -CAkey root.key -out large.crt",
+    ] {
+        pki.run_openssl(line, &[]).await;
+    }
+    let (machine, address, _) = import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}allow_anonymous true")).await;
+    let _node = machine.start_in_place(&[]).await;
+    let connect = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01x\xe0\0";
+    fs::write(pki.path("connect"), connect).unwrap();
+    // In TLS 1.2, a key may sign with any hash.
+    for (name, options) in [("large", "-tls1_3"), ("large", "-tls1_2"), ("ann", "-tls1_2 -client_sigalgs ECDSA+SHA512")]
+    {
+        let [cert, key] = ["crt", "key"].map(|extension| pki.path(&format!("{name}.{extension}")));
+        let mut client =
+            machine.command(&format!("openssl s_client -quiet -connect {address} -cert {cert} -key {key} {options}"));
+        let output = client.stdin(fs::File::open(pki.path("connect")).unwrap()).output().await.unwrap();
+        assert_eq!(output.stdout, b"\x20\x02\0\0", "{name} {options}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+#[tokio::test]
 async fn tampered_v1_certificate_is_refused() {
     let pki = OpensslPki::new().await;
     let mut der = pki.read_certificate("ann").to_vec();

@@ -15,7 +15,7 @@ use super::server::AuthServerClient;
 use super::template::{RequestTemplate, RequestTemplateConfig};
 use super::{HttpAuthConfigError, compat};
 use crate::certificate::SUBJECT_ATTRIBUTE;
-use crate::rules::strip_share_prefix;
+use crate::permissions::split_share_prefix;
 use crate::{AccessRequest, Authorizer, ClientAttributes, ClientAuthorizer, Principal, Refusal};
 
 /// The capacity of each connection's cache of decisions.
@@ -23,7 +23,7 @@ const MAX_CACHED_DECISIONS: usize = 4_096;
 
 /// Authorizes publishes, subscriptions and deliveries by sending a request to an HTTP server.
 pub struct HttpAuthorizer {
-    server: AuthServerClient,
+    pub server: AuthServerClient,
     template: RequestTemplate,
     /// The response format of a mosquitto-go-auth server, or `None` for EMQX's format.
     go_auth: Option<GoAuthResponseMode>,
@@ -129,7 +129,7 @@ impl HttpClientAuthorizer {
             AccessRequest::Publish { topic, qos, retain } => ("publish", "2", "2", topic, qos, retain),
             // Mosquitto sends a shared subscription with its `$share/GROUP/` prefix, EMQX without it.
             AccessRequest::Subscribe { filter, qos } => {
-                ("subscribe", "1", "4", if is_go_auth { filter } else { strip_share_prefix(filter) }, qos, false)
+                ("subscribe", "1", "4", if is_go_auth { filter } else { split_share_prefix(filter).filter }, qos, false)
             }
             AccessRequest::Receive { topic, qos, retain } if is_go_auth => ("receive", "1", "1", topic, qos, retain),
             AccessRequest::Receive { .. } | AccessRequest::Connect => return None,

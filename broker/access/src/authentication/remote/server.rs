@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::{self, WebError};
+use rollcall_util::clock::wall_ms;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::timeout;
@@ -61,6 +62,8 @@ pub struct AuthServerClient {
 #[derive(Default)]
 struct CircuitBreaker {
     failures: u32,
+    /// When the first of them happened, in milliseconds since the Unix epoch.
+    failing_since_ms: Option<u64>,
     open_until: Option<Instant>,
 }
 
@@ -132,6 +135,11 @@ impl AuthServerClient {
         }
     }
 
+    /// Returns since when all requests have failed, in milliseconds since the Unix epoch.
+    pub fn failing_since_ms(&self) -> Option<u64> {
+        self.breaker.lock().failing_since_ms
+    }
+
     /// Logs an error that concerns only one client. It does not count as a failure of the server.
     pub fn log_client_error(&self, config_key: &str, error: &AuthServerError) {
         let mut logged_at = self.client_error_logged_at.lock();
@@ -145,6 +153,7 @@ impl AuthServerClient {
     pub fn record_failure(&self, config_key: &str, error: &AuthServerError) -> Refusal {
         let mut breaker = self.breaker.lock();
         breaker.failures += 1;
+        breaker.failing_since_ms.get_or_insert_with(wall_ms);
         if breaker.failures >= MAX_CONSECUTIVE_FAILURES {
             // The count is not reset, so a single failure after this period opens the breaker again.
             breaker.open_until = Some(Instant::now() + self.open_duration);

@@ -1,10 +1,10 @@
-//! Parser for the PROXY protocol header, in which a load balancer passes on the client's address at the start of a
-//! connection.
+//! Parser for the PROXY protocol header, in which a load balancer passes on the client's address and the name in its
+//! certificate at the start of a connection.
 //!
 //! See HAProxy's specification "The PROXY protocol, versions 1 & 2".
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use rollcall_config::ProxyProtocol;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -40,15 +40,23 @@ pub enum ProxyHeaderError {
     UnsupportedCommand(u8),
 }
 
-/// Reads the header, and no byte beyond it, and returns the client's address. Returns `None` if the connection is the
-/// proxy's own, or the proxy does not know the address.
+/// What a proxy says about its client.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ProxyHeader {
+    /// `None` if the connection is the proxy's own, or the proxy does not know the address.
+    pub source: Option<SocketAddr>,
+    /// The common name in the client's certificate, if the proxy has verified one.
+    pub common_name: Option<String>,
+}
+
+/// Reads the header, and no byte beyond it.
 ///
 /// # Errors
 /// Returns an error if the header is missing, malformed or of a version that is not enabled.
 pub async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     version: ProxyProtocol,
-) -> Result<Option<SocketAddr>, ProxyHeaderError> {
+) -> Result<ProxyHeader, ProxyHeaderError> {
     let first = stream.read_u8().await?;
     match (first, version) {
         (b'P', ProxyProtocol::V1 | ProxyProtocol::Any) => read_v1(stream, first).await,
@@ -57,7 +65,7 @@ pub async fn read(
     }
 }
 
-async fn read_v1(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Option<SocketAddr>, ProxyHeaderError> {
+async fn read_v1(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<ProxyHeader, ProxyHeaderError> {
     let mut line = vec![first];
     // Read byte by byte, because everything after the line belongs to the client's stream.
     while !line.ends_with(b"\r\n") {
@@ -67,10 +75,10 @@ async fn read_v1(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Opt
         line.push(stream.read_u8().await?);
     }
     let line = std::str::from_utf8(&line[..line.len() - 2]).map_err(|_| ProxyHeaderError::InvalidUtf8)?;
-    parse_v1(line)
+    Ok(ProxyHeader { source: parse_v1(line)?, common_name: None })
 }
 
-async fn read_v2(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Option<SocketAddr>, ProxyHeaderError> {
+async fn read_v2(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<ProxyHeader, ProxyHeaderError> {
     let mut head = [first; V2_FIXED_HEADER_BYTES];
     stream.read_exact(&mut head[1..]).await?;
     if head[..SIGNATURE_V2.len()] != SIGNATURE_V2 {
@@ -114,29 +122,56 @@ fn parse_v1(line: &str) -> Result<Option<SocketAddr>, ProxyHeaderError> {
 }
 
 /// Parses the fields of a version 2 header that follow its signature.
-fn parse_v2(version_and_command: u8, family: u8, rest: &[u8]) -> Result<Option<SocketAddr>, ProxyHeaderError> {
+fn parse_v2(version_and_command: u8, family: u8, rest: &[u8]) -> Result<ProxyHeader, ProxyHeaderError> {
     const LOCAL_COMMAND: u8 = 0x20;
     const PROXY_COMMAND: u8 = 0x21;
+    const UNSPECIFIED: u8 = 0x00;
     const TCP_OVER_IPV4: u8 = 0x11;
     const TCP_OVER_IPV6: u8 = 0x21;
-    match (version_and_command, family) {
-        (LOCAL_COMMAND, _) => Ok(None),
-        (PROXY_COMMAND, TCP_OVER_IPV4) => {
-            // Source, destination, source port, destination port.
-            let (address, rest) = rest.split_first_chunk::<4>().ok_or(ProxyHeaderError::TruncatedAddresses)?;
-            let port = rest.get(4..6).filter(|_| rest.len() >= 8).ok_or(ProxyHeaderError::TruncatedAddresses)?;
-            let port = u16::from_be_bytes([port[0], port[1]]);
-            Ok(Some(SocketAddr::new(Ipv4Addr::from(*address).into(), port)))
-        }
-        (PROXY_COMMAND, TCP_OVER_IPV6) => {
-            let (address, rest) = rest.split_first_chunk::<16>().ok_or(ProxyHeaderError::TruncatedAddresses)?;
-            let port = rest.get(16..18).filter(|_| rest.len() >= 20).ok_or(ProxyHeaderError::TruncatedAddresses)?;
-            let port = u16::from_be_bytes([port[0], port[1]]);
-            Ok(Some(SocketAddr::new(Ipv6Addr::from(*address).into(), port)))
-        }
+    let (source, fields) = match (version_and_command, family) {
+        (PROXY_COMMAND, TCP_OVER_IPV4) => split_addresses::<4>(rest).ok_or(ProxyHeaderError::TruncatedAddresses)?,
+        (PROXY_COMMAND, TCP_OVER_IPV6) => split_addresses::<16>(rest).ok_or(ProxyHeaderError::TruncatedAddresses)?,
+        (PROXY_COMMAND, UNSPECIFIED) => (None, rest),
         // MQTT clients use no other address family.
-        (PROXY_COMMAND, _) => Ok(None),
-        (_, _) => Err(ProxyHeaderError::UnsupportedCommand(version_and_command)),
+        (PROXY_COMMAND | LOCAL_COMMAND, _) => return Ok(ProxyHeader::default()),
+        (_, _) => return Err(ProxyHeaderError::UnsupportedCommand(version_and_command)),
+    };
+    Ok(ProxyHeader { source, common_name: verified_common_name(fields) })
+}
+
+/// Reads the source address, the destination address and their ports. Returns the source, and what follows.
+fn split_addresses<const N: usize>(bytes: &[u8]) -> Option<(Option<SocketAddr>, &[u8])>
+where
+    IpAddr: From<[u8; N]>,
+{
+    let (source, rest) = bytes.split_first_chunk::<N>()?;
+    let (source_port, rest) = rest.get(N..)?.split_first_chunk()?;
+    Some((Some(SocketAddr::new((*source).into(), u16::from_be_bytes(*source_port))), rest.get(2..)?))
+}
+
+/// Returns the common name in the TLS field, if the client has presented a certificate and the proxy has verified it.
+fn verified_common_name(fields: &[u8]) -> Option<String> {
+    const TLS_FIELD: u8 = 0x20;
+    const COMMON_NAME_FIELD: u8 = 0x22;
+    /// A certificate was presented on this connection, or earlier in its TLS session.
+    const CERTIFICATE_FLAGS: u8 = 0x02 | 0x04;
+    let (flags, rest) = find_field(fields, TLS_FIELD)?.split_first()?;
+    let (verification_error, subfields) = rest.split_first_chunk::<4>()?;
+    if flags & CERTIFICATE_FLAGS == 0 || *verification_error != [0; 4] {
+        return None;
+    }
+    str::from_utf8(find_field(subfields, COMMON_NAME_FIELD)?).ok().map(str::to_owned)
+}
+
+/// Returns the value of the first type-length-value field of a type.
+fn find_field(mut fields: &[u8], wanted: u8) -> Option<&[u8]> {
+    loop {
+        let ([kind, high, low], rest) = fields.split_first_chunk()?;
+        let (value, rest) = rest.split_at_checked(u16::from_be_bytes([*high, *low]).into())?;
+        if *kind == wanted {
+            return Some(value);
+        }
+        fields = rest;
     }
 }
 
@@ -154,7 +189,7 @@ mod tests {
         version: ProxyProtocol,
     ) -> (Result<Option<SocketAddr>, ProxyHeaderError>, usize) {
         let read = read(&mut bytes, version).await;
-        (read, bytes.len())
+        (read.map(|header| header.source), bytes.len())
     }
 
     fn v2_header(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
@@ -195,6 +230,20 @@ mod tests {
             None,
             "a UNIX socket"
         );
+    }
+
+    #[test]
+    fn common_name_counts_only_if_a_certificate_was_verified() {
+        let common_name = |flags: u8, verification_error: u8, length: u8| {
+            let tls =
+                [&[0x20, 0, 16, flags, 0, 0, 0, verification_error, 0x21, 0, 1, b'3', 0x22, 0, length], &b"pump"[..]];
+            let fields = [&IPV4_ADDRESSES[..], &[0x04, 0, 1, 0], &tls.concat()].concat();
+            parse_v2(0x21, 0x11, &fields).unwrap().common_name
+        };
+        assert_eq!([common_name(0x07, 0, 4), common_name(0x05, 0, 4)], [Some("pump".into()), Some("pump".into())]);
+        assert_eq!(common_name(0x01, 0, 4), None, "no certificate");
+        assert_eq!(common_name(0x07, 18, 4), None, "self-signed");
+        assert_eq!(common_name(0x07, 0, 5), None, "truncated");
     }
 
     #[tokio::test]

@@ -17,7 +17,10 @@ use rollcall_access::{AccessDirectory, CertificateVerdict, verdict_from_listener
 use rollcall_config::{ClientAuth, HttpTlsSection, ListenerTlsSection};
 use rollcall_telemetry::table;
 use rollcall_util::pem::{PemError, ReloadStatus, chain_expiry_secs, reload_periodically};
-use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationError};
+use rollcall_x509::{
+    CertificateProfile, ChainVerifier, RevocationError, signature_schemes, verify_tls12_signature,
+    verify_tls13_signature,
+};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -75,8 +78,7 @@ impl TlsIdentity {
             Some(verifier) => TrustSource::File(ArcSwap::from_pointee(verifier)),
             None => TrustSource::Registry(directory.clone()),
         };
-        let client_verifier =
-            (auth != ClientAuth::None).then(|| Arc::new(ClientVerifier { auth, profile: files.profile, trust }));
+        let client_verifier = (auth != ClientAuth::None).then(|| Arc::new(ClientVerifier { auth, trust }));
         Ok(TlsIdentity {
             files,
             certified_key: ArcSwap::from_pointee(certified),
@@ -126,7 +128,6 @@ impl TlsIdentity {
 /// Verifies client certificates against the CAs that are trusted at the time of the handshake.
 struct ClientVerifier {
     auth: ClientAuth,
-    profile: CertificateProfile,
     trust: TrustSource,
 }
 
@@ -173,9 +174,9 @@ impl TrustSource {
     ) -> (Result<(), rustls::Error>, Option<CertificateVerdict>) {
         match self {
             TrustSource::File(verifier) => {
-                let verified = verifier.load().verify_client(end_entity, issuers, now);
+                let verified = verifier.load().verify_client(end_entity, issuers, now).path.map(drop);
                 let verdict = verdict_from_listener_ca(end_entity, issuers, &verified);
-                (verified, verdict)
+                (verified.map_err(Into::into), verdict)
             }
             TrustSource::Registry(directory) => directory.verify_certificate(end_entity, issuers, now),
         }
@@ -216,7 +217,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.profile.verify_tls12_signature(message, cert, dss)
+        verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -225,11 +226,11 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.profile.verify_tls13_signature(message, cert, dss)
+        verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        CertificateProfile::signature_schemes()
+        signature_schemes()
     }
 }
 

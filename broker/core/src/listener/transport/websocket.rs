@@ -1,6 +1,7 @@
 //! MQTT over WebSocket [MQTT 5.0 §6]. Binary frames are joined into one byte stream, so packets may span frames.
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -15,6 +16,7 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::LayeredStream;
+use super::forwarded::ForwardingProxies;
 
 /// The accepted subprotocols, in order of preference. The first is the standard one [MQTT-6.0.0-3].
 const MQTT_SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
@@ -34,12 +36,18 @@ pub struct WebSocketByteStream<S> {
 }
 
 /// Performs the WebSocket upgrade for a client that requests MQTT at `path`. Inbound frames may be slightly larger than
-/// `max_packet_bytes`.
+/// `max_packet_bytes`. If `peername` is one of `proxies`, it is replaced by the client's address.
 ///
 /// # Errors
 /// Returns an error if the client disconnects, or requests another path or subprotocol. In that case it gets an HTTP
 /// error.
-pub async fn accept<S>(stream: S, path: &str, max_packet_bytes: usize) -> Result<WebSocketByteStream<S>, Box<Error>>
+pub async fn accept<S>(
+    stream: S,
+    path: &str,
+    max_packet_bytes: usize,
+    proxies: &ForwardingProxies,
+    peername: &mut SocketAddr,
+) -> Result<WebSocketByteStream<S>, Box<Error>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -51,18 +59,23 @@ where
         .max_frame_size(Some(max_inbound_bytes));
     // tungstenite dictates the error type.
     #[allow(clippy::result_large_err)]
-    let check = |request: &Request, response: Response| check_upgrade_request(request, response, path);
+    let check = |request: &Request, response: Response| {
+        let client = proxies.client_address(*peername, request.headers());
+        *peername = client.map_err(|error| refuse(StatusCode::BAD_REQUEST, &format!("{error}\n")))?;
+        check_upgrade_request(request, response, path)
+    };
     let inner = tokio_tungstenite::accept_hdr_async_with_config(stream, check, Some(config)).await;
     Ok(WebSocketByteStream { inner: inner.map_err(Box::new)?, frame: Bytes::new(), received_close_frame: false })
 }
 
+fn refuse(status: StatusCode, reason: &str) -> ErrorResponse {
+    let mut refusal = ErrorResponse::new(Some(reason.to_owned()));
+    *refusal.status_mut() = status;
+    refusal
+}
+
 #[allow(clippy::result_large_err)]
 fn check_upgrade_request(request: &Request, mut response: Response, path: &str) -> Result<Response, ErrorResponse> {
-    let refuse = |status, reason: &str| {
-        let mut refusal = ErrorResponse::new(Some(reason.to_owned()));
-        *refusal.status_mut() = status;
-        refusal
-    };
     if path != ANY_PATH && request.uri().path().trim_end_matches('/') != path.trim_end_matches('/') {
         return Err(refuse(StatusCode::NOT_FOUND, "MQTT is at another path of this listener\n"));
     }

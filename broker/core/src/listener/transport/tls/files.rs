@@ -70,7 +70,8 @@ impl TlsFiles {
                 .map_err(|source| TlsError::Revocation { path: path.clone(), source })?,
             None => RevocationLists::default(),
         };
-        let verifier = ChainVerifier::new(authorities.root_store()?, revoked, self.profile);
+        let trusted = authorities.trusted_certificates()?.into();
+        let verifier = ChainVerifier { trusted, revoked, profile: self.profile };
         Ok(ParsedTlsFiles { certified, verifier: Some(verifier) })
     }
 }

@@ -16,6 +16,11 @@ const RULE_RESOURCES = [POLICIES, BLOCK_RULES, USERS, REGISTERED_CLIENTS, PERMIS
 
 type Decision = GetResponse<'access/check'>
 
+const describeUser = ({ username, authenticated }: Decision): string => {
+  if (!username) return 'without a username'
+  return authenticated ? `as user ${username}` : `with the unproved username ${username}`
+}
+
 /** Names what decided. If that is an entry that the user may edit, it opens the editor. */
 const DecidingRule = ({ decision: { rule, decided_by }, onSaved }: { decision: Decision; onSaved: () => void }) => {
   const [entry, setEntry] = useState<FormValues>()
@@ -86,13 +91,13 @@ export const AccessCheck = () => {
           <TextInput label="Client ID" value={input.clientid} onChange={(clientid) => update({ clientid })} />
           <TextInput
             label="Username"
-            placeholder="From its session"
+            placeholder="Its last one"
             value={input.username}
             onChange={(username) => update({ username })}
           />
           <TextInput
             label="IP address"
-            placeholder="From its session"
+            placeholder="Its last one"
             value={input.ip}
             onChange={(ip) => update({ ip })}
           />
@@ -131,8 +136,10 @@ export const AccessCheck = () => {
           <strong>{decision.allowed ? 'Allowed' : 'Denied'}</strong> by{' '}
           <DecidingRule decision={decision} onSaved={check} />.
           <small>
-            Checked {decision.username ? `as user ${decision.username}` : 'without a username'},{' '}
+            Checked {describeUser(decision)},{' '}
             {decision.ip ? `from ${decision.ip}` : 'without an address'}.
+            {decision.listener_guessed && ` The listener ${decision.listener} is a guess.`}
+            {decision.identity_from === 'none' && ' No connection with this client ID is on record.'}
           </small>
         </Alert>
       )}

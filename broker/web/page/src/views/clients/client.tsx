@@ -137,6 +137,19 @@ const DropsCard = ({ session }: { session: SessionDetails }) => (
   </Card>
 )
 
+const denialProperties = ({ last_denial: denial }: SessionDetails): Property[] =>
+  denial
+    ? [
+        [
+          'Last denial',
+          <>
+            <Time at={denial.at} />, {denial.action === 'sub' ? 'subscription' : 'publish'} to{' '}
+            <code>{denial.topic}</code>, by {denial.decided_by}
+          </>,
+        ],
+      ]
+    : []
+
 const SubscriptionsCard = ({ session }: { session: SessionDetails }) => (
   <Card title="Subscriptions" class="client-subscriptions">
     <Table
@@ -174,7 +187,7 @@ const ClientDetails = ({ session, record }: { session?: SessionDetails; record?:
       {session.dropped > 0 && <DropsCard session={session} />}
       <div class="columns">
         <Card title="Details">
-          <PropertyList properties={[...sessionProperties(session, connection), ...presence]} />
+          <PropertyList properties={[...sessionProperties(session, connection), ...denialProperties(session), ...presence]} />
         </Card>
         <SubscriptionsCard session={session} />
       </div>

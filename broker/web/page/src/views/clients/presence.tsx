@@ -113,7 +113,7 @@ export const presenceProperties = ({ groups, last_refusal: refusal }: PresenceRe
       'Last refusal',
       <>
         <Time at={refusal.at} />, {origin.filter(Boolean).join(' ')}
-        <Reason reason={refusal.reason} />
+        <Reason reason={refusal.reason} detail={refusal.detail} />
       </>,
     ],
   ]

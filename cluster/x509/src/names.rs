@@ -1,4 +1,4 @@
-//! Formats X.509 distinguished names as text.
+//! X.509 distinguished names: as text, and in the form in which they are compared.
 
 use x509_parser::asn1_rs::{Tag, ToDer as _};
 use x509_parser::prelude::{AttributeTypeAndValue, X509Name};
@@ -28,6 +28,48 @@ const SHORT_NAMES: [(&str, &str); 21] = [
     ("1.2.840.113549.1.9.1", "emailAddress"),
 ];
 
+/// A name in which the string type, the case of ASCII letters and extra spaces make no difference [RFC 5280 §7.1].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct NormalizedName(Vec<Vec<NormalizedAttribute>>);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct NormalizedAttribute {
+    oid: Vec<u8>,
+    /// The text, or the DER encoding of a value that is not text.
+    value: Result<String, Vec<u8>>,
+}
+
+impl NormalizedName {
+    pub fn new(name: &X509Name<'_>) -> Self {
+        let parts = name.iter().map(|part| {
+            let mut attributes: Vec<_> = part.iter().map(NormalizedAttribute::new).collect();
+            attributes.sort();
+            attributes
+        });
+        NormalizedName(parts.collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether this name begins with all parts of `base`.
+    pub fn is_within(&self, base: &NormalizedName) -> bool {
+        self.0.starts_with(&base.0)
+    }
+}
+
+impl NormalizedAttribute {
+    fn new(attribute: &AttributeTypeAndValue<'_>) -> Self {
+        let normalize = |text: String| text.split_ascii_whitespace().collect::<Vec<_>>().join(" ").to_ascii_lowercase();
+        let value = attribute_text(attribute).map(normalize);
+        NormalizedAttribute {
+            oid: attribute.attr_type().as_bytes().to_vec(),
+            value: value.ok_or_else(|| attribute.attr_value().to_der_vec().unwrap_or_default()),
+        }
+    }
+}
+
 /// Formats a name as `openssl x509 -nameopt RFC2253` does, such as `CN=pump,O=Example\, Inc.,C=DE`.
 pub fn distinguished_name(name: &X509Name<'_>) -> String {
     let mut parts = Vec::new();
@@ -44,7 +86,7 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let oid = attribute.attr_type().to_id_string();
     let short_name = SHORT_NAMES.iter().find(|(known, _)| *known == oid).map(|(_, name)| *name);
     if let Some(name) = short_name
-        && let Some(text) = decode_attribute_value(attribute)
+        && let Some(text) = attribute_text(attribute)
     {
         return format!("{name}={}", escape_value(&text));
     }
@@ -52,7 +94,8 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     format!("{}=#{}", short_name.unwrap_or(&oid), hex::encode_upper(der))
 }
 
-fn decode_attribute_value(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+/// Decodes an attribute of any string type. Returns `None` if it is not text.
+pub fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
     match attribute.attr_value().tag() {
         Tag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
@@ -60,6 +103,10 @@ fn decode_attribute_value(attribute: &AttributeTypeAndValue<'_>) -> Option<Strin
             let units: Vec<_> = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
             String::from_utf16(&units).ok()
         }
+        Tag::UniversalString => {
+            bytes.as_chunks().0.iter().map(|unit| char::from_u32(u32::from_be_bytes(*unit))).collect()
+        }
+        Tag::VisibleString => str::from_utf8(bytes).ok().map(str::to_owned),
         _ => attribute.as_str().ok().map(str::to_owned),
     }
 }

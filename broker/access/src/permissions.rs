@@ -1,0 +1,116 @@
+//! The permissions of one client, which decide its publishes, subscriptions and deliveries.
+
+use rollcall_proto::packet::QoS;
+use rollcall_proto::topic::{DEAD_LETTER_PREFIX, TopicFilter};
+
+use crate::policy::resolved::ResolvedPolicy;
+use crate::{AccessRequest, PolicyEffect};
+
+/// The permissions of one connected client: its resolved policies and the default decision.
+#[derive(Clone, Debug)]
+pub struct ClientPermissions {
+    policies: Vec<ResolvedPolicy>,
+    allows_by_default: bool,
+    /// True if no policy denies receiving, so that only dead letters need a check.
+    receives_all: bool,
+}
+
+impl ClientPermissions {
+    pub(super) fn new(policies: Vec<ResolvedPolicy>, allows_by_default: bool) -> Self {
+        let receives_all = !policies.iter().any(|policy| policy.receive && policy.effect == PolicyEffect::Deny);
+        ClientPermissions { policies, allows_by_default, receives_all }
+    }
+
+    /// Returns whether nothing is denied, so that publishes and subscriptions need no check.
+    pub fn is_unrestricted(&self) -> bool {
+        self.allows_by_default && self.policies.iter().all(|policy| policy.effect == PolicyEffect::Allow)
+    }
+
+    /// Returns the first policy that matches the request. For a shared subscription, the first policy about its group
+    /// takes precedence if it denies.
+    pub(super) fn deciding_policy(&self, request: AccessRequest<'_>) -> Option<&ResolvedPolicy> {
+        let mut policies = self.policies.iter();
+        match request {
+            AccessRequest::Connect => None,
+            AccessRequest::Publish { topic, qos, retain } => {
+                policies.find(|policy| policy.matches_publish(topic, qos, retain))
+            }
+            AccessRequest::Receive { topic, qos, retain } => {
+                policies.find(|policy| policy.matches_receive(topic, qos, retain))
+            }
+            AccessRequest::Subscribe { filter, qos } => {
+                let subscription = split_share_prefix(filter);
+                let about_group = subscription
+                    .group
+                    .and_then(|_| policies.clone().find(|policy| policy.matches_membership(subscription, qos)));
+                about_group
+                    .filter(|policy| policy.effect == PolicyEffect::Deny)
+                    .or_else(|| policies.find(|policy| policy.matches_subscribe(subscription, qos)))
+            }
+        }
+    }
+
+    /// Returns whether the deciding policy allows the request, or `None` if no policy matches.
+    pub fn policy_decision(&self, request: AccessRequest<'_>) -> Option<bool> {
+        self.deciding_policy(request).map(|policy| policy.effect == PolicyEffect::Allow)
+    }
+
+    /// Describes the policy that denies the request, such as `the policy no-secrets`.
+    pub fn denying_policy(&self, request: AccessRequest<'_>) -> Option<String> {
+        let policy = self.deciding_policy(request).filter(|policy| policy.effect == PolicyEffect::Deny)?;
+        Some(policy.origin.to_string())
+    }
+
+    /// Returns whether the request is allowed if no policy matches it.
+    pub fn default_decision(&self, request: AccessRequest<'_>) -> bool {
+        match request {
+            AccessRequest::Receive { .. } => true,
+            AccessRequest::Subscribe { filter, .. } if is_dead_letter_filter(filter) => self.is_unrestricted(),
+            AccessRequest::Connect | AccessRequest::Publish { .. } | AccessRequest::Subscribe { .. } => {
+                self.allows_by_default
+            }
+        }
+    }
+
+    /// Describes what makes the [default decision](Self::default_decision).
+    pub fn describe_default(&self, request: AccessRequest<'_>) -> &'static str {
+        match request {
+            AccessRequest::Receive { .. } => "the subscription alone, as no policy fits",
+            _ if self.default_decision(request) == self.allows_by_default => "access.default, as no policy fits",
+            _ => "the rule that a client under a deny policy needs an allow policy for dead letters",
+        }
+    }
+
+    pub fn may_receive_all(&self) -> bool {
+        self.receives_all
+    }
+
+    /// Allows whatever matches no policy, for clients whose external authorizer decides those requests.
+    pub(super) fn with_default_allow(self) -> Self {
+        ClientPermissions { allows_by_default: true, ..self }
+    }
+
+    pub(super) fn allows(&self, request: AccessRequest<'_>) -> bool {
+        self.policy_decision(request).unwrap_or_else(|| self.default_decision(request))
+    }
+
+    pub fn may_publish(&self, topic: &str, qos: QoS, retain: bool) -> bool {
+        self.allows(AccessRequest::Publish { topic, qos, retain })
+    }
+
+    /// Returns whether the client may subscribe to `filter`, which may have a `$share/GROUP/` prefix.
+    pub fn may_subscribe(&self, filter: &str, qos: QoS) -> bool {
+        self.allows(AccessRequest::Subscribe { filter, qos })
+    }
+}
+
+/// Separates the `$share/GROUP/` prefix of a shared subscription from its filter.
+pub(super) fn split_share_prefix(filter: &str) -> TopicFilter<'_> {
+    TopicFilter::parse(filter).unwrap_or(TopicFilter { group: None, filter })
+}
+
+/// Returns whether a subscription is for dead letters. It takes them out of their queue, even those that the client
+/// may not read, so a client that is denied anything needs an explicit permission.
+fn is_dead_letter_filter(filter: &str) -> bool {
+    split_share_prefix(filter).filter.starts_with(DEAD_LETTER_PREFIX)
+}
