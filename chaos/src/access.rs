@@ -10,7 +10,7 @@ use clap::Args;
 
 use crate::access::clients::{AccessLoadArgs, METRIC_NAMES, RoundMetrics};
 use crate::check::fail_on_violations;
-use crate::cluster::ChaosCluster;
+use crate::cluster::ProcessCluster;
 use crate::options::ClusterArgs;
 
 /// Node settings that retain so many events that trimming the event log does not affect the measurement.
@@ -43,13 +43,13 @@ pub struct AccessArgs {
 pub async fn run(arguments: &AccessArgs) -> anyhow::Result<()> {
     let settings = arguments.options.settings(&NODE_SETTINGS);
     let setup = arguments.options.setup(&settings);
-    let baseline = ChaosCluster::start(&setup).await?;
-    let populated = ChaosCluster::start(&setup).await?;
+    let baseline = ProcessCluster::start(&setup).await?;
+    let populated = ProcessCluster::start(&setup).await?;
     let result = compare(&baseline, &populated, arguments).await;
     populated.finish(baseline.finish(result))
 }
 
-async fn compare(baseline: &ChaosCluster, populated: &ChaosCluster, arguments: &AccessArgs) -> anyhow::Result<()> {
+async fn compare(baseline: &ProcessCluster, populated: &ProcessCluster, arguments: &AccessArgs) -> anyhow::Result<()> {
     registry::populate(populated, arguments.users, arguments.policies).await?;
     let mut rounds = Vec::new();
     for round in 0..=arguments.rounds {

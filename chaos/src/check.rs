@@ -1,6 +1,6 @@
 //! One checker for each promise (P1, P2, ...) that Rollcall documents.
 //!
-//! A checker is a pure function of a [`RunHistory`], so chaos runs and the cluster simulation share them.
+//! A checker is a pure function of a [`RunHistory`].
 
 #[cfg(test)]
 pub mod fixtures;

@@ -8,8 +8,10 @@ use crate::net::LinkCondition;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 
-use crate::client::RumqttClient;
-use crate::cluster::{ChaosCluster, ClusterSetup, DiskMode};
+use crate::cluster::{ClusterLayout, ClusterSetup, DiskMode, ProcessCluster};
+use crate::load::recorded::clean_connect;
+use crate::mqtt::link::MqttConnection;
+use crate::mqtt::wire::MqttVersion;
 use crate::run::{format_percentiles, percentile};
 
 /// The delay before a refused client tries again.
@@ -42,22 +44,18 @@ pub struct FailoverArgs {
 pub async fn run(arguments: &FailoverArgs) -> anyhow::Result<()> {
     let setup = ClusterSetup {
         rollcall: &arguments.rollcall,
-        size: 3,
-        settings: &[],
+        layout: ClusterLayout { size: 3, ..ClusterLayout::default() },
         disks: DiskMode::Reliable,
-        zones: false,
         disk_mib: None,
         net: true,
-        clocks: false,
-        spare_node: false,
         keep_dirs: false,
     };
-    let mut cluster = ChaosCluster::start(&setup).await?;
+    let mut cluster = ProcessCluster::start(&setup).await?;
     let result = measure(&mut cluster, arguments).await;
     cluster.finish(result)
 }
 
-async fn measure(cluster: &mut ChaosCluster, arguments: &FailoverArgs) -> anyhow::Result<()> {
+async fn measure(cluster: &mut ProcessCluster, arguments: &FailoverArgs) -> anyhow::Result<()> {
     let mut reconnect_times = Vec::new();
     for round in 0..arguments.times {
         reconnect_times.push(kill_leader(cluster, round).await?);
@@ -88,23 +86,23 @@ fn print_percentiles(label: &str, values: &[Duration]) {
     println!("{label}, {} times: p50 {p50}, p99 {p99}, longest {max}", values.len());
 }
 
-async fn require_leader(cluster: &ChaosCluster) -> anyhow::Result<usize> {
+async fn require_leader(cluster: &ProcessCluster) -> anyhow::Result<usize> {
     cluster.leader().await?.context("the cluster has no leader")
 }
 
 /// Kills the leader, and returns how long one of its clients needs to connect to another node.
-async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> anyhow::Result<Duration> {
+async fn kill_leader(cluster: &mut ProcessCluster, round: u16) -> anyhow::Result<Duration> {
     let victim = require_leader(cluster).await?;
     let ports = cluster.mqtt_ports();
-    let client_id = format!("device-{round}");
-    let client = RumqttClient::connect(&client_id, ports[victim]).await.context("failed to connect to the leader")?;
+    let connect = clean_connect(format!("device-{round}"), MqttVersion::V5);
+    let client = MqttConnection::connect(ports[victim], &connect).await.context("failed to connect to the leader")?;
     let others: Vec<u16> = (0..cluster.size()).filter(|node| *node != victim).map(|node| ports[node]).collect();
-    cluster.kill(victim)?;
+    cluster.kill(&[victim]).await?;
     let killed_at = Instant::now();
     drop(client);
     let mut attempt = usize::from(round);
     let reconnected = loop {
-        match RumqttClient::connect(&client_id, others[attempt % others.len()]).await {
+        match MqttConnection::connect(others[attempt % others.len()], &connect).await {
             Ok(client) => break client,
             Err(error) if killed_at.elapsed() > FAILOVER_TIMEOUT => {
                 bail!("no node accepts the client: {error}");
@@ -121,12 +119,11 @@ async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> anyhow::Result<D
 }
 
 /// Partitions the leader, and returns how long all nodes need to be ready after the partition heals.
-async fn partition_leader(cluster: &mut ChaosCluster) -> anyhow::Result<Duration> {
+async fn partition_leader(cluster: &mut ProcessCluster) -> anyhow::Result<Duration> {
     let victim = require_leader(cluster).await?;
-    let net = cluster.net().context("the network does not support fault injection")?;
-    net.set_all_links_of(victim, LinkCondition::CUT);
+    cluster.set_all_links_of(victim, LinkCondition::CUT)?;
     tokio::time::sleep(PARTITION_DURATION).await;
-    net.heal();
+    cluster.heal_network()?;
     let healed_at = Instant::now();
     cluster.wait_until_all_ready().await?;
     Ok(healed_at.elapsed())

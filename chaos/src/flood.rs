@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use clap::Args;
 
 use crate::check::fail_on_violations;
-use crate::cluster::ChaosCluster;
+use crate::cluster::ProcessCluster;
 use crate::flood::invalid_logins::{FLOOD_SOURCE_ADDRESS, FloodCounts};
 use crate::flood::valid_logins::{LoginResults, ValidUsers};
 use crate::gather;
@@ -53,16 +53,16 @@ pub struct FloodArgs {
 /// Fails if valid logins are slowed down, an invalid one is accepted, or too many refusals are logged.
 pub async fn run(arguments: &FloodArgs) -> anyhow::Result<()> {
     let settings = arguments.options.settings(&[]);
-    let cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
+    let cluster = ProcessCluster::start(&arguments.options.setup(&settings)).await?;
     let result = measure(&cluster, arguments).await.and_then(|violations| fail_on_violations(&violations));
     cluster.finish(result)
 }
 
-async fn measure(cluster: &ChaosCluster, arguments: &FloodArgs) -> anyhow::Result<Vec<String>> {
+async fn measure(cluster: &ProcessCluster, arguments: &FloodArgs) -> anyhow::Result<Vec<String>> {
     let duration = Duration::from_secs(arguments.seconds.into());
     let good = ValidUsers::create(cluster, duration, arguments.light).await?;
     let baseline = good.measure_logins(cluster, 0, duration).await?;
-    let after = cluster.get(0, "cluster").await?["seq"].as_u64().context("the cluster status has no seq")?;
+    let after = cluster.api.get(0, "cluster").await?["seq"].as_u64().context("the cluster status has no seq")?;
     let dropped_before = count_dropped_events(cluster).await?;
     let cpu = cluster.cpu_time()?;
     let started = Instant::now();
@@ -128,7 +128,7 @@ fn check_login_latency(
 
 /// Checks that each refusal is either an event or counted as dropped, and that the events respect their rate limit.
 async fn check_refusal_accounting(
-    cluster: &ChaosCluster,
+    cluster: &ProcessCluster,
     after: u64,
     before: u64,
     counts: &FloodCounts,
@@ -161,7 +161,7 @@ async fn check_refusal_accounting(
     Ok(violations)
 }
 
-async fn count_dropped_events(cluster: &ChaosCluster) -> anyhow::Result<u64> {
+async fn count_dropped_events(cluster: &ProcessCluster) -> anyhow::Result<u64> {
     let mut sum = 0;
     for node in 0..cluster.size() {
         sum += cluster.fetch_counter(node, DROPPED_EVENTS_METRIC).await?;

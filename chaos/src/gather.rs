@@ -18,7 +18,7 @@ const PAGE_SIZE: usize = 1000;
 pub async fn wait_until_nobody_online(cluster: &ChaosCluster) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
-        let online = cluster.get(0, "sessions?online=true&limit=1").await?;
+        let online = cluster.api.get(0, "sessions?online=true&limit=1").await?;
         if online["items"].as_array().is_some_and(Vec::is_empty) {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl EventLogs {
 
 /// Returns the `seq` of the last event that one node has applied.
 pub async fn fetch_last_seq(cluster: &ChaosCluster, index: usize) -> anyhow::Result<u64> {
-    u64_field(&cluster.get(index, "sessions?limit=1").await?, "seq")
+    u64_field(&cluster.api.get(index, "sessions?limit=1").await?, "seq")
 }
 
 /// Returns the `seq` and digest of all events after `seq` that one node currently has.
@@ -122,7 +122,7 @@ pub async fn fetch_event_digests(cluster: &ChaosCluster, index: usize, seq: u64)
 pub async fn fetch_events_after(cluster: &ChaosCluster, index: usize, mut seq: u64) -> anyhow::Result<Vec<Value>> {
     let mut all = Vec::new();
     loop {
-        let page = cluster.get(index, &format!("events?after={seq}&limit={PAGE_SIZE}")).await?;
+        let page = cluster.api.get(index, &format!("events?after={seq}&limit={PAGE_SIZE}")).await?;
         let items = page["items"].as_array().with_context(|| format!("no items in {page}"))?;
         let Some(last) = items.last() else { return Ok(all) };
         seq = u64_field(last, "seq")?;
@@ -162,7 +162,7 @@ type ReplicaStates = BTreeMap<String, BTreeMap<(u64, String), Vec<usize>>>;
 async fn fetch_replica_states(cluster: &ChaosCluster) -> anyhow::Result<ReplicaStates> {
     let mut groups = ReplicaStates::new();
     for index in 0..cluster.size() {
-        let view = cluster.get(index, "cluster?hash=true").await?;
+        let view = cluster.api.get(index, "cluster?hash=true").await?;
         let reported_groups = view["groups"].as_array().with_context(|| format!("no groups in {view}"))?;
         for group in reported_groups.iter().filter(|group| group["held"] == Value::Bool(true)) {
             let state = (u64_field(group, "applied")?, string_field(group, "state_hash").to_owned());

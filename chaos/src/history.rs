@@ -9,7 +9,7 @@ mod revocation;
 pub mod shared_group;
 mod value;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -231,6 +231,8 @@ pub struct RunHistory {
     pub shared_groups: Vec<SharedGroupHistory>,
     /// Descriptions of violations that clients detected on their own.
     pub findings: Vec<String>,
+    /// The `seq` of each event that the file sink has written, if the run has one.
+    pub sink_seqs: Option<BTreeSet<u64>>,
     /// The event log of the first node.
     pub events: Vec<LoggedEvent>,
     /// For each node, the `seq` and digest of every event in its log.

@@ -1,11 +1,11 @@
 //! Fault injection, workloads and checkers for Rollcall clusters.
 //!
 //! The `rollcall-chaos` binary is a command line around this library. The integration tests reuse the disk, clock and
-//! network faults, and the cluster simulation reuses [`history`] and [`check`].
+//! network faults, and the simulator in `tests/simulation` executes [`run`] on simulated hosts.
 
 pub mod access;
+pub mod api;
 pub mod check;
-pub mod client;
 pub mod clock;
 pub mod cluster;
 pub mod disk;

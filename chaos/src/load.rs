@@ -8,6 +8,7 @@ pub mod collector;
 pub mod comparison;
 pub mod crowd;
 pub mod devices;
+pub mod event_sink;
 pub mod event_stream;
 pub mod filler;
 pub mod limited_group;
@@ -38,16 +39,26 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::sync::watch;
 
+use crate::api::AdminApi;
 use crate::history::RunRecorder;
 
 /// How long a subscriber waits for a message. A fault may delay it for its whole duration.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest pause between rounds, for each unit of [`LoadContext::load_divisor`].
+const ROUND_PAUSE_MS_PER_DIVISOR: u64 = 150;
+
+/// Returns a random one of `nodes` nodes, which is not `node` if there are several.
+fn other_node(node: usize, nodes: usize, rng: &mut SmallRng) -> usize {
+    (node + rng.random_range(1..nodes.max(2))) % nodes
+}
 
 /// The cluster addresses, history recorder and control signals that all simulated clients share.
 #[derive(Clone)]
 pub struct LoadContext {
     pub mqtt_ports: Arc<[u16]>,
-    pub http_ports: Arc<[u16]>,
+    pub api: AdminApi,
+    /// The factor by which the load is lower than in a full run.
+    pub load_divisor: usize,
     /// How many nodes clients should use: the permanent ones, plus the spare node while it is joined.
     pub active_nodes: Arc<AtomicUsize>,
     /// The number of nodes without the spare node.
@@ -73,11 +84,23 @@ impl LoadContext {
         rng.random_range(0..self.active_node_count())
     }
 
-    /// Returns two different random nodes.
+    /// Returns two random nodes, which differ if there are several.
     pub fn random_node_pair(&self, rng: &mut SmallRng) -> (usize, usize) {
         let nodes = self.active_node_count();
         let first = rng.random_range(0..nodes);
-        (first, (first + rng.random_range(1..nodes)) % nodes)
+        (first, other_node(first, nodes, rng))
+    }
+
+    /// Returns how many of the `full` messages of a bulk transfer are sent. Both clients and transfers shrink with the load.
+    pub fn bulk_size(&self, full: usize) -> usize {
+        full.div_ceil(self.load_divisor.pow(2))
+    }
+
+    /// Slows down a client that repeats its rounds without a pause at full load.
+    pub async fn pause_between_rounds(&self, rng: &mut SmallRng) {
+        if self.load_divisor > 1 {
+            self.sleep_random(rng, 0..ROUND_PAUSE_MS_PER_DIVISOR * self.load_divisor as u64).await;
+        }
     }
 
     /// Sleeps for a random time within `range_ms`, or until the clients must finish.

@@ -13,7 +13,7 @@ use anyhow::{Context as _, anyhow};
 use clap::{Args, ValueEnum};
 
 use crate::check::fail_on_violations;
-use crate::cluster::ChaosCluster;
+use crate::cluster::ProcessCluster;
 use crate::gather;
 use crate::mass::check::{
     ElectionSummary, EventSummary, GroupLeaders, check_disconnect_events, parse_group_leaders, summarize_elections,
@@ -79,7 +79,7 @@ pub struct MassArgs {
 pub async fn run(arguments: &MassArgs) -> anyhow::Result<()> {
     sockets::raise_open_file_limit(u64::from(arguments.connections) + EXTRA_OPEN_FILES)?;
     let settings = arguments.options.settings(&NODE_SETTINGS);
-    let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
+    let mut cluster = ProcessCluster::start(&arguments.options.setup(&settings)).await?;
     let mut violations = Vec::new();
     for &scope in &arguments.deaths {
         match crash_and_check(&mut cluster, arguments, scope).await {
@@ -92,7 +92,7 @@ pub async fn run(arguments: &MassArgs) -> anyhow::Result<()> {
 
 /// Connects the clients to one follower, kills them, and returns the violations.
 async fn crash_and_check(
-    cluster: &mut ChaosCluster,
+    cluster: &mut ProcessCluster,
     arguments: &MassArgs,
     scope: CrashScope,
 ) -> anyhow::Result<Vec<String>> {
@@ -112,13 +112,13 @@ async fn crash_and_check(
     );
     let probes = ConnectProbes::start(others.iter().map(|&node| (node, ports[node])));
     tokio::time::sleep(QUIET_PERIOD).await;
-    let view = cluster.get(witness, "cluster").await?;
+    let view = cluster.api.get(witness, "cluster").await?;
     let before = parse_group_leaders(&view);
     let after = view["seq"].as_u64().context("the cluster status has no seq")?;
     let crashed_at = Instant::now();
     // Kill the node first, so that it sees no client disconnect.
     if scope == CrashScope::Node {
-        cluster.kill(victim)?;
+        cluster.kill(&[victim]).await?;
     }
     clients.kill()?;
     println!("mass: killed {}", if scope == CrashScope::Node { "node and clients" } else { "the clients" });
@@ -149,7 +149,7 @@ async fn crash_and_check(
 }
 
 /// Returns a node that does not lead the roster.
-async fn find_follower(cluster: &ChaosCluster) -> anyhow::Result<usize> {
+async fn find_follower(cluster: &ProcessCluster) -> anyhow::Result<usize> {
     let leader = cluster.leader().await?.context("the roster has no leader")?;
     (0..cluster.size()).rev().find(|node| *node != leader).context("there is no follower")
 }
@@ -164,7 +164,7 @@ struct ObservedDisconnects {
 /// Reads the event log until it has `count` disconnects of the killed clients. The delays are measured from
 /// `crashed_at`, as this reader observes them.
 async fn wait_for_disconnect_events(
-    cluster: &ChaosCluster,
+    cluster: &ProcessCluster,
     witness: usize,
     prefix: &str,
     mut after: u64,
@@ -175,7 +175,7 @@ async fn wait_for_disconnect_events(
     let mut seen = 0;
     let mut first = None;
     while crashed_at.elapsed() < DISCONNECT_EVENTS_TIMEOUT {
-        let page = cluster.get(witness, &format!("events?after={after}&limit={PAGE_SIZE}")).await?;
+        let page = cluster.api.get(witness, &format!("events?after={after}&limit={PAGE_SIZE}")).await?;
         let items = page["items"].as_array().with_context(|| format!("no items in {page}"))?;
         let now = crashed_at.elapsed();
         for item in items {
@@ -199,7 +199,7 @@ async fn wait_for_disconnect_events(
 
 /// Checks that the other surviving nodes report the same events, and describes the first difference.
 async fn compare_logs(
-    cluster: &ChaosCluster,
+    cluster: &ProcessCluster,
     others: &[usize],
     after: u64,
     events: &[EventSummary],
@@ -230,12 +230,12 @@ fn print_event_delays(scope: CrashScope, observed: &ObservedDisconnects) {
 }
 
 async fn check_elections(
-    cluster: &ChaosCluster,
+    cluster: &ProcessCluster,
     witness: usize,
     before: &GroupLeaders,
     victim: usize,
 ) -> anyhow::Result<Vec<String>> {
-    let now = parse_group_leaders(&cluster.get(witness, "cluster").await?);
+    let now = parse_group_leaders(&cluster.api.get(witness, "cluster").await?);
     let ElectionSummary { orphaned, unnecessary } = summarize_elections(before, &now, &format!("node-{victim}"));
     println!(
         "groups: {}, of which {orphaned} were led by node-{victim}; elections of others: {}",

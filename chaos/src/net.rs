@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -43,6 +42,13 @@ pub struct LinkCondition {
 impl LinkCondition {
     pub const GOOD: Self = Self { open: true, delay: Duration::ZERO, loss: 0.0 };
     pub const CUT: Self = Self { open: false, ..Self::GOOD };
+
+    /// Returns the delay of one chunk, including random retransmissions.
+    pub fn sample_delay(&self) -> Duration {
+        let is_lost = |_: &u32| self.loss > 0.0 && rand::random_bool(self.loss);
+        let losses = (0..MAX_CONSECUTIVE_LOSSES).take_while(is_lost).count() as u32;
+        self.delay + RETRANSMISSION_TIMEOUT * (2u32.pow(losses) - 1)
+    }
 }
 
 /// The relays between all nodes, with an adjustable [`LinkCondition`] for each direction. Dropping it stops accepting
@@ -193,11 +199,7 @@ async fn pump(mut input: OwnedReadHalf, mut output: OwnedWriteHalf, mut link: wa
                 return;
             }
             let condition = *current.borrow();
-            if sender
-                .send((Instant::now() + condition.delay + retransmission_delay(condition.loss), chunk))
-                .await
-                .is_err()
-            {
+            if sender.send((Instant::now() + condition.sample_delay(), chunk)).await.is_err() {
                 return;
             }
         }
@@ -219,13 +221,6 @@ async fn pump(mut input: OwnedReadHalf, mut output: OwnedWriteHalf, mut link: wa
         () = &mut writing => {}
         () = reading => writing.await,
     }
-}
-
-/// Returns a random delay that simulates packet loss with probability `loss`.
-fn retransmission_delay(loss: f64) -> Duration {
-    let mut rng = rand::rng();
-    let losses = (0..MAX_CONSECUTIVE_LOSSES).take_while(|_| loss > 0.0 && rng.random_bool(loss)).count() as u32;
-    RETRANSMISSION_TIMEOUT * (2u32.pow(losses) - 1)
 }
 
 #[cfg(test)]

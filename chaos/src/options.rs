@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 
-use crate::cluster::{ClusterSetup, DiskMode};
+use crate::cluster::{ClusterLayout, ClusterSetup, DiskMode};
 
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
@@ -42,21 +42,14 @@ impl ClusterArgs {
     }
 
     /// Returns a cluster setup without disk, clock or network faults.
-    pub fn setup<'a>(&'a self, settings: &'a [String]) -> ClusterSetup<'a> {
-        let rollcall = &*self.rollcall;
-        let size = self.nodes.into();
-        let keep_dirs = self.keep;
+    pub fn setup(&self, settings: &[String]) -> ClusterSetup<'_> {
         ClusterSetup {
-            rollcall,
-            size,
-            settings,
+            rollcall: &self.rollcall,
+            layout: ClusterLayout { size: self.nodes.into(), settings: settings.to_vec(), ..ClusterLayout::default() },
             disks: DiskMode::Reliable,
             disk_mib: None,
             net: false,
-            clocks: false,
-            spare_node: false,
-            zones: false,
-            keep_dirs,
+            keep_dirs: self.keep,
         }
     }
 }

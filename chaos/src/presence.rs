@@ -8,11 +8,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use crate::client::RumqttClient;
-use crate::cluster::{ChaosCluster, INITIAL_CLOCK_OFFSET_SECS};
+use crate::cluster::ChaosCluster;
 use crate::gather;
 use crate::history::RunRecorder;
 use crate::history::presence::{GroupMembers, PresenceGroup, PresenceHistory};
+use crate::load::recorded::clean_connect;
+use crate::mqtt::link::MqttConnection;
+use crate::mqtt::wire::MqttVersion;
 
 /// A setting that only brokers with a presence history have.
 pub const MARKER_SETTING: &str = "flapping_window";
@@ -61,11 +63,12 @@ pub async fn configure(cluster: &ChaosCluster, recorder: &RunRecorder) -> anyhow
         groups: GROUPS.to_vec(),
         mqtt_ports: cluster.mqtt_ports().to_vec(),
         started_at_ms: started_at.as_millis() as u64,
-        initial_clock_offset_ms: cluster.clock(0).map_or(0, |_| INITIAL_CLOCK_OFFSET_SECS * 1000),
+        initial_clock_offset_ms: cluster.initial_clock_offset_secs * 1000,
         ..PresenceHistory::default()
     };
     recorder.update(|history| history.presence = Some(presence));
-    let client = RumqttClient::connect("first-client", cluster.mqtt_ports()[0]).await?;
+    let connect = clean_connect("first-client".into(), MqttVersion::V5);
+    let client = MqttConnection::connect(cluster.mqtt_ports()[0], &connect).await?;
     let started = Instant::now();
     while !gather::fetch_events_after(cluster, 0, 0).await?.iter().any(|event| event["event"] == "client.online") {
         ensure!(started.elapsed() < GRACE_ACTIVATION_TIMEOUT, "P15: the first client got no client.online");
@@ -74,7 +77,7 @@ pub async fn configure(cluster: &ChaosCluster, recorder: &RunRecorder) -> anyhow
     client.disconnect().await;
     // By now the new cluster has also reached the feature level that groups need.
     for group in &GROUPS {
-        let created = cluster.put(0, &format!("presence-groups/{}", group.name), &group_definition(group)).await;
+        let created = cluster.api.put(0, &format!("presence-groups/{}", group.name), &group_definition(group)).await;
         created.with_context(|| format!("failed to create the presence group {}", group.name))?;
     }
     Ok(())

@@ -16,7 +16,7 @@ use rand::rngs::SmallRng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::cluster::ChaosCluster;
+use crate::cluster::ProcessCluster;
 use crate::durable::plan::StreamPlan;
 use crate::durable::workload::DurableWorkload;
 use crate::history::{DrainRecord, RunHistory, RunRecorder};
@@ -66,7 +66,7 @@ pub struct RollingArgs {
 pub async fn run(arguments: &RollingArgs) -> anyhow::Result<()> {
     sockets::raise_open_file_limit(u64::from(arguments.connections) + EXTRA_OPEN_FILES)?;
     let settings = arguments.options.settings(&[&BASE_SETTINGS[..], &LARGE_INBOX_SETTINGS].concat());
-    let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
+    let mut cluster = ProcessCluster::start(&arguments.options.setup(&settings)).await?;
     let result = match execute(&mut cluster, arguments).await {
         Ok((history, reconnect_times)) => {
             report::check_and_print(&history, &reconnect_times, arguments.max_reconnect_secs)
@@ -77,7 +77,7 @@ pub async fn run(arguments: &RollingArgs) -> anyhow::Result<()> {
 }
 
 /// Runs the clients and the restarts. Returns the history and the time that each reconnect took.
-async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> anyhow::Result<(RunHistory, Vec<Duration>)> {
+async fn execute(cluster: &mut ProcessCluster, arguments: &RollingArgs) -> anyhow::Result<(RunHistory, Vec<Duration>)> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("rolling: seed {seed}, {} nodes, {} clients", cluster.size(), arguments.connections);
     let recorder = Arc::new(RunRecorder::default());
@@ -86,7 +86,8 @@ async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> anyhow:
     let storm = watch::channel(0).0;
     let context = LoadContext {
         mqtt_ports: cluster.mqtt_ports(),
-        http_ports: cluster.http_ports(),
+        api: cluster.api.clone(),
+        load_divisor: 1,
         active_nodes: Arc::new(AtomicUsize::new(cluster.size())),
         permanent_nodes: cluster.size(),
         recorder: Arc::clone(&recorder),
@@ -129,7 +130,7 @@ async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> anyhow:
 }
 
 async fn restart_all_nodes(
-    cluster: &mut ChaosCluster,
+    cluster: &mut ProcessCluster,
     arguments: &RollingArgs,
     recorder: &RunRecorder,
     stats: &DeviceStats,

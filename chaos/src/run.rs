@@ -6,61 +6,43 @@ pub mod clients;
 mod clocks;
 mod disk_faults;
 mod event_archive;
+mod execute;
 mod inject;
 mod membership;
 mod presence_script;
 mod profile;
 mod recovery;
-mod report;
+pub mod report;
+mod scenario;
 pub mod schedule;
 mod svg;
 mod timeline;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum, value_parser};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+pub use execute::execute;
 pub use profile::RunProfile;
 pub use recovery::{format_percentiles, percentile};
+pub use scenario::{BASE_SETTINGS, LARGE_INBOX_SETTINGS, Scenario, StreamLoad};
 
-use crate::cluster::{ChaosCluster, ClusterSetup, DiskMode};
+use crate::cluster::{ClusterSetup, DiskMode, ProcessCluster};
 use crate::durable::workload::DurableWorkload;
-use crate::gather::EventLogs;
 use crate::history::{RunHistory, RunRecorder};
 use crate::options::ClusterArgs;
-use crate::run::client_pool::ClientPool;
 use crate::run::clients::ClientKind;
-use crate::run::event_archive::EventArchive;
-use crate::run::inject::ChaosInjector;
-use crate::run::presence_script::PresenceExampleProcess;
-use crate::run::profile::Scenario;
 use crate::run::schedule::{FaultKind, FaultSchedule};
-use crate::{check, gather, presence, shared_groups};
+use crate::{check, presence, shared_groups};
 
-/// Node settings with inbox limits so high that a full inbox cannot explain a lost message, even for subscribers that
-/// are offline until the end.
-pub const LARGE_INBOX_SETTINGS: [&str; 2] = ["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
-/// Raises the event retention and the rate limits, so that they cannot explain a missing event or a refused valid
-/// login.
-pub const BASE_SETTINGS: [&str; 5] = [
-    "events.retention=100000000",
-    "events.refusal_burst=1000000",
-    "events.refusal_rate=1000000",
-    "access.wrong_burst=1000000",
-    "access.wrong_rate=1000000",
-];
-/// How soon a revocation takes effect, according to P10.
-const PROMISED_REVOCATION_DELAY: Duration = Duration::from_secs(1);
 /// No fault lasts longer than the run's duration divided by this.
 const MAX_FAULT_SHARE_DIVISOR: u32 = 4;
-/// Less than a command takes, so that the Raft log covers fewer events than `--max-stored-events`.
-const RAFT_LOG_BYTES_PER_STORED_EVENT: u64 = 70;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// What a node logs when it has copied the presence history from a peer.
+const COPY_LOG_MESSAGE: &str = "copied the presence history";
 
 #[derive(Debug, Args)]
 #[command(mut_arg("nodes", |nodes| nodes.value_parser(value_parser!(u16).range(1..=9))))]
@@ -139,22 +121,22 @@ pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
         println!("chaos: left out here: the declared group of P16, as this broker cannot declare groups");
         scenario.declares_shared_group = false;
     }
-    let settings = node_settings(arguments, &scenario);
+    let mut layout = scenario.layout();
+    layout.settings.extend(arguments.options.settings(&[]));
     let setup = ClusterSetup {
+        layout,
         disks: scenario.disks,
         disk_mib: scenario.clients.contains(&ClientKind::Fillers).then_some(arguments.disk),
         net: scenario.faults.iter().any(|fault| fault.needs_relay()),
-        clocks: scenario.faults.contains(&FaultKind::ClockJump),
-        zones: scenario.faults.contains(&FaultKind::ZoneLoss),
-        spare_node: scenario.faults.contains(&FaultKind::Join),
-        ..arguments.options.setup(&settings)
+        ..arguments.options.setup(&[])
     };
-    let mut cluster = ChaosCluster::start(&setup).await?;
+    let mut cluster = ProcessCluster::start(&setup).await?;
     let schedule = FaultSchedule::new(seed, &scenario.faults, scenario.nodes, duration / MAX_FAULT_SHARE_DIVISOR);
     let schedule = schedule.with_kills_of_all(arguments.kill_all_count, duration);
     print_omitted_faults(arguments.profile, &scenario, &schedule);
     let recorder = Arc::new(RunRecorder::default());
-    let result = execute(&mut cluster, arguments, &scenario, schedule, seed, &recorder).await;
+    let result = execute(&mut cluster, &scenario, schedule, seed, &recorder).await;
+    println!("chaos: nodes copied the presence history from a peer {} times", cluster.count_in_logs(COPY_LOG_MESSAGE));
     if matches!(scenario.disks, DiskMode::LosePower | DiskMode::NeverSync) {
         let discarded = cluster.discarded_changes();
         println!(
@@ -173,27 +155,6 @@ pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
         }
     };
     cluster.finish(verdict)
-}
-
-fn node_settings(arguments: &RunArgs, scenario: &Scenario) -> Vec<String> {
-    let mut settings = BASE_SETTINGS.map(String::from).to_vec();
-    if scenario.clients.contains(&ClientKind::Streams) || scenario.clients.contains(&ClientKind::Consumers) {
-        settings.extend(LARGE_INBOX_SETTINGS.map(String::from));
-    }
-    if scenario.declares_shared_group {
-        settings.push(shared_groups::node_setting());
-    }
-    if scenario.checks_presence {
-        settings.extend(presence::node_settings());
-    }
-    // Later settings win.
-    if let Some(max_stored) = arguments.max_stored_events {
-        settings.push(format!("events.retention={max_stored}"));
-        // The Raft log must be short too, or a new node would recreate all events by replaying it.
-        settings.push(format!("cluster.snapshot_threshold={}B", max_stored * RAFT_LOG_BYTES_PER_STORED_EVENT));
-    }
-    settings.extend(arguments.options.settings(&[]));
-    settings
 }
 
 async fn run_on_external_brokers(arguments: &RunArgs, scenario: &Scenario, seed: u64) -> anyhow::Result<()> {
@@ -220,74 +181,6 @@ fn print_omitted_faults(profile: RunProfile, scenario: &Scenario, schedule: &Fau
     }
 }
 
-/// Runs the clients and the faults, and returns the complete history.
-async fn execute(
-    cluster: &mut ChaosCluster,
-    arguments: &RunArgs,
-    scenario: &Scenario,
-    schedule: FaultSchedule,
-    seed: u64,
-    recorder: &Arc<RunRecorder>,
-) -> anyhow::Result<RunHistory> {
-    let limit = ClientPool::connection_limit(scenario);
-    cluster.put(0, "limits", &serde_json::json!({ "max_connections": limit })).await?;
-    let slack = Duration::try_from_secs_f64(arguments.slack).context("invalid --slack")?;
-    let max_revocation_delay = PROMISED_REVOCATION_DELAY + slack;
-    recorder.update(|history| (history.connection_limit, history.max_revocation_delay) = (limit, max_revocation_delay));
-    if scenario.checks_presence {
-        presence::configure(cluster, recorder).await?;
-    }
-    let archive = arguments.max_stored_events.map(|max_stored| EventArchive::start(cluster, max_stored));
-    let clients = ClientPool::start(cluster, scenario, seed, recorder).await?;
-    let presence_script = PresenceExampleProcess::start(cluster)?;
-    let injector =
-        ChaosInjector::new(recorder, clients.storm_count(), clients.active_nodes(), arguments.max_stored_events);
-    let duration = scenario.duration;
-    let injected = {
-        let progress = clients.print_progress(PROGRESS_INTERVAL, duration, injector.status());
-        tokio::select! {
-            injected = injector.inject(cluster, schedule, duration) => injected,
-            () = progress => Ok(()),
-        }
-    };
-    // If the cluster did not recover, the run has already failed, and the clients would only wait for their timeouts.
-    injected?;
-    eprintln!("chaos: 100 %  the faults are over, clients finish");
-    let watchers = clients.finish().await?;
-    gather::wait_until_nobody_online(cluster).await?;
-    if let Some(presence_script) = presence_script
-        && let Err(finding) = presence_script.compare_with_cluster(cluster).await
-    {
-        recorder.update(|history| history.findings.push(format!("P6: {finding:#}")));
-    }
-    gather::wait_until_nobody_online(cluster).await?;
-    let mut logs = match archive {
-        Some(archive) => archive.finish().await?,
-        None => EventLogs::new(cluster.size()),
-    };
-    logs.catch_up_until_settled(cluster).await?;
-    let watches = watchers.finish().await?;
-    for node in 0..cluster.size() {
-        let actual = cluster.get(node, "limits").await?["max_connections"].to_string();
-        let description = format!("the limit of connections at node-{node}");
-        let expected = limit.to_string();
-        recorder.update(|history| {
-            history.persisted_settings.push(crate::history::PersistedSetting { description, expected, actual })
-        });
-    }
-    gather::wait_for_identical_replicas(cluster).await?;
-    let mut history = recorder.take();
-    history.watches.extend(watches);
-    let last_seq = logs.last_seq();
-    history.events = logs.events;
-    history.logs = logs.digests;
-    if let Some(presence) = &mut history.presence {
-        presence.events = logs.presence_events;
-        presence::audit::query_all_nodes(cluster, presence, last_seq, &mut SmallRng::seed_from_u64(seed)).await?;
-    }
-    Ok(history)
-}
-
 fn check_and_report(arguments: &RunArgs, scenario: &Scenario, history: &RunHistory) -> anyhow::Result<()> {
     let verdicts = check::check_all(history);
     print!("{}", report::render(history, &verdicts));
@@ -299,8 +192,9 @@ fn check_and_report(arguments: &RunArgs, scenario: &Scenario, history: &RunHisto
     for verdict in &verdicts {
         verdict.examples.iter().for_each(|example| println!("chaos: {}: {example}", verdict.promise));
     }
-    match violations {
-        0 => report::ensure_enough_acknowledged(history, scenario.min_acknowledged),
-        _ => Err(anyhow!("{violations} violations, listed above")),
-    }
+    ensure!(violations == 0, "{violations} violations, listed above");
+    let unchecked = scenario.unchecked_promises(&verdicts);
+    // Other brokers have no event log, so only their streams are checked.
+    ensure!(unchecked.is_empty() || !arguments.ports.is_empty(), "nothing was compared for {}", unchecked.join(", "));
+    report::ensure_enough_acknowledged(history, scenario.min_acknowledged)
 }

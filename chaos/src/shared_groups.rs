@@ -80,7 +80,7 @@ impl SharedGroupWorkload {
                 consumers.spawn(ConsumerSlot::new(Arc::clone(group), index, SmallRng::from_rng(rng)).run());
             }
         }
-        for number in 0..PUBLISHER_COUNT {
+        for number in 0..PUBLISHER_COUNT.div_ceil(context.load_divisor) {
             drivers.spawn(publisher::run(context.clone(), groups.clone(), number, SmallRng::from_rng(rng)));
         }
         Ok(Self { groups, drivers, consumers })
@@ -132,7 +132,7 @@ async fn declare_group(cluster: &ChaosCluster) -> anyhow::Result<()> {
     });
     let started = Instant::now();
     loop {
-        let result = cluster.put(0, &format!("shared-groups/{name}"), &declaration).await;
+        let result = cluster.api.put(0, &format!("shared-groups/{name}"), &declaration).await;
         if result.is_ok() || started.elapsed() > DECLARE_TIMEOUT {
             return result.with_context(|| format!("failed to declare the shared group {name}"));
         }

@@ -14,7 +14,8 @@ use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::cluster::ChaosCluster;
+use crate::api::Method;
+use crate::cluster::ProcessCluster;
 use crate::gather;
 use crate::load::recorded::clean_connect;
 use crate::mqtt::link::{ConnectionError, MqttConnection};
@@ -63,7 +64,7 @@ pub struct SinksArgs {
 /// Fails if an event is missing, or arrives before an earlier event of the same client.
 pub async fn run(arguments: &SinksArgs) -> anyhow::Result<()> {
     let settings = arguments.options.settings(&NODE_SETTINGS);
-    let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
+    let mut cluster = ProcessCluster::start(&arguments.options.setup(&settings)).await?;
     let result = if arguments.backlog > 0 {
         run_with_backlog(&cluster, arguments.backlog).await
     } else {
@@ -73,14 +74,14 @@ pub async fn run(arguments: &SinksArgs) -> anyhow::Result<()> {
 }
 
 /// Creates the webhook sink, and returns the `seq` after which it starts.
-async fn create_sink(cluster: &ChaosCluster, receiver: &FaultyReceiver, mode: &str) -> anyhow::Result<u64> {
-    let after = cluster.get(0, "cluster").await?["seq"].as_u64().context("the cluster status has no seq")?;
+async fn create_sink(cluster: &ProcessCluster, receiver: &FaultyReceiver, mode: &str) -> anyhow::Result<u64> {
+    let after = cluster.api.get(0, "cluster").await?["seq"].as_u64().context("the cluster status has no seq")?;
     let url = format!("http://127.0.0.1:{}/", receiver.port());
-    cluster.put(0, "sinks/hook", &json!({ "type": "webhook", "url": url, "mode": mode, "after": after })).await?;
+    cluster.api.put(0, "sinks/hook", &json!({ "type": "webhook", "url": url, "mode": mode, "after": after })).await?;
     Ok(after)
 }
 
-async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> anyhow::Result<()> {
+async fn run_with_faults(cluster: &mut ProcessCluster, arguments: &SinksArgs) -> anyhow::Result<()> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("sinks: seed {seed}, {} transitions, {} kills", arguments.transitions, arguments.kills);
     let mut receiver = FaultyReceiver::start(ReceiverMode::Accept).await;
@@ -129,16 +130,16 @@ async fn run_with_faults(cluster: &mut ChaosCluster, arguments: &SinksArgs) -> a
     // Wait first, because an event that just got a 400 is not a dead letter yet.
     wait_until_zero(cluster, &["lag", "waiting"]).await?;
     let dead = fetch_dead_letters(cluster).await?;
-    cluster.post(0, "sinks/hook/dead-letters/retry").await?;
+    cluster.api.call(0, Method::POST, "sinks/hook/dead-letters/retry", None).await?;
     wait_until_zero(cluster, &["waiting", "dead_letters"]).await?;
     check_deliveries(cluster, &receiver, after, &dead, started).await
 }
 
 /// Kills the roster's leader, which delivers the events, and restarts it after another node has taken over.
-async fn restart_leader(cluster: &mut ChaosCluster) -> anyhow::Result<()> {
+async fn restart_leader(cluster: &mut ProcessCluster) -> anyhow::Result<()> {
     let Some(leader) = cluster.leader().await? else { return Ok(()) };
     eprintln!("sinks: killing node-{leader}, which delivers the events");
-    cluster.kill(leader)?;
+    cluster.kill(&[leader]).await?;
     tokio::time::sleep(LEADER_DOWNTIME).await;
     cluster.spawn(leader)?;
     cluster.wait_until_ready(leader).await
@@ -169,11 +170,11 @@ async fn connect_repeatedly(number: u64, ports: Arc<[u16]>, times: u64, done: Ar
 }
 
 /// Returns the `seq` of the events that got a 400. When they are retried, they arrive after newer events.
-async fn fetch_dead_letters(cluster: &ChaosCluster) -> anyhow::Result<Vec<u64>> {
+async fn fetch_dead_letters(cluster: &ProcessCluster) -> anyhow::Result<Vec<u64>> {
     let mut all = Vec::new();
     let mut cursor = String::new();
     loop {
-        let page = cluster.get(0, &format!("sinks/hook/dead-letters?limit=1000{cursor}")).await?;
+        let page = cluster.api.get(0, &format!("sinks/hook/dead-letters?limit=1000{cursor}")).await?;
         all.extend(page["items"].as_array().into_iter().flatten().filter_map(|item| item["seq"].as_u64()));
         let Some(next) = page["next"].as_str() else { return Ok(all) };
         cursor = format!("&cursor={next}");
@@ -181,10 +182,10 @@ async fn fetch_dead_letters(cluster: &ChaosCluster) -> anyhow::Result<Vec<u64>> 
 }
 
 /// Waits until all these `counters` in the sink's status are zero.
-async fn wait_until_zero(cluster: &ChaosCluster, counters: &[&str]) -> anyhow::Result<()> {
+async fn wait_until_zero(cluster: &ProcessCluster, counters: &[&str]) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
-        let sink = cluster.get(0, "sinks/hook").await?;
+        let sink = cluster.api.get(0, "sinks/hook").await?;
         if counters.iter().all(|counter| sink[*counter] == 0) {
             return Ok(());
         }
@@ -196,7 +197,7 @@ async fn wait_until_zero(cluster: &ChaosCluster, counters: &[&str]) -> anyhow::R
 }
 
 async fn check_deliveries(
-    cluster: &ChaosCluster,
+    cluster: &ProcessCluster,
     receiver: &FaultyReceiver,
     after: u64,
     dead: &[u64],
@@ -224,7 +225,7 @@ async fn check_deliveries(
 }
 
 /// Accumulates `events` events while the webhook is offline, then measures their delivery and the nodes' memory.
-async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> anyhow::Result<()> {
+async fn run_with_backlog(cluster: &ProcessCluster, events: u64) -> anyhow::Result<()> {
     let mut receiver = FaultyReceiver::start(ReceiverMode::Offline).await;
     let after = create_sink(cluster, &receiver, "batch").await?;
     let started = Instant::now();
@@ -261,7 +262,7 @@ async fn run_with_backlog(cluster: &ChaosCluster, events: u64) -> anyhow::Result
 }
 
 /// Prints the memory of the nodes at regular intervals. Only returns if a node has exited.
-async fn print_memory_periodically(cluster: &ChaosCluster) -> anyhow::Error {
+async fn print_memory_periodically(cluster: &ProcessCluster) -> anyhow::Error {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         match cluster.resident_memory_mib() {

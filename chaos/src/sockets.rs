@@ -1,13 +1,41 @@
-//! Helpers for opening many client sockets: other source addresses, and a higher limit of open files.
+//! Opens the clients' sockets, which are real or simulated.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::OnceLock;
 
 use anyhow::{Context as _, bail};
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::net::TcpSocket;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpSocket, TcpStream};
+
+/// A TCP connection, real or simulated.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> ByteStream for S {}
+
+/// A new connection, with its local address.
+pub type Connected = (Box<dyn ByteStream>, SocketAddr);
+pub type Dialer = fn(SocketAddr) -> Pin<Box<dyn Future<Output = io::Result<Connected>> + Send>>;
+
+/// Opens all connections of this process, if it is a simulation.
+pub static SIMULATED_DIALER: OnceLock<Dialer> = OnceLock::new();
+
+/// Connects to a port of 127.0.0.1.
+pub async fn connect(port: u16) -> io::Result<Connected> {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    if let Some(dial) = SIMULATED_DIALER.get() {
+        return dial(address).await;
+    }
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let local = stream.local_addr()?;
+    Ok((Box::new(stream), local))
+}
 
 /// Creates a TCP socket that is bound to the local address `source`.
-pub fn bind_to(source: Ipv4Addr) -> std::io::Result<TcpSocket> {
+pub fn bind_to(source: Ipv4Addr) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(SocketAddr::from((source, 0)))?;
     Ok(socket)

@@ -27,10 +27,6 @@ mod recovery;
 mod replica;
 mod shard;
 mod shared_group;
-// The simulation replaces functions of Linux's C library.
-#[cfg(test)]
-#[cfg(target_os = "linux")]
-mod simulation;
 #[cfg(test)]
 mod testing;
 mod transport;

@@ -33,9 +33,10 @@ use rollcall_state::roster::{LostConnection, PendingWill, RegistryChange, Roster
 use rollcall_state::routes::RouteTable;
 use rollcall_state::shared_group::scheduler::DeadLetterReason;
 use rollcall_state::shared_group::{GroupQueue, SharedGroup};
+use rollcall_util::clock::boottime;
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::node::clock::{LogClock, boottime};
+use crate::node::clock::LogClock;
 use crate::replica::feed::EventFeed;
 use crate::replica::link_message::LinkMessage;
 use crate::replica::pending::PendingProposals;

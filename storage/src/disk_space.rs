@@ -1,28 +1,11 @@
-//! Free disk space, and a reserve of it that can be released when the disk is full.
+//! A reserve of disk space that can be released when the disk is full.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+
+pub use rollcall_platform::environment::DiskSpace;
 
 use crate::disk::{DiskFile, remove_file};
-
-/// The size and free space of a file system.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskSpace {
-    /// The space that is available to unprivileged processes.
-    pub free_bytes: u64,
-    pub total_bytes: u64,
-}
-
-impl DiskSpace {
-    /// Queries the file system that contains `path`.
-    ///
-    /// # Errors
-    /// If `statvfs` fails.
-    pub fn query(path: &Path) -> io::Result<DiskSpace> {
-        let stat = rustix::fs::statvfs(path)?;
-        Ok(DiskSpace { free_bytes: stat.f_bavail * stat.f_frsize, total_bytes: stat.f_blocks * stat.f_frsize })
-    }
-}
 
 /// A placeholder file that only occupies disk space. Releasing it lets the logs continue when other programs have
 /// filled the disk.

@@ -22,14 +22,13 @@ mod file_store;
 mod raft_log;
 mod snapshot;
 mod spill;
+mod worker_signal;
 
 pub use backup::{BackupError, BackupReader, BackupWriter};
 pub use data_dir::{DataDir, DataDirError, DataDirIdentity, RepairMarker, discard_if_relocated, record_location};
 pub use disk_space::{DiskReserve, DiskSpace};
 pub use event_log::{EventLog, EventLogError, EventLogOptions, EventSegmentId};
 pub use file_store::{FileStore, FileStoreError, PendingFile, is_sha256};
-pub use raft_log::{
-    GroupState, MAX_PAYLOAD_BYTES, ManualWriter, RaftLog, RaftLogError, RaftLogOptions, RaftLogStats, SegmentPin,
-};
+pub use raft_log::{GroupState, MAX_PAYLOAD_BYTES, RaftLog, RaftLogError, RaftLogOptions, RaftLogStats, SegmentPin};
 pub use snapshot::{SnapshotReader, SnapshotStore, SnapshotStoreError, SnapshotWriter, StoredSnapshot};
 pub use spill::{SpillError, SpillOptions, SpillStats, SpillStore};

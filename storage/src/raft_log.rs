@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rollcall_platform::environment::simulator;
 
 pub use error::RaftLogError;
 pub use group::GroupState;
@@ -57,23 +58,10 @@ pub struct RaftLog {
     inner: Arc<RaftLogInner>,
 }
 
-/// Replaces the writer thread of a log that was opened with [`RaftLog::open_manual`].
-pub struct ManualWriter(WalWriter);
-
-impl ManualWriter {
-    /// Writes and syncs all queued operations, and calls their callbacks.
-    pub fn write_pending(&mut self) {
-        let waiting = self.0.shared.try_take_work();
-        if let Some((ops, committed)) = waiting {
-            self.0.process_batch(ops, &committed);
-        }
-    }
-}
-
 struct RaftLogInner {
     shared: Arc<SharedWal>,
     options: RaftLogOptions,
-    /// `None` if a [`ManualWriter`] writes the log.
+    /// `None` in a simulation.
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -84,28 +72,23 @@ impl RaftLog {
     /// # Errors
     /// If the disk fails, or the files are damaged, incomplete or of a newer format. Such files are left unchanged.
     pub fn open(dir: &Path, options: RaftLogOptions) -> Result<RaftLog, RaftLogError> {
-        let writer = Self::recover_writer(dir, &options)?;
-        let shared = writer.shared.clone();
-        let io_error = |source| RaftLogError::Io { path: dir.to_path_buf(), source };
-        let thread =
-            std::thread::Builder::new().name("raft-log".into()).spawn(|| run_writer(writer)).map_err(io_error)?;
-        Ok(RaftLog { inner: Arc::new(RaftLogInner { shared, options, thread: Mutex::new(Some(thread)) }) })
+        let (log, mut writer) = Self::open_without_thread(dir, options)?;
+        if let Some(simulator) = simulator() {
+            let waker = simulator.spawn_disk_worker(Box::new(move || writer.write_pending()));
+            log.inner.shared.work_available.redirect_to(waker);
+        } else {
+            let thread = std::thread::Builder::new().name("raft-log".into()).spawn(|| run_writer(writer));
+            let thread = thread.map_err(|source| RaftLogError::Io { path: dir.to_path_buf(), source })?;
+            *log.inner.thread.lock() = Some(thread);
+        }
+        Ok(log)
     }
 
-    /// Like [`Self::open`], but without a thread: nothing is written until the caller runs the [`ManualWriter`].
-    ///
-    /// This is for single-threaded simulations, which control the disk's latency. Operations that are still queued when
-    /// the log is dropped are lost.
-    ///
-    /// # Errors
-    /// As for [`Self::open`].
-    pub fn open_manual(dir: &Path, options: RaftLogOptions) -> Result<(RaftLog, ManualWriter), RaftLogError> {
+    /// Opens the log. Nothing is written until the caller runs the writer.
+    fn open_without_thread(dir: &Path, options: RaftLogOptions) -> Result<(RaftLog, WalWriter), RaftLogError> {
         let writer = Self::recover_writer(dir, &options)?;
-        let shared = writer.shared.clone();
-        Ok((
-            RaftLog { inner: Arc::new(RaftLogInner { shared, options, thread: Mutex::new(None) }) },
-            ManualWriter(writer),
-        ))
+        let inner = RaftLogInner { shared: writer.shared.clone(), options, thread: Mutex::new(None) };
+        Ok((RaftLog { inner: Arc::new(inner) }, writer))
     }
 
     /// Replays the segments in `dir`, and returns a writer that continues at their end.

@@ -83,6 +83,11 @@ impl SpillStore {
         reset_dir(dir).map_err(io_error)?;
         let manager = Arc::new(GenerationManager::new(dir, options));
         let thread_manager = manager.clone();
+        if let Some(simulator) = rollcall_platform::environment::simulator() {
+            let waker = simulator.spawn_disk_worker(Box::new(move || thread_manager.run_pending_tasks()));
+            manager.work_available.redirect_to(waker);
+            return Ok(SpillStore { manager, thread: None });
+        }
         let thread =
             std::thread::Builder::new().name("bodies".into()).spawn(move || thread_manager.run()).map_err(io_error)?;
         Ok(SpillStore { manager, thread: Some(thread) })

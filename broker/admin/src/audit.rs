@@ -19,11 +19,12 @@ use axum::{
 use futures_util::future::join_all;
 use rollcall_cluster::Cluster;
 use rollcall_proto::schema::roster::NodeState;
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::percent;
 use rollcall_util::text::escape_controls;
 use serde::{Deserialize, Serialize};
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
 
 use super::{

@@ -13,6 +13,7 @@ use rollcall_cluster::{Cluster, GroupStatus};
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
 use rollcall_proto::schema::roster::ConnectionLimits;
 use rollcall_state::roster::Roster;
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -165,7 +166,7 @@ fn raft_group_status_view(
 /// without a replica.
 async fn hash_local_raft_group_state(cluster: &Cluster, group: GroupId) -> Result<Option<(LogIndex, String)>, Problem> {
     let cluster = cluster.clone();
-    let hashing = tokio::task::spawn_blocking(move || {
+    let hashing = spawn_blocking(move || {
         let mut hash = FnvHasher::default();
         let written = cluster.write_state_fingerprint(group, &mut hash);
         written.map(|written| written.map(|index| (index, format!("{:016x}", hash.0)))).transpose()

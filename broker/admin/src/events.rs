@@ -20,6 +20,7 @@ use rollcall_config::EventNodeFormat;
 use rollcall_core::events;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::schema::roster::{LifecycleEvent, lifecycle_event};
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -300,7 +301,7 @@ async fn search_and_render_event_page(
     let after = search.after;
     let expects_no_gap = search.filter.is_unfiltered() && search.filter.times.is_unlimited() && !search.newest_first;
     let seq = search.last;
-    let found = tokio::task::spawn_blocking(move || search.read_matching_page(feed.events())).await;
+    let found = spawn_blocking(move || search.read_matching_page(feed.events())).await;
     let (records, next) = found.unwrap_or_else(|cause| Err(io::Error::other(cause))).map_err(event_log_read_problem)?;
     if let Some(first) = records.first().filter(|first| expects_no_gap && first.event.seq > after + 1) {
         // Retention deleted the events before they were read.

@@ -4,7 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use rollcall_config::{Config, ConfigChanges, ConfigErrors, ConfigSources, EffectiveConfig, SettingView};
-use tokio::{task::spawn_blocking, time::interval};
+use rollcall_util::blocking::spawn_blocking;
+use tokio::time::interval;
 
 type ApplyConfigCallback = dyn Fn(&Config) -> Result<(), ConfigErrors> + Send + Sync;
 

@@ -13,6 +13,7 @@ use rollcall_core::events::reason_name;
 use rollcall_proto::ids::{Epoch, NodeId};
 use rollcall_proto::schema::roster::{SubscriptionOptions, lifecycle_event};
 use rollcall_state::roster::{NEVER_EXPIRES, Roster, RosterSession, SessionFilter, SessionOrder, SortKey};
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -243,7 +244,7 @@ fn fill_disconnect_reasons_from_event_log(cluster: &Cluster, sessions: &mut [Ses
         Ok(None) => {
             let cluster = cluster.clone();
             // The event log is not indexed yet. Start that now, so that a later request finds the reasons.
-            tokio::task::spawn_blocking(move || cluster.events().build_client_index());
+            spawn_blocking(move || cluster.events().build_client_index());
             return;
         }
         Err(error) => {
@@ -288,7 +289,7 @@ pub(super) async fn list_sessions(
     };
     let order = query.sort.map(|sort| SessionOrder { key: sort.into(), descending: query.descending });
     let search = SessionSearch { filter, order, after, limit };
-    let listing = tokio::task::spawn_blocking(move || {
+    let listing = spawn_blocking(move || {
         let SessionSearchPage { mut items, next, total, seq } = search.find_page_in_local_roster(&cluster);
         fill_disconnect_reasons_from_event_log(&cluster, &mut items);
         SessionList { items, next, total, seq }
@@ -314,7 +315,7 @@ pub(super) async fn get_session_details(
         return Err(session_not_found_problem(&client_id));
     }
     let drops = ClientDrops::collect(&state, &client_id).await?;
-    let task = tokio::task::spawn_blocking(move || {
+    let task = spawn_blocking(move || {
         let mut details = SessionDetails::new(&cluster, &client_id, drops)?;
         fill_disconnect_reasons_from_event_log(&cluster, std::slice::from_mut(&mut details.session));
         Ok(Json(details))

@@ -14,6 +14,7 @@ use axum::{Json, extract::State};
 use rollcall_cluster::{Cluster, InboxDepth};
 use rollcall_state::roster::Roster;
 use rollcall_state::shared_group::{GroupQueue, SHARED_GROUPS_SECTION, SharedGroup};
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -115,7 +116,7 @@ pub(crate) async fn list_shared_groups(
     let after = query.cursor.as_deref().map(paging::decode_cursor).transpose()?;
     let cluster = state.cluster()?;
     let roster = cluster.roster().clone();
-    let search = tokio::task::spawn_blocking({
+    let search = spawn_blocking({
         let roster = roster.clone();
         move || find_groups_after(&roster, after.as_deref(), limit + 1)
     });

@@ -13,10 +13,10 @@ use axum::{
     routing::get,
 };
 use bytes::Bytes;
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
-use tokio::task::spawn_blocking;
 use utoipa::ToSchema;
 
 use super::{

@@ -7,6 +7,7 @@ use axum::{Extension, Json, extract::State};
 use rollcall_core::node_query::NodeQuery;
 use rollcall_core::system_topics::cluster_stats::{SessionCounts, count_sessions};
 use rollcall_telemetry::activity::TrafficRates;
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
@@ -87,7 +88,7 @@ impl ClusterTotals {
         let cluster = state.cluster()?;
         // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
         let roster = cluster.roster().clone();
-        let counting = tokio::task::spawn_blocking(move || count_sessions(&roster));
+        let counting = spawn_blocking(move || count_sessions(&roster));
         let query = NodeQuery { path_and_query: NODE_TOTALS_PATH, timeout: NODE_TIMEOUT };
         let nodes = query.send_to_all(cluster, NodeTotals::local(state)).await?;
         let sessions =

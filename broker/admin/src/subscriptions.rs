@@ -6,6 +6,7 @@ use axum::{Json, extract::State};
 use rollcall_proto::schema::roster::SubscriptionOptions;
 use rollcall_proto::topic::{self, TopicFilter};
 use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -173,7 +174,7 @@ pub(super) async fn list_subscriptions(
     }
     // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = state.cluster()?.roster().clone();
-    let listing = tokio::task::spawn_blocking(move || {
+    let listing = spawn_blocking(move || {
         SubscriptionSearch { roster: &roster, query: &query, limit, page: SubscriptionList::default() }
             .run(cursor.as_deref())
     });

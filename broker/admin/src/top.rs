@@ -10,6 +10,7 @@ use rollcall_core::accounting::drops::NO_CLIENT;
 use rollcall_core::node_query::NodeQuery;
 use rollcall_sketch::{Measure, Ranking};
 use rollcall_state::roster::Roster;
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -216,7 +217,7 @@ pub(super) async fn rank_local_clients(
         ClientMeasure::Takeovers => accounting.takeovers.top(Measure::Events, limit),
         ClientMeasure::Queued => {
             let router = router.clone();
-            let scan = tokio::task::spawn_blocking(move || router.largest_backlogs(limit));
+            let scan = spawn_blocking(move || router.largest_backlogs(limit));
             scan.await.map_err(|cause| Problem::internal(format!("the queues cannot be scanned: {cause}")))?
         }
     })

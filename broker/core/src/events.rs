@@ -14,6 +14,7 @@ use rollcall_proto::schema::roster::{
     CertificateEvent, CertificateStep, ClientChange, ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason,
     Subscription, lifecycle_event,
 };
+use rollcall_util::blocking::spawn_blocking;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -81,7 +82,7 @@ pub fn ordering_key(event: &LifecycleEvent) -> &str {
 /// Returns an error if the disk fails or a record is corrupt.
 pub async fn read(cluster: &Cluster, after: u64, limit: usize) -> io::Result<Vec<Arc<RecordedEvent>>> {
     let feed = cluster.clone();
-    let read = tokio::task::spawn_blocking(move || feed.events().read(Seq(after), limit)).await;
+    let read = spawn_blocking(move || feed.events().read(Seq(after), limit)).await;
     read.unwrap_or_else(|cause| Err(io::Error::other(cause)))
 }
 

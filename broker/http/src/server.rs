@@ -19,10 +19,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
 use rollcall_config::HttpTlsSection;
-use rollcall_core::listener::socket;
 use rollcall_core::listener::transport::tls::{self, TlsError};
+use rollcall_util::net::{TcpListener, TcpStream};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -76,7 +75,7 @@ impl HttpServer {
     ) -> Result<Self, HttpServerError> {
         let identity =
             tls::server_acceptor(tls).map_err(|source| HttpServerError::Tls { section, source: Box::new(source) })?;
-        let listener = socket::bind(bind).map_err(|source| HttpServerError::Bind { section, bind, source })?;
+        let listener = TcpListener::bind(bind).map_err(|source| HttpServerError::Bind { section, bind, source })?;
         let reload = |(acceptor, identity): (_, Arc<tls::TlsIdentity>)| {
             (acceptor, identity.reload_periodically(format!("{section}.tls"), tls.reload_interval).boxed())
         };

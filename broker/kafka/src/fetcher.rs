@@ -28,8 +28,8 @@ use rollcall_sinks::kafka::{
 };
 use rollcall_sinks::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
 use rollcall_sinks::record::SinkRecord;
+use rollcall_util::blocking::spawn_blocking;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
 use crate::brokers::{KafkaCallbacks, KafkaClientSettings, check_topic, describe_creation_error};
 use crate::ffi;

@@ -22,7 +22,7 @@ use rollcall_sinks::kafka::{KafkaDefinitionError, KafkaRecordError, describe_unu
 use rollcall_sinks::outcome::{SendOutcome, with_sensitive_details};
 use rollcall_sinks::record::SinkRecord;
 use rollcall_sinks::template::RecordTemplate;
-use tokio::task::spawn_blocking;
+use rollcall_util::blocking::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::brokers::{

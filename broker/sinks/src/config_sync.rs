@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use rollcall_cluster::next_tick;
 use rollcall_config::{Config, is_valid_name};
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::text;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 use tracing::Instrument as _;
 
 use super::bridge::{BridgeConfigError, sink_from_config};

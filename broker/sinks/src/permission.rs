@@ -9,10 +9,10 @@ use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 use rollcall_access::registry::parse_value;
 use rollcall_cluster::{Cluster, OperationError};
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::retry::wait_until;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::webhook::{ValidationFailure, WebhookDestination};

@@ -7,7 +7,7 @@ use clap::Args;
 use tokio::task::JoinSet;
 
 use crate::access::registry::{connect_packet, topic};
-use crate::cluster::ChaosCluster;
+use crate::cluster::ProcessCluster;
 use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, InboundPacket, MqttVersion, PublishPacket};
 use crate::run::percentile;
@@ -46,7 +46,7 @@ impl AccessLoadArgs {
     ///
     /// # Errors
     /// Fails if a client is refused or loses its connection.
-    pub async fn measure(&self, cluster: &ChaosCluster) -> anyhow::Result<RoundMetrics> {
+    pub async fn measure(&self, cluster: &ProcessCluster) -> anyhow::Result<RoundMetrics> {
         let mut metrics = Vec::new();
         for logged_in in [false, true] {
             let (cpu, latencies) = self.measure_connects(cluster, logged_in).await?;
@@ -57,7 +57,11 @@ impl AccessLoadArgs {
     }
 
     /// Returns the CPU time per connect in microseconds, and the latency of each connect.
-    async fn measure_connects(&self, cluster: &ChaosCluster, logged_in: bool) -> anyhow::Result<(f64, Vec<Duration>)> {
+    async fn measure_connects(
+        &self,
+        cluster: &ProcessCluster,
+        logged_in: bool,
+    ) -> anyhow::Result<(f64, Vec<Duration>)> {
         let connects_per_client = self.connects / CONCURRENT_CLIENTS;
         let before = cluster.cpu_time()?;
         let latencies = run_clients(cluster, logged_in, move |number, ports| {
@@ -69,7 +73,7 @@ impl AccessLoadArgs {
     }
 
     /// Returns the CPU time per message in microseconds.
-    async fn measure_publishes(&self, cluster: &ChaosCluster, logged_in: bool) -> anyhow::Result<f64> {
+    async fn measure_publishes(&self, cluster: &ProcessCluster, logged_in: bool) -> anyhow::Result<f64> {
         let batches = self.publishes / CONCURRENT_CLIENTS / PUBLISH_BATCH_SIZE;
         let links = run_clients(cluster, logged_in, connect_and_subscribe).await?;
         let before = cluster.cpu_time()?;
@@ -90,7 +94,7 @@ fn cpu_us_per_operation(cpu: Duration, operations: u32) -> f64 {
 
 /// Runs all anonymous or all authenticated clients concurrently, and collects their results.
 async fn run_clients<T: Send + 'static, F: Future<Output = Result<T, ConnectionError>> + Send + 'static>(
-    cluster: &ChaosCluster,
+    cluster: &ProcessCluster,
     logged_in: bool,
     run_client: impl Fn(u32, Vec<u16>) -> F,
 ) -> anyhow::Result<Vec<T>> {

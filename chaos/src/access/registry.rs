@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use anyhow::bail;
-use reqwest::Client;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::cluster::ChaosCluster;
+use crate::cluster::ProcessCluster;
 use crate::load::recorded::clean_connect;
 use crate::mqtt::wire::{ConnectPacket, Login, MqttVersion};
 
@@ -61,28 +59,22 @@ fn policy(number: u32) -> Value {
 ///
 /// # Errors
 /// Fails if a request fails or is rejected.
-pub async fn populate(cluster: &ChaosCluster, users: u32, policies: u32) -> anyhow::Result<()> {
+pub async fn populate(cluster: &ProcessCluster, users: u32, policies: u32) -> anyhow::Result<()> {
     let next = Arc::new(AtomicU32::new(0));
-    let ports = cluster.http_ports();
-    let http = Client::new();
+    let nodes = cluster.size();
     let mut tasks = JoinSet::new();
     for _ in 0..MAX_CONCURRENT_REQUESTS {
         let next = Arc::clone(&next);
-        let ports = Arc::clone(&ports);
-        let http = http.clone();
+        let api = cluster.api.clone();
         tasks.spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 let (path, body) = match number.checked_sub(users) {
                     None => (format!("users/{}", username(number)), json!({ "password_hash": PASSWORD_HASH })),
                     Some(number) if number < policies => (format!("policies/{number}"), policy(number)),
-                    Some(_) => return Ok(()),
+                    Some(_) => return anyhow::Ok(()),
                 };
-                let port = ports[number as usize % ports.len()];
-                let response = http.put(format!("http://127.0.0.1:{port}/api/v1/{path}")).json(&body).send().await?;
-                if !response.status().is_success() {
-                    bail!("PUT {path} failed: {}", response.text().await.unwrap_or_default());
-                }
+                api.put(number as usize % nodes, &path, &body).await?;
                 if number.is_multiple_of(PROGRESS_EVERY_ENTRIES) {
                     eprintln!("access: created {number} of {} entries", users + policies);
                 }

@@ -241,6 +241,7 @@ fn affects_node(span: &FaultSpan, node: usize) -> bool {
         | FaultKind::RolledBack
         | FaultKind::Distance
         | FaultKind::ZoneLoss
+        | FaultKind::MajorityLoss
         | FaultKind::Replace => span.nodes.contains(&node),
     }
 }

@@ -12,6 +12,11 @@ pub fn check(history: &RunHistory) -> Verdict {
     check_logs_identical(&history.logs, &mut verdict);
     check_connections(history, &mut verdict);
     check_subscriptions(history, &mut verdict);
+    if let Some(written) = &history.sink_seqs {
+        for event in &history.events {
+            verdict.expect(written.contains(&event.seq), || format!("the file sink has not written {event:?}"));
+        }
+    }
     verdict
 }
 

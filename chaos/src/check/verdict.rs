@@ -22,6 +22,11 @@ impl Verdict {
         Self { promise, checked: 0, violations: 0, examples: Vec::new(), notes: Vec::new() }
     }
 
+    /// Returns the promise's number, such as `P10`.
+    pub fn number(&self) -> &'static str {
+        self.promise.split(' ').next().unwrap_or_default()
+    }
+
     /// Counts one check, and records a violation unless it `holds`.
     pub fn expect(&mut self, holds: bool, describe: impl FnOnce() -> String) {
         self.checked += 1;

@@ -69,7 +69,7 @@ pub async fn flood(ports: Arc<[u16]>, rate: u32, duration: Duration) -> anyhow::
 async fn log_in(port: u16, attacker: u32) -> Result<(), ConnectionError> {
     let login = Some(Login { username: KNOWN_USERNAME.into(), password: "wrong".into() });
     let connect = ConnectPacket { login, ..clean_connect(format!("bad-{attacker}"), MqttVersion::V5) };
-    MqttConnection::open(dial(port).await?, &connect).await.map(drop)
+    MqttConnection::open(Box::new(dial(port).await?), &connect).await.map(drop)
 }
 
 async fn dial(port: u16) -> std::io::Result<TcpStream> {

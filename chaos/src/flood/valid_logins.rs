@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::cluster::ChaosCluster;
+use crate::cluster::ProcessCluster;
 use crate::load::recorded::clean_connect;
 use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, Login, MqttVersion};
@@ -45,13 +45,13 @@ impl ValidUsers {
     ///
     /// # Errors
     /// Fails if a user cannot be created or cannot log in.
-    pub async fn create(cluster: &ChaosCluster, duration: Duration, light: bool) -> anyhow::Result<Self> {
+    pub async fn create(cluster: &ProcessCluster, duration: Duration, light: bool) -> anyhow::Result<Self> {
         let new_users_per_phase = (duration.as_millis() / FIRST_LOGIN_INTERVAL.as_millis()) as u32;
         let names = (0..2 * new_users_per_phase).map(new_username).chain([KNOWN_USERNAME.to_owned()]);
         let user =
             if light { json!({ "password_hash": CHEAP_PASSWORD_HASH }) } else { json!({ "password": PASSWORD }) };
         for name in names {
-            cluster.put(0, &format!("users/{name}"), &user).await?;
+            cluster.api.put(0, &format!("users/{name}"), &user).await?;
         }
         for port in cluster.mqtt_ports().iter() {
             log_in(*port, KNOWN_USERNAME.into()).await.context("the first login failed")?;
@@ -65,7 +65,7 @@ impl ValidUsers {
     /// Fails if a client task panics.
     pub async fn measure_logins(
         &self,
-        cluster: &ChaosCluster,
+        cluster: &ProcessCluster,
         phase: u32,
         duration: Duration,
     ) -> anyhow::Result<LoginResults> {

@@ -1,4 +1,4 @@
-//! Tests the SUBACK and UNSUBACK barriers with `rumqttc`, for P3.
+//! Tests the SUBACK and UNSUBACK barriers, for P3.
 //!
 //! A message that is published on another node right after the SUBACK must arrive. One that is published after the
 //! UNSUBACK must not.
@@ -8,9 +8,11 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::client::{RumqttClient, RumqttError};
-use crate::history::{DeliveryExpectation, DeliveryRound, OperationKind};
+use crate::history::{DeliveryExpectation, DeliveryRound};
+use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::load::{DELIVERY_TIMEOUT, LoadContext};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::MqttVersion;
 
 /// How long to wait for a message that must not arrive.
 const NO_DELIVERY_WAIT: Duration = Duration::from_millis(150);
@@ -26,6 +28,7 @@ pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
         if round.run(rng.random_bool(0.25)).await.is_err() {
             context.sleep_random(&mut rng, 50..200).await;
         }
+        context.pause_between_rounds(&mut rng).await;
     }
 }
 
@@ -38,22 +41,10 @@ struct BarrierRound<'a> {
 }
 
 impl BarrierRound<'_> {
-    async fn run(&self, check_unsubscribe: bool) -> Result<(), RumqttError> {
-        let ports = &self.context.mqtt_ports;
-        let worker = self.worker;
-        let mut publisher = self
-            .timed(
-                OperationKind::Connect,
-                RumqttClient::connect(&format!("publisher-{worker}"), ports[self.publisher_node]),
-            )
-            .await?;
-        let mut subscriber = self
-            .timed(
-                OperationKind::Connect,
-                RumqttClient::connect(&format!("subscriber-{worker}"), ports[self.subscriber_node]),
-            )
-            .await?;
-        self.timed(OperationKind::Subscribe, subscriber.subscribe(&self.topic)).await?;
+    async fn run(&self, check_unsubscribe: bool) -> Result<(), ConnectionError> {
+        let mut publisher = self.connect("publisher", self.publisher_node).await?;
+        let mut subscriber = self.connect("subscriber", self.subscriber_node).await?;
+        subscriber.subscribe(&self.topic, 1).await?;
         self.publish_and_record(DeliveryExpectation::Live, &mut publisher, &mut subscriber, DELIVERY_TIMEOUT).await?;
         if check_unsubscribe {
             subscriber.unsubscribe(&self.topic).await?;
@@ -70,28 +61,22 @@ impl BarrierRound<'_> {
         Ok(())
     }
 
-    async fn timed<T>(
-        &self,
-        kind: OperationKind,
-        operation: impl Future<Output = Result<T, RumqttError>>,
-    ) -> Result<T, RumqttError> {
-        let started_at = self.context.recorder.now();
-        let result = operation.await;
-        self.context.recorder.record_operation(kind, started_at, result.is_ok());
-        result
+    async fn connect(&self, role: &str, node: usize) -> Result<RecordedConnection, ConnectionError> {
+        let connect = clean_connect(format!("{role}-{}", self.worker), MqttVersion::V5);
+        RecordedConnection::open(self.context, node, &connect).await
     }
 
     async fn publish_and_record(
         &self,
         expectation: DeliveryExpectation,
-        publisher: &mut RumqttClient,
-        subscriber: &mut RumqttClient,
+        publisher: &mut RecordedConnection,
+        subscriber: &mut RecordedConnection,
         timeout: Duration,
-    ) -> Result<(), RumqttError> {
+    ) -> Result<(), ConnectionError> {
         let published_at = self.context.recorder.now();
         let payload = format!("{} {expectation:?}", self.topic);
-        self.timed(OperationKind::Publish, publisher.publish(&self.topic, &payload)).await?;
-        let received = subscriber.wait_for_message(&payload, timeout).await;
+        publisher.publish(&self.topic, &payload, false).await?;
+        let received = subscriber.wait_for_message(timeout, |message| message.payload == payload.as_bytes()).await;
         let round = DeliveryRound {
             expectation,
             topic: self.topic.clone(),
@@ -99,13 +84,10 @@ impl BarrierRound<'_> {
             publisher_node: self.publisher_node,
             published_at,
             ended_at: self.context.recorder.now(),
-            arrived: received.is_ok(),
-            interrupted: !matches!(received, Ok(()) | Err(RumqttError::Timeout)),
+            arrived: received == Ok(Some(())),
+            interrupted: received.is_err(),
         };
         self.context.recorder.update(|history| history.rounds.push(round));
-        match received {
-            Ok(()) | Err(RumqttError::Timeout) => Ok(()),
-            Err(error) => Err(error),
-        }
+        received.map(drop)
     }
 }

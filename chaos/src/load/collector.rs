@@ -27,7 +27,8 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(700);
 /// Publishes the retained messages once, then collects them repeatedly until the workload stops.
 pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let topic_and_payload = |index| (format!("collection/{worker}/{index}"), format!("{index}"));
-    let messages: Vec<(String, String)> = (0..RETAINED_MESSAGE_COUNT).map(topic_and_payload).collect();
+    let messages: Vec<(String, String)> =
+        (0..context.bulk_size(RETAINED_MESSAGE_COUNT)).map(topic_and_payload).collect();
     while context.is_running() && publish_retained(&context, worker, &messages, &mut rng).await.is_err() {
         context.sleep_random(&mut rng, 50..200).await;
     }
@@ -96,7 +97,7 @@ async fn collect_retained(
     };
     let round = DeliveryRound {
         expectation: DeliveryExpectation::Retained,
-        topic: format!("{} of {RETAINED_MESSAGE_COUNT} messages of collection/{worker}", missing.lock().len()),
+        topic: format!("{} of {} messages of collection/{worker}", missing.lock().len(), messages.len()),
         subscriber_node: node,
         publisher_node: node,
         published_at,

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use http_body_util::BodyExt as _;
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -19,12 +20,11 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 pub async fn follow(context: LoadContext, first_node: usize, stopping: watch::Receiver<bool>) -> EventWatch {
     let mut watch = EventWatch { name: format!("the stream that began at node-{first_node}"), ..EventWatch::default() };
     let mut stop = stopping.clone();
-    let Ok(http) = reqwest::Client::builder().connect_timeout(Duration::from_secs(2)).build() else { return watch };
     let mut node = first_node;
     while !*stopping.borrow() {
         tokio::select! {
             // Whatever the error was, the next request resumes after the last event.
-            _ = read_stream(&http, context.http_ports[node], &mut watch) => {}
+            _ = read_stream(&context, node, &mut watch) => {}
             _ = stop.wait_for(|stopping| *stopping) => break,
         }
         node = (node + 1) % context.active_node_count();
@@ -33,14 +33,12 @@ pub async fn follow(context: LoadContext, first_node: usize, stopping: watch::Re
     watch
 }
 
-async fn read_stream(http: &reqwest::Client, port: u16, watch: &mut EventWatch) -> Option<()> {
+async fn read_stream(context: &LoadContext, node: usize, watch: &mut EventWatch) -> Option<()> {
     let after = watch.seen.last().map_or(watch.after, |(seq, _)| *seq);
-    let url = format!("http://127.0.0.1:{port}/api/v1/events?after={after}");
-    let request = http.get(url).header("accept", "text/event-stream").send();
-    let mut response = tokio::time::timeout(READ_TIMEOUT, request).await.ok()?.ok()?.error_for_status().ok()?;
+    let mut stream = context.api.open_event_stream(node, &format!("events?after={after}")).await.ok()?;
     let mut text = Vec::new();
     loop {
-        text.extend(tokio::time::timeout(READ_TIMEOUT, response.chunk()).await.ok()?.ok()??);
+        text.extend(tokio::time::timeout(READ_TIMEOUT, stream.frame()).await.ok()??.ok()?.into_data().ok()?);
         let Some(end) = text.iter().rposition(|byte| *byte == b'\n') else { continue };
         let lines: Vec<u8> = text.drain(..=end).collect();
         let lines = String::from_utf8(lines).ok()?;

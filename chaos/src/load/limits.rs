@@ -2,17 +2,13 @@
 //!
 //! The values are never reached. A rejected change must not take effect, unless the response says that it is undecided.
 
-use std::time::Duration;
-
 use rand::rngs::SmallRng;
-use reqwest::Client;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::api::Method;
 use crate::history::RejectedLimitChange;
 use crate::load::LoadContext;
 
-/// The timeout of an admin API request: longer than a node tries to commit a change.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A connection limit far above any real number of connections. Each node's writer counts up from a different multiple
 /// of it.
 const UNREACHABLE_LIMIT: u64 = 1_000_000;
@@ -23,17 +19,16 @@ const UNDECIDED_MARKER: &str = "undecided";
 
 /// Sets new limits through `node` and records the rejections, until the workload stops.
 pub async fn run_writer(context: LoadContext, node: usize, mut rng: SmallRng) {
-    let Ok(http) = Client::builder().timeout(REQUEST_TIMEOUT).build() else { return };
     let connections = context.recorder.read(|history| history.connection_limit);
     let mut limit = UNREACHABLE_LIMIT * (node as u64 + 1);
     while context.is_running() {
         limit += 1;
         let body = json!({ "max_connections": connections, "max_connections_per_node": limit });
-        let response = http.put(limits_url(&context, node)).json(&body).send().await;
+        let response = context.api.send(node, Method::PUT, "limits", Some(&body)).await;
         // Without a response, the outcome is unknown.
-        if let Ok(response) = response
-            && !response.status().is_success()
-            && response.text().await.is_ok_and(|text| !text.contains(UNDECIDED_MARKER))
+        if let Ok((status, text)) = response
+            && !status.is_success()
+            && !text.contains(UNDECIDED_MARKER)
         {
             let rejection = RejectedLimitChange { node, responded_at: context.recorder.now(), limit };
             context.recorder.update(|history| history.rejected_limit_changes.push(rejection));
@@ -46,23 +41,15 @@ pub async fn run_writer(context: LoadContext, node: usize, mut rng: SmallRng) {
 
 /// Records which limits are in force on `node`, until the workload stops.
 pub async fn run_observer(context: LoadContext, node: usize, mut rng: SmallRng) {
-    let Ok(http) = Client::builder().timeout(REQUEST_TIMEOUT).build() else { return };
     while context.is_running() {
-        if let Some(limit) = fetch_node_limit(&http, &limits_url(&context, node)).await {
+        let limits = context.api.get(node, "limits").await.unwrap_or_default();
+        if let Some(limit) = limits["max_connections_per_node"].as_u64() {
             let now = context.recorder.now();
             context.recorder.update(|history| {
                 history.limits_seen.entry(limit).or_insert((now, node));
             });
         }
         context.sleep_random(&mut rng, 50..150).await;
+        context.pause_between_rounds(&mut rng).await;
     }
-}
-
-async fn fetch_node_limit(http: &Client, url: &str) -> Option<u64> {
-    let response = http.get(url).send().await.ok()?.error_for_status().ok()?;
-    response.json::<Value>().await.ok()?["max_connections_per_node"].as_u64()
-}
-
-fn limits_url(context: &LoadContext, node: usize) -> String {
-    format!("http://127.0.0.1:{}/api/v1/limits", context.http_ports[node])
 }

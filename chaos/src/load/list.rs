@@ -1,7 +1,5 @@
 //! Pages through the online sessions on random nodes, for P6.
 
-use std::time::Duration;
-
 use rand::rngs::SmallRng;
 use serde_json::Value;
 
@@ -13,24 +11,22 @@ const PAGE_SIZE: usize = 10;
 
 /// Records complete listings until the workload stops.
 pub async fn run(context: LoadContext, mut rng: SmallRng) {
-    let Ok(http) = reqwest::Client::builder().timeout(Duration::from_secs(10)).build() else { return };
     while context.is_running() {
-        let port = context.http_ports[context.random_node(&mut rng)];
+        let node = context.random_node(&mut rng);
         // A listing that a fault interrupted proves nothing.
-        if let Some(listing) = list_online_sessions(&http, port).await {
+        if let Some(listing) = list_online_sessions(&context, node).await {
             context.recorder.update(|history| history.listings.push(listing));
         }
         context.sleep_random(&mut rng, 500..1_500).await;
     }
 }
 
-async fn list_online_sessions(http: &reqwest::Client, port: u16) -> Option<SessionListing> {
+async fn list_online_sessions(context: &LoadContext, node: usize) -> Option<SessionListing> {
     let mut listing = SessionListing::new();
     let mut cursor_query = String::new();
     loop {
-        let url = format!("http://127.0.0.1:{port}/api/v1/sessions?online=true&limit={PAGE_SIZE}{cursor_query}");
-        let response = http.get(url).send().await.ok()?.error_for_status().ok()?;
-        let page: Value = response.json().await.ok()?;
+        let limit = PAGE_SIZE.div_ceil(context.load_divisor);
+        let page = context.api.get(node, &format!("sessions?online=true&limit={limit}{cursor_query}")).await.ok()?;
         let item = |item: &Value| Some((item["clientid"].as_str()?.to_owned(), item["epoch"].as_u64()?));
         let items = page["items"].as_array()?.iter().map(item).collect::<Option<Vec<_>>>()?;
         listing.push(SessionPage { seq: page["seq"].as_u64()?, items });

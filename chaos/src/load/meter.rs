@@ -42,7 +42,7 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
         } else {
             context.sleep_random(&mut rng, 20..100).await;
         }
-        node = (node + rng.random_range(1..context.permanent_nodes)) % context.permanent_nodes;
+        node = super::other_node(node, context.permanent_nodes, &mut rng);
     }
 }
 

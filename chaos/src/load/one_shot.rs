@@ -25,6 +25,7 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let mut number = 0u64;
     while context.is_running() {
+        context.pause_between_rounds(&mut rng).await;
         let subscriber_node = context.random_node(&mut rng);
         if run_rounds(&context, worker, &mut number, subscriber_node, &mut rng).await.is_err() {
             context.sleep_random(&mut rng, 50..200).await;

@@ -2,15 +2,14 @@
 //! clients, for P10.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::api::{Method, StatusCode};
 use crate::history::{Revocation, RevocationLift, RevokedAccess, RunTime};
 use crate::load::{LoadContext, member};
 use crate::mqtt::wire::Login;
@@ -19,12 +18,9 @@ use crate::mqtt::wire::Login;
 pub const CLIENTS_PER_OPERATOR: usize = 3;
 /// How long a revocation stays in force. The longer range makes a partitioned node fence itself meanwhile.
 const REVOCATION_DURATION_MS: [std::ops::Range<u64>; 2] = [200..4_000, 10_000..15_000];
-/// The timeout of an admin API request: longer than a node tries to commit a change.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs one operator and its clients until the workload stops.
 pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
-    let Ok(http) = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).build() else { return };
     let unknown_user = Login { username: format!("member-{number}.0"), password: "none".into() };
     let login = Arc::new(Mutex::new(unknown_user));
     let mut members = JoinSet::new();
@@ -44,15 +40,8 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
         let login = Arc::clone(&login);
         let revocations = Vec::new();
         let password_count = 0;
-        let mut operator = AccessOperator {
-            context: &context,
-            http: &http,
-            rng: own_rng,
-            login,
-            username,
-            revocations,
-            password_count,
-        };
+        let mut operator =
+            AccessOperator { context: &context, rng: own_rng, login, username, revocations, password_count };
         let result = operator.change_access_repeatedly().await;
         let revocations = operator.revocations;
         context.recorder.update(|history| history.revocations.extend(revocations));
@@ -70,7 +59,6 @@ struct UnknownOutcome;
 /// Changes the access of one user, and records each change.
 struct AccessOperator<'a> {
     context: &'a LoadContext,
-    http: &'a reqwest::Client,
     rng: SmallRng,
     /// The current credentials, shared with the user's clients.
     login: Arc<Mutex<Login>>,
@@ -188,13 +176,8 @@ impl AccessOperator<'_> {
     async fn send_request(&mut self, method: Method, path: &str, body: Option<Value>) -> (RunTime, Option<RunTime>) {
         let recorder = &self.context.recorder;
         let node = self.context.random_node(&mut self.rng);
-        let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.context.http_ports[node]);
-        let mut request = self.http.request(method, url);
-        if let Some(body) = body {
-            request = request.json(&body);
-        }
         let requested_at = recorder.now();
-        let status = request.send().await.map(|response| response.status());
+        let status = self.context.api.send(node, method, path, body.as_ref()).await.map(|(status, _)| status);
         let acknowledged_at = recorder.now();
         if status.as_ref().is_ok_and(|status| *status == StatusCode::NOT_FOUND) {
             recorder.record_finding(format!("P8: {path} was created, but is missing on node-{node}"));

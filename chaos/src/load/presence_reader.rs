@@ -16,7 +16,7 @@ const LIST_PROBABILITY: f64 = 0.05;
 
 /// Records answers until the workload stops.
 pub async fn run(context: LoadContext, _number: usize, mut rng: SmallRng) {
-    let Ok(api) = PresenceApi::new(context.http_ports.clone(), REQUEST_TIMEOUT) else { return };
+    let api = PresenceApi(context.api.with_timeout(REQUEST_TIMEOUT));
     while context.is_running() {
         context.sleep_random(&mut rng, 200..800).await;
         let Some(client_id) = random_client_id(&context, &mut rng) else { continue };

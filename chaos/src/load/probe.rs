@@ -30,10 +30,12 @@ pub async fn run(context: LoadContext, node: usize, mut rng: SmallRng) {
                 .update(|history| history.probes.push(ProbeRecord { node, started_at, ended_at, succeeded }));
         }
         context.sleep_random(&mut rng, 50..150).await;
+        context.pause_between_rounds(&mut rng).await;
     }
 }
 
-async fn probe_once(context: &LoadContext, node: usize) -> Result<bool, ConnectionError> {
+/// Returns whether a client of `node` receives its own message.
+pub async fn probe_once(context: &LoadContext, node: usize) -> Result<bool, ConnectionError> {
     let mut connection =
         RecordedConnection::open(context, node, &clean_connect(format!("probe-{node}"), MqttVersion::V5)).await?;
     let topic = format!("probe/{node}");

@@ -133,6 +133,17 @@ impl RecordedConnection {
         if response? { Ok(()) } else { Err(ConnectionError::Rejected("SUBSCRIBE")) }
     }
 
+    /// Unsubscribes from one filter and waits for a successful UNSUBACK.
+    pub async fn unsubscribe(&mut self, filter: &str) -> Result<(), ConnectionError> {
+        let id = self.next_packet_id();
+        wire::unsubscribe(self.link.output(), self.version, id, filter);
+        let response = self.await_response(|packet| match packet {
+            InboundPacket::UnsubAck { codes } => Some(codes.iter().all(|code| *code == 0)),
+            _ => None,
+        });
+        if response.await? { Ok(()) } else { Err(ConnectionError::Rejected("UNSUBSCRIBE")) }
+    }
+
     /// Publishes at QoS 1 and waits for a successful PUBACK.
     pub async fn publish(&mut self, topic: &str, payload: &str, retain: bool) -> Result<(), ConnectionError> {
         let message = PublishPacket { retain, ..self.new_message(topic, payload) };

@@ -16,6 +16,7 @@ pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     // The number, send time and node of the last acknowledged message.
     let mut last_acknowledged: Option<(u64, RunTime, usize)> = None;
     while context.is_running() {
+        context.pause_between_rounds(&mut rng).await;
         number += 1;
         let (subscriber_node, publisher_node) = context.random_node_pair(&mut rng);
         let sent_at = context.recorder.now();

@@ -27,6 +27,7 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
         written: 0,
     });
     loop {
+        context.pause_between_rounds(&mut rng).await;
         // Run one more round after all faults are healed.
         let is_stopping = !context.is_running();
         let nodes = context.random_node_pair(&mut rng);

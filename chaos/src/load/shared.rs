@@ -52,7 +52,7 @@ async fn run_round(
             .await?;
     let topic = format!("jobs/{worker}");
     let jobs: Vec<(String, String)> =
-        (0..JOBS_PER_ROUND).map(|job| (topic.clone(), format!("{number}.{job}"))).collect();
+        (0..context.bulk_size(JOBS_PER_ROUND)).map(|job| (topic.clone(), format!("{number}.{job}"))).collect();
     let published_at = context.recorder.now();
     let publishing = async {
         for jobs in jobs.chunks(PUBLISH_BATCH_SIZE) {
@@ -70,7 +70,7 @@ async fn run_round(
     let missing = missing.into_inner().len();
     let round = DeliveryRound {
         expectation: DeliveryExpectation::SharedSubscription,
-        topic: format!("{missing} of {JOBS_PER_ROUND} jobs in round {number} of {topic}"),
+        topic: format!("{missing} of {} jobs in round {number} of {topic}", jobs.len()),
         subscriber_node,
         publisher_node,
         published_at,
@@ -97,7 +97,7 @@ async fn connect_stuck_member(
         receive_maximum: STUCK_RECEIVE_MAXIMUM,
         ..clean_connect(format!("stuck-{worker}"), MqttVersion::V5)
     };
-    let (mut link, _) = MqttConnection::open(MqttConnection::dial(context.mqtt_ports[node]).await?.0, &client).await?;
+    let mut link = MqttConnection::connect(context.mqtt_ports[node], &client).await?;
     wire::subscribe(link.output(), MqttVersion::V5, 1, filter, 1);
     link.flush().await?;
     match link.receive().await? {

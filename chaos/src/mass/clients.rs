@@ -84,7 +84,7 @@ pub async fn run(arguments: &MassClientsArgs) -> anyhow::Result<()> {
 async fn open(source: Ipv4Addr, port: u16, connect: &ConnectPacket) -> Result<MqttConnection, ConnectionError> {
     let stream = sockets::bind_to(source)?.connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
     stream.set_nodelay(true)?;
-    Ok(MqttConnection::open(stream, connect).await?.0)
+    Ok(MqttConnection::open(Box::new(stream), connect).await?.0)
 }
 
 /// The parent's handles of the client processes.

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::mqtt::wire::{self, ConnAckPacket, ConnectPacket, InboundPacket, MalformedPacket, MqttVersion};
+use crate::sockets::{self, ByteStream};
 
 /// The timeout for connecting and writing. It covers a leader failure and an election, or a broker that stops reading.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,7 +75,7 @@ async fn with_io_timeout<T>(
 
 /// An established MQTT connection.
 pub struct MqttConnection {
-    stream: TcpStream,
+    stream: Box<dyn ByteStream>,
     version: MqttVersion,
     input: Vec<u8>,
     output: Vec<u8>,
@@ -86,12 +86,10 @@ pub struct MqttConnection {
 impl MqttConnection {
     /// Opens a TCP connection to a loopback port. Also returns the local address, which identifies the connection in
     /// the broker's events.
-    pub async fn dial(port: u16) -> Result<(TcpStream, String), ConnectionError> {
+    pub async fn dial(port: u16) -> Result<(Box<dyn ByteStream>, String), ConnectionError> {
         let dialed = async {
-            let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-            stream.set_nodelay(true)?;
-            let local = stream.local_addr()?.to_string();
-            Ok((stream, local))
+            let (stream, local) = sockets::connect(port).await?;
+            Ok((stream, local.to_string()))
         };
         with_io_timeout("a TCP connection", dialed).await
     }
@@ -100,7 +98,10 @@ impl MqttConnection {
     ///
     /// # Errors
     /// Returns [`ConnectionError::Refused`] if the CONNACK has a failure code.
-    pub async fn open(stream: TcpStream, connect: &ConnectPacket) -> Result<(Self, ConnAckPacket), ConnectionError> {
+    pub async fn open(
+        stream: Box<dyn ByteStream>,
+        connect: &ConnectPacket,
+    ) -> Result<(Self, ConnAckPacket), ConnectionError> {
         let opened = async {
             let input = Vec::new();
             let output = Vec::new();
@@ -115,6 +116,12 @@ impl MqttConnection {
             }
         };
         with_io_timeout("a CONNACK", opened).await
+    }
+
+    /// Opens a TCP connection to a loopback port, and connects with `connect`.
+    pub async fn connect(port: u16, connect: &ConnectPacket) -> Result<Self, ConnectionError> {
+        let (stream, _) = Self::dial(port).await?;
+        Ok(Self::open(stream, connect).await?.0)
     }
 
     pub fn version(&self) -> MqttVersion {

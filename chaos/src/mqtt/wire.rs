@@ -86,6 +86,9 @@ pub enum InboundPacket {
     SubAck {
         codes: Vec<u8>,
     },
+    UnsubAck {
+        codes: Vec<u8>,
+    },
     PingResp,
     /// A DISCONNECT, with the server that the client should use instead, if any.
     Disconnect {
@@ -172,6 +175,13 @@ pub fn subscribe_all(output: &mut Vec<u8>, version: MqttVersion, packet_id: u16,
         body.push(qos);
     }
     write_packet(output, 0x82, &body);
+}
+
+pub fn unsubscribe(output: &mut Vec<u8>, version: MqttVersion, packet_id: u16, filter: &str) {
+    let mut body = packet_id.to_be_bytes().to_vec();
+    write_empty_properties(&mut body, version);
+    write_string(&mut body, filter);
+    write_packet(output, 0xA2, &body);
 }
 
 /// Encodes a PUBACK, PUBREC, PUBREL or PUBCOMP without a reason code.
@@ -296,17 +306,21 @@ fn parse_packet(
         0x50 => parse_ack(version, body).map(InboundPacket::PubRec),
         0x62 => parse_ack(version, body).map(InboundPacket::PubRel),
         0x70 => parse_ack(version, body).map(InboundPacket::PubComp),
-        0x90 => {
-            body.u16()?;
-            if version == MqttVersion::V5 {
-                body.properties()?;
-            }
-            Ok(InboundPacket::SubAck { codes: body.0.to_vec() })
-        }
+        0x90 => Ok(InboundPacket::SubAck { codes: parse_reason_codes(version, body)? }),
+        0xB0 => Ok(InboundPacket::UnsubAck { codes: parse_reason_codes(version, body)? }),
         0xD0 => Ok(InboundPacket::PingResp),
         0xE0 if version == MqttVersion::V5 => parse_disconnect(body),
         _ => Err(MalformedCause::InvalidFixedHeader),
     }
+}
+
+/// Parses a SUBACK or an UNSUBACK.
+fn parse_reason_codes(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<Vec<u8>, MalformedCause> {
+    body.u16()?;
+    if version == MqttVersion::V5 {
+        body.properties()?;
+    }
+    Ok(body.0.to_vec())
 }
 
 fn parse_connack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<ConnAckPacket, MalformedCause> {

@@ -1,12 +1,10 @@
 //! A client for the presence routes of the HTTP API. It follows pages and parses the answers.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use anyhow::{Context as _, bail, ensure};
-use reqwest::{StatusCode, Url};
+use anyhow::{Context as _, ensure};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
+use crate::api::AdminApi;
 use crate::history::presence::{
     AnswerContent, GroupUptime, ListFilter, PresenceAnswer, PresenceInterval, PresenceRecord, TimeRange, sorted_strings,
 };
@@ -33,23 +31,14 @@ pub enum PresenceQuery {
     },
 }
 
-/// Queries any node. Clones share their keep-alive connections.
+/// Queries any node.
 #[derive(Clone)]
-pub struct PresenceApi {
-    http: reqwest::Client,
-    http_ports: Arc<[u16]>,
-}
+pub struct PresenceApi(pub AdminApi);
 
 impl PresenceApi {
-    pub fn new(http_ports: Arc<[u16]>, request_timeout: Duration) -> anyhow::Result<Self> {
-        let http = reqwest::Client::builder().timeout(request_timeout).build()?;
-        Ok(Self { http, http_ports })
-    }
-
     /// Returns the `seq` up to which a node's presence history is complete.
     pub async fn fetch_seq(&self, node: usize) -> anyhow::Result<u64> {
-        let url = self.url(node, &["presence"], &[("limit", Some(1))])?;
-        number(&self.get(url).await?, "seq")
+        number(&self.0.get(node, "presence?limit=1").await?, "seq")
     }
 
     /// Sends a query to a node.
@@ -73,16 +62,16 @@ impl PresenceApi {
         client_id: &str,
         at_ms: Option<u64>,
     ) -> anyhow::Result<(u64, AnswerContent)> {
-        let body = self.get(self.url(node, &["presence", client_id], &[("at", at_ms)])?).await?;
+        let body = self.0.get(node, &format!("presence/{}?{}", escape(client_id), parameter("at", at_ms))).await?;
         let content = AnswerContent::Record { client_id: client_id.to_owned(), at_ms, record: parse_record(&body)? };
         Ok((number(&body, "seq")?, content))
     }
 
     async fn fetch_list(&self, node: usize, filter: ListFilter) -> anyhow::Result<(u64, AnswerContent)> {
-        let mut url = self.url(node, &["presence"], &[("at", filter.at_ms), ("limit", Some(PAGE_SIZE))])?;
-        url.query_pairs_mut().extend_pairs(filter.online.map(|online| ("online", online.to_string())));
-        url.query_pairs_mut().extend_pairs(filter.group.map(|group| ("group", group)));
-        let pages = self.get_pages(&url, &["seq", "count"]).await?;
+        let filters =
+            [parameter("at", filter.at_ms), parameter("online", filter.online), parameter("group", filter.group)];
+        let path = format!("presence?limit={PAGE_SIZE}{}", filters.concat());
+        let pages = self.get_pages(node, &path, &["seq", "count"]).await?;
         let mut items = Vec::new();
         for page in &pages {
             for item in array(page, "items")? {
@@ -99,8 +88,8 @@ impl PresenceApi {
         client_id: &str,
         range: Option<TimeRange>,
     ) -> anyhow::Result<(u64, AnswerContent)> {
-        let url = self.url(node, &["presence", client_id, "history"], &range_parameters(range))?;
-        let pages = self.get_pages(&url, &["seq"]).await?;
+        let path = format!("presence/{}/history?{}", escape(client_id), range_parameters(range));
+        let pages = self.get_pages(node, &path, &["seq"]).await?;
         let mut intervals = Vec::new();
         // The first page has the newest intervals.
         for page in pages.iter().rev() {
@@ -126,9 +115,8 @@ impl PresenceApi {
         group: &'static str,
         range: TimeRange,
     ) -> anyhow::Result<(u64, AnswerContent)> {
-        let mut url = self.url(node, &["presence-groups", group, "uptime"], &range_parameters(Some(range)))?;
-        url.query_pairs_mut().append_pair("points", &CURVE_POINTS.to_string());
-        let body = self.get(url).await?;
+        let path = format!("presence-groups/{group}/uptime?points={CURVE_POINTS}{}", range_parameters(Some(range)));
+        let body = self.0.get(node, &path).await?;
         let mut curve = Vec::new();
         for point in array(&body, "curve")? {
             let online = point["online"].as_f64().with_context(|| format!("invalid point {point}"))?;
@@ -144,22 +132,11 @@ impl PresenceApi {
         Ok((number(&body, "seq")?, AnswerContent::GroupUptime { group, requested: range, uptime }))
     }
 
-    fn url(&self, node: usize, segments: &[&str], parameters: &[(&str, Option<u64>)]) -> anyhow::Result<Url> {
-        let mut url = Url::parse(&format!("http://127.0.0.1:{}/api/v1", self.http_ports[node]))?;
-        url.path_segments_mut().ok().context("the URL has no path")?.extend(segments);
-        for (name, value) in parameters {
-            url.query_pairs_mut().extend_pairs(value.map(|value| (name, value.to_string())));
-        }
-        Ok(url)
-    }
-
     /// Returns all pages, at least one. They must agree on `constant_fields`.
-    async fn get_pages(&self, url: &Url, constant_fields: &[&str]) -> anyhow::Result<Vec<Value>> {
-        let mut pages = vec![self.get(url.clone()).await?];
+    async fn get_pages(&self, node: usize, path: &str, constant_fields: &[&str]) -> anyhow::Result<Vec<Value>> {
+        let mut pages = vec![self.0.get(node, path).await?];
         while let Some(cursor) = pages.last().and_then(|page| page["next"].as_str()) {
-            let mut next_url = url.clone();
-            next_url.query_pairs_mut().append_pair("cursor", cursor);
-            let page = self.get(next_url).await?;
+            let page = self.0.get(node, &format!("{path}&cursor={}", escape(cursor))).await?;
             ensure!(page["next"] != cursor, "the cursor {cursor} does not advance");
             for field in constant_fields {
                 ensure!(page[field] == pages[0][field], "{field} changed from {} to {}", pages[0][field], page[field]);
@@ -168,19 +145,19 @@ impl PresenceApi {
         }
         Ok(pages)
     }
-
-    async fn get(&self, url: Url) -> anyhow::Result<Value> {
-        let response = self.http.get(url).send().await?;
-        let status = response.status();
-        if status != StatusCode::OK {
-            bail!("status {status}: {}", response.text().await.unwrap_or_default());
-        }
-        Ok(response.json().await?)
-    }
 }
 
-fn range_parameters(range: Option<TimeRange>) -> [(&'static str, Option<u64>); 2] {
-    [("since", range.map(|range| range.since_ms)), ("until", range.map(|range| range.until_ms))]
+fn escape(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+/// Formats an optional query parameter, with the `&` before it.
+fn parameter(name: &str, value: Option<impl std::fmt::Display>) -> String {
+    value.map(|value| format!("&{name}={value}")).unwrap_or_default()
+}
+
+fn range_parameters(range: Option<TimeRange>) -> String {
+    range.map(|range| format!("&since={}&until={}", range.since_ms, range.until_ms)).unwrap_or_default()
 }
 
 fn parse_range(body: &Value) -> anyhow::Result<TimeRange> {

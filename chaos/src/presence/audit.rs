@@ -15,7 +15,6 @@ use crate::cluster::ChaosCluster;
 use crate::history::presence::{ListFilter, PresenceEvent, PresenceHistory, TimeRange};
 use crate::presence::api::{PresenceApi, PresenceQuery};
 
-const COPY_LOG_MESSAGE: &str = "copied the presence history";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a node may take to load its history and apply the last event.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -42,11 +41,12 @@ pub async fn query_all_nodes(
     cluster: &ChaosCluster,
     presence: &mut PresenceHistory,
     last_seq: u64,
+    load_divisor: usize,
     rng: &mut SmallRng,
-) -> anyhow::Result<()> {
+) {
     let started = Instant::now();
-    let api = PresenceApi::new(cluster.http_ports(), REQUEST_TIMEOUT)?;
-    let queries: Arc<[PresenceQuery]> = plan_queries(presence, rng).into();
+    let api = PresenceApi(cluster.api.with_timeout(REQUEST_TIMEOUT));
+    let queries: Arc<[PresenceQuery]> = plan_queries(presence, rng).into_iter().step_by(load_divisor).collect();
     let mut workers = JoinSet::new();
     for node in 0..cluster.size() {
         if let Err(error) = wait_for_seq(&api, node, last_seq).await {
@@ -78,8 +78,6 @@ pub async fn query_all_nodes(
         }
     }
     eprintln!("chaos: each node answered {} presence queries in {:.1?}", queries.len(), started.elapsed());
-    println!("chaos: nodes copied the presence history from a peer {} times", cluster.count_in_logs(COPY_LOG_MESSAGE));
-    Ok(())
 }
 
 async fn wait_for_seq(api: &PresenceApi, node: usize, last_seq: u64) -> anyhow::Result<()> {

@@ -15,9 +15,9 @@ use crate::cluster::ChaosCluster;
 use crate::durable::workload::DurableWorkload;
 use crate::history::{EventWatch, RunRecorder};
 use crate::load::listener::PersistentSubscriber;
-use crate::load::{LoadContext, event_stream, value_observer, wills};
+use crate::load::{LoadContext, event_sink, event_stream, value_observer, wills};
 use crate::run::clients::{self, ClientKind};
-use crate::run::profile::Scenario;
+use crate::run::scenario::Scenario;
 use crate::shared_groups::SharedGroupWorkload;
 
 /// Connection slots beyond those that the regular clients need: for the crowd, and for connections of dead nodes.
@@ -31,7 +31,7 @@ const LAST_EVENT_WAIT: Duration = Duration::from_secs(3);
 
 /// The running clients of one run, with the signals that stop them.
 pub struct ClientPool {
-    recorder: Arc<RunRecorder>,
+    pub context: LoadContext,
     durable: DurableWorkload,
     shared_groups: Option<SharedGroupWorkload>,
     workers: JoinSet<()>,
@@ -42,7 +42,6 @@ pub struct ClientPool {
     stop_listeners: watch::Sender<bool>,
     stop_event_streams: watch::Sender<bool>,
     storm_count: Arc<watch::Sender<u64>>,
-    active_nodes: Arc<AtomicUsize>,
     /// The numbers of queued messages and of operations at the last progress line.
     last_progress: Mutex<(u64, usize)>,
 }
@@ -52,11 +51,12 @@ impl ClientPool {
     pub fn connection_limit(scenario: &Scenario) -> u64 {
         let plan = &scenario.streams.plan;
         // Half of the subscribers are offline until the other clients have left.
-        let others = clients::required_connections(&scenario.clients, scenario.nodes);
+        let others = clients::required_connections(&scenario.clients, scenario.nodes, scenario.load_divisor);
         let subscribers_and_others = plan.subscribers.max(plan.subscribers / 2 + others);
         // Each node has a probe and a value observer. Two more listeners receive the wills and the events.
         let observers = 2 * scenario.nodes + 2;
-        (subscribers_and_others + usize::from(plan.publishers) + observers + CONNECTION_HEADROOM) as u64
+        let headroom = CONNECTION_HEADROOM.div_ceil(scenario.load_divisor);
+        (subscribers_and_others + usize::from(plan.publishers) + observers + headroom) as u64
     }
 
     /// Starts all clients of `scenario`.
@@ -74,11 +74,11 @@ impl ClientPool {
         let stop_listeners = watch::channel(false).0;
         let stop_event_streams = watch::channel(false).0;
         let storm_count = Arc::new(watch::channel(0).0);
-        let active_nodes = Arc::new(AtomicUsize::new(cluster.size()));
         let context = LoadContext {
             mqtt_ports: cluster.mqtt_ports(),
-            http_ports: cluster.http_ports(),
-            active_nodes: Arc::clone(&active_nodes),
+            api: cluster.api.clone(),
+            load_divisor: scenario.load_divisor,
+            active_nodes: Arc::new(AtomicUsize::new(cluster.size())),
             permanent_nodes: cluster.size(),
             recorder: Arc::clone(recorder),
             stop: stop_workers.subscribe(),
@@ -102,12 +102,14 @@ impl ClientPool {
         } else {
             None
         };
+        if scenario.clients.contains(&ClientKind::EventSink) {
+            event_sink::create(cluster).await?;
+        }
         let workers = clients::start(&scenario.clients, &context, &mut rng);
         durable.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
-        let recorder = Arc::clone(recorder);
         let last_progress = Mutex::default();
         Ok(Self {
-            recorder,
+            context,
             durable,
             shared_groups,
             workers,
@@ -118,7 +120,6 @@ impl ClientPool {
             stop_listeners,
             stop_event_streams,
             storm_count,
-            active_nodes,
             last_progress,
         })
     }
@@ -128,19 +129,14 @@ impl ClientPool {
         Arc::clone(&self.storm_count)
     }
 
-    /// Returns the shared number of nodes that the clients use. It includes the spare node only while that is joined.
-    pub fn active_nodes(&self) -> Arc<AtomicUsize> {
-        Arc::clone(&self.active_nodes)
-    }
-
     /// Prints a progress line to stderr once per `interval`. Never returns.
     pub async fn print_progress(&self, interval: Duration, duration: Duration, status: Arc<Mutex<String>>) {
         loop {
             tokio::time::sleep(interval).await;
-            let now = self.recorder.now();
+            let now = self.context.recorder.now();
             let queued = self.durable.stats().acknowledged.load(Ordering::Relaxed);
             let (operations, findings) =
-                self.recorder.read(|history| (history.operations.len(), history.findings.len()));
+                self.context.recorder.read(|history| (history.operations.len(), history.findings.len()));
             let (queued_before, before) = std::mem::replace(&mut *self.last_progress.lock(), (queued, operations));
             let rate = |new: f64| new / interval.as_secs_f64();
             eprintln!(
@@ -164,8 +160,8 @@ impl ClientPool {
         // The groups drain while the other clients finish.
         let shared_groups = self.shared_groups.map(|workload| tokio::spawn(workload.finish()));
         join_with_timeout(&mut self.workers, STOP_TIMEOUT).await?;
-        self.durable.finish(&self.recorder).await?;
-        wait_for_last_wills(&self.recorder).await;
+        self.durable.finish(&self.context.recorder).await?;
+        wait_for_last_wills(&self.context.recorder).await;
         if let Some(finishing) = shared_groups {
             finishing.await??;
         }

@@ -56,17 +56,36 @@ pub enum ClientKind {
     PresenceReaders,
     /// Streams of messages between persistent sessions.
     Streams,
+    /// A file sink for the lifecycle events.
+    EventSink,
 }
 
 impl ClientKind {
     /// Whether these clients only make sense with a broker that keeps a presence history.
     pub fn needs_presence(self) -> bool {
-        matches!(self, Self::Absentees | Self::LimitedGroup | Self::PresenceReaders)
+        matches!(self, Self::Absentees | Self::LimitedGroup | Self::PresenceReaders | Self::EventSink)
+    }
+
+    /// Returns the promise whose checker must compare something if these clients run.
+    pub fn required_promise(self) -> Option<&'static str> {
+        match self {
+            Self::Barriers | Self::Retained | Self::OneShots => Some("P3"),
+            Self::Streams => Some("P4"),
+            Self::Wills => Some("P7"),
+            Self::Operators => Some("P10"),
+            Self::Appliances | Self::Meters | Self::Rivals => Some("P11"),
+            Self::Sleepers => Some("P12"),
+            Self::Absentees | Self::LimitedGroup | Self::PresenceReaders => Some("P15"),
+            Self::Consumers => Some("P16"),
+            // Every run checks the promises of these, or one fault can excuse all their rounds.
+            Self::Devices | Self::Takeovers | Self::Crowd | Self::EventSink => None,
+            Self::Shared | Self::Collectors | Self::Fillers | Self::Limits => None,
+        }
     }
 
     /// Returns how many clients of this kind are started.
-    fn count(self, nodes: usize) -> usize {
-        match self {
+    fn count(self, nodes: usize, load_divisor: usize) -> usize {
+        let full_count: usize = match self {
             Self::Devices => 24,
             Self::Takeovers => 8,
             Self::Barriers | Self::Wills | Self::Appliances | Self::Sleepers => 6,
@@ -74,13 +93,15 @@ impl ClientKind {
             Self::Meters | Self::Rivals | Self::Operators => 4,
             Self::OneShots | Self::Shared => 2,
             Self::Collectors | Self::Fillers => 1,
-            Self::Limits => nodes,
+            Self::Limits => return nodes,
             Self::Crowd => 50,
             Self::Absentees => 9,
-            Self::LimitedGroup => 6,
+            // Fewer would not reach the limit of their group.
+            Self::LimitedGroup => return 6,
             Self::PresenceReaders => 1,
-            Self::Streams | Self::Consumers => 1,
-        }
+            Self::Streams | Self::Consumers | Self::EventSink => 1,
+        };
+        full_count.div_ceil(load_divisor)
     }
 
     /// Returns how many connection slots one client needs. Clients that connect rarely use the headroom, and the crowd
@@ -96,13 +117,14 @@ impl ClientKind {
             Self::Sleepers | Self::Limits | Self::Crowd | Self::Absentees | Self::PresenceReaders => 0,
             // `ClientPool::connection_limit` counts these from the stream plan.
             Self::Streams => 0,
+            Self::EventSink => 0,
         }
     }
 }
 
 /// Returns how many connections these clients need, not counting the streams.
-pub fn required_connections(kinds: &[ClientKind], nodes: usize) -> usize {
-    kinds.iter().map(|kind| kind.count(nodes) * kind.connections_per_client()).sum()
+pub fn required_connections(kinds: &[ClientKind], nodes: usize, load_divisor: usize) -> usize {
+    kinds.iter().map(|kind| kind.count(nodes, load_divisor) * kind.connections_per_client()).sum()
 }
 
 /// Spawns the clients of these kinds, a health probe for each node, and a client that lists the sessions.
@@ -116,7 +138,7 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
         };
     }
     for kind in kinds {
-        let count = kind.count(context.permanent_nodes);
+        let count = kind.count(context.permanent_nodes, context.load_divisor);
         match kind {
             ClientKind::Devices => start!(count, devices::run),
             ClientKind::Takeovers => start!(count, takeover::run),
@@ -136,8 +158,8 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Absentees => start!(count, absentee::run),
             ClientKind::LimitedGroup => start!(count, limited_group::run),
             ClientKind::PresenceReaders => start!(count, presence_reader::run),
-            // `DurableWorkload` and `SharedGroupWorkload` run these.
-            ClientKind::Streams | ClientKind::Consumers => {}
+            // `ClientPool` starts these.
+            ClientKind::Streams | ClientKind::Consumers | ClientKind::EventSink => {}
             ClientKind::Limits => {
                 start!(count, limits::run_writer);
                 start!(count, limits::run_observer);

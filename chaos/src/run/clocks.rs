@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
-
 use crate::cluster::ChaosCluster;
 use crate::history::FaultSpan;
 use crate::net::LinkCondition;
@@ -39,7 +37,7 @@ impl ChaosInjector {
 
     fn set_clock_offset(&self, cluster: &ChaosCluster, node: usize, seconds: i64) -> anyhow::Result<()> {
         self.set_status(format!("the clock of node-{node} is off by {seconds} s"));
-        cluster.clock(node).map(|clock| clock.set_offset(seconds)).context("the clocks do not support fault injection")
+        cluster.set_clock_offset(node, seconds)
     }
 
     /// Partitions the leader until `node` is elected. Each partition is recorded as a separate fault, because the
@@ -52,10 +50,9 @@ impl ChaosInjector {
                 return Ok(());
             }
             let started_at = self.recorder.now();
-            let net = cluster.net().context("the network does not support fault injection")?;
-            net.set_all_links_of(current_leader, LinkCondition::CUT);
+            cluster.set_all_links_of(current_leader, LinkCondition::CUT)?;
             tokio::time::sleep(ELECTION_WAIT).await;
-            net.heal();
+            cluster.heal_network()?;
             let healed_at = self.recorder.now();
             self.wait_for_recovery(cluster, healed_at).await?;
             let span = FaultSpan {

@@ -1,14 +1,13 @@
 //! Copies the event log during a run whose nodes delete old events, so that the checkers still get all of it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use reqwest::StatusCode;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::api::{AdminApi, Method, StatusCode};
 use crate::cluster::ChaosCluster;
 use crate::gather::EventLogs;
 
@@ -27,8 +26,8 @@ pub struct EventArchive {
 impl EventArchive {
     pub fn start(cluster: &ChaosCluster, max_stored_events: u64) -> Self {
         let (stop, stopping) = watch::channel(false);
-        let http_ports = Arc::from(&cluster.http_ports()[..cluster.size()]);
-        Self { task: tokio::spawn(copy_events(http_ports, stopping)), stop, max_stored_events }
+        let api = cluster.api.with_timeout(REQUEST_TIMEOUT);
+        Self { task: tokio::spawn(copy_events(api, cluster.size(), stopping)), stop, max_stored_events }
     }
 
     /// Stops copying, and returns the older events as the beginning of every node's log. The rest is still on the nodes.
@@ -48,18 +47,17 @@ pub fn surely_stored_after(last_seq: u64, max_stored_events: u64) -> u64 {
     last_seq.saturating_sub(max_stored_events / 2)
 }
 
-async fn copy_events(http_ports: Arc<[u16]>, stopping: watch::Receiver<bool>) -> anyhow::Result<EventLogs> {
-    let http = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).build()?;
-    let mut logs = EventLogs::new(http_ports.len());
+async fn copy_events(api: AdminApi, nodes: usize, stopping: watch::Receiver<bool>) -> anyhow::Result<EventLogs> {
+    let mut logs = EventLogs::new(nodes);
     let mut gone_count = 0;
-    for port in http_ports.iter().cycle() {
+    for node in (0..nodes).cycle() {
         let is_last_page = *stopping.borrow();
         let after = logs.last_seq();
-        let page = match fetch_page(&http, *port, after).await {
-            Ok(page) => page,
-            Err(error) => {
-                gone_count += usize::from(error.status() == Some(StatusCode::GONE));
-                if gone_count >= http_ports.len() {
+        let page = match api.send(node, Method::GET, &format!("events?after={after}&limit={PAGE_SIZE}"), None).await {
+            Ok((StatusCode::OK, page)) => serde_json::from_str(&page)?,
+            failure => {
+                gone_count += usize::from(matches!(failure, Ok((StatusCode::GONE, _))));
+                if gone_count >= nodes {
                     bail!("the events after {after} were deleted before they were read: raise --max-stored-events");
                 }
                 Value::Null
@@ -78,9 +76,4 @@ async fn copy_events(http_ports: Arc<[u16]>, stopping: watch::Receiver<bool>) ->
         }
     }
     Ok(logs)
-}
-
-async fn fetch_page(http: &reqwest::Client, port: u16, after: u64) -> reqwest::Result<Value> {
-    let url = format!("http://127.0.0.1:{port}/api/v1/events?after={after}&limit={PAGE_SIZE}");
-    http.get(url).send().await?.error_for_status()?.json().await
 }

@@ -1,17 +1,17 @@
 //! Executes a fault schedule. It injects one fault at a time, and waits for the cluster to recover before the next.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use crate::disk::{DiskOperation, InjectedErrno};
 use anyhow::{Context as _, anyhow, bail};
 use parking_lot::Mutex;
+use rollcall_harness::node::Signal;
 use tokio::sync::watch;
 
 use crate::cluster::{ChaosCluster, ZONE_COUNT};
 use crate::history::{DrainRecord, FaultSpan, RunRecorder, RunTime};
-use crate::net::{FaultyNetwork, LinkCondition};
+use crate::load::LoadContext;
+use crate::net::LinkCondition;
 use crate::run::disk_faults;
 use crate::run::schedule::{FaultKind, FaultSchedule, PlannedFault};
 
@@ -29,24 +29,18 @@ pub struct ChaosInjector {
     pub(super) recorder: Arc<RunRecorder>,
     storm_count: Arc<watch::Sender<u64>>,
     status: Arc<Mutex<String>>,
-    /// How many nodes the clients use.
-    pub(super) active_nodes: Arc<AtomicUsize>,
+    pub(super) clients: LoadContext,
     /// How many events each node keeps, if it deletes older ones.
     pub(super) max_stored_events: Option<u64>,
 }
 
 impl ChaosInjector {
-    pub fn new(
-        recorder: &Arc<RunRecorder>,
-        storm_count: Arc<watch::Sender<u64>>,
-        active_nodes: Arc<AtomicUsize>,
-        max_stored_events: Option<u64>,
-    ) -> Self {
+    pub fn new(clients: LoadContext, storm_count: Arc<watch::Sender<u64>>, max_stored_events: Option<u64>) -> Self {
         Self {
-            recorder: Arc::clone(recorder),
+            recorder: Arc::clone(&clients.recorder),
             storm_count,
             status: Arc::new(Mutex::new("no fault".into())),
-            active_nodes,
+            clients,
             max_stored_events,
         }
     }
@@ -130,8 +124,11 @@ impl ChaosInjector {
         nodes: &[usize],
     ) -> anyhow::Result<()> {
         match planned.fault {
-            FaultKind::Kill | FaultKind::KillAll | FaultKind::ZoneLoss => {
-                nodes.iter().try_for_each(|&node| cluster.kill(node))?;
+            FaultKind::Kill | FaultKind::KillAll | FaultKind::ZoneLoss | FaultKind::MajorityLoss => {
+                // The loss of the majority affects all nodes, but the minority keeps running.
+                let is_majority = planned.fault == FaultKind::MajorityLoss;
+                let nodes = if is_majority { &nodes[..=nodes.len() / 2] } else { nodes };
+                cluster.kill(nodes).await?;
                 tokio::time::sleep(planned.duration).await;
                 nodes.iter().try_for_each(|&node| cluster.spawn(node))
             }
@@ -143,9 +140,9 @@ impl ChaosInjector {
                 nodes.iter().try_for_each(|&node| cluster.spawn(node))
             }
             FaultKind::Pause | FaultKind::LongPause => {
-                nodes.iter().try_for_each(|&node| cluster.pause(node))?;
+                nodes.iter().try_for_each(|&node| cluster.signal(node, Signal::STOP))?;
                 tokio::time::sleep(planned.duration).await;
-                nodes.iter().try_for_each(|&node| cluster.resume(node))
+                nodes.iter().try_for_each(|&node| cluster.signal(node, Signal::CONT))
             }
             FaultKind::Partition
             | FaultKind::PartitionLeader
@@ -155,11 +152,8 @@ impl ChaosInjector {
             | FaultKind::Slow
             | FaultKind::Distance
             | FaultKind::Lossy => {
-                let size = cluster.size();
-                let net = cluster.net().context("the network does not support fault injection")?;
-                break_network(net, size, planned, nodes).await;
-                net.heal();
-                Ok(())
+                break_network(cluster, planned, nodes).await?;
+                cluster.heal_network()
             }
             FaultKind::SlowDisk | FaultKind::HangingDisk => disk_faults::delay_syncs(cluster, planned, nodes[0]).await,
             FaultKind::SyncError => disk_faults::fail_syncs(cluster, planned, nodes[0], &self.recorder).await,
@@ -178,13 +172,7 @@ impl ChaosInjector {
             }
             FaultKind::DiskFull => {
                 for &node in nodes {
-                    let disk = cluster.faulty_disk(node).context("the disks do not support fault injection")?.clone();
-                    disk.inject_error(DiskOperation::Write, InjectedErrno::Full);
-                    tokio::time::sleep(planned.duration).await;
-                    // A node may exit when its disk fails. Most keep running without their connections.
-                    cluster.kill(node)?;
-                    disk.heal();
-                    cluster.spawn(node)?;
+                    disk_faults::fail_writes(cluster, planned, node).await?;
                 }
                 Ok(())
             }
@@ -239,9 +227,12 @@ async fn select_targets(cluster: &ChaosCluster, planned: &PlannedFault) -> anyho
         FaultKind::Join => vec![cluster.spare_node_index()],
         FaultKind::CutPair => planned.node_order[..2].to_vec(),
         FaultKind::PartitionLeader => vec![leader_or_first_node(cluster).await?],
-        FaultKind::KillAll | FaultKind::Lossy | FaultKind::Distance | FaultKind::RollingRestart | FaultKind::Storm => {
-            planned.node_order.clone()
-        }
+        FaultKind::KillAll
+        | FaultKind::MajorityLoss
+        | FaultKind::Lossy
+        | FaultKind::Distance
+        | FaultKind::RollingRestart
+        | FaultKind::Storm => planned.node_order.clone(),
     })
 }
 
@@ -251,50 +242,36 @@ pub(super) async fn leader_or_first_node(cluster: &ChaosCluster) -> anyhow::Resu
 }
 
 /// Applies a network fault and waits for its duration. The caller heals the network.
-async fn break_network(net: &FaultyNetwork, size: usize, planned: &PlannedFault, nodes: &[usize]) {
+async fn break_network(cluster: &ChaosCluster, planned: &PlannedFault, nodes: &[usize]) -> anyhow::Result<()> {
     let target = nodes[0];
-    let others = (0..size).filter(|&other| other != target);
+    let set_links = |condition| nodes.iter().try_for_each(|node| cluster.set_all_links_of(*node, condition));
     match planned.fault {
         FaultKind::OneWay => {
-            for other in others {
+            for other in (0..cluster.size()).filter(|other| *other != target) {
                 let (from, to) = if planned.alternate { (target, other) } else { (other, target) };
-                net.set(from, to, LinkCondition::CUT);
+                cluster.set_link(from, to, LinkCondition::CUT)?;
             }
         }
-        FaultKind::CutPair => net.set_pair(target, nodes[1], LinkCondition::CUT),
-        FaultKind::Slow => net.set_all_links_of(target, SLOW_LINK),
-        FaultKind::Lossy => (0..size).for_each(|node| net.set_all_links_of(node, LOSSY_LINK)),
-        FaultKind::Distance => (0..size).for_each(|node| net.set_all_links_of(node, DISTANT_LINK)),
+        FaultKind::CutPair => {
+            cluster.set_link(target, nodes[1], LinkCondition::CUT)?;
+            cluster.set_link(nodes[1], target, LinkCondition::CUT)?;
+        }
+        FaultKind::Slow => set_links(SLOW_LINK)?,
+        FaultKind::Lossy => set_links(LOSSY_LINK)?,
+        FaultKind::Distance => set_links(DISTANT_LINK)?,
         FaultKind::Flap => {
             let until = tokio::time::Instant::now() + planned.duration;
             while tokio::time::Instant::now() < until {
-                net.set_all_links_of(target, LinkCondition::CUT);
+                set_links(LinkCondition::CUT)?;
                 tokio::time::sleep(FLAP_INTERVAL).await;
-                net.heal();
+                set_links(LinkCondition::GOOD)?;
                 tokio::time::sleep(FLAP_INTERVAL).await;
             }
-            return;
+            return Ok(());
         }
-        FaultKind::Partition
-        | FaultKind::PartitionLeader
-        | FaultKind::Kill
-        | FaultKind::KillAll
-        | FaultKind::Pause
-        | FaultKind::LongPause
-        | FaultKind::RollingRestart
-        | FaultKind::Storm
-        | FaultKind::DiskFull
-        | FaultKind::ClockJump
-        | FaultKind::Join
-        | FaultKind::Drain
-        | FaultKind::SlowDisk
-        | FaultKind::HangingDisk
-        | FaultKind::SyncError
-        | FaultKind::FlippedBit
-        | FaultKind::TruncatedLog
-        | FaultKind::RolledBack
-        | FaultKind::ZoneLoss
-        | FaultKind::Replace => net.set_all_links_of(target, LinkCondition::CUT),
+        FaultKind::Partition | FaultKind::PartitionLeader => set_links(LinkCondition::CUT)?,
+        other => bail!("{} is not a fault of the network", other.name()),
     }
     tokio::time::sleep(planned.duration).await;
+    Ok(())
 }

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
-use crate::client::RumqttClient;
+use crate::api::Method;
 use crate::cluster::ChaosCluster;
 use crate::gather;
 use crate::history::{DrainRecord, EventWatch};
+use crate::load::probe;
 use crate::run::event_archive::surely_stored_after;
 use crate::run::inject::ChaosInjector;
 use crate::run::schedule::PlannedFault;
@@ -33,15 +34,13 @@ impl ChaosInjector {
     ) -> anyhow::Result<()> {
         let spare = cluster.spare_node_index();
         let api_node = planned.node_order[0];
-        let before = group_sizes(&cluster.get(api_node, "cluster").await?)?;
+        let before = group_sizes(&cluster.api.get(api_node, "cluster").await?)?;
         cluster.wipe(spare)?;
         cluster.spawn(spare)?;
         cluster.wait_until_ready(spare).await?;
-        wait_until_serving(cluster.mqtt_ports()[spare])
-            .await
-            .with_context(|| format!("node-{spare} has joined but does not serve"))?;
+        self.wait_until_serving(spare).await.with_context(|| format!("node-{spare} has joined but does not serve"))?;
         self.set_status(format!("node-{spare} has joined, for {:.1} s", planned.duration.as_secs_f32()));
-        self.active_nodes.store(spare + 1, Ordering::Relaxed);
+        self.clients.active_nodes.store(spare + 1, Ordering::Relaxed);
         tokio::time::sleep(planned.duration).await;
         // The new node must also have all stored events from before it joined.
         let last_seq = gather::fetch_last_seq(cluster, spare).await?;
@@ -49,10 +48,10 @@ impl ChaosInjector {
         let seen = gather::fetch_event_digests(cluster, spare, after).await?;
         let watch = EventWatch { name: format!("node-{spare}"), after, allows_duplicates: false, seen };
         self.recorder.update(|history| history.watches.push(watch));
-        self.active_nodes.store(spare, Ordering::Relaxed);
+        self.clients.active_nodes.store(spare, Ordering::Relaxed);
         let started_at = self.recorder.now();
         self.set_status(format!("removing node-{spare}"));
-        cluster.delete(api_node, &format!("nodes/node-{spare}")).await?;
+        cluster.api.call(api_node, Method::DELETE, &format!("nodes/node-{spare}"), None).await?;
         cluster.wait_for_clean_exit(spare, REBALANCE_TIMEOUT).await?;
         let drained = DrainRecord { node: spare, started_at, exited_at: self.recorder.now() };
         self.recorder.update(|history| history.drains.push(drained));
@@ -66,8 +65,8 @@ impl ChaosInjector {
         node: usize,
         downtime: Duration,
     ) -> anyhow::Result<()> {
-        let before = group_sizes(&cluster.get(node, "cluster").await?)?;
-        cluster.kill(node)?;
+        let before = group_sizes(&cluster.api.get(node, "cluster").await?)?;
+        cluster.kill(&[node]).await?;
         cluster.wipe(node)?;
         tokio::time::sleep(downtime).await;
         cluster.spawn(node)?;
@@ -75,25 +74,17 @@ impl ChaosInjector {
         // Until then, one more failure could cost the cluster its majority.
         wait_for_original_membership(cluster, node, &before).await
     }
-}
 
-async fn wait_until_serving(port: u16) -> anyhow::Result<()> {
-    let started = Instant::now();
-    loop {
-        let served = async {
-            let mut client = RumqttClient::connect("guest-probe", port).await?;
-            client.subscribe("guest").await?;
-            client.publish("guest", "x").await?;
-            client.disconnect().await;
-            Ok(())
-        };
-        let served: Result<(), crate::client::RumqttError> = served.await;
-        match served {
-            Ok(()) => return Ok(()),
-            Err(error) if started.elapsed() > SERVE_TIMEOUT => {
-                bail!("no client succeeded within {SERVE_TIMEOUT:?}: {error}");
+    async fn wait_until_serving(&self, node: usize) -> anyhow::Result<()> {
+        let started = Instant::now();
+        loop {
+            match probe::probe_once(&self.clients, node).await {
+                Ok(true) => return Ok(()),
+                failure if started.elapsed() > SERVE_TIMEOUT => {
+                    bail!("no client succeeded within {SERVE_TIMEOUT:?}: {failure:?}");
+                }
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -107,8 +98,8 @@ async fn wait_for_original_membership(
     let started = Instant::now();
     let expected: Vec<String> = (0..cluster.size()).map(|node| format!("node-{node}")).collect();
     loop {
-        let nodes = sorted_node_names(&cluster.get(api_node, "nodes").await?);
-        let view = cluster.get(api_node, "cluster").await?;
+        let nodes = sorted_node_names(&cluster.api.get(api_node, "nodes").await?);
+        let view = cluster.api.get(api_node, "cluster").await?;
         if nodes == expected && group_sizes(&view)? == *before {
             return Ok(());
         }

@@ -49,7 +49,7 @@ impl PresenceExampleProcess {
         for (path, text) in [(&wrapper, WRAPPER_SCRIPT), (&dir.path().join("presence.py"), PRESENCE_EXAMPLE)] {
             std::fs::write(path, text).with_context(|| format!("failed to write {}", path.display()))?;
         }
-        let urls = cluster.http_ports()[..cluster.size()]
+        let urls = cluster.api.ports[..cluster.size()]
             .iter()
             .map(|port| format!("http://127.0.0.1:{port}"))
             .collect::<Vec<_>>();
@@ -112,7 +112,7 @@ impl PresenceExampleProcess {
 }
 
 async fn fetch_online_table(cluster: &ChaosCluster) -> anyhow::Result<OnlineTable> {
-    let page = cluster.get(0, "sessions?online=true&limit=1000").await?;
+    let page = cluster.api.get(0, "sessions?online=true&limit=1000").await?;
     let items = page["items"].as_array().with_context(|| format!("no items in {page}"))?;
     let entries = items.iter().map(|item| Some((item["clientid"].as_str()?.to_owned(), item["epoch"].as_u64()?)));
     entries.collect::<Option<OnlineTable>>().with_context(|| format!("no client ids in {page}"))

@@ -10,6 +10,7 @@ use crate::disk::SmallDisk;
 use crate::durable::plan::StreamPlan;
 use crate::run::RunArgs;
 use crate::run::clients::ClientKind;
+use crate::run::scenario::{Scenario, StreamLoad};
 use crate::run::schedule::FaultKind;
 
 /// The smallest cluster that survives the loss of a node.
@@ -78,6 +79,8 @@ pub struct StreamArguments {
 pub enum ScenarioError {
     #[error("invalid --minutes: {0}")]
     Minutes(#[from] TryFromFloatSecsError),
+    #[error("invalid --slack: {0}")]
+    Slack(TryFromFloatSecsError),
     #[error(
         "--power-cuts and --ignore-syncs cannot be combined with faults that make disks fail, or the clients fillers"
     )]
@@ -86,32 +89,6 @@ pub enum ScenarioError {
     TooFewNodes,
     #[error("the fault zone-loss needs 6 or 9 nodes")]
     UnevenZones,
-}
-
-/// The size of the workload between persistent sessions.
-#[derive(Debug)]
-pub struct StreamLoad {
-    pub plan: StreamPlan,
-    /// Messages per second of all publishers together.
-    pub rate: u32,
-    pub max_in_flight: u16,
-}
-
-/// What one run does.
-#[derive(Debug)]
-pub struct Scenario {
-    pub duration: Duration,
-    pub nodes: usize,
-    pub faults: Vec<FaultKind>,
-    pub clients: Vec<ClientKind>,
-    pub disks: DiskMode,
-    pub streams: StreamLoad,
-    /// The run fails if fewer messages of the streams are acknowledged.
-    pub min_acknowledged: u64,
-    /// Whether presence is configured and checked (P15).
-    pub checks_presence: bool,
-    /// Whether the consumers (P16) also get a declared group, and the `shared` settings.
-    pub declares_shared_group: bool,
 }
 
 impl Scenario {
@@ -161,17 +138,15 @@ impl Scenario {
             faults,
             clients,
             disks,
+            load_divisor: 1,
+            slack: Duration::try_from_secs_f64(arguments.slack).map_err(ScenarioError::Slack)?,
+            max_stored_events: arguments.max_stored_events,
+            runs_presence_example: true,
             streams,
             min_acknowledged,
             checks_presence: true,
             declares_shared_group,
         })
-    }
-
-    /// Leaves out P15 and its clients, for a broker that has no presence history.
-    pub fn disable_presence(&mut self) {
-        self.checks_presence = false;
-        self.clients.retain(|kind| !kind.needs_presence());
     }
 }
 

@@ -72,6 +72,8 @@ pub enum FaultKind {
     Distance,
     /// SIGKILL for all nodes in one of three zones. Needs 6 or 9 nodes.
     ZoneLoss,
+    /// SIGKILL for a majority of the nodes, and a restart after a while.
+    MajorityLoss,
 }
 
 impl FaultKind {
@@ -139,6 +141,7 @@ impl FaultKind {
             | Self::TruncatedLog
             | Self::RolledBack
             | Self::ZoneLoss
+            | Self::MajorityLoss
             | Self::Drain => true,
             Self::Pause
             | Self::LongPause
@@ -186,6 +189,7 @@ impl FaultKind {
             Self::RolledBack => "rolled-back disk",
             Self::Distance => "round trip of 250 ms",
             Self::ZoneLoss => "loss of a zone",
+            Self::MajorityLoss => "loss of the majority",
         }
     }
 
@@ -199,7 +203,7 @@ impl FaultKind {
             Self::KillAll => 100..2_000,
             Self::Pause => 300..5_000,
             Self::LongPause => MIN_LONG_PAUSE_MS..15_000,
-            Self::Partition | Self::PartitionLeader => 1_000..14_000,
+            Self::Partition | Self::PartitionLeader | Self::MajorityLoss => 1_000..14_000,
             Self::OneWay => 1_000..9_000,
             Self::CutPair => 2_000..14_000,
             Self::Flap | Self::Slow | Self::Lossy | Self::ClockJump => 3_000..8_000,

@@ -14,11 +14,11 @@ use rollcall_proto::schema::shard::{
 };
 use rollcall_state::message::{self, QueueStamp, from_wire, to_body, to_stamped_body};
 use rollcall_state::roster::{INTERNAL_USERNAME, RosterSession};
+use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::consensus::error::ClusterError;
-use crate::node::clock::{boottime, wall_ms};
 use crate::replica::RosterReplica;
 use crate::shard::reader::InboxLocator;
 use crate::shard::{

@@ -12,6 +12,7 @@ use rollcall_proto::schema::node as wire;
 use rollcall_rpc::node_server::Node;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::SnapshotStore;
+use rollcall_util::clock::wall_ms;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -28,7 +29,6 @@ use crate::consensus::raft::wire::{decode_log_id, decode_snapshot_meta, decode_v
 use crate::consensus::raft::{LogId, RaftSnapshot, TypeConfig};
 use crate::membership::join::JoinHandler;
 use crate::node::blocking::run_blocking;
-use crate::node::clock::wall_ms;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::downtime::DowntimeClock;

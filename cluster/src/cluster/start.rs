@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
 use rollcall_rpc::node_server::NodeServer;
 use rollcall_storage::{DataDir, RaftLog};
+use rollcall_util::net::TcpListener;
 use rollcall_util::supervisor::NodeFailure;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
@@ -86,7 +86,7 @@ impl Cluster {
         config: ClusterNodeConfig,
         observer: Arc<dyn ClusterObserver>,
     ) -> Result<Cluster, ClusterStartError> {
-        let listener = bind(&config).await?;
+        let listener = bind(&config)?;
         let tls = config.tls.as_ref().map(NodeTlsContext::load).transpose()?;
         let (listener, disk) = match NodeStorage::open(&config) {
             Ok(disk) => (listener, disk),
@@ -94,7 +94,7 @@ impl Cluster {
                 // Close the port, so that the other nodes see immediately that this one is down.
                 drop(listener);
                 discard_if_replicated(&config, &PeerConnections::new(config.rpc_timeout, tls.clone()), error).await?;
-                (bind(&config).await?, NodeStorage::open(&config)?)
+                (bind(&config)?, NodeStorage::open(&config)?)
             }
         };
         if let Some(tls) = tls.clone() {
@@ -106,8 +106,7 @@ impl Cluster {
     }
 
     /// Starts the node on storage that is already open, with `connections` as the incoming connections of other nodes.
-    /// The simulation enters here.
-    pub(crate) async fn start_on(
+    async fn start_on(
         config: ClusterNodeConfig,
         disk: NodeStorage,
         tls: Option<Arc<NodeTlsContext>>,
@@ -383,8 +382,8 @@ fn spawn_join_tasks(
     supervisor.spawn("roster proposer", join_and_propose.instrument(group_span(GroupId::ROSTER)));
 }
 
-async fn bind(config: &ClusterNodeConfig) -> Result<TcpListener, ClusterStartError> {
-    TcpListener::bind(config.rpc_bind).await.map_err(|source| ClusterStartError::Bind {
+fn bind(config: &ClusterNodeConfig) -> Result<TcpListener, ClusterStartError> {
+    TcpListener::bind(config.rpc_bind).map_err(|source| ClusterStartError::Bind {
         key: "cluster.rpc_bind",
         address: config.rpc_bind.to_string(),
         source,

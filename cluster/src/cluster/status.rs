@@ -8,11 +8,11 @@ use openraft::{Instant as _, ServerState};
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
 use rollcall_proto::schema::roster::NodeState;
 use rollcall_state::roster::Roster;
+use rollcall_util::clock::boottime;
 
 use super::Cluster;
 use crate::consensus::groups::{RaftGroup, group_name};
 use crate::consensus::raft::LogId;
-use crate::node::clock::boottime;
 
 /// The status of one Raft group, as seen from this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

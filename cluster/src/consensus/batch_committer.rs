@@ -7,11 +7,12 @@ use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use parking_lot::Mutex;
 use rollcall_proto::ids::{LogTime, NodeId};
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::{boottime, wall_ms};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 
 use crate::consensus::liveness::GroupLiveness;
 use crate::consensus::raft::{Raft, StampedBatch};
-use crate::node::clock::{LogClock, boottime, wall_ms};
+use crate::node::clock::LogClock;
 use crate::replica::replicated::ReplicatedState;
 
 /// The error for a request that needs the leader. It holds the actual leader, if that is known.

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use crate::node::clock::wall_ms;
+use rollcall_util::clock::wall_ms;
 
 /// If the clock steps back by less than this, timestamps stay the same until it has caught up. A larger step is taken
 /// as the correction of a wrong clock, and is followed.

@@ -19,11 +19,12 @@ use parking_lot::Mutex;
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::schema::node::{AppendRequest, GroupTerm, Heartbeat, HeartbeatReply, append_reply};
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
 use super::groups::{RaftGroup, RaftGroups};
 use super::liveness::GroupMembers;
-use crate::node::clock::{boottime, next_tick};
+use crate::node::clock::next_tick;
 use crate::node::task::spawn_boxed;
 use crate::transport::peers::PeerConnections;
 

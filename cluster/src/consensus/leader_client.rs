@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeId};
 use rollcall_proto::schema::node::{ConfirmRequest, ProposeRequest, confirm_reply, propose_reply};
+use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::consensus::batch_committer::NotLeader;
 use crate::consensus::context::NodeContext;
 use crate::consensus::leader_service::CommittedBatch;
-use crate::node::clock::boottime;
 use crate::replica::pending::InFlightBatch;
 use crate::transport::call_stream::{CallStream, StreamableCall};
 use crate::transport::peers::{PeerConnections, timeout_for_size};

@@ -16,6 +16,7 @@ use rollcall_proto::schema::node::{FollowerReport, RetainPredecessor};
 use rollcall_proto::schema::roster::{NodeState, RosterBatch, roster_command};
 use rollcall_proto::schema::shard;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
+use rollcall_util::clock::boottime;
 use tokio::sync::{Notify, watch};
 
 use crate::consensus::batch_committer::NotLeader;
@@ -23,7 +24,6 @@ use crate::consensus::cluster_clock::ClusterClock;
 use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::lease::LeaseTable;
 use crate::consensus::partition::PartitionDetector;
-use crate::node::clock::boottime;
 use crate::replica::RosterReplica;
 use crate::shard::rounds::ProposalRounds;
 

@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use rollcall_proto::ids::{LogIndex, NodeEpoch, NodeId};
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::boottime;
 use tokio::sync::watch;
-
-use crate::node::clock::boottime;
 
 /// The two leases of the local node: the route lease allows it to match publishes, and the longer node lease to keep
 /// its connections.

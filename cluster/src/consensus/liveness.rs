@@ -10,10 +10,10 @@ use openraft::ReadPolicy;
 use parking_lot::Mutex;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
 use super::raft::Raft;
-use crate::node::clock::boottime;
 
 /// A group becomes idle this many election timeouts after its last use.
 const IDLE_AFTER_ELECTION_TIMEOUTS: u32 = 10;

@@ -9,9 +9,10 @@ use parking_lot::Mutex;
 use rollcall_proto::ids::{LogTime, NodeEpoch, NodeId};
 use rollcall_proto::schema::node::PingReply;
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::{boottime, wall_ms};
 
 use crate::consensus::context::NodeContext;
-use crate::node::clock::{boottime, next_tick, wall_ms};
+use crate::node::clock::next_tick;
 use crate::node::task::spawn_boxed;
 
 /// How often each peer is pinged per route lease, so that a lost ping does not make it count as unreachable.

@@ -13,6 +13,7 @@ use rollcall_proto::ids::{GroupId, NodeEpoch};
 use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, roster_command, roster_outcome};
 use rollcall_proto::time::BootTime;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
+use rollcall_util::clock::boottime;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -20,7 +21,6 @@ use crate::consensus::changes::{ChangeStatus, ChangeTracker};
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_client::{BatchPacer, LeaderClient};
-use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::replica::pending::{RosterProposal, RosterResponse};

@@ -1,15 +1,11 @@
-//! The log clock, and this crate's access to the machine's clocks, which the simulation replaces in tests.
+//! The log clock, and the ticks of periodic tasks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_proto::ids::LogTime;
-#[cfg(not(all(test, target_os = "linux")))]
-pub(crate) use rollcall_util::clock::{boottime, wall_ms};
-
-#[cfg(all(test, target_os = "linux"))]
-pub(crate) use crate::simulation::{boottime, wall_ms};
+use rollcall_util::clock::boottime;
 
 /// Sleeps until the boot time is the next multiple of `interval`.
 ///

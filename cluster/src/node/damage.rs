@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use parking_lot::Mutex;
+use rollcall_util::clock::wall_ms;
 use tokio::sync::Notify;
-
-use crate::node::clock::wall_ms;
 
 /// The disk corruption that has been found since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

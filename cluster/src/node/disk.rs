@@ -58,15 +58,6 @@ impl NodeStorage {
         free_reserve_if_full(&config.data_dir);
         let data_dir = open_data_dir(config)?;
         let log = RaftLog::open(&data_dir.raft_log_dir(), raft_log_options(&data_dir))?;
-        Self::open_with_log(config, data_dir, log)
-    }
-
-    /// Opens the remaining stores, given the data directory and the write-ahead log.
-    pub(crate) fn open_with_log(
-        config: &ClusterNodeConfig,
-        data_dir: DataDir,
-        log: RaftLog,
-    ) -> Result<NodeStorage, DiskError> {
         let snapshot_indexes = SnapshotStore::verify_all(&data_dir.snapshots_dir())?;
         let events = EventLog::open(&data_dir.events_dir(), event_log_options(config.max_stored_events))?;
         let spill_store = SpillStore::open(&data_dir.spill_dir(), SpillOptions::default())?;

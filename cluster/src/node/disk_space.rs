@@ -51,7 +51,7 @@ impl DiskSpaceMonitor {
     /// # Errors
     /// If the file system does not report its free space.
     pub(crate) fn open(data_dir: &DataDir, reserve_bytes: u64) -> io::Result<DiskSpaceMonitor> {
-        let usage = measure_usage(data_dir.path())?;
+        let usage = DiskSpace::query(data_dir.path())?;
         let min_free_bytes = reserve_bytes.min(usage.total_bytes / MAX_RESERVE_DIVISOR);
         let reserve = DiskReserve::new(data_dir.reserve_path(), log_segment_bytes(usage).min(min_free_bytes));
         let me = data_dir.node_id();
@@ -72,7 +72,7 @@ impl DiskSpaceMonitor {
     pub(crate) async fn run(&self) {
         let mut is_logged = false;
         loop {
-            match measure_usage(&self.dir) {
+            match DiskSpace::query(&self.dir) {
                 Ok(usage) => {
                     self.record_measurement(usage);
                     is_logged = false;
@@ -187,7 +187,7 @@ impl DiskSpaceMonitor {
 pub(crate) fn free_reserve_if_full(data_dir: &Path) {
     let reserve = data_dir.join(DataDir::RESERVE_FILE);
     let reserve_bytes = std::fs::metadata(&reserve).map_or(0, |reserve| reserve.len());
-    if reserve_bytes > 0 && measure_usage(data_dir).is_ok_and(|usage| usage.free_bytes < reserve_bytes) {
+    if reserve_bytes > 0 && DiskSpace::query(data_dir).is_ok_and(|usage| usage.free_bytes < reserve_bytes) {
         // Ignore errors. Opening the data directory reports any problem with the disk.
         let _ = std::fs::remove_file(reserve);
     }
@@ -198,15 +198,6 @@ pub(crate) fn log_segment_bytes(usage: DiskSpace) -> u64 {
     const MAX_SEGMENT_BYTES: u64 = 64 << 20;
     const MIN_SEGMENT_BYTES: u64 = 4 << 20;
     (usage.total_bytes / MIN_LOG_SEGMENTS_PER_DISK).clamp(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES)
-}
-
-/// Returns the size and the free space of the disk that holds `data_dir`.
-fn measure_usage(data_dir: &Path) -> io::Result<DiskSpace> {
-    #[cfg(all(test, target_os = "linux"))]
-    if let Some(simulated) = crate::simulation::disk_space(data_dir) {
-        return simulated;
-    }
-    DiskSpace::query(data_dir)
 }
 
 #[cfg(test)]

@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_proto::ids::LogTime;
+use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::sleep;
 
 use crate::node::blocking::run_blocking;
-use crate::node::clock::{LogClock, boottime, wall_ms};
+use crate::node::clock::LogClock;
 
 const CHECKPOINT_FILE_NAME: &str = "clock";
 /// The time between two checkpoints.

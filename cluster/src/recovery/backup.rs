@@ -18,6 +18,7 @@ use rollcall_presence::PresenceExport;
 use rollcall_proto::schema::backup::backup_record::Kind;
 use rollcall_proto::schema::backup::{BackupEnd, BackupEvents, BackupGroup, BackupHeader};
 use rollcall_state::roster::level::PRESENCE;
+use rollcall_util::clock::wall_ms;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -25,7 +26,6 @@ pub use file::{BackupReadError, BackupRecords};
 
 use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
-use crate::node::clock::wall_ms;
 use crate::presence::transfer::read_chunk;
 use file::BackupOutput;
 use part::{GroupBackupStream, GroupCaptureError, LeaderConnection};

@@ -18,12 +18,12 @@ use rollcall_storage::{
     DataDir, DataDirError, DataDirIdentity, GroupState, RaftLog, RaftLogError, RaftLogOptions, SnapshotStore,
     SnapshotStoreError,
 };
+use rollcall_util::clock::wall_ms;
 
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::SnapshotFile;
 use crate::consensus::raft::wire::encode_entry;
 use crate::consensus::raft::{LogId, MemberInfo, RaftLogEntry, StampedBatch, Vote};
-use crate::node::clock::wall_ms;
 use crate::node::disk::raft_log_options;
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<crate::consensus::raft::TypeConfig>;

@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 use openraft::storage::RaftLogStorage as _;
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::schema::node::{LogPosition, SurveyReply, SurveyRequest, VoterSet};
+use rollcall_util::clock::boottime;
 use rollcall_util::supervisor::NodeFailure;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -28,7 +29,7 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::raft::LogId;
 use crate::consensus::raft::wire::{decode_log_id, encode_log_id};
 use crate::consensus::vote_guard::{BestPeerLog, BestPeerLogs};
-use crate::node::clock::{boottime, next_tick};
+use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
 use crate::transport::peers::PeerConnections;
 

@@ -5,8 +5,7 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use rollcall_proto::time::BootTime;
-
-use crate::node::clock::boottime;
+use rollcall_util::clock::boottime;
 
 /// A map that keeps each entry for at least `ttl`.
 ///

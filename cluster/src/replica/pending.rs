@@ -7,9 +7,8 @@ use parking_lot::Mutex;
 use rollcall_proto::ids::{LogIndex, NodeEpoch};
 use rollcall_proto::schema::roster::{Reason, Release, RosterCommand, RosterOutcome, roster_command, roster_outcome};
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::boottime;
 use tokio::sync::{Notify, oneshot, watch};
-
-use crate::node::clock::boottime;
 
 /// The result of a roster command, sent to its caller once the local node has applied it.
 #[derive(Debug)]

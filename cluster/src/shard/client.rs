@@ -16,6 +16,7 @@ use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{ORDERED_TAKEOVER, RETAINED_ORDER};
 use rollcall_state::shared_group::subscription_of_inbox;
+use rollcall_util::clock::boottime;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use tracing::Instrument as _;
@@ -29,7 +30,7 @@ use crate::consensus::groups::group_span;
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::leader_service::CommittedBatch;
 use crate::consensus::propose::{BatchProposer, BatchSequencer, ProposalSource};
-use crate::node::clock::{LogClock, boottime};
+use crate::node::clock::LogClock;
 use crate::replica::pending::InFlightBatch;
 use crate::replica::shard::BatchListener;
 

@@ -10,9 +10,9 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
 use rollcall_state::inbox::{BodyRef, QueuedMessage, RetainedItem};
 use rollcall_state::message::{self, QueueStamp};
+use rollcall_util::clock::boottime;
 use rollcall_util::retry::{Backoff, retry_blocking};
 
-use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
 use crate::transport::peers::MAX_BATCH_BYTES;
 

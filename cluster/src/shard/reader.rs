@@ -13,6 +13,7 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::node as wire;
 use rollcall_proto::time::BootTime;
 use rollcall_state::message::{self, QueueStamp};
+use rollcall_util::clock::boottime;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
@@ -21,7 +22,6 @@ use tonic::Streaming;
 
 use super::ShardRouter;
 use super::read::{InboxMessage, InboxState};
-use crate::node::clock::boottime;
 use crate::node::task::spawn_boxed;
 use crate::replica::shard::{InboxWatch, ShardReplica};
 use crate::transport::peers::PeerConnections;

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use rollcall_util::clock::boottime;
 use rollcall_util::rate::RateDetector;
 use tokio::time::{Instant, timeout_at};
 
 use super::queue::ShardQueue;
-use crate::node::clock::boottime;
 use crate::node::fleet_load::FleetLoad;
 
 /// A batch of this many commands does not wait for a round, because it is worth a sync of its own.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use rollcall_proto::schema::node as wire;
 use rollcall_state::message;
+use rollcall_util::clock::boottime;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 use super::read::{InboxDepth, ReadLimit};
 use super::reader::{InboxLocator, InboxReader, encode_inbox_message};
-use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
 
 /// The maximum number of inbox messages in one response.

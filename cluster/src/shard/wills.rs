@@ -16,6 +16,7 @@ use rollcall_state::message::{from_body, with_nonce, with_queued_at, with_retain
 use rollcall_state::roster::PendingWill;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::targets::{TargetCollector, add_target};
+use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -23,7 +24,6 @@ use crate::cluster::durable::nonce_for;
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::propose::RosterClient;
-use crate::node::clock::wall_ms;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::shard::ShardRouter;

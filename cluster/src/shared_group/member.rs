@@ -12,9 +12,8 @@ use rollcall_proto::schema::node::{
 };
 use rollcall_state::message::{self, from_body};
 use rollcall_state::shared_group::GroupQueue;
+use rollcall_util::clock::boottime;
 use tokio::sync::Notify;
-
-use crate::node::clock::boottime;
 
 /// How many completed positions are repeated on a new stream, in case the last dispatcher has not committed them.
 const MAX_RECENT_COMPLETIONS: usize = 4_096;

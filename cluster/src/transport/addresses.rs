@@ -11,8 +11,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::boottime;
 
-use crate::node::clock::boottime;
 use crate::replica::RosterReplica;
 
 /// Looks up the RPC address of each member, from announcements and the roster.

@@ -19,11 +19,11 @@ use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen, ForwardedMessage};
 use rollcall_proto::time::BootTime;
 use rollcall_state::message;
+use rollcall_util::clock::boottime;
 use rollcall_util::retry::wait_until;
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 
-use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;

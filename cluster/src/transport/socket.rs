@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use rollcall_util::net::{TcpListener, TcpStream};
 use rollcall_util::supervisor::Supervisor;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::net::lookup_host;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -117,10 +118,6 @@ pub(crate) async fn connect(
     tls: Option<Arc<NodeTlsContext>>,
     max_wait: Duration,
 ) -> io::Result<NodeSocket> {
-    #[cfg(all(test, target_os = "linux"))]
-    if crate::simulation::is_active() {
-        return crate::simulation::connect(address).await;
-    }
     let found: Vec<SocketAddr> = lookup_host(&address).await?.collect();
     let stream = connect_to_first_reachable(&found, max_wait).await?;
     stream.set_nodelay(true)?;
@@ -138,7 +135,7 @@ pub(crate) async fn connect(
 async fn connect_to_first_reachable(addresses: &[SocketAddr], max_wait: Duration) -> io::Result<TcpStream> {
     let mut last_error = io::Error::other("the host name resolves to no address");
     for address in addresses {
-        match timeout(max_wait / addresses.len() as u32, TcpStream::connect(address)).await {
+        match timeout(max_wait / addresses.len() as u32, TcpStream::connect(*address)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => last_error = error,
             Err(elapsed) => last_error = elapsed.into(),
@@ -309,20 +306,22 @@ mod tests {
         }
         let error = connect_to_first_reachable(&[silent], Duration::from_millis(100))
             .await
-            .expect_err("connecting should time out");
+            .err()
+            .expect("connecting should time out");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         let listener = bind().listen(8).expect("failed to listen");
         let open = listener.local_addr().expect("failed to get socket address");
         let reached = connect_to_first_reachable(&[silent, open], Duration::from_secs(1))
             .await
             .expect("failed to connect to second address");
-        assert_eq!(reached.peer_addr().expect("failed to get socket address"), open);
+        let (_, peer) = listener.accept().await.expect("failed to accept");
+        assert_eq!(reached.local_addr().expect("failed to get socket address"), peer);
     }
 
     #[tokio::test]
     async fn stalled_handshakes_do_not_block_other_addresses() {
         const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(600);
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
+        let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).expect("failed to bind");
         let address = listener.local_addr().expect("failed to get socket address");
         let mut sockets = accept(listener, None, HANDSHAKE_TIMEOUT, &Supervisor::default()).grpc;
         let mut silent = Vec::new();
@@ -334,7 +333,7 @@ mod tests {
         let mut other = TcpStream::connect(address).await.expect("failed to connect");
         other.write_all(b"P").await.expect("failed to write");
         let handshaken = timeout(Duration::from_secs(10), sockets.next()).await.expect("timed out waiting for accept");
-        let Some(Ok(NodeSocket::Plain(handshaken))) = handshaken else { panic!("not accepted") };
+        let Some(Ok(NodeSocket::Plain(TcpStream::System(handshaken)))) = handshaken else { panic!("not accepted") };
         assert_eq!(
             handshaken.peer_addr().expect("failed to get socket address"),
             other.local_addr().expect("failed to get socket address")

@@ -1,8 +1,10 @@
 //! Small helpers that both the cluster and the broker use, and that depend on neither.
 
 pub mod addresses;
+pub mod blocking;
 pub mod cache;
 pub mod clock;
+pub mod net;
 pub mod pem;
 pub mod percent;
 pub mod rate;

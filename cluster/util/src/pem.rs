@@ -11,10 +11,10 @@ use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use crate::blocking::spawn_blocking;
 use crate::clock::wall_ms;
 use crate::text::{TextEncodingError, decode};
 

@@ -1,8 +1,9 @@
-//! Everything that differs between operating systems.
+//! Everything that differs between operating systems, or between a real machine and a simulated one.
 //!
 //! [`portable`] needs only POSIX. Linux has a more capable implementation with the same items, and this crate exports the
 //! one that fits. The tests run both on Linux, and the feature `portable` makes the whole broker use the portable one there.
 
+pub mod environment;
 #[cfg(target_os = "linux")]
 pub mod linux;
 pub mod portable;
@@ -17,9 +18,7 @@ use rustix::time::{ClockId, clock_gettime};
 use linux as selected;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 use portable as selected;
-pub use selected::{
-    WriteWatcher, boot_id, drop_cached_pages, open_descriptors, preallocate, process_status, time_since_boot,
-};
+pub use selected::{WriteWatcher, boot_id, drop_cached_pages, open_descriptors, preallocate, process_status};
 
 /// Memory and threads of this process. A value is `None` where the system does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +26,16 @@ pub struct ProcessStatus {
     pub resident_bytes: Option<u64>,
     pub virtual_bytes: Option<u64>,
     pub threads: Option<u64>,
+}
+
+/// Returns the time since the machine booted. This clock never jumps, and keeps counting while the machine is
+/// suspended.
+#[inline]
+pub fn time_since_boot() -> Duration {
+    match environment::simulator() {
+        None => selected::time_since_boot(),
+        Some(simulator) => simulator.time_since_boot(),
+    }
 }
 
 /// The CPU time that this process has used.

@@ -15,8 +15,7 @@ use rustix::time::ClockId;
 
 use crate::{ProcessStatus, portable, read_clock};
 
-/// Returns the time since the machine booted. This clock never jumps, and keeps counting while the machine is
-/// suspended.
+/// Reads `CLOCK_BOOTTIME`.
 #[inline]
 pub fn time_since_boot() -> Duration {
     read_clock(ClockId::Boottime)

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::end_mark::WalPosition;
 use super::group::GroupLog;
@@ -15,6 +15,7 @@ use super::ledger::SegmentPin;
 use super::record::RECORD_HEADER_BYTES;
 use super::segment::WalSegment;
 use crate::failure::LogFailure;
+use crate::worker_signal::WorkerSignal;
 
 /// Called when an operation is durable or has failed.
 pub(crate) type DoneCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -158,7 +159,7 @@ impl WalState {
 #[derive(Default)]
 pub(crate) struct SharedWal {
     state: Mutex<WalState>,
-    work_available: Condvar,
+    pub(crate) work_available: WorkerSignal,
     pub(crate) sync_callback: OnceLock<SyncCallback>,
     pub(crate) write_delay: OnceLock<WriteDelayCallback>,
 }
@@ -176,13 +177,13 @@ impl SharedWal {
     pub(crate) fn enqueue(&self, state: &mut WalState, op: WriteOp) {
         state.stats.queued_bytes += op.size();
         state.queue.push(op);
-        self.work_available.notify_one();
+        self.work_available.notify();
     }
 
     /// Tells the writer to finish the queued operations and exit.
     pub(crate) fn close(&self) {
         self.lock().closing = true;
-        self.work_available.notify_one();
+        self.work_available.notify();
     }
 
     /// Takes the queued operations without blocking. Returns `None` if there are none, or the log has failed.
@@ -222,7 +223,7 @@ impl SharedWal {
         let failure = state.failure.get_or_insert(failure).clone();
         let failure_callbacks = std::mem::take(&mut state.failure_callbacks);
         drop(state);
-        self.work_available.notify_one();
+        self.work_available.notify();
         for callback in failure_callbacks {
             callback(failure.message().to_owned());
         }

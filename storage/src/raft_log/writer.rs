@@ -24,7 +24,7 @@ const MAX_RETAINED_BUFFER_BYTES: usize = 4 << 20;
 /// Where an entry was written: its group, index, operation number, segment and offset.
 type WrittenEntry = (u32, u64, u64, u64, u32);
 
-/// The only writer of the segment files. It runs on the log's thread, or in a `ManualWriter`.
+/// The only writer of the segment files.
 pub(crate) struct WalWriter {
     pub(crate) shared: Arc<SharedWal>,
     pub(crate) dir: PathBuf,
@@ -59,8 +59,16 @@ impl WalWriter {
         self.shared.fail_pending(Vec::new());
     }
 
+    /// Like [`Self::run`], but returns after the operations that are queued now.
+    pub(crate) fn write_pending(&mut self) {
+        if let Some((ops, committed)) = self.shared.try_take_work() {
+            self.process_batch(ops, &committed);
+        }
+        self.shared.fail_pending(Vec::new());
+    }
+
     /// Writes one batch, calls its callbacks, and deletes unneeded segments. Returns false if that made the log fail.
-    pub(crate) fn process_batch(&mut self, ops: Vec<WriteOp>, committed: &BTreeMap<u32, Bytes>) -> bool {
+    fn process_batch(&mut self, ops: Vec<WriteOp>, committed: &BTreeMap<u32, Bytes>) -> bool {
         let batch_bytes = ops.iter().map(WriteOp::size).sum();
         match self.write(&ops, committed) {
             Ok(written_entries) => {

@@ -12,6 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use super::index::{BodyKey, BodyLocation, SpillIndex, estimate_disk_bytes};
 use super::{SpillGeneration, SpillOptions, SpillStats};
 use crate::failure::invalid_input;
+use crate::worker_signal::WorkerSignal;
 
 /// A generation is compacted once more than this many times its live bytes have been written to it.
 const COMPACTION_RATIO: u64 = 4;
@@ -27,7 +28,7 @@ pub(super) struct GenerationManager {
     write_lock: Mutex<()>,
     /// The index and the generations. This lock is never held during a sled call.
     state: Mutex<ManagerState>,
-    work_available: Condvar,
+    pub(super) work_available: WorkerSignal,
     /// Notified when the background thread has no more tasks.
     became_idle: Condvar,
 }
@@ -92,7 +93,7 @@ impl GenerationManager {
             options,
             write_lock: Mutex::new(()),
             state: Mutex::new(state),
-            work_available: Condvar::new(),
+            work_available: WorkerSignal::default(),
             became_idle: Condvar::new(),
         }
     }
@@ -174,7 +175,7 @@ impl GenerationManager {
         state.seal_if_wasteful(self.options.compact_above_bytes);
         if state.is_idle && state.next_task().is_some() {
             state.is_idle = false;
-            self.work_available.notify_one();
+            self.work_available.notify();
         }
     }
 
@@ -186,7 +187,7 @@ impl GenerationManager {
     /// Tells the background thread to exit.
     pub(super) fn close(&self) {
         self.state.lock().closing = true;
-        self.work_available.notify_one();
+        self.work_available.notify();
     }
 
     /// Runs the background thread until [`Self::close`] is called.
@@ -204,6 +205,14 @@ impl GenerationManager {
             drop(state);
             self.run_next_task();
         }
+    }
+
+    /// Like [`Self::run`], but returns once there is no task.
+    pub(super) fn run_pending_tasks(&self) {
+        while self.state.lock().next_task().is_some() {
+            self.run_next_task();
+        }
+        self.state.lock().is_idle = true;
     }
 
     /// Runs one bounded task, if there still is one once no put is in progress.

@@ -15,11 +15,11 @@ use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 use rollcall_config as config;
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::cache::{LruCache, lru_cache};
 use rollcall_util::clock::boottime;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 use crate::buckets::{BucketRate, RateSource as _, SourceRateLimiter};

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use rollcall_cluster::{Cluster, OperationError};
 use rollcall_config::Config;
 use rollcall_state::roster::level::MIGRATION;
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::retry::{retry_until_ok, wait_until};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::content::FileContent;

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rollcall_config as config;
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use utoipa::ToSchema;
@@ -124,7 +125,7 @@ impl AuditJournal {
             }
         };
         match Handle::try_current() {
-            Ok(runtime) => drop(runtime.spawn_blocking(write)),
+            Ok(_) => drop(spawn_blocking(write)),
             // There is no runtime because the process is shutting down.
             Err(_) => write(),
         }

@@ -4,9 +4,9 @@ use std::str::FromStr;
 
 use chrono::DateTime;
 use rollcall_state::roster::Roster;
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::task::spawn_blocking;
 
 use crate::problem::Problem;
 use crate::state::AdminState;

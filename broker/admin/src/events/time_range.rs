@@ -8,6 +8,7 @@ use std::io;
 use rollcall_cluster::Cluster;
 use rollcall_cluster::feed::EventFeed;
 use rollcall_proto::ids::Seq;
+use rollcall_util::blocking::spawn_blocking;
 
 use super::event_log_read_problem;
 use crate::problem::Problem;
@@ -45,7 +46,7 @@ impl EventTimeRange {
             return Ok(SeqBounds::default());
         }
         let cluster = cluster.clone();
-        let bounds = tokio::task::spawn_blocking(move || self.search(cluster.events(), last)).await;
+        let bounds = spawn_blocking(move || self.search(cluster.events(), last)).await;
         bounds.unwrap_or_else(|cause| Err(io::Error::other(cause))).map_err(event_log_read_problem)
     }
 

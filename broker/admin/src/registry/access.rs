@@ -9,8 +9,8 @@ use rollcall_access::{
     POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION, USERS_SECTION, hash,
 };
 use rollcall_state::roster::level::MIGRATION;
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::task::spawn_blocking;
 use utoipa::ToSchema;
 
 use super::{

@@ -11,9 +11,9 @@ use rollcall_access::{
     BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DisconnectEstimate,
     PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, ProposedChange, TOPIC_SPACES_SECTION, USERS_SECTION,
 };
+use rollcall_util::blocking::spawn_blocking;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use utoipa::{IntoParams, ToSchema};
 
 use super::encode_entry;

@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rollcall_util::blocking::spawn_blocking;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, BufReader},
@@ -124,7 +125,7 @@ pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Res
     loop {
         let agent = agent.clone();
         let url = format!("http://{}/readyz", connectable_address(http));
-        let probe = tokio::task::spawn_blocking(move || check_ready(&agent, &url));
+        let probe = spawn_blocking(move || check_ready(&agent, &url));
         let result = probe.await.unwrap_or_else(|error| Err(error.into()));
         if result.is_ok() || started.elapsed() > timeout {
             return result;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rollcall_bench::demo::{DemoFleet, demo_resources};
 use rollcall_ctl::{AdminClient, ConnectArgs, CtlError};
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::retry::{Backoff, retry_blocking};
-use tokio::task::spawn_blocking;
 
 use super::child::connectable_address;
 use super::error::DevError;

@@ -322,14 +322,14 @@ impl FramedTransport {
 mod tests {
     use std::future::poll_fn;
 
+    use rollcall_util::net::{TcpListener, TcpStream};
     use tokio::io::AsyncWriteExt as _;
-    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
 
     #[tokio::test]
     async fn disconnect_bytes_inside_skipped_payload_are_ignored() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (socket, _) = listener.accept().await.unwrap();
         let mut framed = FramedTransport::new(Transport::Tcp(socket), 64);

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,15 +10,15 @@ use rollcall_config::{ListenerSection, ListenerType, ProxyProtocol};
 use rollcall_proto::time::BootTime;
 use rollcall_util::addresses::AddressMatcher;
 use rollcall_util::clock::boottime;
+use rollcall_util::net::TcpStream;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::peeked::PeekedStream;
 use crate::listener::transport::proxy_protocol::ProxyHeaderError;
 use crate::listener::transport::tls::{TlsError, TlsIdentity, TlsStream};
-use crate::listener::transport::{LayeredStream, Transport, proxy_protocol, tls, websocket};
+use crate::listener::transport::{HasSocket, LayeredStream, Transport, proxy_protocol, tls, websocket};
 
 /// Performs the PROXY, TLS and WebSocket handshakes that a listener is configured for.
 pub struct ListenerHandshake {
@@ -229,7 +228,7 @@ impl ListenerHandshake {
         peername: &mut SocketAddr,
     ) -> Result<NegotiatedTransport, HandshakeError>
     where
-        S: AsyncRead + AsyncWrite + AsFd + Send + Unpin + 'static,
+        S: AsyncRead + AsyncWrite + HasSocket + Send + Unpin + 'static,
     {
         if !accepts_http {
             let accepted =

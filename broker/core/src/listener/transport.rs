@@ -12,17 +12,26 @@ pub mod websocket;
 
 use std::cell::RefCell;
 use std::io;
-use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::BytesMut;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rollcall_util::net::TcpStream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-use tokio::net::TcpStream;
+
+/// A stream on top of a TCP socket, or that socket itself.
+pub trait HasSocket {
+    fn socket(&self) -> &TcpStream;
+}
+
+impl HasSocket for TcpStream {
+    fn socket(&self) -> &TcpStream {
+        self
+    }
+}
 
 /// A TLS or WebSocket stream, or WebSocket over TLS. Its file descriptor is that of the underlying socket.
-pub trait LayeredStream: AsyncRead + AsyncWrite + AsFd + Send + Unpin {
+pub trait LayeredStream: AsyncRead + AsyncWrite + HasSocket + Send + Unpin {
     /// Returns whether the client ended the stream with this layer's closing handshake.
     fn is_closed_gracefully(&self) -> bool {
         false
@@ -125,16 +134,12 @@ impl Transport {
         }
     }
 
-    /// Returns whether there is input to read, or the stream has ended. It polls the kernel directly, because the
-    /// runtime may not have seen the readiness event yet.
+    /// Returns whether there is input to read, or the stream has ended.
     pub fn has_unread(&self) -> bool {
-        let socket = match self {
-            Transport::Tcp(stream) => stream.as_fd(),
-            Transport::Layered(layered) if !layered.read_ahead.is_empty() => return true,
-            Transport::Layered(layered) => layered.stream.as_fd(),
-        };
-        let mut poll_fds = [PollFd::from_borrowed_fd(socket, PollFlags::IN)];
-        poll(&mut poll_fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+        match self {
+            Transport::Tcp(stream) => stream.has_unread(),
+            Transport::Layered(layered) => !layered.read_ahead.is_empty() || layered.stream.socket().has_unread(),
+        }
     }
 
     /// Reads about `max_bytes` at most into `buffer`, without blocking. Returns 0 at the end of the stream.

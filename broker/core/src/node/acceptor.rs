@@ -9,7 +9,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
 use rollcall_telemetry::table;
-use tokio::net::{TcpListener, TcpStream};
+use rollcall_util::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::connection::{Connection, ListenerContext, NewConnection, span};

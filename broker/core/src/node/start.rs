@@ -17,14 +17,13 @@ use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_telemetry::activity::ActivityHistory;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
-use tokio::net::TcpListener;
+use rollcall_util::net::TcpListener;
 use tokio::sync::watch;
 
 use super::BrokerNode;
 use super::acceptor::ListenerAcceptor;
 use super::settings::cluster_config;
 use crate::listener::handshake::ListenerHandshake;
-use crate::listener::socket;
 use crate::listener::transport::tls::TlsError;
 use crate::plugin::Plugins;
 use crate::router::Router;
@@ -199,7 +198,7 @@ fn bind_listeners<'a>(
         let address = listener.bind;
         let shares_port = |other: &ListenerSection| other.bind.is_ipv4() && other.bind.port() == address.port();
         let is_ipv6_only = address.is_ipv6() && address.port() != 0 && config.listeners.values().any(shares_port);
-        let socket = if is_ipv6_only { socket::bind_ipv6_only(address) } else { socket::bind(address) };
+        let socket = if is_ipv6_only { TcpListener::bind_ipv6_only(address) } else { TcpListener::bind(address) };
         let socket = socket.map_err(|source| NodeStartError::Bind { name: name.clone(), address, source })?;
         bound.push(BoundListener { name, config: listener, handshake, socket });
     }

@@ -13,8 +13,8 @@ use rollcall_proto::topic::SHARE_PREFIX;
 use rollcall_state::roster::Roster;
 use rollcall_telemetry::traffic::{TRAFFIC_RECEIVED, TRAFFIC_SENT};
 use rollcall_telemetry::{process, table, totals};
+use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use crate::node_query::{NodeQuery, is_running};
 

@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::boottime;
 use tokio::sync::watch;
-
-use crate::node::clock::boottime;
 
 /// A term and a time for each follower.
 type AcksByFollower = BTreeMap<NodeId, (u64, BootTime)>;

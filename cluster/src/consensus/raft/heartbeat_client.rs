@@ -13,12 +13,12 @@ use openraft::error::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use parking_lot::Mutex;
 use rollcall_proto::ids::{GroupId, NodeId};
+use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
 use super::heartbeat_acks::HeartbeatAcks;
 use super::network::{decode_append_reply, encode_append_request, unreachable_error};
 use super::{LogId, TypeConfig};
-use crate::node::clock::boottime;
 use crate::node::task::spawn_boxed;
 use crate::transport::multiplexed_stream::MultiplexedStream;
 

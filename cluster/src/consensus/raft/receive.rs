@@ -10,6 +10,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult};
 use rollcall_proto::ids::GroupId;
 use rollcall_proto::schema::node::{AppendReply, AppendRequest, LogMatch, append_reply};
+use rollcall_util::clock::boottime;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,7 +20,6 @@ use super::wire::{WireError, decode_entry, decode_log_id, decode_vote, encode_lo
 use super::{LogId, Raft, TypeConfig};
 use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::heartbeat::handle_heartbeat;
-use crate::node::clock::boottime;
 use crate::node::task::spawn_boxed;
 use crate::transport::multiplexed_stream::MAX_IN_FLIGHT_REQUESTS;
 

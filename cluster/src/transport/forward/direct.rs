@@ -15,13 +15,13 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
 use prost::Message;
 use rollcall_proto::schema::node::{ForwardAck, ForwardFrame};
+use rollcall_util::clock::boottime;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use super::InboundLinks;
-use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::task::spawn_boxed;
 use crate::replica::RosterReplica;

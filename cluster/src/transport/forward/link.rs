@@ -12,11 +12,11 @@ use metrics::Histogram;
 use parking_lot::Mutex;
 use rollcall_proto::ids::NodeEpoch;
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::boottime;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::LinkMessage;
-use crate::node::clock::boottime;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::expiring_map::ExpiringMap;
 use crate::transport::peers::{MAX_BATCH_BYTES, MAX_RPC_MESSAGE_BYTES};

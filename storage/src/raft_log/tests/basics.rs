@@ -169,7 +169,7 @@ fn concurrent_appends_share_syncs() {
 fn full_queue_is_reported_without_blocking() {
     let tmp = tempfile::tempdir().unwrap();
     let (log, mut writer) =
-        RaftLog::open_manual(tmp.path(), RaftLogOptions { max_queue_bytes: 1500, ..small_options() }).unwrap();
+        RaftLog::open_without_thread(tmp.path(), RaftLogOptions { max_queue_bytes: 1500, ..small_options() }).unwrap();
     for (index, has_capacity) in [(0, true), (1, false), (2, false)] {
         log.append(1, entries(index..index + 1, 1000), |result| result.unwrap());
         assert_eq!(log.has_queue_capacity(1), has_capacity);

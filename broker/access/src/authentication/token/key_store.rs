@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_outbound::web::WebError;
 use rollcall_outbound::{SecretUrl, web};
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::text;
 use tokio::sync::OwnedMutexGuard;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::Refusal;

@@ -13,9 +13,9 @@ use rollcall_cluster::{FileStoreError, next_tick};
 use rollcall_proto::ids::LogIndex;
 use rollcall_proto::schema::roster::SetRegistryEntry;
 use rollcall_state::roster::Roster;
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::DevicePlatform;

@@ -1,13 +1,13 @@
 //! A stream wrapper for peeking at the first byte, which distinguishes a WebSocket upgrade from an HTTP publish.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use rollcall_util::net::TcpStream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
-use super::LayeredStream;
+use super::{HasSocket, LayeredStream};
 
 /// A stream whose first byte has been read ahead, and is returned again by the next read.
 pub struct PeekedStream<S> {
@@ -27,13 +27,13 @@ impl<S: AsyncRead + Unpin> PeekedStream<S> {
     }
 }
 
-impl<S: AsFd> AsFd for PeekedStream<S> {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.inner.as_fd()
+impl<S: HasSocket> HasSocket for PeekedStream<S> {
+    fn socket(&self) -> &TcpStream {
+        self.inner.socket()
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + AsFd + Send + Unpin> LayeredStream for PeekedStream<S> {}
+impl<S: AsyncRead + AsyncWrite + HasSocket + Send + Unpin> LayeredStream for PeekedStream<S> {}
 
 impl<S: AsyncRead + Unpin> AsyncRead for PeekedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use rollcall_access::{AccessDirectory, CertificateVerdict, verdict_from_listener_ca};
 use rollcall_config::{ClientAuth, HttpTlsSection, ListenerTlsSection};
 use rollcall_telemetry::table;
+use rollcall_util::net::TcpStream;
 use rollcall_util::pem::{PemError, ReloadStatus, chain_expiry_secs, reload_periodically};
 use rollcall_x509::{
     CertificateProfile, ChainVerifier, RevocationError, signature_schemes, verify_tls12_signature,
@@ -28,7 +29,6 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, ServerConfig};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use files::{ParsedTlsFiles, TlsFileContents, TlsFiles};

@@ -2,12 +2,12 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
 use futures_util::{Sink as _, Stream as _};
+use rollcall_util::net::TcpStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::{ErrorResponse, Request, Response};
@@ -15,8 +15,8 @@ use tokio_tungstenite::tungstenite::http::{HeaderValue, StatusCode, header};
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::LayeredStream;
 use super::forwarded::ForwardingProxies;
+use super::{HasSocket, LayeredStream};
 
 /// The accepted subprotocols, in order of preference. The first is the standard one [MQTT-6.0.0-3].
 const MQTT_SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
@@ -89,13 +89,13 @@ fn check_upgrade_request(request: &Request, mut response: Response, path: &str) 
     Ok(response)
 }
 
-impl<S: AsyncRead + AsyncWrite + AsFd + Unpin> AsFd for WebSocketByteStream<S> {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.inner.get_ref().as_fd()
+impl<S: AsyncRead + AsyncWrite + HasSocket + Unpin> HasSocket for WebSocketByteStream<S> {
+    fn socket(&self) -> &TcpStream {
+        self.inner.get_ref().socket()
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + AsFd + Send + Unpin> LayeredStream for WebSocketByteStream<S> {
+impl<S: AsyncRead + AsyncWrite + HasSocket + Send + Unpin> LayeredStream for WebSocketByteStream<S> {
     fn is_closed_gracefully(&self) -> bool {
         self.received_close_frame
     }

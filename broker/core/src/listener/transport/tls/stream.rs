@@ -5,19 +5,18 @@
 
 use std::error::Error;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BytesMut};
+use rollcall_util::net::TcpStream;
 use rustls::ServerConfig;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, UnbufferedStatus};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-use tokio::net::TcpStream;
 
-use crate::listener::transport::{LayeredStream, free_if_empty};
+use crate::listener::transport::{HasSocket, LayeredStream, free_if_empty};
 
 /// The size of one read from the socket.
 const READ_CHUNK_BYTES: usize = 4 << 10;
@@ -177,9 +176,9 @@ fn append_with<E: Error + Send + Sync + 'static>(
 
 impl LayeredStream for TlsStream {}
 
-impl AsFd for TlsStream {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.as_fd()
+impl HasSocket for TlsStream {
+    fn socket(&self) -> &TcpStream {
+        &self.socket
     }
 }
 

@@ -1,10 +1,10 @@
 //! Tests of `TlsStream` against a `tokio-rustls` client.
 
 use futures_util::FutureExt as _;
+use rollcall_util::net::TcpListener;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
-use tokio::net::TcpListener;
 use tokio_rustls::TlsConnector;
 
 use super::*;
@@ -24,7 +24,7 @@ fn build_tls_configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerC
 }
 
 async fn connected_socket_pair() -> (TcpStream, TcpStream) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     (listener.accept().await.unwrap().0, client)
 }

@@ -1,0 +1,256 @@
+//! The simulated machines: starts and ends the nodes' processes on turmoil's hosts, and advances time.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::task::{Wake, Waker};
+use std::time::Duration;
+use std::{fs, io};
+
+use anyhow::{anyhow, ensure};
+use parking_lot::Mutex;
+use rollcall_chaos::cluster::{DiskCondition, NodeExit, NodeHosts};
+use rollcall_chaos::net::LinkCondition;
+use rollcall_chaos::sockets::{self, ByteStream};
+use rollcall_config::{ConfigSources, EffectiveConfig};
+use rollcall_harness::node::{NodeSpec, Signal};
+use rollcall_platform::environment::{
+    self, BlockingOutput, BlockingWork, BoxFuture, DiskSpace, SimulatedListener, SimulatedStream, Simulator,
+};
+use rollcall_server::{Server, ServerOptions};
+use rollcall_util::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use turmoil::Sim;
+
+use crate::network::{Listener, NETWORK, Stream};
+use crate::plan::SeedPlan;
+use crate::{clock, disk};
+
+/// The virtual time of one step. Segments arrive between steps.
+const STEP_DURATION: Duration = Duration::from_millis(5);
+/// A run that takes more virtual time has failed.
+const VIRTUAL_TIME_LIMIT: Duration = Duration::from_secs(900);
+const MAX_BLOCKING_DELAY_MS: u64 = 2;
+/// How often a kill is a power cut, and not only the end of the process.
+const POWER_CUT_PROBABILITY: f64 = 0.7;
+
+static PROCESSES: Mutex<BTreeMap<usize, ProcessState>> = Mutex::new(BTreeMap::new());
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
+
+/// The life of a node's process. Processes start and end between steps.
+#[derive(Clone)]
+enum ProcessState {
+    Starting,
+    /// It has the signal that stands for SIGTERM.
+    Running(Arc<Notify>),
+    Ending(NodeExit),
+    Ended(NodeExit),
+}
+
+/// Runs the nodes of `specs` until `clients` has finished, and returns its result.
+pub fn run<T: 'static>(
+    plan: &Arc<SeedPlan>,
+    specs: &[NodeSpec],
+    clients: impl Future<Output = T> + 'static,
+) -> anyhow::Result<T> {
+    install(plan, specs);
+    let mut builder = turmoil::Builder::new();
+    builder.rng_seed(plan.seed).tick_duration(STEP_DURATION).simulation_duration(VIRTUAL_TIME_LIMIT);
+    let mut sim = builder.enable_random_order().build();
+    for (node, spec) in specs.iter().enumerate() {
+        sim.host(spec.name.as_str(), move || run_process(plan.clone(), node, spec.clone()));
+    }
+    let (sender, result) = mpsc::channel();
+    sim.client("clients", async move { Ok(sender.send(clients.await)?) });
+    while !sim.step().map_err(|error| anyhow!("{error}"))? {
+        ensure!(!HAS_PANICKED.load(Ordering::Relaxed), "a task has panicked");
+        clock::set_step_time(sim.elapsed());
+        for (node, spec) in specs.iter().enumerate() {
+            update_process(&mut sim, node, spec)?;
+        }
+        NETWORK.lock().deliver(sim.elapsed());
+    }
+    // The nodes end with this process, as after a kill.
+    std::mem::forget(sim);
+    Ok(result.try_recv()?)
+}
+
+/// Puts the simulator under the nodes and the clients.
+fn install(plan: &SeedPlan, specs: &[NodeSpec]) {
+    environment::install_simulator(Box::leak(Box::new(SimulatedMachines { disks_can_fill: plan.fills_disks() })));
+    sockets::SIMULATED_DIALER.get_or_init(|| {
+        |address| {
+            Box::pin(async move {
+                let stream = TcpStream::connect(address).await?;
+                let local = stream.local_addr()?;
+                Ok((Box::new(stream) as Box<dyn ByteStream>, local))
+            })
+        }
+    });
+    let mut network = NETWORK.lock();
+    network.socket_buffer_bytes = plan.socket_buffer_bytes;
+    for (node, spec) in specs.iter().enumerate() {
+        let rpc_address: SocketAddr = spec.setting("cluster.rpc_bind").unwrap().parse().unwrap();
+        network.port_owners.extend([spec.mqtt_port, spec.http_port, rpc_address.port()].map(|port| (port, node)));
+    }
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        HAS_PANICKED.store(true, Ordering::Relaxed);
+        print_panic(panic);
+    }));
+}
+
+/// Does what `rollcall serve` does, if the node has been started.
+async fn run_process(plan: Arc<SeedPlan>, node: usize, spec: NodeSpec) -> turmoil::Result {
+    let Some(ProcessState::Running(stop)) = state_of(node) else { return Ok(()) };
+    clock::register_runtime(node);
+    let serve = async {
+        let sources = ConfigSources { set: spec.settings, ..ConfigSources::default() };
+        let mut effective = EffectiveConfig::load(&sources)?;
+        plan.shrink_limits(&mut effective.config);
+        let server = Server::start(effective, ServerOptions { sources, ..ServerOptions::default() }).await?;
+        anyhow::Ok(server.run_until(stop.notified()).await?)
+    };
+    let exit = serve.await.map_or_else(|error| NodeExit::Failed(error.to_string()), |()| NodeExit::Clean);
+    if let Some(ProcessState::Running(_)) = state_of(node) {
+        set_state(node, ProcessState::Ending(exit));
+    }
+    // turmoil only cancels the tasks of a host whose main future is still running.
+    std::future::pending().await
+}
+
+fn state_of(node: usize) -> Option<ProcessState> {
+    PROCESSES.lock().get(&node).cloned()
+}
+
+fn set_state(node: usize, state: ProcessState) {
+    PROCESSES.lock().insert(node, state);
+}
+
+/// Starts or ends a node's process if that is due.
+fn update_process(sim: &mut Sim<'_>, node: usize, spec: &NodeSpec) -> io::Result<()> {
+    match state_of(node) {
+        Some(ProcessState::Starting) => {
+            fs::create_dir_all(&spec.data_dir)?;
+            set_state(node, ProcessState::Running(Arc::default()));
+            sim.bounce(spec.name.as_str());
+        }
+        Some(ProcessState::Ending(exit)) => {
+            // The node continues on a copy of its files, which destructors cannot change and leaked locks do not hold.
+            let image = spec.data_dir.with_extension("image");
+            let is_power_cut = exit == NodeExit::Killed && rand::random_bool(POWER_CUT_PROBABILITY);
+            disk::copy_image(node, &spec.data_dir, &image, is_power_cut)?;
+            clock::unregister_runtime(node);
+            sim.crash(spec.name.as_str());
+            NETWORK.lock().close_all(node);
+            fs::rename(&spec.data_dir, spec.data_dir.with_extension(format!("ended-{}", sim.elapsed().as_millis())))?;
+            fs::rename(image, &spec.data_dir)?;
+            set_state(node, ProcessState::Ended(exit));
+        }
+        Some(ProcessState::Running(_) | ProcessState::Ended(_)) | None => {}
+    }
+    Ok(())
+}
+
+/// What the fault injector sees of the simulation.
+pub struct SimulatedHosts;
+
+impl NodeHosts for SimulatedHosts {
+    fn spawn(&mut self, node: usize) -> anyhow::Result<()> {
+        ensure!(matches!(state_of(node), None | Some(ProcessState::Ended(_))), "node-{node} is already running");
+        set_state(node, ProcessState::Starting);
+        Ok(())
+    }
+
+    fn signal(&mut self, node: usize, signal: Signal) -> anyhow::Result<()> {
+        match (state_of(node), signal) {
+            (Some(ProcessState::Running(_)), Signal::KILL) => set_state(node, ProcessState::Ending(NodeExit::Killed)),
+            (Some(ProcessState::Running(stop)), Signal::TERM) => stop.notify_one(),
+            (Some(ProcessState::Ending(_) | ProcessState::Ended(_)), Signal::KILL) => {}
+            _ => return Err(anyhow!("node-{node} cannot receive {signal:?}")),
+        }
+        Ok(())
+    }
+
+    fn poll_exit(&mut self, node: usize) -> anyhow::Result<Option<NodeExit>> {
+        let Some(ProcessState::Ended(exit)) = state_of(node) else { return Ok(None) };
+        Ok(Some(exit))
+    }
+
+    fn set_link(&self, from: usize, to: usize, condition: LinkCondition) -> anyhow::Result<()> {
+        NETWORK.lock().links.insert((Some(from), Some(to)), condition);
+        Ok(())
+    }
+
+    fn set_disk(&self, node: usize, condition: DiskCondition) -> anyhow::Result<()> {
+        disk::set_condition(node, condition);
+        Ok(())
+    }
+
+    fn set_clock_offset(&self, node: usize, seconds: i64) -> anyhow::Result<()> {
+        clock::set_wall_clock_offset(node, seconds);
+        Ok(())
+    }
+}
+
+/// What the nodes see of the simulation.
+struct SimulatedMachines {
+    disks_can_fill: bool,
+}
+
+impl Simulator for SimulatedMachines {
+    fn time_since_boot(&self) -> Duration {
+        clock::UPTIME_AT_START + clock::now()
+    }
+
+    fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn SimulatedListener>> {
+        Ok(Box::new(Listener::bind(address)?))
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<io::Result<Box<dyn SimulatedStream>>> {
+        Box::pin(Stream::connect(address))
+    }
+
+    fn disk_space(&self, path: &Path) -> io::Result<DiskSpace> {
+        disk::space(path, self.disks_can_fill)
+    }
+
+    fn run_blocking(&self, work: BlockingWork) -> BoxFuture<BlockingOutput> {
+        Box::pin(async move {
+            sleep(Duration::from_millis(rand::random_range(0..=MAX_BLOCKING_DELAY_MS))).await;
+            let node = clock::current_node().unwrap();
+            let syncs_before = disk::sync_count(node);
+            let output = work();
+            if disk::sync_count(node) > syncs_before {
+                disk::wait_for_sync(node).await;
+            }
+            output
+        })
+    }
+
+    fn spawn_disk_worker(&self, mut write: Box<dyn FnMut() + Send>) -> Waker {
+        let node = clock::current_node().unwrap();
+        let signal = Arc::new(WorkerSignal::default());
+        let waker = Waker::from(signal.clone());
+        tokio::spawn(async move {
+            loop {
+                signal.0.notified().await;
+                disk::wait_for_sync(node).await;
+                write();
+            }
+        });
+        waker
+    }
+}
+
+#[derive(Default)]
+struct WorkerSignal(Notify);
+
+impl Wake for WorkerSignal {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}

@@ -1,0 +1,48 @@
+//! Deterministic simulation of whole clusters.
+//!
+//! The nodes are those of `rollcall serve`, and the clients, faults and checkers are those of `rollcall-chaos run`. All
+//! run on one thread in virtual time, and everything follows from a seed. `docs/design/testing.md` says what is real.
+
+// The simulator replaces functions of Linux's C library.
+#![cfg(target_os = "linux")]
+#![cfg(test)]
+
+mod c_library;
+mod clock;
+mod disk;
+mod hosts;
+mod network;
+mod plan;
+mod seed;
+mod seeds;
+
+use seeds::{env_number, run_in_subprocess, run_seeds};
+
+/// How many seeds a plain `cargo test` runs.
+const DEFAULT_SEED_COUNT: u64 = 16;
+
+/// Runs `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
+#[test]
+fn every_seed_keeps_every_promise() {
+    let first = env_number("ROLLCALL_FIRST_SEED").unwrap_or(0);
+    let count = env_number("ROLLCALL_SEEDS").unwrap_or(DEFAULT_SEED_COUNT);
+    let totals = run_seeds(&(first..first + count).collect::<Vec<_>>());
+    let never: Vec<_> = totals.iter().filter(|(_, count)| *count == 0).collect();
+    assert!(never.is_empty(), "these seeds are too few, because they leave out {never:?}");
+}
+
+#[test]
+fn same_seed_gives_same_history() {
+    for seed in [1, 2] {
+        assert_eq!(run_in_subprocess(seed).unwrap(), run_in_subprocess(seed).unwrap(), "seed {seed}");
+    }
+}
+
+/// Runs the seed `ROLLCALL_SEED` in this process. `RUST_LOG` shows the nodes' logs.
+#[test]
+#[ignore = "takes over its process, so the other tests run it in a subprocess"]
+fn one_seed() {
+    let seed = env_number("ROLLCALL_SEED").expect("ROLLCALL_SEED is not set");
+    let summary = seed::simulate(seed).unwrap_or_else(|error| panic!("{error:#}"));
+    seeds::print_summary(&summary);
+}

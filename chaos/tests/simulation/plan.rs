@@ -1,0 +1,149 @@
+//! Derives the cluster, its limits, the clients and the faults from a seed.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use clap::ValueEnum as _;
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use rollcall_chaos::cluster::{ClusterLayout, DiskMode};
+use rollcall_chaos::durable::plan::StreamPlan;
+use rollcall_chaos::run::clients::ClientKind;
+use rollcall_chaos::run::schedule::{FaultKind, FaultSchedule};
+use rollcall_chaos::run::{Scenario, StreamLoad};
+use rollcall_config::Config;
+use rollcall_harness::node::{NodePorts, NodeSpec};
+
+const CLUSTER_SIZES: [usize; 6] = [1, 3, 3, 3, 3, 5];
+const CLIENT_KINDS_PER_SEED: usize = 5;
+const FAULT_KINDS_PER_SEED: usize = 3;
+/// Filling a disk takes long, so most seeds that draw those clients leave them out.
+const FILLER_PROBABILITY: f64 = 0.1;
+/// No fault begins later than this.
+const FAULT_PHASE: Duration = Duration::from_secs(8);
+/// Long enough for a node to be declared down.
+const MAX_FAULT_DURATION: Duration = Duration::from_secs(14);
+const LOAD_DIVISOR: usize = 6;
+/// Each seed picks one value for each of these keys. The last one is usually the default.
+const LIMIT_CHOICES: [(&str, &[&str]); 10] = [
+    ("cluster.shards", &["1", "1", "2", "3"]),
+    ("cluster.batch_interval", &["0ms", "4ms"]),
+    ("cluster.max_batch_commands", &["1", "3", "4096"]),
+    ("cluster.max_pending_commands", &["8", "65536"]),
+    ("cluster.max_pending_shard_commands", &["4", "16384"]),
+    ("cluster.link_window", &["2", "16", "4096"]),
+    ("cluster.reap_batch_size", &["1", "3", "1000"]),
+    ("session.max_inflight", &["2", "8", "1000"]),
+    ("session.write_buffer", &["4KiB", "256KiB"]),
+    ("events.cache_size", &["1", "20", "2000"]),
+];
+
+/// Everything that a seed decides before its run.
+pub struct SeedPlan {
+    pub seed: u64,
+    pub scenario: Scenario,
+    pub layout: ClusterLayout,
+    /// How many unread bytes one direction of a connection holds.
+    pub socket_buffer_bytes: usize,
+    limits: Vec<String>,
+    snapshot_threshold_bytes: u64,
+    inbox_memory_bytes: u64,
+}
+
+impl SeedPlan {
+    pub fn new(seed: u64) -> Self {
+        let rng = &mut SmallRng::seed_from_u64(seed);
+        let scenario = pick_scenario(rng);
+        let pick_limit = |(key, values): (&str, &[&str])| format!("{key}={}", pick(values, rng));
+        let limits = LIMIT_CHOICES.map(pick_limit).to_vec();
+        let mut layout = scenario.layout();
+        layout.settings.extend_from_slice(&limits);
+        SeedPlan {
+            seed,
+            scenario,
+            layout,
+            limits,
+            socket_buffer_bytes: pick(&[4 << 10, 256 << 10], rng),
+            snapshot_threshold_bytes: pick(&[4 << 10, 16 << 10, 64 << 10], rng),
+            inbox_memory_bytes: pick(&[1 << 10, 16 << 10, 256 << 20], rng),
+        }
+    }
+
+    pub fn schedule(&self) -> FaultSchedule {
+        FaultSchedule::new(self.seed, &self.scenario.faults, self.scenario.nodes, MAX_FAULT_DURATION)
+    }
+
+    pub fn node_specs(&self, root: &Path) -> Vec<NodeSpec> {
+        let ports_of = |node| NodePorts { mqtt: 1_880 + node, http: 8_080 + node, rpc: 7_400 + node };
+        let ports: Vec<NodePorts> = (0..self.layout.node_slots() as u16).map(ports_of).collect();
+        let rpc_ports: Vec<u16> = ports.iter().map(|ports| ports.rpc).collect();
+        self.layout.node_specs(root, &ports, &rpc_ports)
+    }
+
+    /// Sets the limits that are smaller than a configuration file may make them.
+    pub fn shrink_limits(&self, config: &mut Config) {
+        config.cluster.snapshot_threshold = self.snapshot_threshold_bytes;
+        config.inbox.max_memory = self.inbox_memory_bytes;
+        if !self.fills_disks() {
+            config.disk.reserve = 0;
+        }
+    }
+
+    pub fn fills_disks(&self) -> bool {
+        self.scenario.clients.contains(&ClientKind::Fillers)
+    }
+}
+
+impl fmt::Display for SeedPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Scenario { nodes, clients, faults, .. } = &self.scenario;
+        writeln!(f, "seed {}: {nodes} nodes, clients {clients:?}, faults {faults:?}", self.seed)?;
+        write!(f, "limits: {}", self.limits.join(" "))?;
+        write!(f, " cluster.snapshot_threshold={}", self.snapshot_threshold_bytes)?;
+        write!(f, " inbox.max_memory={}, socket buffers {}", self.inbox_memory_bytes, self.socket_buffer_bytes)
+    }
+}
+
+fn pick<T: Copy>(values: &[T], rng: &mut SmallRng) -> T {
+    *values.choose(rng).unwrap()
+}
+
+fn pick_scenario(rng: &mut SmallRng) -> Scenario {
+    let nodes = pick(&CLUSTER_SIZES, rng);
+    let mut clients: Vec<_> =
+        ClientKind::value_variants().choose_multiple(rng, CLIENT_KINDS_PER_SEED).copied().collect();
+    clients.retain(|kind| *kind != ClientKind::Fillers || rng.random_bool(FILLER_PROBABILITY));
+    let possible: Vec<_> =
+        FaultKind::value_variants().iter().copied().filter(|fault| can_inject(*fault, nodes)).collect();
+    let stream_clients = usize::from(clients.contains(&ClientKind::Streams));
+    let plan = StreamPlan {
+        root: "queues".into(),
+        publishers: 2 * stream_clients as u16,
+        topics: 2,
+        subscribers: 4 * stream_clients,
+    };
+    Scenario {
+        duration: FAULT_PHASE,
+        nodes,
+        faults: possible.choose_multiple(rng, FAULT_KINDS_PER_SEED).copied().collect(),
+        disks: DiskMode::LosePower,
+        load_divisor: LOAD_DIVISOR,
+        slack: Duration::ZERO,
+        max_stored_events: None,
+        runs_presence_example: false,
+        streams: StreamLoad { plan, rate: 10, max_in_flight: pick(&[1, 16], rng) },
+        min_acknowledged: 0,
+        checks_presence: true,
+        declares_shared_group: clients.contains(&ClientKind::Consumers),
+        clients,
+    }
+}
+
+fn can_inject(fault: FaultKind, nodes: usize) -> bool {
+    // turmoil cannot suspend a host while its clock runs on.
+    let is_pause = matches!(fault, FaultKind::Pause | FaultKind::LongPause);
+    let is_of_own_disk = matches!(fault, FaultKind::SlowDisk | FaultKind::SyncError | FaultKind::DiskFull);
+    !is_pause && (nodes > 1 || fault.works_without_peers() || is_of_own_disk)
+}

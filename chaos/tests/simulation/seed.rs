@@ -1,0 +1,94 @@
+//! Simulates one seed in this process, and checks its history.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use rollcall_chaos::cluster::ChaosCluster;
+use rollcall_chaos::history::{RunHistory, RunRecorder};
+use rollcall_chaos::{check, run};
+use rollcall_harness::node::NodeSpec;
+use tracing_subscriber::EnvFilter;
+
+use crate::hosts::{self, SimulatedHosts};
+use crate::plan::SeedPlan;
+use crate::{c_library, clock};
+
+/// How much real time one seed may take. It only catches tasks that never yield to the clock.
+const REAL_TIME_LIMIT: Duration = Duration::from_secs(600);
+/// Metrics that show whether the small limits have had an effect, with their names in the summary.
+const REPORTED_METRICS: [(&str, &str); 2] = [
+    ("rollcall_inbox_spilled_total", "messages spilled"),
+    ("rollcall_publishes_held_total", "publishes held by a full queue"),
+];
+
+/// The result of a seed that has kept every promise.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SeedSummary {
+    /// A hash of the whole history, including its times.
+    pub digest: u64,
+    /// The number of comparisons for each promise, followed by figures about the run.
+    pub counts: Vec<(String, u64)>,
+}
+
+/// Runs the simulation. A process can do that only once.
+pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
+    let logs = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
+    logs.with_writer(std::io::stderr).with_ansi(false).with_timer(clock::LogTimer).init();
+    // The recorder calibrates its timer against the system's clock, which must still be real for that.
+    let metrics = rollcall_telemetry::init_metrics()?;
+    let ram_disk = Some(PathBuf::from("/dev/shm")).filter(|dir| dir.is_dir());
+    let dir = tempfile::tempdir_in(ram_disk.unwrap_or_else(std::env::temp_dir))?;
+    let root = dir.path().to_owned();
+    let plan = SeedPlan::new(seed);
+    eprintln!("{plan}");
+
+    let (sender, result) = mpsc::channel();
+    std::thread::Builder::new().stack_size(64 << 20).spawn(move || drop(sender.send(run_plan(plan, &root))))?;
+    let (plan, history) = result.recv_timeout(REAL_TIME_LIMIT).context("the simulation has not finished")??;
+
+    let verdicts = check::check_all(&history);
+    print!("{}", run::report::render(&history, &verdicts));
+    let describe = |verdict: &check::Verdict| format!("{}: {:#?}", verdict.promise, verdict.examples);
+    let broken: Vec<String> = verdicts.iter().filter(|verdict| verdict.violations > 0).map(describe).collect();
+    ensure!(broken.is_empty(), "{}", broken.join("\n"));
+    let unchecked = plan.scenario.unchecked_promises(&verdicts);
+    ensure!(unchecked.is_empty(), "nothing was compared for {}", unchecked.join(", "));
+
+    let mut counts: Vec<_> = verdicts.iter().map(|verdict| (verdict.promise.to_owned(), verdict.checked)).collect();
+    counts.push(("faults".into(), history.spans.len() as u64));
+    counts.push(("simulated seconds".into(), clock::step_time().as_secs()));
+    let snapshots =
+        |spec: &NodeSpec| std::fs::read_dir(spec.data_dir.join("snapshots")).map_or(0, Iterator::count) as u64;
+    counts.push(("snapshots at the end".into(), plan.node_specs(dir.path()).iter().map(snapshots).sum()));
+    let page = metrics.render();
+    counts.extend(REPORTED_METRICS.map(|(metric, name)| (name.to_owned(), sum_of_series(&page, metric))));
+    let mut hasher = DefaultHasher::new();
+    format!("{history:?}").hash(&mut hasher);
+    Ok(SeedSummary { digest: hasher.finish(), counts })
+}
+
+/// Takes over the calling thread, which must be new, and runs the nodes and the clients on it.
+fn run_plan(plan: SeedPlan, root: &Path) -> anyhow::Result<(Arc<SeedPlan>, RunHistory)> {
+    c_library::take_over_thread(plan.seed);
+    let plan = Arc::new(plan);
+    let specs = plan.node_specs(root);
+    let clients = run_clients(plan.clone(), root.to_owned(), specs.clone());
+    let history = hosts::run(&plan, &specs, clients)??;
+    Ok((plan, history))
+}
+
+async fn run_clients(plan: Arc<SeedPlan>, root: PathBuf, specs: Vec<NodeSpec>) -> anyhow::Result<RunHistory> {
+    let mut cluster = ChaosCluster::start_on(SimulatedHosts, &plan.layout, &root, specs).await?;
+    let recorder = Arc::new(RunRecorder::default());
+    eprintln!("the times of the history count from {:.3?} in the nodes' logs", clock::now());
+    run::execute(&mut cluster, &plan.scenario, plan.schedule(), plan.seed, &recorder).await
+}
+
+/// Adds up all series of a counter on a page of metrics.
+fn sum_of_series(page: &str, metric: &str) -> u64 {
+    let series = page.lines().filter(|line| line.starts_with(metric));
+    series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+}

@@ -1,0 +1,87 @@
+//! Runs many seeds, each in its own process, because the nodes and their libraries have process-wide state.
+
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Instant;
+
+use anyhow::{Context as _, ensure};
+use parking_lot::Mutex;
+
+use crate::seed::SeedSummary;
+
+/// The arguments with which the test program runs one seed.
+const ONE_SEED_ARGUMENTS: [&str; 3] = ["one_seed", "--ignored", "--nocapture"];
+/// Starts the line on which a subprocess reports its summary.
+const SUMMARY_PREFIX: &str = "simulated: ";
+const PROGRESS_INTERVAL_SEEDS: usize = 100;
+
+pub fn env_number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|error| panic!("invalid {name}: {error}")))
+}
+
+pub fn print_summary(summary: &SeedSummary) {
+    println!("{SUMMARY_PREFIX}{}", serde_json::json!([summary.digest, summary.counts]));
+}
+
+/// Simulates one seed. The error has the output, and the command that replays it.
+pub fn run_in_subprocess(seed: u64) -> anyhow::Result<SeedSummary> {
+    let mut command = Command::new(std::env::current_exe()?);
+    let output = command.args(ONE_SEED_ARGUMENTS).env("ROLLCALL_SEED", seed.to_string()).output()?;
+    ensure!(
+        output.status.success(),
+        "seed {seed} has failed:\n{}replay it with: ROLLCALL_SEED={seed} cargo test --test simulation -- {}",
+        String::from_utf8_lossy(&output.stderr),
+        ONE_SEED_ARGUMENTS.join(" ")
+    );
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let (_, line) = stdout.lines().find_map(|line| line.split_once(SUMMARY_PREFIX)).context("there is no summary")?;
+    let (digest, counts) = serde_json::from_str(line)?;
+    Ok(SeedSummary { digest, counts })
+}
+
+/// Runs seeds on all cores, and prints and returns the sums of their counts. Panics if any seed fails.
+pub fn run_seeds(seeds: &[u64]) -> Vec<(String, u64)> {
+    let started = Instant::now();
+    let next = AtomicUsize::new(0);
+    let summaries = Mutex::new(Vec::new());
+    let failed_seeds = Mutex::new(Vec::new());
+    let work = || {
+        loop {
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            let Some(&seed) = seeds.get(index) else { return };
+            if index > 0 && index.is_multiple_of(PROGRESS_INTERVAL_SEEDS) {
+                println!("{index} of {} seeds, {} failed", seeds.len(), failed_seeds.lock().len());
+            }
+            match run_in_subprocess(seed) {
+                Ok(summary) => summaries.lock().push(summary),
+                Err(error) => {
+                    eprintln!("{error:#}\n");
+                    failed_seeds.lock().push(seed);
+                }
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
+    let failed_seeds = failed_seeds.into_inner();
+    println!("{} seeds in {:.0?}, {} failed", seeds.len(), started.elapsed(), failed_seeds.len());
+    let totals = print_totals(&summaries.into_inner());
+    assert!(failed_seeds.is_empty(), "these seeds have failed: {failed_seeds:?}");
+    totals
+}
+
+fn print_totals(summaries: &[SeedSummary]) -> Vec<(String, u64)> {
+    let Some(first) = summaries.first() else { return Vec::new() };
+    println!("{:<36} {:>12} {:>8}", "", "total", "seeds");
+    let print_row = |(row, (name, _)): (usize, &(String, u64))| {
+        let counts = || summaries.iter().map(|summary| summary.counts[row].1);
+        let total = counts().sum();
+        println!("{name:<36} {total:>12} {:>8}", counts().filter(|count| *count > 0).count());
+        (name.clone(), total)
+    };
+    first.counts.iter().enumerate().map(print_row).collect()
+}

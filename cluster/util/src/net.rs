@@ -1,0 +1,210 @@
+//! TCP sockets: Tokio's, or those of the [simulator](rollcall_platform::environment).
+
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+
+use rollcall_platform::environment::{SimulatedListener, SimulatedStream, simulator};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpSocket;
+
+/// The number of connections that the kernel queues until they are accepted.
+const LISTEN_BACKLOG: u32 = 4_096;
+
+/// A listening socket.
+pub enum TcpListener {
+    System(tokio::net::TcpListener),
+    Simulated(Box<dyn SimulatedListener>),
+}
+
+impl TcpListener {
+    /// Binds a socket with `SO_REUSEADDR`.
+    ///
+    /// # Errors
+    /// If the address cannot be bound.
+    pub fn bind(address: SocketAddr) -> io::Result<Self> {
+        if let Some(simulator) = simulator() {
+            return simulator.bind(address).map(Self::Simulated);
+        }
+        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        Self::listen(socket, address)
+    }
+
+    /// Binds a socket for IPv6 only, which leaves the port free for IPv4.
+    ///
+    /// # Errors
+    /// If the address cannot be bound.
+    pub fn bind_ipv6_only(address: SocketAddr) -> io::Result<Self> {
+        let socket = TcpSocket::new_v6()?;
+        SockRef::from(&socket).set_only_v6(true)?;
+        Self::listen(socket, address)
+    }
+
+    fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<Self> {
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(LISTEN_BACKLOG).map(Self::System)
+    }
+
+    /// Waits for a connection, and returns it with its peer's address. This is cancel safe.
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        match self {
+            Self::System(listener) => {
+                let (stream, peer) = listener.accept().await?;
+                Ok((TcpStream::System(stream), peer))
+            }
+            Self::Simulated(listener) => {
+                let (stream, peer) = poll_fn(|cx| listener.poll_accept(cx)).await;
+                Ok((TcpStream::Simulated(stream), peer))
+            }
+        }
+    }
+
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Self::System(listener) => listener.local_addr(),
+            Self::Simulated(listener) => Ok(listener.local_addr()),
+        }
+    }
+}
+
+/// A TCP connection. Its methods behave like those of [`tokio::net::TcpStream`].
+pub enum TcpStream {
+    System(tokio::net::TcpStream),
+    Simulated(Box<dyn SimulatedStream>),
+}
+
+impl TcpStream {
+    pub async fn connect(address: SocketAddr) -> io::Result<Self> {
+        match simulator() {
+            None => tokio::net::TcpStream::connect(address).await.map(Self::System),
+            Some(simulator) => simulator.connect(address).await.map(Self::Simulated),
+        }
+    }
+
+    pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
+        match self {
+            Self::System(stream) => stream.set_nodelay(nodelay),
+            Self::Simulated(_) => Ok(()),
+        }
+    }
+
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Self::System(stream) => stream.local_addr(),
+            Self::Simulated(stream) => Ok(stream.local_addr()),
+        }
+    }
+
+    pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::System(stream) => stream.peek(buffer).await,
+            Self::Simulated(stream) => {
+                let bytes = poll_fn(|cx| stream.poll_peek(cx, buffer.len())).await?;
+                buffer[..bytes.len()].copy_from_slice(&bytes);
+                Ok(bytes.len())
+            }
+        }
+    }
+
+    /// Returns whether there is input to read, or the stream has ended. It polls the kernel directly, because the
+    /// runtime may not have seen the readiness event yet.
+    pub fn has_unread(&self) -> bool {
+        match self {
+            Self::System(stream) => {
+                let mut poll_fds = [PollFd::from_borrowed_fd(stream.as_fd(), PollFlags::IN)];
+                poll(&mut poll_fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+            }
+            Self::Simulated(stream) => stream.is_readable(),
+        }
+    }
+
+    #[inline]
+    pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Self::System(stream) => stream.poll_read_ready(cx),
+            Self::Simulated(stream) => stream.poll_peek(cx, 0).map(|_| Ok(())),
+        }
+    }
+
+    #[inline]
+    pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Self::System(stream) => stream.poll_write_ready(cx),
+            Self::Simulated(stream) => stream.poll_write(cx, &[]).map(|_| Ok(())),
+        }
+    }
+
+    #[inline]
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::System(stream) => stream.try_write(bytes),
+            Self::Simulated(stream) => match stream.poll_write(&mut Context::from_waker(Waker::noop()), bytes) {
+                Poll::Ready(written) => written,
+                Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+            },
+        }
+    }
+}
+
+impl AsyncRead for TcpStream {
+    #[inline]
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::System(stream) => Pin::new(stream).poll_read(cx, into),
+            Self::Simulated(stream) => {
+                let bytes = ready!(stream.poll_peek(cx, into.remaining()))?;
+                into.put_slice(&bytes);
+                stream.consume(bytes.len());
+                Poll::Ready(Ok(()))
+            }
+        }
+    }
+}
+
+impl AsyncWrite for TcpStream {
+    #[inline]
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::System(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Simulated(stream) => stream.poll_write(cx, bytes),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::System(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
+            Self::Simulated(stream) => {
+                let parts: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
+                stream.poll_write(cx, &parts.concat())
+            }
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::System(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Simulated(stream) => {
+                stream.shutdown();
+                Poll::Ready(Ok(()))
+            }
+        }
+    }
+}

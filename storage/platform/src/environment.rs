@@ -1,0 +1,104 @@
+//! The interface through which a simulator replaces a node's clock, network, disk and threads.
+//!
+//! In production none is installed, and each use costs one load and one branch. Libraries read the wall clock and random
+//! bytes, and write and sync files, through the C library, so a simulator replaces those functions there.
+
+use std::any::Any;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::OnceLock;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+/// The result of [`BlockingWork`], with its type erased.
+pub type BlockingOutput = Box<dyn Any + Send>;
+pub type BlockingWork = Box<dyn FnOnce() -> BlockingOutput + Send>;
+
+static SIMULATOR: OnceLock<&'static dyn Simulator> = OnceLock::new();
+
+/// Simulates the machines of all nodes in this process. Each call refers to the node on whose runtime it is made.
+pub trait Simulator: Sync {
+    /// Replaces [`crate::time_since_boot`].
+    fn time_since_boot(&self) -> Duration;
+
+    /// Listens on a port.
+    ///
+    /// # Errors
+    /// If the port is in use.
+    fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn SimulatedListener>>;
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<io::Result<Box<dyn SimulatedStream>>>;
+
+    /// Returns the size and the free space of the disk that holds `path`.
+    ///
+    /// # Errors
+    /// If `path` cannot be read.
+    fn disk_space(&self, path: &Path) -> io::Result<DiskSpace>;
+
+    /// Replaces the pool of threads for blocking work.
+    fn run_blocking(&self, work: BlockingWork) -> BoxFuture<BlockingOutput>;
+
+    /// Replaces a thread that writes files. `write` is called once the returned waker has been woken and the disk is ready.
+    fn spawn_disk_worker(&self, write: Box<dyn FnMut() + Send>) -> Waker;
+}
+
+/// A listening socket of a [`Simulator`].
+pub trait SimulatedListener: Send + Sync {
+    fn local_addr(&self) -> SocketAddr;
+    /// Polls for the next connection, which comes with its peer's address.
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<(Box<dyn SimulatedStream>, SocketAddr)>;
+}
+
+/// One end of a TCP connection of a [`Simulator`]. Dropping it closes the connection.
+pub trait SimulatedStream: Send + Sync {
+    fn local_addr(&self) -> SocketAddr;
+    /// Returns whether [`Self::poll_peek`] is ready.
+    fn is_readable(&self) -> bool;
+    /// Polls for a copy of the first received bytes, which is empty at the end of the stream.
+    fn poll_peek(&self, cx: &mut Context<'_>, max_bytes: usize) -> Poll<io::Result<Vec<u8>>>;
+    /// Removes the first received bytes.
+    fn consume(&self, bytes: usize);
+    /// Polls for room in the send window, and sends as many bytes as fit.
+    fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>>;
+    /// Ends the outgoing direction.
+    fn shutdown(&self);
+}
+
+/// The size and free space of a file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The space that is available to unprivileged processes.
+    pub free_bytes: u64,
+    pub total_bytes: u64,
+}
+
+impl DiskSpace {
+    /// Queries the file system that contains `path`.
+    ///
+    /// # Errors
+    /// If `statvfs` fails.
+    pub fn query(path: &Path) -> io::Result<DiskSpace> {
+        if let Some(simulator) = simulator() {
+            return simulator.disk_space(path);
+        }
+        let stat = rustix::fs::statvfs(path)?;
+        Ok(DiskSpace { free_bytes: stat.f_bavail * stat.f_frsize, total_bytes: stat.f_blocks * stat.f_frsize })
+    }
+}
+
+/// Runs all nodes of this process on `simulator`. Call it before the first node starts.
+///
+/// # Panics
+/// If a simulator is already installed.
+pub fn install_simulator(simulator: &'static dyn Simulator) {
+    assert!(SIMULATOR.set(simulator).is_ok(), "a simulator is already installed");
+}
+
+/// Returns the installed simulator, or `None` in production.
+#[inline]
+pub fn simulator() -> Option<&'static dyn Simulator> {
+    SIMULATOR.get().copied()
+}
