@@ -10,7 +10,7 @@ mod members;
 mod readiness;
 pub(crate) mod server;
 mod shared_groups;
-mod start;
+pub(crate) mod start;
 mod status;
 
 use std::io;
@@ -47,11 +47,11 @@ use crate::node::disk::DiskError;
 use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::tls::NodeTlsError;
-use crate::presence::PresenceHistory;
 use crate::recovery::backup::{BackupPauseError, ClusterBackup};
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 use crate::replica::pending::RosterResponse;
+use crate::replica::presence_history::PresenceHistory;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::shard::ShardRouter;
 use crate::shared_group::link::GroupLinks;
@@ -62,7 +62,7 @@ pub use members::OperationError;
 pub use readiness::NotReadyReason;
 pub use status::{GroupStatus, PeerStatus, ShardTotals};
 
-/// Why [`Cluster::start`] failed.
+/// Why [`Cluster::open`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterStartError {
     #[error(transparent)]

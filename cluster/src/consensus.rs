@@ -19,5 +19,6 @@ pub(crate) mod peer_monitor;
 pub(crate) mod propose;
 pub(crate) mod raft;
 mod registration;
+pub(crate) mod rounds;
 pub(crate) mod snapshotter;
 pub(crate) mod vote_guard;

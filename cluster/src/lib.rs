@@ -32,6 +32,7 @@ mod testing;
 mod transport;
 
 pub use cluster::files::FileFetchError;
+pub use cluster::start::OpenedCluster;
 pub use cluster::{
     ClaimOutcome, Cluster, ClusterStartError, GroupStatus, NotReadyReason, OperationError, PeerStatus, ShardTotals,
     SubscribeOutcome, SubscriptionLimits,
@@ -48,11 +49,12 @@ pub use node::disk_health::DiskHealth;
 pub use node::disk_space::DiskSpaceMonitor;
 pub use node::fleet_load::FleetLoad;
 pub use node::{meters, tls};
-pub use presence::{HistoryError, PresenceHistory};
 pub use recovery::{backup, recover, restore};
+pub use replica::feed;
+pub use replica::observer::{ClusterObserver, DeadLetterOutcome};
+pub use replica::presence_history::{HistoryError, PresenceHistory};
 pub use replica::retained_watermarks::RetainedWatermarks;
 pub use replica::ticker::AdaptiveTicker;
-pub use replica::{ClusterObserver, DeadLetterOutcome, feed};
 pub use rollcall_storage::{DiskSpace, FileStore, FileStoreError, PendingFile, RaftLogStats, is_sha256};
 pub use rollcall_util::supervisor::{NodeFailure, Supervisor};
 pub use shard::{

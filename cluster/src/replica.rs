@@ -6,7 +6,9 @@
 pub(crate) mod expiring_map;
 pub mod feed;
 pub mod link_message;
+pub(crate) mod observer;
 pub(crate) mod pending;
+pub(crate) mod presence_history;
 pub(crate) mod replicated;
 pub(crate) mod retained_watermarks;
 mod retained_writers;
@@ -15,100 +17,30 @@ pub(crate) mod spill;
 pub(crate) mod ticker;
 
 use std::io::{self, Read, Write};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use parking_lot::{RwLock, RwLockReadGuard};
 use prost::Message as _;
-use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
+use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::node::ActivitySample;
-use rollcall_proto::schema::roster::{LifecycleEvent, Release, RosterBatch, RosterOutcome, roster_outcome};
+use rollcall_proto::schema::roster::{RosterBatch, RosterOutcome, roster_outcome};
 use rollcall_state::message::{self, from_body};
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
-use rollcall_state::roster::{LostConnection, PendingWill, RegistryChange, Roster, RosterEffects};
+use rollcall_state::roster::{PendingWill, Roster, RosterEffects};
 use rollcall_state::routes::RouteTable;
-use rollcall_state::shared_group::scheduler::DeadLetterReason;
-use rollcall_state::shared_group::{GroupQueue, SharedGroup};
+use rollcall_state::shared_group::SharedGroup;
 use rollcall_util::clock::boottime;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, watch};
 
 use crate::node::clock::LogClock;
 use crate::replica::feed::EventFeed;
-use crate::replica::link_message::LinkMessage;
+use crate::replica::observer::{ClusterObserver, NoBroker};
 use crate::replica::pending::PendingProposals;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 use crate::replica::ticker::AdaptiveTicker;
-
-/// The callbacks through which the cluster notifies the broker. They may be called while a log entry is applied, so
-/// they must not block.
-pub trait ClusterObserver: Send + Sync + 'static {
-    /// Called when a local connection no longer owns its session.
-    fn on_session_lost(&self, lost: &LostConnection);
-    /// Called when this node has lost its lease. Every connection must be closed immediately.
-    fn on_fenced(&self);
-    /// Called when a snapshot has replaced the roster. Connections that are not in it have lost their sessions.
-    fn on_roster_replaced(&self, roster: &Roster);
-    /// Called with messages that another node has forwarded for local sessions, in their order.
-    fn on_forwarded(&self, messages: Vec<LinkMessage>);
-    /// Returns whether the client of a local connection is not keeping up with its messages.
-    fn is_busy(&self, _connection: u64) -> bool {
-        false
-    }
-    /// Redirects clients at the drain rate. Each destination is an MQTT address and a number of clients.
-    fn redirect_clients(&self, destinations: Vec<(String, u64)>);
-    /// Closes a local connection because another one is claiming its session.
-    ///
-    /// The receiver yields the connection's release, or closes if it has released the session already. Returns `None`
-    /// if there is no such connection.
-    fn take_over(&self, _connection: u64) -> Option<oneshot::Receiver<Release>> {
-        None
-    }
-    /// Called with a will that must be delivered to the matching live sessions on this node. Every node is called at
-    /// the same log entry.
-    fn on_will(&self, message: Arc<Message>);
-    /// Called when an entry of the registry has changed.
-    fn on_registry_change(&self, change: &RegistryChange);
-    /// Called with the events of a batch that this process has proposed, beginning with its registration. An event is
-    /// thus reported on at most one node, and not again when the log is replayed.
-    fn on_own_batch_applied(&self, _roster: &Roster, _events: &[LifecycleEvent]) {}
-    /// Called on every replica of a shard when full inboxes have dropped messages, with the id of each inbox and its
-    /// number of dropped messages. It is not called again when the log is replayed.
-    fn on_inboxes_full(&self, _shard: GroupId, _full_inboxes: &[(Arc<str>, u64)]) {}
-    /// Called when a shared subscription has got a queue, which its local members must now join.
-    fn on_group_queue_created(&self, _subscription: &str) {}
-    /// Called with the number of messages from a group's queue that were assigned to a member again.
-    fn on_group_redeliveries(&self, _count: u64) {}
-    /// Publishes a message that a group could not deliver on the group's dead-letter topic.
-    fn publish_dead_letter(
-        &self,
-        _queue: &GroupQueue,
-        _message: Message,
-        _reason: DeadLetterReason,
-    ) -> BoxFuture<'static, DeadLetterOutcome> {
-        Box::pin(std::future::ready(DeadLetterOutcome::Kept))
-    }
-    /// Returns this node's activity samples after a Unix time, oldest first and at most one step apart.
-    fn activity(&self, _after_ms: u64, _step_ms: u64) -> Vec<ActivitySample> {
-        Vec::new()
-    }
-}
-
-/// What has become of a message that a shared subscription could not deliver.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeadLetterOutcome {
-    /// The subscribers of the dead-letter topic have it.
-    Published,
-    /// It was not published, and stays in the queue.
-    Kept,
-    /// Nobody is subscribed to the dead-letter topic, and no member may ever receive it.
-    Dropped,
-    /// It has left the queue in the meantime.
-    NotQueued,
-}
 
 /// The local copy of the roster, with the routing table and the event log that are derived from it.
 pub struct RosterReplica {
@@ -135,11 +67,12 @@ pub struct RosterReplica {
     /// This node's epoch, or 0 while it is not up.
     epoch: watch::Sender<NodeEpoch>,
     pub(crate) pending: PendingProposals,
-    observer: Arc<dyn ClusterObserver>,
+    /// Set before the node registers or serves other nodes. Until then it only replays its log.
+    observer: OnceLock<Weak<dyn ClusterObserver>>,
 }
 
 impl RosterReplica {
-    pub(crate) fn new(me: NodeId, feed: EventFeed, observer: Arc<dyn ClusterObserver>) -> Self {
+    pub(crate) fn new(me: NodeId, feed: EventFeed) -> Self {
         RosterReplica {
             me,
             roster: RwLock::default(),
@@ -155,7 +88,7 @@ impl RosterReplica {
             wills_delivered: watch::Sender::new(0),
             epoch: watch::Sender::new(NodeEpoch(0)),
             pending: PendingProposals::default(),
-            observer,
+            observer: OnceLock::new(),
         }
     }
 
@@ -238,8 +171,14 @@ impl RosterReplica {
         self.wills_fired.notified().await;
     }
 
-    pub(crate) fn observer(&self) -> &Arc<dyn ClusterObserver> {
-        &self.observer
+    /// Notifies `observer` from now on.
+    pub(crate) fn set_observer(&self, observer: Weak<dyn ClusterObserver>) {
+        self.observer.get_or_init(|| observer);
+        self.observer().on_roster_replaced(false);
+    }
+
+    pub(crate) fn observer(&self) -> Arc<dyn ClusterObserver> {
+        self.observer.get().and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(NoBroker))
     }
 
     fn apply_batch(&self, index: LogIndex, time: LogTime, batch: &RosterBatch) -> io::Result<()> {
@@ -253,15 +192,12 @@ impl RosterReplica {
         };
         self.apply_route_changes(index, &effects);
         let epoch = *self.epoch.borrow();
-        let is_local = |lost: &&LostConnection| (lost.owner.node, lost.owner.node_epoch) == (self.me, epoch);
-        for lost in effects.lost_connections.iter().filter(is_local) {
-            self.observer.on_session_lost(lost);
-        }
+        let is_own = batch.node() == self.me && self.pending.is_in_flight(batch.node_epoch(), batch.number);
+        self.observer().on_roster_changed(&effects, epoch, is_own);
         self.end_epoch_if_fenced(&effects);
         for will in &effects.published_wills {
             self.deliver_will(will, will.matched_at);
         }
-        effects.registry_changes.iter().for_each(|change| self.observer.on_registry_change(change));
         if !effects.registry_changes.is_empty() || !effects.published_wills.is_empty() {
             self.route_index.store(index.0, Ordering::Release);
         }
@@ -269,9 +205,6 @@ impl RosterReplica {
             self.wills_fired.notify_one();
         }
         self.wills_delivered.send_if_modified(|last| std::mem::replace(last, delivered) != delivered);
-        if batch.node() == self.me && self.pending.is_in_flight(batch.node_epoch(), batch.number) {
-            self.observer.on_own_batch_applied(&self.roster.read(), &effects.events);
-        }
         self.feed.append(effects.events)?;
         if batch.node() == self.me {
             self.adopt_granted_epoch(batch, &effects.outcomes);
@@ -293,10 +226,6 @@ impl RosterReplica {
         }
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
         self.route_index.store(index.0, Ordering::Release);
-        drop(routes);
-        for change in effects.queue_changes.iter().filter(|change| change.is_new) {
-            self.observer.on_group_queue_created(&change.subscription);
-        }
     }
 
     /// Passes a will to the local live sessions, with its remaining lifetime as of the log time `now`.
@@ -311,7 +240,7 @@ impl RosterReplica {
         let expires_at = message::expires_at(remaining_ms, boottime());
         match from_body(pending.will.message.clone(), expires_at) {
             Some(message) => {
-                self.observer.on_will(Arc::new(Message { retained_index: pending.retained_index, ..message }));
+                self.observer().on_will(Arc::new(Message { retained_index: pending.retained_index, ..message }));
             }
             None => tracing::error!(client_id = &*pending.client_id, "failed to decode will"),
         }
@@ -330,7 +259,7 @@ impl RosterReplica {
     pub(crate) fn end_epoch(&self) {
         self.epoch.send_replace(NodeEpoch(0));
         self.pending.abandon();
-        self.observer.on_fenced();
+        self.observer().on_fenced();
     }
 
     /// Adopts the epoch that this node's own `NodeUp` was granted. It must happen while that entry is applied, because
@@ -367,11 +296,14 @@ impl RosterReplica {
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
         self.route_index.store(index.0, Ordering::Release);
         let epoch = *self.epoch.borrow();
+        let stays_up = epoch != NodeEpoch(0) && roster.is_current(self.me, epoch);
+        drop(roster);
+        self.observer().on_roster_replaced(stays_up);
+        let roster = self.roster.read();
         if epoch != NodeEpoch(0) {
             match roster.node(self.me) {
-                Some(node) if roster.is_current(self.me, epoch) => {
+                Some(node) if stays_up => {
                     self.pending.settle(epoch, node.last_batch_number, index, &node.last_outcomes);
-                    self.observer.on_roster_replaced(&roster);
                     for will in roster.matched_wills_after(self.last_will.load(Ordering::Acquire)) {
                         self.deliver_will(will, roster.time());
                     }

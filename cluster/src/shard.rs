@@ -7,12 +7,13 @@ mod catch_up;
 pub(crate) mod cleanup;
 mod client;
 pub(crate) mod handoff;
+pub(crate) mod nonce;
 mod ordering;
 mod queue;
 pub(crate) mod read;
 pub(crate) mod reader;
 mod response;
-pub(crate) mod rounds;
+mod rounds;
 pub(crate) mod serve;
 pub(crate) mod wills;
 

@@ -2,20 +2,19 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use metrics::Counter;
-use rollcall_proto::message::Message;
 use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
 use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
-use rollcall_state::roster::{LostConnection, Roster};
 use rollcall_storage::{DataDir, DataDirIdentity, RaftLog, RaftLogOptions, SpillOptions, SpillStore};
 
+use crate::cluster::{Cluster, ClusterStartError};
 use crate::node::config::{ClusterNodeConfig, PresenceConfig};
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::meters::ClusterMetrics;
-use crate::replica::ClusterObserver;
+use crate::replica::observer::NoBroker;
 use crate::replica::spill::SpillManager;
 
 /// The maximum number of unacknowledged messages on a link in tests.
@@ -81,19 +80,9 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
     }
 }
 
-/// An observer that ignores every notification.
-pub(crate) struct NoopObserver;
-
-impl ClusterObserver for NoopObserver {
-    fn on_session_lost(&self, _: &LostConnection) {}
-    fn redirect_clients(&self, _: Vec<(String, u64)>) {}
-
-    fn on_fenced(&self) {}
-    fn on_roster_replaced(&self, _: &Roster) {}
-    fn on_forwarded(&self, _: Vec<crate::transport::forward::LinkMessage>) {}
-    fn on_registry_change(&self, _: &rollcall_state::roster::RegistryChange) {}
-
-    fn on_will(&self, _: Arc<Message>) {}
+/// Starts a node without a broker.
+pub(crate) async fn start_node(config: ClusterNodeConfig) -> Result<Cluster, ClusterStartError> {
+    Ok(Cluster::open(config).await?.start(Weak::<NoBroker>::new()))
 }
 
 /// Opens a spill store, with its log and disk monitor, below `dir`.

@@ -271,10 +271,8 @@ impl ListenerAccessControl {
         let Some(account) = self.account(username) else { return Ok(None) };
         let password = request.password.as_deref().ok_or(Refusal::NotAuthenticated)?;
         self.backends.passwords.check(username, Some(&account), password, source).await?;
-        if let Some(rehasher) = &self.backends.rehasher
-            && let Some(cluster) = self.directory.cluster.get()
-        {
-            rehasher.on_login(cluster, username, &account, password);
+        if let Some(rehasher) = &self.backends.rehasher {
+            rehasher.on_login(&self.directory.cluster, username, &account, password);
         }
         Ok(Some(Proof::of_password(username, account)))
     }
@@ -362,7 +360,7 @@ impl ListenerAccessControl {
             let account = |name: &str| self.account(name);
             // This key is the same on every node and after a restart, so that unknown users always get the same salt,
             // as real ones do.
-            let key = self.directory.cluster_id().to_be_bytes();
+            let key = self.directory.cluster.roster().cluster_id().to_be_bytes();
             let (exchange, challenge) = scram::begin(data, account, &key)?;
             if !self.backends.passwords.allows_attempt(&exchange.username, source) {
                 return Err(Refusal::TooManyFailedLogins);

@@ -9,8 +9,8 @@ pub mod registered;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -71,12 +71,10 @@ pub struct AssumedIdentity<'a> {
 }
 
 /// Looks up users, clients and certificates in the registry, and evaluates policies and block rules.
-#[derive(Default)]
 pub struct AccessDirectory {
     /// `None` if OCSP is turned off.
     pub(super) ocsp_client: Option<OcspClient>,
-    /// Set once, before the first connection.
-    pub(super) cluster: OnceLock<Cluster>,
+    pub cluster: Cluster,
     pub(super) files: ActiveFiles,
     /// The names and ports of this node's listeners.
     listeners: Vec<(String, u16)>,
@@ -96,11 +94,24 @@ pub struct AccessDirectory {
 }
 
 impl AccessDirectory {
-    /// Creates the directory. It has no data until [`Self::attach`] is called.
-    pub fn new(config: &config::Config, devices: Option<Arc<dyn DeviceRegistry>>) -> Self {
+    pub fn new(config: &config::Config, cluster: Cluster, devices: Option<Arc<dyn DeviceRegistry>>) -> Self {
         let ocsp_client = (config.access.ocsp != config::OcspMode::Off).then(|| OcspClient::new(&config.access));
         let listeners = config.listeners.iter().map(|(name, listener)| (name.clone(), listener.bind.port())).collect();
-        AccessDirectory { ocsp_client, listeners, devices, ..AccessDirectory::default() }
+        AccessDirectory {
+            ocsp_client,
+            cluster,
+            files: ActiveFiles::default(),
+            listeners,
+            rules: ArcSwap::default(),
+            rules_version: AtomicU64::default(),
+            generation: AtomicU64::default(),
+            last_compilation: Mutex::default(),
+            trust_store: Mutex::default(),
+            thumbprints: Mutex::default(),
+            devices,
+            changes: Mutex::default(),
+            changed: Notify::new(),
+        }
     }
 
     /// Returns the names of the listeners that a session with the local address `sockname` may be on.
@@ -111,23 +122,6 @@ impl AccessDirectory {
         let is_known = self.listeners.iter().any(|(_, listener_port)| Some(*listener_port) == port);
         let possible = self.listeners.iter().filter(|(_, listener_port)| !is_known || Some(*listener_port) == port);
         possible.map(|(name, _)| name.as_str()).collect()
-    }
-
-    /// Returns the cluster's random id, which only operators know.
-    pub(super) fn cluster_id(&self) -> u64 {
-        self.cluster.get().map_or(0, |cluster| cluster.roster().cluster_id())
-    }
-
-    /// Returns the cluster, or `None` until the node has joined it.
-    pub fn cluster(&self) -> Option<&Cluster> {
-        self.cluster.get()
-    }
-
-    /// Connects the directory to the cluster that the node has joined.
-    pub fn attach(&self, cluster: Cluster) {
-        // Called once. A second cluster would be ignored.
-        let _ = self.cluster.set(cluster);
-        self.on_registry_replaced();
     }
 
     /// Records that a registry entry was written or removed.
@@ -224,7 +218,6 @@ impl AccessDirectory {
 
     /// Compiles the rules, unless they are unchanged or `is_due` returns false for the last compilation.
     fn compile(&self, is_due: impl Fn(LastCompilation) -> bool) {
-        let Some(cluster) = self.cluster.get() else { return };
         let mut compiled = self.last_compilation.lock();
         let version = self.rules_version.load(Ordering::Acquire);
         let began = Instant::now();
@@ -232,7 +225,7 @@ impl AccessDirectory {
             return;
         }
         // Cloning the roster is cheap, and avoids holding its lock while compiling.
-        let roster = cluster.roster().clone();
+        let roster = self.cluster.roster().clone();
         self.rules.store(Arc::new(compile_rules(&roster, &self.files)));
         self.generation.fetch_add(1, Ordering::AcqRel);
         let budget_start = compiled.map_or(began, |last| last.budget_used_until.max(began));
@@ -255,10 +248,9 @@ impl AccessDirectory {
 
     /// Returns the name of the registered client that may present the certificate with this thumbprint.
     pub fn client_with_thumbprint(&self, thumbprint: &str) -> Option<String> {
-        let cluster = self.cluster.get()?;
         let mut owners = self.thumbprints.lock();
         let owners = owners.get_or_insert_with(|| {
-            let roster = cluster.roster().clone();
+            let roster = self.cluster.roster().clone();
             let clients = parse_section::<ClientEntry>(&roster, CLIENTS_SECTION).into_iter();
             let certificates =
                 clients.filter_map(|(_, entry)| Some((entry.name, entry.client.certificate?.allowed_thumbprints)));
@@ -276,24 +268,22 @@ impl AccessDirectory {
         if let Some(trust) = &*trust {
             return trust.clone();
         }
-        let Some(cluster) = self.cluster.get() else { return Arc::default() };
         // Cloning the roster is cheap, and avoids holding its lock while parsing certificates.
-        let roster = cluster.roster().clone();
+        let roster = self.cluster.roster().clone();
         trust.insert(Arc::new(TrustStore::new(&roster))).clone()
     }
 
     /// Reads and parses a registry entry. An entry that cannot be parsed is treated as missing.
     pub fn entry<T: DeserializeOwned>(&self, section: &str, name: &str) -> Option<T> {
-        let value = self.cluster.get()?.roster().registry_entry(section, name).cloned()?;
+        let value = self.cluster.roster().registry_entry(section, name).cloned()?;
         parse_entry(section, name, &value)
     }
 
     /// Returns a user's serialized account. The listener's users file takes precedence over the registry.
     pub fn account(&self, listener: &str, username: &str) -> Option<Bytes> {
-        let cluster = self.cluster.get()?;
         self.files
-            .account(cluster, listener, username)
-            .or_else(|| cluster.roster().registry_entry(USERS_SECTION, username).cloned())
+            .account(&self.cluster, listener, username)
+            .or_else(|| self.cluster.roster().registry_entry(USERS_SECTION, username).cloned())
     }
 
     /// Returns whether the user's account on this listener is a superuser's.
@@ -375,7 +365,7 @@ impl AccessDirectory {
     /// See [`CompiledRules::admit`]. Also returns [`Refusal::Busy`] while a configured users file or ACL file has never
     /// been loaded.
     pub fn admit(&self, principal: Principal<'_>, allows_by_default: bool) -> Result<ClientPermissions, Refusal> {
-        if self.cluster.get().is_some_and(|cluster| self.files.has_unavailable_file(cluster)) {
+        if self.files.has_unavailable_file(&self.cluster) {
             return Err(Refusal::Busy);
         }
         self.rules().admit(principal, allows_by_default, wall_ms())

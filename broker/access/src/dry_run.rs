@@ -57,9 +57,8 @@ impl AccessDirectory {
     /// policy.
     pub fn dry_run(&self, change: ProposedChange, allows_by_default: bool) -> DisconnectEstimate {
         let mut estimate = DisconnectEstimate::default();
-        let Some(cluster) = self.cluster.get() else { return estimate };
         // Cloning the roster is cheap, and avoids holding its lock during the scan.
-        let roster = cluster.roster().clone();
+        let roster = self.cluster.roster().clone();
         let Some(evaluator) = ChangeEvaluator::new(&roster, self, change, allows_by_default) else { return estimate };
         let online = SessionFilter { online: Some(true), ..SessionFilter::default() };
         let began = Instant::now();

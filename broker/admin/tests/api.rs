@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use axum::{body::Body, http::StatusCode};
 use futures_util::StreamExt;
-use rollcall_access::AccessDirectory;
 use rollcall_admin::{AdminState, ApiRoutes, router};
 use rollcall_cluster::{ClaimOutcome, Cluster, SubscriptionLimits};
 use rollcall_config::{Config, ConfigSources, EffectiveConfig};
@@ -66,8 +65,7 @@ async fn start_node() -> ReadyNode {
     let binds = ["listeners.tcp.bind=127.0.0.1:0", "http.bind=127.0.0.1:0", "cluster.rpc_bind=127.0.0.1:0"];
     let set = [&binds[..], &[&data, "http.max_followers=1"]].concat();
     let config = default_config_with_overrides(&set);
-    let directory = Arc::new(AccessDirectory::new(&config, None));
-    let joined = JoinedNode::join(&config, directory).await.unwrap();
+    let joined = JoinedNode::join(&config, None).await.unwrap();
     let sinks = SinkManager::start(&config, &joined, SecretCipher::new(&config.node).unwrap(), None);
     let node = joined.listen(Plugins::default());
     let state = starting_state(&set);

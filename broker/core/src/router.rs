@@ -22,7 +22,7 @@ mod topic_routes;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use bytestring::ByteString;
@@ -67,8 +67,7 @@ pub struct Qos2Receipt {
 pub struct Router {
     /// Lets methods that take `&self` spawn tasks.
     weak_self: Weak<Router>,
-    /// Set by [`Self::attach`], before the first connection is accepted.
-    cluster: OnceLock<Cluster>,
+    cluster: Cluster,
     /// The mailbox of each local connection, by connection number.
     connections: DashMap<u64, Arc<Mailbox>>,
     route_cache: RouteCache,
@@ -92,6 +91,7 @@ rollcall_util::impl_send_and_sync!(
 
 impl Router {
     pub fn new(
+        cluster: Cluster,
         meters: Arc<BrokerMeters>,
         drain_config: Arc<ArcSwap<config::DrainSection>>,
         directory: Arc<AccessDirectory>,
@@ -99,7 +99,7 @@ impl Router {
     ) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Router {
             weak_self: weak_self.clone(),
-            cluster: OnceLock::new(),
+            cluster,
             connections: DashMap::new(),
             route_cache: RouteCache::default(),
             meters,
@@ -111,14 +111,6 @@ impl Router {
             recordings: PacketRecordings::default(),
             group_metrics: PresenceGroupMetrics::default(),
         })
-    }
-
-    /// Connects the router to the cluster. Call it before accepting connections. The cluster is already running by
-    /// then, so it may have called the router before.
-    pub fn attach(&self, cluster: Cluster) {
-        // Attaching twice is a bug in the caller. The first cluster is kept.
-        let cluster = self.cluster.get_or_init(|| cluster);
-        self.group_metrics.update_groups(&cluster.roster());
     }
 
     /// Adds a connection. Call it before the claim, because messages can arrive as soon as the claim is applied.
@@ -136,8 +128,8 @@ impl Router {
 
     /// Returns the mailbox of a client that is connected to this node.
     pub fn mailbox_of(&self, client_id: &str) -> Option<Arc<Mailbox>> {
-        let cluster = self.cluster.get()?;
-        let owner = cluster.roster().session(client_id)?.owner.filter(|owner| owner.node == cluster.node_id())?;
+        let owner =
+            self.cluster.roster().session(client_id)?.owner.filter(|owner| owner.node == self.cluster.node_id())?;
         Some(self.connections.get(&owner.connection)?.value().clone())
     }
 
@@ -169,17 +161,17 @@ impl Router {
 
     /// Returns the mailboxes of the local connections whose certificate, client, device or user has changed.
     fn mailboxes_affected_by_access_changes(&self, changes: &AccessChanges) -> Vec<Arc<Mailbox>> {
-        let Some(cluster) = self.cluster.get().filter(|_| !changes.affects_all_clients()) else {
+        if changes.affects_all_clients() {
             return self.mailboxes();
-        };
+        }
         let local = self.connections.iter().map(|entry| entry.value().clone());
         let has_changed_certificate =
             |mailbox: &Arc<Mailbox>| mailbox.certificate_serial().is_some_and(|sn| changes.affects_certificate(sn));
         let mut mailboxes: Vec<_> = local.filter(has_changed_certificate).collect();
         let mailbox = |owner: SessionOwner| Some(self.connections.get(&owner.connection)?.value().clone());
-        let local_node = cluster.node_id();
+        let local_node = self.cluster.node_id();
         {
-            let roster = cluster.roster();
+            let roster = self.cluster.roster();
             let owners = changes.affected_client_ids().filter_map(|client| roster.session(client)?.owner);
             let of_devices =
                 changes.affected_device_usernames().filter_map(|username| roster.session_of_device(username)?.1.owner);
@@ -190,7 +182,7 @@ impl Router {
             return mailboxes;
         }
         // Scan a clone, which is cheap because it shares its data, so that the lock does not block new entries.
-        let roster = cluster.roster().clone();
+        let roster = self.cluster.roster().clone();
         let local = roster
             .sessions()
             .filter_map(|session| Some((session, session.owner.filter(|owner| owner.node == local_node)?)));
@@ -211,17 +203,16 @@ impl Router {
         message: &Arc<Message>,
         receipt: Option<Qos2Receipt>,
     ) -> Result<RoutedPublish, Backpressure> {
-        let Some(cluster) = self.cluster.get() else { return Ok(RoutedPublish::default()) };
-        if !cluster.leases().may_route() {
-            return Err(Backpressure::Lease(cluster.clone()));
+        if !self.cluster.leases().may_route() {
+            return Err(Backpressure::Lease(self.cluster.clone()));
         }
-        self.select_routes(cluster, batch, &message.topic);
+        self.select_routes(batch, &message.topic);
         let Some(routes) = &batch.routes else { return Ok(RoutedPublish::default()) };
-        let destinations = self.resolve_destinations(cluster, routes, &mut batch.links, message)?;
+        let destinations = self.resolve_destinations(routes, &mut batch.links, message)?;
         let is_matched = !routes.local_subscribers.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
-        let confirmations = self.dispatch(cluster, message, destinations, receipt)?;
+        let confirmations = self.dispatch(message, destinations, receipt)?;
         self.accounting.topics.add_to_run(&mut batch.topic_run, &message.topic, message.payload.len() as u64);
-        self.add_to_batch(cluster, batch, message, ArrivalPath::Client);
+        self.add_to_batch(batch, message, ArrivalPath::Client);
         Ok(RoutedPublish::new(is_matched, confirmations))
     }
 
@@ -256,7 +247,6 @@ impl Router {
     /// subscription.
     fn resolve_destinations(
         &self,
-        cluster: &Cluster,
         routes: &TopicRoutes,
         links: &mut BatchLinks,
         message: &Arc<Message>,
@@ -267,14 +257,14 @@ impl Router {
             ..PublishDestinations::default()
         };
         for node in nodes {
-            if let Some(link) = links.link_to(cluster, *node)
+            if let Some(link) = links.link_to(&self.cluster, *node)
                 && self.check_link(&link, message)?
             {
                 destinations.links.push((link, LinkMessage::for_matching(message.clone())));
             }
         }
         for group in &routes.shared_groups {
-            if let Some(member) = self.choose_member(cluster, group, message)? {
+            if let Some(member) = self.choose_member(group, message)? {
                 destinations.add(member, message);
             }
         }
@@ -285,11 +275,10 @@ impl Router {
     /// the link to the chosen one drops it.
     fn choose_member(
         &self,
-        cluster: &Cluster,
         group: &SharedSubscriptionGroup,
         message: &Arc<Message>,
     ) -> Result<Option<ClientDestination>, Backpressure> {
-        self.check_destination(group.choose(message, cluster), message)
+        self.check_destination(group.choose(message, &self.cluster), message)
     }
 
     /// Applies [`Self::check_link`] to a destination on another node. Returns `None` if the message is dropped.
@@ -325,7 +314,6 @@ impl Router {
     /// Returns [`Backpressure`], without sending anything, if a shard's queue or disk is full.
     fn dispatch(
         &self,
-        cluster: &Cluster,
         message: &Arc<Message>,
         destinations: PublishDestinations,
         receipt: Option<Qos2Receipt>,
@@ -337,12 +325,12 @@ impl Router {
         let shards = receipt.iter().map(|receipt| receipt.shard);
         let shards = shards.chain(inboxes.iter().map(|inbox| inbox.shard()).filter(|_| receipt.is_none()));
         for shard in shards {
-            if !cluster.shards().has_capacity(shard) {
-                return Err(Backpressure::Shard(cluster.clone(), shard));
+            if !self.cluster.shards().has_capacity(shard) {
+                return Err(Backpressure::Shard(self.cluster.clone(), shard));
             }
         }
-        if let Some(full) = inboxes.iter().find(|inbox| cluster.shards().is_low_on_disk(inbox.shard())) {
-            return Err(Backpressure::Disk(cluster.clone(), full.shard()));
+        if let Some(full) = inboxes.iter().find(|inbox| self.cluster.shards().is_low_on_disk(inbox.shard())) {
+            return Err(Backpressure::Disk(self.cluster.clone(), full.shard()));
         }
         let mut confirmations = Vec::new();
         for (link, link_message) in links {
@@ -355,10 +343,12 @@ impl Router {
         }
         match receipt {
             Some(Qos2Receipt { shard, incarnation, epoch, packet_id }) => {
-                let response = cluster.receive_qos2(shard, incarnation, epoch, packet_id, message, inboxes);
+                let response = self.cluster.receive_qos2(shard, incarnation, epoch, packet_id, message, inboxes);
                 confirmations.push(PendingConfirmation::Shard(response));
             }
-            None => confirmations.extend(cluster.enqueue(message, inboxes).into_iter().map(PendingConfirmation::Shard)),
+            None => {
+                confirmations.extend(self.cluster.enqueue(message, inboxes).into_iter().map(PendingConfirmation::Shard))
+            }
         }
         for (mailbox, delivery) in mailboxes {
             self.deliver_to_mailbox(&mailbox, delivery);
@@ -377,15 +367,15 @@ impl Router {
     }
 
     /// Delivers a will, or a message forwarded by another node, to the local subscribers.
-    fn deliver_locally(&self, cluster: &Cluster, batch: &mut PublishBatch, message: &Arc<Message>) {
-        self.select_routes(cluster, batch, &message.topic);
-        self.add_to_batch(cluster, batch, message, ArrivalPath::Node);
+    fn deliver_locally(&self, batch: &mut PublishBatch, message: &Arc<Message>) {
+        self.select_routes(batch, &message.topic);
+        self.add_to_batch(batch, message, ArrivalPath::Node);
     }
 
     /// Records a retained message as the newest on its topic. Returns `false`, and counts a drop, if a newer one has
     /// already been delivered. Any other message passes.
-    fn try_advance_watermark(&self, cluster: &Cluster, message: &Message) -> bool {
-        let is_newest = cluster.retained_watermarks().try_advance(message);
+    fn try_advance_watermark(&self, message: &Message) -> bool {
+        let is_newest = self.cluster.retained_watermarks().try_advance(message);
         if !is_newest {
             self.count_drop(&message.publisher, DropCause::Outdated);
         }
@@ -393,9 +383,9 @@ impl Router {
     }
 
     /// Adds a message to the batch for the local subscribers of its topic.
-    fn add_to_batch(&self, cluster: &Cluster, batch: &mut PublishBatch, message: &Arc<Message>, source: ArrivalPath) {
+    fn add_to_batch(&self, batch: &mut PublishBatch, message: &Arc<Message>, source: ArrivalPath) {
         let Some(routes) = &batch.routes else { return };
-        if self.try_advance_watermark(cluster, message)
+        if self.try_advance_watermark(message)
             && routes.local_subscribers.iter().any(|subscriber| subscriber.receives_live(message))
         {
             self.meters.delivery_latency.on_arrival(message, source);
@@ -409,14 +399,14 @@ impl Router {
     }
 
     /// Makes `batch` a batch for the routes of this topic. If it has other routes, it is flushed first.
-    fn select_routes(&self, cluster: &Cluster, batch: &mut PublishBatch, topic: &ByteString) {
+    fn select_routes(&self, batch: &mut PublishBatch, topic: &ByteString) {
         // Read the generation first. A concurrent change then makes the routes look outdated, instead of making outdated
         // ones look current.
-        let generation = cluster.replica().routes_generation();
+        let generation = self.cluster.replica().routes_generation();
         if batch.has_routes_for(topic, generation) {
             return;
         }
-        let (routes, deciding_levels) = self.route_cache.get(cluster, &self.connections, topic);
+        let (routes, deciding_levels) = self.route_cache.get(&self.cluster, &self.connections, topic);
         if batch.routes.as_ref().is_none_or(|current| !Arc::ptr_eq(current, &routes)) {
             self.flush(batch);
             batch.routes = Some(routes);
@@ -424,7 +414,7 @@ impl Router {
         batch.last_match = Some(LastMatch { topic: topic.clone(), deciding_levels, generation });
     }
 
-    fn topic_routes(&self, cluster: &Cluster, topic: &str) -> Arc<TopicRoutes> {
-        self.route_cache.get(cluster, &self.connections, topic).0
+    fn topic_routes(&self, topic: &str) -> Arc<TopicRoutes> {
+        self.route_cache.get(&self.cluster, &self.connections, topic).0
     }
 }

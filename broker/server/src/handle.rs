@@ -19,7 +19,7 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A node in this process. Dropping the handle stops the node without a drain, as a crash would.
 ///
-/// The node's data directory stays locked until the process ends.
+/// The node's data directory may stay locked until the process ends.
 #[must_use = "the node stops when its handle is dropped"]
 pub struct NodeHandle {
     node: Arc<BrokerNode>,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use rollcall_access::{AccessDirectory, AccessPlugins};
+use rollcall_access::AccessPlugins;
 use rollcall_admin::reloader::ConfigReloader;
 use rollcall_admin::{self as admin, AdminState};
 use rollcall_alibaba::AlibabaPlugin;
@@ -138,8 +138,7 @@ async fn start_node(
     let cipher = SecretCipher::new(&config.node)?;
     config_sync::check_bridges(config)?;
     alibaba.bind(&config.device_http)?;
-    let directory = Arc::new(AccessDirectory::new(config, Some(alibaba.device_registry())));
-    let joined = JoinedNode::join(config, directory.clone()).await?;
+    let joined = JoinedNode::join(config, Some(alibaba.device_registry())).await?;
 
     let mut plugins = Plugins {
         access,
@@ -147,7 +146,7 @@ async fn start_node(
         loop_detector: Some(Arc::new(BridgeLoopDetector(joined.cluster.clone()))),
         status_format: None,
     };
-    alibaba.start(config, joined.cluster.clone(), joined.router.clone(), directory, &mut plugins);
+    alibaba.start(config, joined.cluster.clone(), joined.router.clone(), joined.directory.clone(), &mut plugins);
     let sinks = SinkManager::start(config, &joined, cipher, plugins.status_format.clone());
     config_sync::start(config, &sinks);
     Ok((Arc::new(joined.listen(plugins)), sinks))

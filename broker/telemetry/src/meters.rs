@@ -141,6 +141,7 @@ pub fn cluster_meters(has_certificate: bool) -> rollcall_cluster::meters::Cluste
         fences: table::FENCES.counter(&[]),
         certificate_expiry: if has_certificate { table::CERT_EXPIRY.gauge(&["cluster"]) } else { Gauge::noop() },
         inbox_dropped: table::MESSAGES_DROPPED.counter(&["inbox_full"]),
+        group_redeliveries: table::MESSAGES_PASSED_ON.counter(&[]),
         spilled: table::INBOX_SPILLED.counter(&[]),
         log_sync: table::LOG_SYNC_SECONDS.histogram(&[]),
         link_ack: table::LINK_SECONDS.histogram(&[]),

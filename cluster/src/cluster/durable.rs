@@ -13,13 +13,13 @@ use rollcall_proto::schema::shard::{
     Acknowledge, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, SetRetained, ShardTargets, shard_command, shard_outcome,
 };
 use rollcall_state::message::{self, QueueStamp, from_wire, to_body, to_stamped_body};
-use rollcall_state::roster::{INTERNAL_USERNAME, RosterSession};
+use rollcall_state::roster::RosterSession;
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::consensus::error::ClusterError;
-use crate::replica::RosterReplica;
+use crate::shard::nonce::nonce_for;
 use crate::shard::reader::InboxLocator;
 use crate::shard::{
     InboxDepth, InboxReader, ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardResponseFuture,
@@ -291,13 +291,6 @@ fn decode_retained_page(chunk: RetainedChunk) -> RetainedMessagePage {
         from_wire(retained.message?, message::expires_at(retained.expires_in_ms, now)).map(Arc::new)
     });
     RetainedMessagePage { messages: messages.collect(), next: chunk.next_cursor }
-}
-
-/// Returns the deduplication nonce to store with a message for these inboxes. Only sinks need one, so it is 0 for other
-/// targets and takes no space.
-pub(crate) fn nonce_for<'a>(replica: &RosterReplica, targets: impl IntoIterator<Item = &'a InboxTarget>) -> u64 {
-    let is_for_sink = targets.into_iter().any(|target| target.client_id.starts_with(INTERNAL_USERNAME));
-    if is_for_sink && replica.roster().has_unique_ids() { rand::random::<u64>() | 1 } else { 0 }
 }
 
 /// Returns the time until the message expires, or `None` if it never does.

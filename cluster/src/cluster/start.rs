@@ -1,8 +1,8 @@
 //! Starts a node: opens its storage, builds its components and spawns their background tasks.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
@@ -26,6 +26,7 @@ use crate::consensus::lease_renewer::LeaseRenewer;
 use crate::consensus::peer_monitor::PeerMonitor;
 use crate::consensus::propose::{BatchProposer, RosterClient, RosterQueue};
 use crate::consensus::raft::build_config;
+use crate::consensus::rounds::ProposalRounds;
 use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::consensus::vote_guard::VoteGuard;
 use crate::membership::bootstrap::{ClusterBootstrap, peers_hash};
@@ -40,17 +41,17 @@ use crate::node::damage::DamageTracker;
 use crate::node::disk::NodeStorage;
 use crate::node::downtime::DowntimeClock;
 use crate::node::tls::NodeTlsContext;
-use crate::presence::PresenceHistory;
 use crate::presence::indexer::PresenceIndexer;
 use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, discard_if_replicated};
 use crate::recovery::scrub::DiskScrubber;
 use crate::recovery::survey::SurveyTask;
+use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
+use crate::replica::observer::ClusterObserver;
+use crate::replica::presence_history::PresenceHistory;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::replica::spill::SpillManager;
-use crate::replica::{ClusterObserver, RosterReplica};
 use crate::shard::ShardRouter;
-use crate::shard::rounds::ProposalRounds;
 use crate::shard::wills::WillPublisher;
 use crate::shared_group::dispatcher::GroupDispatchers;
 use crate::shared_group::link::GroupLinks;
@@ -67,25 +68,35 @@ use crate::transport::socket::{IncomingConnections, NodeSocket, accept};
 /// does not close the connections of its peers when it resumes.
 const MAX_PENDING_RESET_STREAMS: usize = 65_536;
 
+/// A node that has opened its data, but has not joined its cluster or served another node yet. The broker is built on
+/// [`Self::cluster`], and then passed to [`Self::start`].
+#[must_use]
+pub struct OpenedCluster {
+    pub cluster: Cluster,
+    spawn_remaining_tasks: Box<dyn FnOnce() + Send>,
+}
+
+impl OpenedCluster {
+    /// Serves the other nodes, and joins the cluster in the background: see [`Cluster::readiness`].
+    pub fn start(self, observer: Weak<dyn ClusterObserver>) -> Cluster {
+        self.cluster.replica().set_observer(observer);
+        (self.spawn_remaining_tasks)();
+        self.cluster
+    }
+}
+
 impl Cluster {
-    /// Opens the data directory, binds the RPC port and starts the node. It joins the cluster in the background: see
-    /// [`Self::readiness`].
+    /// Opens the data directory, binds the RPC port and replays the logs.
     ///
     /// # Errors
     /// [`ClusterStartError`]. No stored data has been removed then, unless it was corrupt and the other nodes have it
     /// too.
-    pub fn start(
-        config: ClusterNodeConfig,
-        observer: Arc<dyn ClusterObserver>,
-    ) -> BoxFuture<'static, Result<Cluster, ClusterStartError>> {
+    pub fn open(config: ClusterNodeConfig) -> BoxFuture<'static, Result<OpenedCluster, ClusterStartError>> {
         // An `async fn` is compiled in each crate that awaits it. Boxing the future compiles openraft only once, here.
-        Box::pin(Self::open_and_join(config, observer))
+        Box::pin(Self::bind_and_open(config))
     }
 
-    async fn open_and_join(
-        config: ClusterNodeConfig,
-        observer: Arc<dyn ClusterObserver>,
-    ) -> Result<Cluster, ClusterStartError> {
+    async fn bind_and_open(config: ClusterNodeConfig) -> Result<OpenedCluster, ClusterStartError> {
         let listener = bind(&config)?;
         let tls = config.tls.as_ref().map(NodeTlsContext::load).transpose()?;
         let (listener, disk) = match NodeStorage::open(&config) {
@@ -102,17 +113,16 @@ impl Cluster {
             config.supervisor.spawn("node certificate", reloader);
         }
         let connections = accept(listener, tls.clone(), config.rpc_timeout, &config.supervisor);
-        Self::start_on(config, disk, tls, connections, observer).await
+        Self::open_roster(config, disk, tls, connections).await
     }
 
-    /// Starts the node on storage that is already open, with `connections` as the incoming connections of other nodes.
-    async fn start_on(
+    /// Starts the roster on storage that is already open, with `connections` as the incoming connections of other nodes.
+    async fn open_roster(
         config: ClusterNodeConfig,
         disk: NodeStorage,
         tls: Option<Arc<NodeTlsContext>>,
         connections: IncomingConnections,
-        observer: Arc<dyn ClusterObserver>,
-    ) -> Result<Cluster, ClusterStartError> {
+    ) -> Result<OpenedCluster, ClusterStartError> {
         let config = Arc::new(config);
         let NodeStorage { data_dir, log, snapshot_indexes, events, spill_store, files, disk_space } = disk;
         let disk_space = Arc::new(disk_space);
@@ -122,7 +132,7 @@ impl Cluster {
         let log_sync = config.meters.log_sync.clone();
         log.on_sync(move |took| log_sync.record(took));
         let feed = EventFeed::new(events, config.max_cached_events, config.max_stored_events);
-        let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed, observer));
+        let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed));
         let presence = Arc::new(PresenceHistory::new(replica.clone(), data_dir.presence_dir()));
         let peers = PeerConnections::new(config.rpc_timeout, tls);
         let rounds = start_rounds(&config, &log);
@@ -178,7 +188,7 @@ impl Cluster {
         Ok(Self::assemble(context, &roster, data_dir, spill, connections, downtime_clock, surveyed))
     }
 
-    /// Builds the remaining components around the running roster group, and spawns all background tasks.
+    /// Builds the remaining components around the running roster group, and spawns the tasks that need no broker.
     fn assemble(
         context: Arc<NodeContext>,
         roster: &Arc<RaftGroup>,
@@ -187,7 +197,7 @@ impl Cluster {
         connections: IncomingConnections,
         downtime_clock: Arc<DowntimeClock>,
         may_register: watch::Receiver<bool>,
-    ) -> Cluster {
+    ) -> OpenedCluster {
         let NodeContext { config, replica, groups, leader_service, peers, leases, disk_space, .. } = &*context;
         let links = OutboundLinks::new(config.clone(), replica.clone(), peers.clone());
         let (queue, proposals) = RosterQueue::open(config.clone(), replica.clone());
@@ -236,17 +246,20 @@ impl Cluster {
             disk_space: disk_space.clone(),
             group_dispatchers,
         };
-        let supervisor = config.supervisor.clone();
-        spawn_servers(server, connections);
+        let supervisor = &config.supervisor;
         supervisor.spawn("clock checkpoints", downtime_clock.clone().write_checkpoints(replica.clock().clone()));
-        spawn_join_tasks(&context, roster, proposer, drain_requested, may_register);
         spawn_liveness_tasks(&context, peer_monitor.clone(), barrier.clone());
         let maintenance = build_maintenance_task(&context, roster, &proposals, &peer_monitor, downtime_clock);
         supervisor.spawn("maintenance", maintenance.run());
         spawn_will_publisher(&context, &proposals, &shards, &barrier);
         supervisor.spawn("presence", PresenceIndexer::new(context.clone(), proposals.clone()).run());
         supervisor.spawn("shard manager", ShardManager::new(context.clone(), shards, spill, proposals).run());
-        Cluster { inner: Arc::new(inner) }
+        let roster = roster.clone();
+        let spawn_remaining_tasks = Box::new(move || {
+            spawn_servers(server, connections);
+            spawn_join_tasks(&context, &roster, proposer, drain_requested, may_register);
+        });
+        OpenedCluster { cluster: Cluster { inner: Arc::new(inner) }, spawn_remaining_tasks }
     }
 }
 

@@ -12,7 +12,7 @@ use rollcall_util::retry::retry_until_ok;
 use tempfile::TempDir;
 
 use super::*;
-use crate::testing::{NoopObserver, test_config};
+use crate::testing::{start_node, test_config};
 
 /// A generous timeout that only catches hangs.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -21,7 +21,7 @@ const RESTART_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 async fn start_ready_node(dir: &TempDir) -> Cluster {
     let config = ClusterNodeConfig { data_dir: dir.path().into(), ..test_config(Duration::from_secs(2)) };
-    let cluster = Cluster::start(config, Arc::new(NoopObserver)).await.unwrap();
+    let cluster = start_node(config).await.unwrap();
     let mut lease = cluster.leases().watch();
     timeout(TEST_TIMEOUT, lease.wait_for(|_| cluster.readiness().is_ok())).await.unwrap().unwrap();
     cluster
@@ -102,7 +102,7 @@ async fn acknowledged_state_survives_restart() {
     let config = cluster.config().clone();
     drop(cluster);
     // The old node's tasks end asynchronously, and hold the lock on the directory until then.
-    let start = || Cluster::start(config.clone(), Arc::new(NoopObserver));
+    let start = || start_node(config.clone());
     let restarted = timeout(TEST_TIMEOUT, retry_until_ok(RESTART_RETRY_INTERVAL, start)).await.unwrap();
     let mut lease = restarted.leases().watch();
     timeout(TEST_TIMEOUT, lease.wait_for(|_| restarted.readiness().is_ok())).await.unwrap().unwrap();

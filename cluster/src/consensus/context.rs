@@ -8,12 +8,12 @@ use tokio::sync::watch;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
+use crate::consensus::rounds::ProposalRounds;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
-use crate::presence::PresenceHistory;
 use crate::replica::RosterReplica;
-use crate::shard::rounds::ProposalRounds;
+use crate::replica::presence_history::PresenceHistory;
 use crate::transport::peers::PeerConnections;
 use crate::transport::relay::RelayService;
 

@@ -24,8 +24,8 @@ use crate::consensus::cluster_clock::ClusterClock;
 use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::lease::LeaseTable;
 use crate::consensus::partition::PartitionDetector;
+use crate::consensus::rounds::ProposalRounds;
 use crate::replica::RosterReplica;
-use crate::shard::rounds::ProposalRounds;
 
 /// The leader's response to a batch that it has committed and applied.
 #[derive(Debug, Clone, PartialEq)]

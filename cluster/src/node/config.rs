@@ -16,7 +16,7 @@ use crate::node::fleet_load::FleetLoad;
 use crate::node::meters::ClusterMetrics;
 use crate::node::tls::NodeTlsConfig;
 
-/// Everything that [`Cluster::start`](crate::Cluster::start) needs to run a node.
+/// Everything that [`Cluster::open`](crate::Cluster::open) needs to run a node.
 #[derive(Debug, Clone)]
 pub struct ClusterNodeConfig {
     /// `cluster.name`. Nodes with different cluster names reject each other.

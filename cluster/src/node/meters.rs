@@ -13,6 +13,8 @@ pub struct ClusterMetrics {
     pub inbox_dropped: Counter,
     /// The message bodies that were spilled from memory to disk.
     pub spilled: Counter,
+    /// The messages from groups' queues that were assigned to a member again.
+    pub group_redeliveries: Counter,
     /// The duration of a sync of the write-ahead log, in seconds.
     pub log_sync: Histogram,
     /// The time from queueing a message on a link to its acknowledgement, in seconds. It is sampled.
@@ -38,6 +40,7 @@ impl Default for ClusterMetrics {
             certificate_expiry: Gauge::noop(),
             inbox_dropped: Counter::noop(),
             spilled: Counter::noop(),
+            group_redeliveries: Counter::noop(),
             log_sync: Histogram::noop(),
             link_ack: Histogram::noop(),
             roster: GroupMetrics::default(),

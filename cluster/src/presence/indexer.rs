@@ -12,11 +12,11 @@ use rollcall_util::retry::Backoff;
 use tokio::time::{Instant, sleep};
 
 use super::transfer::fetch_older_history;
-use super::{HistoryError, PresenceHistory};
 use crate::consensus::context::NodeContext;
 use crate::consensus::propose::RosterClient;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::next_tick;
+use crate::replica::presence_history::{HistoryError, PresenceHistory};
 
 /// How often new events are written. A long interval makes them cheap, because a batch shares its pages and its sync.
 const WRITE_INTERVAL: Duration = Duration::from_secs(5);

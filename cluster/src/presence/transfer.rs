@@ -15,9 +15,9 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{HistoryError, PresenceHistory};
 use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
+use crate::replica::presence_history::{HistoryError, PresenceHistory};
 
 /// How long another node may take for each chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -18,14 +18,6 @@ const ME: NodeId = NodeId(1);
 struct WillRecorder(Mutex<Vec<Arc<Message>>>);
 
 impl ClusterObserver for WillRecorder {
-    fn on_session_lost(&self, _: &LostConnection) {}
-    fn redirect_clients(&self, _: Vec<(String, u64)>) {}
-
-    fn on_fenced(&self) {}
-    fn on_roster_replaced(&self, _: &Roster) {}
-    fn on_forwarded(&self, _: Vec<crate::transport::forward::LinkMessage>) {}
-    fn on_registry_change(&self, _: &rollcall_state::roster::RegistryChange) {}
-
     fn on_will(&self, message: Arc<Message>) {
         self.0.lock().push(message);
     }
@@ -50,7 +42,8 @@ impl ReplicaFixture {
         let dir = TempDir::new().unwrap();
         let wills = Arc::new(WillRecorder::default());
         let log = EventLog::open(dir.path(), EventLogOptions::default()).unwrap();
-        let replica = RosterReplica::new(ME, EventFeed::new(log, 100, 100), wills.clone());
+        let replica = RosterReplica::new(ME, EventFeed::new(log, 100, 100));
+        replica.set_observer(Arc::<WillRecorder>::downgrade(&wills));
         ReplicaFixture { replica, wills, index: 0, now: 1_000, _dir: dir }
     }
 

@@ -20,13 +20,13 @@ use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::cluster::durable::nonce_for;
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::propose::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::shard::ShardRouter;
+use crate::shard::nonce::nonce_for;
 
 /// How often due wills are checked for while there are any or the roster changes.
 const WILL_POLL_INTERVAL: Duration = Duration::from_millis(100);

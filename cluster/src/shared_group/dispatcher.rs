@@ -31,7 +31,7 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_client::batch_delay;
 use crate::consensus::peer_monitor::PeerMonitor;
-use crate::replica::DeadLetterOutcome;
+use crate::replica::observer::DeadLetterOutcome;
 use crate::shard::{ShardResponseFuture, ShardRouter};
 use crate::transport::peers::MAX_BATCH_BYTES;
 
@@ -312,10 +312,7 @@ impl GroupDispatcher {
         }
         let has_short_timeout = self.scheduler.settings.ack_timeout < MIN_TIMEOUT_FOR_DELAYED_REPORTS;
         self.send(assignments, is_filling_up || has_short_timeout || end != RoundEnd::CaughtUp);
-        let redeliveries = self.scheduler.take_redelivery_count();
-        if redeliveries > 0 {
-            self.dispatchers.context.replica.observer().on_group_redeliveries(redeliveries);
-        }
+        self.dispatchers.context.config.meters.group_redeliveries.increment(self.scheduler.take_redelivery_count());
         self.publish_dead_letters();
         self.source.error.take().map_or(Ok((end, assigned)), |error| Err(StopReason::Read(error)))
     }

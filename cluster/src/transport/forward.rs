@@ -253,8 +253,6 @@ impl InboundLink {
             return None;
         }
         let now = boottime();
-        let observer = replica.observer();
-        let mut busy_connections = Vec::new();
         let mut fresh = Vec::with_capacity(messages.len());
         for forwarded in messages {
             if forwarded.number <= self.received {
@@ -262,15 +260,11 @@ impl InboundLink {
             }
             self.received = forwarded.number;
             match decode_link_message(forwarded, now) {
-                Some(message) => {
-                    let connections = message.recipients.iter().map(|recipient| recipient.connection);
-                    busy_connections.extend(connections.filter(|connection| observer.is_busy(*connection)));
-                    fresh.push(message);
-                }
+                Some(message) => fresh.push(message),
                 None => tracing::error!("dropped malformed message from another node"),
             }
         }
-        observer.on_forwarded(fresh);
+        let mut busy_connections = replica.observer().on_forwarded(fresh);
         busy_connections.sort_unstable();
         busy_connections.dedup();
         Some(ForwardAck { received_up_to: self.received, busy_connections })

@@ -136,7 +136,7 @@ impl AccessDirectory {
     }
 
     fn device_certificate(&self, sn: &str) -> Option<DeviceCertificateEntry> {
-        parse_value(self.cluster.get()?.roster().registry_entry(DEVICE_CERTIFICATES_SECTION, sn)?)
+        parse_value(self.cluster.roster().registry_entry(DEVICE_CERTIFICATES_SECTION, sn)?)
     }
 
     /// Completes verification after the handshake: registers a new certificate, and checks an accepted one with OCSP.
@@ -156,9 +156,6 @@ impl AccessDirectory {
         let rejected = |peer_certificate, status, detail: &str| {
             Err(Box::new(RejectedCertificate { peer_certificate, status, detail: detail.into() }))
         };
-        let Some(cluster) = self.cluster.get() else {
-            return rejected(peer_certificate, CertificateStatus::Inactive, "the node is starting");
-        };
         let device = DeviceCertificateEntry {
             fingerprint: peer_certificate.fingerprint.clone(),
             ca_sn: peer_certificate.ca_sn.clone(),
@@ -168,17 +165,17 @@ impl AccessDirectory {
             status,
             source: RegistrationSource::Jitp,
         };
-        let status = match cluster.set_registry_entry(registration_command(&peer_certificate, &device, peername)).await
-        {
-            Ok(_) => status,
-            // It was registered in the meantime, by another node or by an operator.
-            Err(OperationError::Rejected(_)) => self
-                .device_certificate(&peer_certificate.sn)
-                .map_or(CertificateStatus::Inactive, |device| device.status),
-            Err(error @ (OperationError::Unavailable(_) | OperationError::Unreachable(_))) => {
-                return rejected(peer_certificate, CertificateStatus::Inactive, &error.to_string());
-            }
-        };
+        let status =
+            match self.cluster.set_registry_entry(registration_command(&peer_certificate, &device, peername)).await {
+                Ok(_) => status,
+                // It was registered in the meantime, by another node or by an operator.
+                Err(OperationError::Rejected(_)) => self
+                    .device_certificate(&peer_certificate.sn)
+                    .map_or(CertificateStatus::Inactive, |device| device.status),
+                Err(error @ (OperationError::Unavailable(_) | OperationError::Unreachable(_))) => {
+                    return rejected(peer_certificate, CertificateStatus::Inactive, &error.to_string());
+                }
+            };
         if status == CertificateStatus::Active {
             self.check_ocsp(peer_certificate).await
         } else {

@@ -56,25 +56,12 @@ pub struct AccessFileWatcher {
 
 impl AccessFileWatcher {
     /// Reads all configured files for the first time, and returns a watcher for each.
-    ///
-    /// # Errors
-    /// Fails if a file is unusable at the node's very first start. On later starts the cluster has the last valid
-    /// content, and a broken file must not keep a node from restarting.
-    pub fn for_configured_files(
-        config: &Config,
-        directory: &Arc<AccessDirectory>,
-    ) -> Result<Vec<Self>, AccessFileError> {
-        let has_run = || std::fs::read_dir(&config.node.data_dir).is_ok_and(|mut files| files.next().is_some());
+    pub fn for_configured_files(config: &Config, directory: &Arc<AccessDirectory>) -> Vec<Self> {
         let mut watchers = Vec::new();
         for (id, path) in AccessFileId::all_configured(config) {
             directory.files.set_local(&id, None);
             let mut poller = FilePoller::new(id.kind, path);
-            let read = match poller.poll() {
-                Some(Err(reason)) if !has_run() => {
-                    return Err(AccessFileError { key: id.to_string(), reason: reason.into() });
-                }
-                read => read,
-            };
+            let read = poller.poll();
             let mut watcher = AccessFileWatcher {
                 key: id.to_string(),
                 id,
@@ -90,7 +77,7 @@ impl AccessFileWatcher {
             watcher.apply_poll_result(read);
             watchers.push(watcher);
         }
-        Ok(watchers)
+        watchers
     }
 
     /// Polls the file and syncs it with the registry for as long as the node runs.

@@ -97,15 +97,7 @@ impl ListenerHandshake {
         timeout: Duration,
         directory: &Arc<AccessDirectory>,
     ) -> Result<Self, TlsError> {
-        let files = &listener.tls;
-        let kind = listener.r#type;
-        let tls = match (&files.cert, &files.key) {
-            (Some(cert), Some(key)) if kind.is_encrypted() => {
-                Some(tls::listener_acceptor(files, cert, key, directory)?)
-            }
-            // Configuration validation guarantees that an encrypted listener has both files.
-            (_, _) => None,
-        };
+        let tls = tls::listener_acceptor(listener, directory)?;
         Ok(Self::from_parts(tls, listener, timeout, directory.clone()))
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicU64;
 use arc_swap::ArcSwap;
 use rollcall_access::files::{self, AccessFileError, AccessFileWatcher};
 use rollcall_access::refusal_events::RefusalReporter;
-use rollcall_access::{AccessDirectory, AuthenticationBackends, AuthenticationSetupError, quota};
+use rollcall_access::{AccessDirectory, AuthenticationBackends, AuthenticationSetupError, DeviceRegistry, quota};
 use rollcall_cluster::Cluster;
 use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_telemetry::activity::ActivityHistory;
@@ -24,7 +24,7 @@ use super::BrokerNode;
 use super::acceptor::ListenerAcceptor;
 use super::settings::cluster_config;
 use crate::listener::handshake::ListenerHandshake;
-use crate::listener::transport::tls::TlsError;
+use crate::listener::transport::tls::{self, TlsError};
 use crate::plugin::Plugins;
 use crate::router::Router;
 use crate::system_topics::SystemTopics;
@@ -51,8 +51,8 @@ pub struct JoinedNode<'a> {
     pub cluster: Cluster,
     pub router: Arc<Router>,
     pub system_topics: Arc<SystemTopics>,
+    pub directory: Arc<AccessDirectory>,
     config: &'a Config,
-    directory: Arc<AccessDirectory>,
     authenticators: Arc<AuthenticationBackends>,
     meters: Arc<BrokerMeters>,
     drain_config: Arc<ArcSwap<config::DrainSection>>,
@@ -71,21 +71,37 @@ impl<'a> JoinedNode<'a> {
     ///
     /// # Errors
     /// Returns an error if, for example, a port is in use or the data directory is unusable.
-    pub async fn join(config: &'a Config, directory: Arc<AccessDirectory>) -> Result<Self, NodeStartError> {
+    pub async fn join(config: &'a Config, devices: Option<Arc<dyn DeviceRegistry>>) -> Result<Self, NodeStartError> {
         let authenticators = AuthenticationBackends::new(&config.access)?;
-        let watchers = AccessFileWatcher::for_configured_files(config, &directory)?;
-        let listeners = bind_listeners(config, &directory)?;
+        // After its first start, a node has the last valid content of the access files from the cluster, so a broken one
+        // does not keep it from restarting.
+        let has_run = std::fs::read_dir(&config.node.data_dir).is_ok_and(|mut files| files.next().is_some());
+        if !has_run {
+            files::check_files(config)?;
+        }
+        check_tls_files(config)?;
+        let sockets = bind_listeners(config)?;
+
+        let opened = Cluster::open(cluster_config(config)).await?;
+        let directory = Arc::new(AccessDirectory::new(config, opened.cluster.clone(), devices));
+        let watchers = AccessFileWatcher::for_configured_files(config, &directory);
+        let mut listeners = Vec::new();
+        for ((name, listener), socket) in config.listeners.iter().zip(sockets) {
+            let handshake = ListenerHandshake::new(listener, config.session.connect_timeout, &directory);
+            let handshake = handshake.map_err(|source| tls_error(name, source))?;
+            listeners.push(BoundListener { name, config: listener, handshake, socket });
+        }
         let meters = Arc::new(BrokerMeters::new());
         let drain_config = Arc::new(ArcSwap::from_pointee(config.drain.clone()));
         let router = Router::new(
+            opened.cluster.clone(),
             meters.clone(),
             drain_config.clone(),
             directory.clone(),
             ActivityHistory::new(config.http.history_retention),
         );
-        let cluster = Cluster::start(cluster_config(config), router.clone()).await?;
-        router.attach(cluster.clone());
-        directory.attach(cluster.clone());
+        let cluster = opened.start(Arc::<Router>::downgrade(&router));
+
         let supervisor = cluster.supervisor();
         supervisor.spawn("registry", router.clone().watch_registry());
         supervisor.spawn("activity", router.clone().run_activity_sampler(config.node.data_dir.join("activity")));
@@ -169,38 +185,29 @@ impl<'a> JoinedNode<'a> {
 /// # Errors
 /// Returns the error with which the node would fail to start.
 pub fn check_files(config: &Config) -> Result<(), NodeStartError> {
-    let directory = Arc::new(AccessDirectory::new(config, None));
     AuthenticationBackends::new(&config.access)?;
     files::check_files(config)?;
-    for (name, listener) in &config.listeners {
-        load_handshake(config, name, listener, &directory)?;
-    }
-    Ok(())
+    check_tls_files(config)
 }
 
-fn load_handshake(
-    config: &Config,
-    name: &str,
-    listener: &ListenerSection,
-    directory: &Arc<AccessDirectory>,
-) -> Result<ListenerHandshake, NodeStartError> {
-    let handshake = ListenerHandshake::new(listener, config.session.connect_timeout, directory);
-    handshake.map_err(|source| NodeStartError::Tls { name: name.to_owned(), source: Box::new(source) })
+fn check_tls_files(config: &Config) -> Result<(), NodeStartError> {
+    let mut listeners = config.listeners.iter();
+    listeners
+        .try_for_each(|(name, listener)| tls::check_listener_files(listener).map_err(|source| tls_error(name, source)))
 }
 
-fn bind_listeners<'a>(
-    config: &'a Config,
-    directory: &Arc<AccessDirectory>,
-) -> Result<Vec<BoundListener<'a>>, NodeStartError> {
-    let mut bound = Vec::new();
-    for (name, listener) in &config.listeners {
-        let handshake = load_handshake(config, name, listener, directory)?;
+fn tls_error(listener: &str, source: TlsError) -> NodeStartError {
+    NodeStartError::Tls { name: listener.to_owned(), source: Box::new(source) }
+}
+
+/// Returns one socket for each listener, in their order.
+fn bind_listeners(config: &Config) -> Result<Vec<TcpListener>, NodeStartError> {
+    let bind = |(name, listener): (&String, &ListenerSection)| {
         let address = listener.bind;
         let shares_port = |other: &ListenerSection| other.bind.is_ipv4() && other.bind.port() == address.port();
         let is_ipv6_only = address.is_ipv6() && address.port() != 0 && config.listeners.values().any(shares_port);
         let socket = if is_ipv6_only { TcpListener::bind_ipv6_only(address) } else { TcpListener::bind(address) };
-        let socket = socket.map_err(|source| NodeStartError::Bind { name: name.clone(), address, source })?;
-        bound.push(BoundListener { name, config: listener, handshake, socket });
-    }
-    Ok(bound)
+        socket.map_err(|source| NodeStartError::Bind { name: name.clone(), address, source })
+    };
+    config.listeners.iter().map(bind).collect()
 }

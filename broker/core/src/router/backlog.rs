@@ -16,13 +16,12 @@ impl Router {
     /// Ranks clients by the messages that wait in this node's connections, and in the inboxes of the shards that it
     /// leads. It reads every connection and inbox, so call it on a blocking thread.
     pub fn largest_backlogs(&self, limit: usize) -> Ranking {
-        let Some(cluster) = self.cluster.get() else { return Ranking::default() };
         // Scan clones, which are cheap because they share their data, so that no lock is held for long.
-        let roster = cluster.roster().clone();
+        let roster = self.cluster.roster().clone();
         let led_shards = roster.placements().iter().map(|placement| placement.shard());
-        let led_shards = led_shards.filter(|shard| cluster.shards().is_leader(*shard));
-        let mut rankings = vec![self.connection_backlogs(cluster, &roster, limit)];
-        rankings.extend(led_shards.filter_map(|shard| inbox_backlogs(cluster, &roster, shard, limit)));
+        let led_shards = led_shards.filter(|shard| self.cluster.shards().is_leader(*shard));
+        let mut rankings = vec![self.connection_backlogs(&roster, limit)];
+        rankings.extend(led_shards.filter_map(|shard| inbox_backlogs(&self.cluster, &roster, shard, limit)));
         let mut ranking = Ranking::merge(&rankings);
         ranking.items.truncate(limit);
         for (client_id, _) in &mut ranking.items {
@@ -31,14 +30,14 @@ impl Router {
         ranking
     }
 
-    fn connection_backlogs(&self, cluster: &Cluster, roster: &Roster, limit: usize) -> Ranking {
+    fn connection_backlogs(&self, roster: &Roster, limit: usize) -> Ranking {
         let backlogs = self.connections.iter().map(|entry| (*entry.key(), entry.value().backlog()));
         let backlogs: HashMap<u64, u64> = backlogs.filter(|(_, backlog)| *backlog > 0).collect();
         if backlogs.is_empty() {
             return Ranking::default();
         }
         let clients = roster.sessions_with_ids().filter_map(|(client_id, session)| {
-            let owner = session.owner.filter(|owner| owner.node == cluster.node_id() && !session.is_internal())?;
+            let owner = session.owner.filter(|owner| owner.node == self.cluster.node_id() && !session.is_internal())?;
             Some((client_id, *backlogs.get(&owner.connection)?))
         });
         rank(clients.collect(), limit)

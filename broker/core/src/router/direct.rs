@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use rollcall_cluster::ClusterError;
 use rollcall_cluster::forward::LinkMessage;
-use rollcall_cluster::{Cluster, ClusterError};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::{Delivery, Message, Recipient};
 use rollcall_proto::packet::QoS;
@@ -58,12 +58,12 @@ impl Router {
     ) -> Result<Option<RoutedPublish>, ClusterError> {
         let mut message = message.clone();
         let mut permit = None;
-        if let Some(cluster) = self.cluster.get().filter(|_| message.retain) {
-            cluster.leases().wait_for_route_lease().await;
-            if cluster.is_disk_too_full_to_retain(&message) {
+        if message.retain {
+            self.cluster.leases().wait_for_route_lease().await;
+            if self.cluster.is_disk_too_full_to_retain(&message) {
                 return Err(ClusterError::DiskFull);
             }
-            let response = cluster.retain(&message, 0).await?;
+            let response = self.cluster.retain(&message, 0).await?;
             Arc::make_mut(&mut message).retained_index = response.index.0;
             permit = response.ordering_permit;
         }
@@ -93,12 +93,11 @@ impl Router {
 
     /// Sends a message at QoS 0 to one connection on any node. It is dropped if the link or the mailbox is full.
     pub fn try_send_to_connection(&self, node: NodeId, connection: u64, message: &Arc<Message>) {
-        let Some(cluster) = self.cluster.get() else { return };
-        if node == cluster.node_id() {
+        if node == self.cluster.node_id() {
             if let Some(mailbox) = self.connections.get(&connection) {
                 self.deliver_to_mailbox(mailbox.value(), Delivery::unsolicited(message.clone(), QoS::AtMostOnce));
             }
-        } else if let Some(link) = cluster.links().link_to(node).filter(|link| !link.is_full()) {
+        } else if let Some(link) = self.cluster.links().link_to(node).filter(|link| !link.is_full()) {
             let recipients = vec![ShareRecipient { connection, ..ShareRecipient::default() }];
             link.send(LinkMessage { message: message.clone(), recipients_only: true, recipients });
         }
@@ -114,12 +113,11 @@ impl Router {
         client_id: &str,
         message: &Arc<Message>,
     ) -> Result<Option<RoutedPublish>, Backpressure> {
-        let Some(cluster) = self.cluster.get() else { return Ok(None) };
-        let Some((message, destinations)) = self.resolve_recipient(cluster, client_id, message)? else {
+        let Some((message, destinations)) = self.resolve_recipient(client_id, message)? else {
             return Ok(None);
         };
         let matched = !destinations.is_empty();
-        let confirmations = self.dispatch(cluster, &message, destinations, None)?;
+        let confirmations = self.dispatch(&message, destinations, None)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
         Ok(Some(RoutedPublish::new(matched, confirmations)))
     }
@@ -136,12 +134,11 @@ impl Router {
         message: &Arc<Message>,
         receipt: Option<Qos2Receipt>,
     ) -> Result<RoutedPublish, Backpressure> {
-        let Some(cluster) = self.cluster.get() else { return Ok(RoutedPublish::default()) };
         self.flush(batch);
-        let addressed = self.resolve_recipient(cluster, client_id, message)?;
+        let addressed = self.resolve_recipient(client_id, message)?;
         let (message, destinations) = addressed.unwrap_or_else(|| (message.clone(), PublishDestinations::default()));
         let matched = !destinations.is_empty();
-        let confirmations = self.dispatch(cluster, &message, destinations, receipt)?;
+        let confirmations = self.dispatch(&message, destinations, receipt)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
         Ok(RoutedPublish::new(matched, confirmations))
     }
@@ -150,15 +147,14 @@ impl Router {
     /// exist. Internal sessions are excluded, because a sink gets only what its filters match.
     fn resolve_recipient(
         &self,
-        cluster: &Cluster,
         client_id: &str,
         message: &Arc<Message>,
     ) -> Result<Option<(Arc<Message>, PublishDestinations)>, Backpressure> {
-        if !cluster.leases().may_route() {
-            return Err(Backpressure::Lease(cluster.clone()));
+        if !self.cluster.leases().may_route() {
+            return Err(Backpressure::Lease(self.cluster.clone()));
         }
         let options = SubscriptionOptions { qos: QoS::ExactlyOnce as u32, ..SubscriptionOptions::default() };
-        let roster = cluster.roster();
+        let roster = self.cluster.roster();
         let Some(session) = roster.session(client_id).filter(|session| !session.is_internal()) else {
             return Ok(None);
         };
@@ -167,8 +163,8 @@ impl Router {
         let recipient = Recipient { username: session.peer.username().unwrap_or_default().to_owned() };
         drop(roster);
         let message = &Arc::new(Message { recipient: Some(Box::new(recipient)), ..Message::clone(message) });
-        let candidate = DeliveryCandidate::new(cluster, &self.connections, &client_id.into(), &member);
-        let destination = candidate.destination("", message, &|node| cluster.links().link_to(node));
+        let candidate = DeliveryCandidate::new(&self.cluster, &self.connections, &client_id.into(), &member);
+        let destination = candidate.destination("", message, &|node| self.cluster.links().link_to(node));
         let mut destinations = PublishDestinations::default();
         if let Some(destination) = self.check_destination(destination, message)? {
             destinations.add(destination, message);

@@ -25,8 +25,8 @@ impl Router {
     /// Charges the messages that full inboxes have dropped. Every replica of the shard drops them, so only the leader
     /// does this.
     pub(super) fn charge_full_inboxes(&self, shard: GroupId, full_inboxes: &[(Arc<str>, u64)]) {
-        let Some(cluster) = self.cluster.get().filter(|cluster| cluster.shards().is_leader(shard)) else { return };
-        let Some(replica) = cluster.shards().replica(shard) else { return };
+        let shards = self.cluster.shards();
+        let Some(replica) = shards.replica(shard).filter(|_| shards.is_leader(shard)) else { return };
         let drops = &self.accounting.drops;
         for (index, (inbox_id, count)) in full_inboxes.iter().enumerate() {
             let client_id = if subscription_of_inbox(inbox_id).is_some() { NO_CLIENT } else { &**inbox_id };

@@ -1,6 +1,7 @@
 //! The router's callbacks for the cluster: lost sessions, takeovers, fencing, forwarded messages, wills and the queues
 //! of shared subscriptions.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -8,12 +9,12 @@ use bytestring::ByteString;
 use futures_util::future::BoxFuture;
 use rollcall_cluster::forward::LinkMessage;
 use rollcall_cluster::{ClusterObserver, DeadLetterOutcome};
-use rollcall_proto::ids::{GroupId, NodeId};
+use rollcall_proto::ids::{GroupId, NodeEpoch};
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::node::ActivitySample;
-use rollcall_proto::schema::roster::{LifecycleEvent, Release};
-use rollcall_state::roster::{LostConnection, RegistryChange, Roster};
+use rollcall_proto::schema::roster::Release;
+use rollcall_state::roster::{Roster, RosterEffects, SessionOwner};
 use rollcall_state::shared_group::scheduler::DeadLetterReason;
 use rollcall_state::shared_group::{GroupQueue, SharedGroup};
 use tokio::sync::oneshot;
@@ -24,10 +25,48 @@ use crate::router::drain::redirect_clients;
 use crate::router::mailbox::CloseRequest;
 
 impl ClusterObserver for Router {
-    fn on_session_lost(&self, lost: &LostConnection) {
-        if let Some(mailbox) = self.connections.get(&lost.owner.connection) {
-            let reason = DisconnectReason::from(lost.reason);
-            mailbox.request_close(CloseRequest { reason, server_reference: None, released: true });
+    fn on_roster_changed(&self, effects: &RosterEffects, epoch: NodeEpoch, is_own: bool) {
+        let roster = self.cluster.roster();
+        let is_local = |owner: SessionOwner| (owner.node, owner.node_epoch) == (self.cluster.node_id(), epoch);
+        for lost in effects.lost_connections.iter().filter(|lost| is_local(lost.owner)) {
+            if let Some(mailbox) = self.connections.get(&lost.owner.connection) {
+                let reason = DisconnectReason::from(lost.reason);
+                mailbox.request_close(CloseRequest { reason, server_reference: None, released: true });
+            }
+        }
+        let new_queues = effects.queue_changes.iter().filter(|change| change.is_new);
+        for group in new_queues.filter_map(|change| roster.shared_group(&change.subscription)) {
+            self.notify_local_members(&roster, group);
+        }
+        if !effects.registry_changes.is_empty() {
+            self.group_metrics.update_groups(&roster);
+        }
+        // Disconnects are counted on the node that proposed them. The node that an event names would not do: it may be
+        // dead and not declared down yet, when its clients return on other nodes.
+        if is_own {
+            self.group_metrics.count_disconnects(&roster, &effects.events);
+            self.accounting.count_takeovers(&effects.events);
+        }
+        // The directory takes its own locks before the roster's.
+        drop(roster);
+        effects.registry_changes.iter().for_each(|change| self.directory.on_entry_changed(change));
+    }
+
+    fn on_roster_replaced(&self, is_up: bool) {
+        self.directory.on_registry_replaced();
+        let roster = self.cluster.roster();
+        self.group_metrics.update_groups(&roster);
+        if !is_up {
+            return;
+        }
+        let local_owners = roster.owners().filter(|owner| owner.node == self.cluster.node_id());
+        let owned: HashSet<u64> = local_owners.map(|owner| owner.connection).collect();
+        for entry in self.connections.iter().filter(|entry| !owned.contains(entry.key())) {
+            let reason = DisconnectReason::TakenOver;
+            entry.value().request_close(CloseRequest { reason, server_reference: None, released: true });
+        }
+        for group in roster.shared_groups().filter(|group| group.queue().is_some()) {
+            self.notify_local_members(&roster, group);
         }
     }
 
@@ -68,28 +107,14 @@ impl ClusterObserver for Router {
         });
     }
 
-    fn on_roster_replaced(&self, roster: &Roster) {
-        self.group_metrics.update_groups(roster);
-        let Some(cluster) = self.cluster.get() else { return };
-        let local_node = cluster.node_id();
-        let owned: std::collections::HashSet<u64> =
-            roster.owners().filter(|owner| owner.node == local_node).map(|owner| owner.connection).collect();
-        for entry in self.connections.iter().filter(|entry| !owned.contains(entry.key())) {
-            let reason = DisconnectReason::TakenOver;
-            entry.value().request_close(CloseRequest { reason, server_reference: None, released: true });
-        }
-        for group in roster.shared_groups().filter(|group| group.queue().is_some()) {
-            self.notify_local_members(local_node, roster, group);
-        }
-        self.directory.on_registry_replaced();
-    }
-
-    fn on_forwarded(&self, link_messages: Vec<LinkMessage>) {
-        let Some(cluster) = self.cluster.get() else { return };
+    fn on_forwarded(&self, link_messages: Vec<LinkMessage>) -> Vec<u64> {
         let mut batch = PublishBatch::default();
+        let recipients = link_messages.iter().flat_map(|message| &message.recipients);
+        let is_busy = |connection: &u64| self.connections.get(connection).is_some_and(|mailbox| mailbox.is_busy());
+        let busy_connections = recipients.map(|recipient| recipient.connection).filter(is_busy).collect();
         for LinkMessage { message, recipients_only, recipients } in link_messages {
             if !recipients_only {
-                self.deliver_locally(cluster, &mut batch, &message);
+                self.deliver_locally(&mut batch, &message);
             }
             for recipient in recipients {
                 // Flush first, so that earlier messages are not overtaken.
@@ -103,42 +128,11 @@ impl ClusterObserver for Router {
             }
         }
         self.flush(&mut batch);
-    }
-
-    fn is_busy(&self, connection: u64) -> bool {
-        self.connections.get(&connection).is_some_and(|mailbox| mailbox.is_busy())
-    }
-
-    fn on_registry_change(&self, change: &RegistryChange) {
-        self.directory.on_entry_changed(change);
-        if let Some(cluster) = self.cluster.get() {
-            self.group_metrics.update_groups(&cluster.roster());
-        }
-    }
-
-    /// Counts disconnects on the node that proposed them. The node that an event names would not do: it may be dead
-    /// and not declared down yet, when its clients return on other nodes.
-    fn on_own_batch_applied(&self, roster: &Roster, events: &[LifecycleEvent]) {
-        // No other callback reports a snapshot that was installed before this node was up.
-        self.group_metrics.update_groups(roster);
-        self.group_metrics.count_disconnects(roster, events);
-        self.accounting.count_takeovers(events);
+        busy_connections
     }
 
     fn on_inboxes_full(&self, shard: GroupId, full_inboxes: &[(Arc<str>, u64)]) {
         self.charge_full_inboxes(shard, full_inboxes);
-    }
-
-    fn on_group_queue_created(&self, subscription: &str) {
-        let Some(cluster) = self.cluster.get() else { return };
-        let roster = cluster.roster();
-        if let Some(group) = roster.shared_group(subscription) {
-            self.notify_local_members(cluster.node_id(), &roster, group);
-        }
-    }
-
-    fn on_group_redeliveries(&self, count: u64) {
-        self.meters.reassigned.increment(count);
     }
 
     fn publish_dead_letter(
@@ -156,11 +150,10 @@ impl ClusterObserver for Router {
     }
 
     fn on_will(&self, message: Arc<Message>) {
-        let Some(cluster) = self.cluster.get() else { return };
         let mut batch = PublishBatch::default();
-        self.deliver_locally(cluster, &mut batch, &message);
+        self.deliver_locally(&mut batch, &message);
         self.flush(&mut batch);
-        for group in &self.topic_routes(cluster, &message.topic).shared_groups {
+        for group in &self.topic_routes(&message.topic).shared_groups {
             if let Some((mailbox, delivery)) = group.local_will_delivery(&message) {
                 self.deliver_to_mailbox(&mailbox, delivery);
             }
@@ -170,9 +163,9 @@ impl ClusterObserver for Router {
 
 impl Router {
     /// Has a group's members on this node join its queue.
-    fn notify_local_members(&self, local_node: NodeId, roster: &Roster, group: &SharedGroup) {
+    fn notify_local_members(&self, roster: &Roster, group: &SharedGroup) {
         let owners = group.member_ids().filter_map(|client_id| roster.session(client_id)?.owner);
-        for owner in owners.filter(|owner| owner.node == local_node) {
+        for owner in owners.filter(|owner| owner.node == self.cluster.node_id()) {
             if let Some(mailbox) = self.connections.get(&owner.connection) {
                 mailbox.notify_groups_changed();
             }

@@ -39,15 +39,15 @@ impl Router {
     /// # Errors
     /// Returns the delivery if no such member can take it.
     pub fn try_redeliver(&self, delivery: Delivery) -> Result<(), Delivery> {
-        let Some((cluster, share)) = self.cluster.get().zip(delivery.share.as_ref()) else { return Err(delivery) };
-        let routes = self.topic_routes(cluster, &delivery.message.topic);
+        let Some(share) = &delivery.share else { return Err(delivery) };
+        let routes = self.topic_routes(&delivery.message.topic);
         let group = routes.shared_groups.iter().find(|group| group.has_filter(share));
-        let Some(destination) = group.and_then(|group| group.choose_idle(&delivery.message, cluster)) else {
+        let Some(destination) = group.and_then(|group| group.choose_idle(&delivery.message, &self.cluster)) else {
             return Err(delivery);
         };
         let mut destinations = PublishDestinations::default();
         destinations.add(destination, &delivery.message);
-        if self.dispatch(cluster, &delivery.message, destinations, None).is_err() {
+        if self.dispatch(&delivery.message, destinations, None).is_err() {
             return Err(delivery);
         }
         self.meters.reassigned.increment(1);
@@ -83,18 +83,17 @@ impl Router {
         message: &Arc<Message>,
         share: &str,
     ) -> Result<Option<RoutedPublish>, Backpressure> {
-        let Some(cluster) = self.cluster.get() else { return Ok(None) };
-        if !cluster.leases().may_route() {
-            return Err(Backpressure::Lease(cluster.clone()));
+        if !self.cluster.leases().may_route() {
+            return Err(Backpressure::Lease(self.cluster.clone()));
         }
         if message.is_expired(boottime()) {
             return Ok(None);
         }
-        let routes = self.topic_routes(cluster, &message.topic);
+        let routes = self.topic_routes(&message.topic);
         let Some(group) = routes.shared_groups.iter().find(|group| group.has_filter(share)) else { return Ok(None) };
-        let Some(destination) = self.choose_member(cluster, group, message)? else { return Ok(None) };
+        let Some(destination) = self.choose_member(group, message)? else { return Ok(None) };
         let mut destinations = PublishDestinations::default();
         destinations.add(destination, message);
-        Ok(Some(RoutedPublish::new(true, self.dispatch(cluster, message, destinations, None)?)))
+        Ok(Some(RoutedPublish::new(true, self.dispatch(message, destinations, None)?)))
     }
 }

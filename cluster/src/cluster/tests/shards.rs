@@ -52,7 +52,7 @@ impl InProcessCluster {
         let mut nodes = InProcessCluster { dir, peers: peers.clone(), replicas, running: Vec::new() };
         for (node_index, address) in peers.iter().enumerate() {
             let config = node_config(nodes.dir.path(), node_index, address, peers.clone(), replicas);
-            nodes.running.push(Cluster::start(config, Arc::new(NoopObserver)).await.unwrap());
+            nodes.running.push(start_node(config).await.unwrap());
         }
         nodes.wait_until_ready().await;
         nodes
@@ -63,7 +63,7 @@ impl InProcessCluster {
         let own = loopback_address(free_port());
         let peers = vec![self.peers[1].clone(), own.clone()];
         let config = node_config(self.dir.path(), self.running.len(), &own, peers, self.replicas);
-        self.running.push(Cluster::start(config, Arc::new(NoopObserver)).await.unwrap());
+        self.running.push(start_node(config).await.unwrap());
         self.wait_until_ready().await;
     }
 
@@ -251,7 +251,7 @@ async fn shard_state_survives_restart() {
     let dir = TempDir::new().unwrap();
     let start = || {
         let config = ClusterNodeConfig { data_dir: dir.path().into(), ..test_config(Duration::from_secs(2)) };
-        Cluster::start(config, Arc::new(NoopObserver))
+        start_node(config)
     };
     let cluster = start_ready_node(&dir).await;
     wait_for("the shard is formed", || cluster.roster().placements().first().is_some_and(|shard| shard.formed)).await;

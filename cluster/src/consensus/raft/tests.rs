@@ -18,7 +18,6 @@ use super::machine::{GroupSnapshotBuilder, GroupStateMachine, SnapshotFile};
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
-use crate::testing::NoopObserver;
 
 /// Wraps the state machine and copies each snapshot to the local disk before it is installed, as the gRPC service does.
 struct SnapshotCopyingMachine {
@@ -68,7 +67,7 @@ impl StoreBuilder<TypeConfig, LogStore, SnapshotCopyingMachine, TempDir> for Dis
         let log = RaftLog::open(&dir.path().join("raft"), RaftLogOptions::default()).unwrap();
         let snapshots = SnapshotStore::open(&dir.path().join("snapshots"), GroupId::ROSTER.0).unwrap();
         let events = EventLog::open(&dir.path().join("events"), EventLogOptions::default()).unwrap();
-        let replica = Arc::new(RosterReplica::new(NodeId(1), EventFeed::new(events, 100, 100), Arc::new(NoopObserver)));
+        let replica = Arc::new(RosterReplica::new(NodeId(1), EventFeed::new(events, 100, 100)));
         let machine = GroupStateMachine::open(GroupId::ROSTER, replica, snapshots.clone()).unwrap();
         Ok((dir, LogStore::new(log, GroupId::ROSTER), SnapshotCopyingMachine { machine, snapshots }))
     }

@@ -15,8 +15,8 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::link::MAX_FRAME_MESSAGES;
 use super::*;
-use crate::replica::ClusterObserver;
 use crate::replica::feed::EventFeed;
+use crate::replica::observer::ClusterObserver;
 use crate::replica::replicated::ReplicatedState as _;
 use crate::testing::{TEST_LINK_WINDOW, test_config};
 use crate::transport::socket::NodeSocket;
@@ -181,16 +181,9 @@ async fn ended_link_wakes_all_waiters() {
 struct ForwardRecorder(Mutex<Vec<Arc<Message>>>);
 
 impl ClusterObserver for ForwardRecorder {
-    fn on_session_lost(&self, _: &LostConnection) {}
-    fn redirect_clients(&self, _: Vec<(String, u64)>) {}
-
-    fn on_fenced(&self) {}
-    fn on_roster_replaced(&self, _: &Roster) {}
-    fn on_registry_change(&self, _: &rollcall_state::roster::RegistryChange) {}
-
-    fn on_will(&self, _: Arc<Message>) {}
-    fn on_forwarded(&self, messages: Vec<LinkMessage>) {
+    fn on_forwarded(&self, messages: Vec<LinkMessage>) -> Vec<u64> {
         self.0.lock().extend(messages.into_iter().map(|link_message| link_message.message));
+        Vec::new()
     }
 }
 
@@ -203,7 +196,9 @@ impl ForwardRecorder {
 fn recording_replica(dir: &TempDir) -> (Arc<RosterReplica>, Arc<ForwardRecorder>) {
     let recorder = Arc::new(ForwardRecorder::default());
     let log = EventLog::open(dir.path(), EventLogOptions::default()).unwrap();
-    (Arc::new(RosterReplica::new(ME, EventFeed::new(log, 100, 100), recorder.clone())), recorder)
+    let replica = RosterReplica::new(ME, EventFeed::new(log, 100, 100));
+    replica.set_observer(Arc::<ForwardRecorder>::downgrade(&recorder));
+    (Arc::new(replica), recorder)
 }
 
 fn frame(messages: std::ops::RangeInclusive<u64>) -> Vec<ForwardedMessage> {

@@ -173,7 +173,7 @@ impl DeviceDirectory {
     /// Rejects a registration whose client id already has a session. All devices of a product know its secret, so that
     /// secret must not allow a takeover.
     fn refuse_takeover(&self, client_id: &str) -> Result<(), Refusal> {
-        let cluster = self.directory.cluster().ok_or(Refusal::Busy)?;
+        let cluster = &self.directory.cluster;
         let is_taken = cluster.roster().session(client_id).is_some();
         if is_taken { Err(Refusal::InvalidDeviceCredentials) } else { Ok(()) }
     }
@@ -221,7 +221,7 @@ impl DeviceDirectory {
         if first.eq_ignore_ascii_case(product_key) {
             return Ok(());
         }
-        let cluster = self.directory.cluster().ok_or(Refusal::Busy)?;
+        let cluster = &self.directory.cluster;
         let is_product = second == Some(PRODUCT_HOST_LABEL)
             || cluster
                 .roster()

@@ -70,7 +70,7 @@ impl DeviceDirectory {
         random: &str,
         sign: &str,
     ) -> Result<String, RegistrationError> {
-        let cluster = self.directory.cluster().ok_or(RegistrationError::Unavailable)?;
+        let cluster = &self.directory.cluster;
         let product = self.product(&id.product_key);
         let secret = product.as_ref().and_then(|product| product.product_secret.as_deref());
         let content = format!("deviceName{}productKey{}random{random}", id.device_name, id.product_key);
@@ -108,7 +108,7 @@ impl DeviceDirectory {
 
     /// Records a device's first connection. From then on, registration no longer returns its secret.
     async fn activate(&self, id: &DeviceId) {
-        let Some(cluster) = self.directory.cluster() else { return };
+        let cluster = &self.directory.cluster;
         let before = cluster.roster().registry_entry(DEVICES_SECTION, &id.to_string()).cloned();
         let Some(device) = before.as_ref().and_then(|value| serde_json::from_slice::<DeviceEntry>(value).ok()) else {
             return;

@@ -41,7 +41,7 @@ impl DeviceDirectory {
 
     /// Returns the device with this `iotId`. The first call builds the index.
     pub(super) fn device_by_iot_id(&self, iot_id: &str) -> Option<DeviceId> {
-        let cluster = self.directory.cluster()?;
+        let cluster = &self.directory.cluster;
         let mut iot_ids = self.index.iot_ids.lock();
         let iot_ids = iot_ids.get_or_insert_with(|| {
             // Clone the roster, which is cheap, so that its lock is not held while the index is built.

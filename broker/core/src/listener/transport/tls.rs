@@ -7,14 +7,14 @@ mod stream;
 use std::cell::RefCell;
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rollcall_access::{AccessDirectory, CertificateVerdict, verdict_from_listener_ca};
-use rollcall_config::{ClientAuth, HttpTlsSection, ListenerTlsSection};
+use rollcall_config::{ClientAuth, HttpTlsSection, ListenerSection};
 use rollcall_telemetry::table;
 use rollcall_util::net::TcpStream;
 use rollcall_util::pem::{PemError, ReloadStatus, chain_expiry_secs, reload_periodically};
@@ -71,14 +71,17 @@ impl ResolvesServerCert for TlsIdentity {
 }
 
 impl TlsIdentity {
-    fn load(files: TlsFiles, auth: ClientAuth, directory: &Arc<AccessDirectory>) -> Result<Self, TlsError> {
+    /// Loads the files. With `clients`, it also verifies client certificates.
+    fn load(files: TlsFiles, clients: Option<(ClientAuth, &Arc<AccessDirectory>)>) -> Result<Self, TlsError> {
         let contents = files.read()?;
         let ParsedTlsFiles { certified, verifier } = files.parse(&contents)?;
-        let trust = match verifier {
-            Some(verifier) => TrustSource::File(ArcSwap::from_pointee(verifier)),
-            None => TrustSource::Registry(directory.clone()),
-        };
-        let client_verifier = (auth != ClientAuth::None).then(|| Arc::new(ClientVerifier { auth, trust }));
+        let client_verifier = clients.map(|(auth, directory)| {
+            let trust = match verifier {
+                Some(verifier) => TrustSource::File(ArcSwap::from_pointee(verifier)),
+                None => TrustSource::Registry(directory.clone()),
+            };
+            Arc::new(ClientVerifier { auth, trust })
+        });
         Ok(TlsIdentity {
             files,
             certified_key: ArcSwap::from_pointee(certified),
@@ -239,27 +242,40 @@ impl ClientCertVerifier for ClientVerifier {
 /// # Errors
 /// Returns an error that names the file that could not be loaded.
 pub fn listener_acceptor(
-    tls: &ListenerTlsSection,
-    cert: &Path,
-    key: &Path,
+    listener: &ListenerSection,
     directory: &Arc<AccessDirectory>,
-) -> Result<(TlsAcceptor, Arc<TlsIdentity>), TlsError> {
-    let files = TlsFiles {
+) -> Result<Option<(TlsAcceptor, Arc<TlsIdentity>)>, TlsError> {
+    let auth = listener.tls.client_auth;
+    let clients = (auth != ClientAuth::None).then_some((auth, directory));
+    listener_files(listener).map(|files| load_acceptor(files, clients)).transpose()
+}
+
+/// Loads the files that [`listener_acceptor`] needs, and discards them.
+///
+/// # Errors
+/// Returns an error that names the file that could not be loaded.
+pub fn check_listener_files(listener: &ListenerSection) -> Result<(), TlsError> {
+    listener_files(listener).map_or(Ok(()), |files| load_acceptor(files, None).map(drop))
+}
+
+/// Returns the files of an encrypted listener. Configuration validation guarantees that it has a certificate and a key.
+fn listener_files(listener: &ListenerSection) -> Option<TlsFiles> {
+    let tls = &listener.tls;
+    let (cert, key) = tls.cert.as_ref().zip(tls.key.as_ref()).filter(|_| listener.r#type.is_encrypted())?;
+    Some(TlsFiles {
         chain: tls.chain.clone(),
         client_ca: tls.client_ca.clone().filter(|_| tls.client_auth != ClientAuth::None),
         crl: tls.crl.clone(),
         profile: CertificateProfile::from_setting(tls.legacy_certificates),
         ..TlsFiles::new(cert, key)
-    };
-    load_acceptor(files, tls.client_auth, directory)
+    })
 }
 
 fn load_acceptor(
     files: TlsFiles,
-    client_auth: ClientAuth,
-    directory: &Arc<AccessDirectory>,
+    clients: Option<(ClientAuth, &Arc<AccessDirectory>)>,
 ) -> Result<(TlsAcceptor, Arc<TlsIdentity>), TlsError> {
-    let identity = Arc::new(TlsIdentity::load(files, client_auth, directory)?);
+    let identity = Arc::new(TlsIdentity::load(files, clients)?);
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let builder = match identity.client_verifier.clone() {
@@ -267,7 +283,7 @@ fn load_acceptor(
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(identity.clone());
-    if client_auth != ClientAuth::None {
+    if clients.is_some() {
         // Disable resumption, because a resumed session would skip the verification of the client certificate.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -281,5 +297,5 @@ fn load_acceptor(
 /// Returns an error that names the file that could not be loaded.
 pub fn server_acceptor(tls: &HttpTlsSection) -> Result<Option<(TlsAcceptor, Arc<TlsIdentity>)>, TlsError> {
     let (Some(cert), Some(key)) = (&tls.cert, &tls.key) else { return Ok(None) };
-    load_acceptor(TlsFiles::new(cert, key), ClientAuth::None, &Arc::default()).map(Some)
+    load_acceptor(TlsFiles::new(cert, key), None).map(Some)
 }
