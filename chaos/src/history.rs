@@ -49,6 +49,8 @@ pub enum DeliveryExpectation {
     SharedSubscription,
     /// It was retained and acknowledged before the subscriber subscribed, and must arrive.
     Retained,
+    /// Like [`Self::Retained`], for a persistent session that reconnects while the messages are being sent.
+    RetainedAcrossReconnects,
     /// It was published after the UNSUBACK, and must not arrive.
     AfterUnsubscribe,
 }
@@ -187,6 +189,8 @@ pub struct PersistedSetting {
 /// Everything that was recorded during one run.
 #[derive(Debug, Default)]
 pub struct RunHistory {
+    /// Whether all times are virtual, so that no busy machine excuses a delay.
+    pub is_simulated: bool,
     /// The injected faults.
     pub spans: Vec<FaultSpan>,
     pub operations: Vec<OperationRecord>,
@@ -239,7 +243,20 @@ pub struct RunHistory {
     pub logs: Vec<Vec<(u64, u64)>>,
 }
 
+/// How long something may take.
+#[derive(Debug, Clone, Copy)]
+pub struct TimeLimit {
+    pub simulated: Duration,
+    /// The limit on real processes, which share their machine with all clients.
+    pub real: Duration,
+}
+
 impl RunHistory {
+    /// Returns the part of `limit` that applies to this run.
+    pub fn time_allowed(&self, limit: TimeLimit) -> Duration {
+        if self.is_simulated { limit.simulated } else { limit.real }
+    }
+
     /// Returns the time at which `allowed` has passed since `from`, not counting time under faults.
     ///
     /// Clock jumps do count, because the cluster needs no time to recover from them.

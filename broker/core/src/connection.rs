@@ -7,8 +7,8 @@
 //!
 //! The submodules fall into three groups:
 //!
-//! - state: `framed`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `groups`, `events`, `retained`,
-//!   `requests`
+//! - state: `framed`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `inbox_progress`, `groups`, `events`,
+//!   `retained`, `requests`
 //! - handlers: `connect`, `subscribe`, `publish`, `deliver`, `group_delivery`, `external_authorization`, `inherited`,
 //!   `system`, `drops`, `close`
 //! - interfaces for other crates: `client_handle`, `sessionless`, `reader`
@@ -26,6 +26,7 @@ mod framed;
 mod group_delivery;
 mod groups;
 mod inbox;
+mod inbox_progress;
 mod inherited;
 mod lazy_queue;
 mod publish;
@@ -436,7 +437,7 @@ impl Connection {
                 SessionAction::CommitPubRel(id) => self.commit_pubrel(id),
                 SessionAction::CommitPubRec(id) => {
                     if let Some(inbox) = &mut self.inbox {
-                        inbox.on_pubrec(id);
+                        inbox.progress.on_pubrec(id);
                     }
                 }
                 SessionAction::Settled(id) => self.on_settled(id),

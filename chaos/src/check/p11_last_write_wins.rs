@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use crate::check::p9_rolling_restart::disconnect_reasons;
 use crate::check::verdict::Verdict;
-use crate::history::{GracefulDisconnect, RunHistory, RunTime, ValueComparison};
+use crate::history::{GracefulDisconnect, RunHistory, RunTime, TimeLimit, ValueComparison};
 use crate::run::schedule::FaultKind;
 
 /// How long an acknowledged value may take to reach every subscriber, excluding time under faults.
-const MAX_PROPAGATION_DELAY: Duration = Duration::from_secs(5);
+const MAX_PROPAGATION_DELAY: TimeLimit =
+    TimeLimit { simulated: Duration::from_millis(1000), real: Duration::from_secs(5) };
 /// Limits the examples of each sub-check, so that one kind of violation does not crowd out the others.
 const MAX_EXAMPLES_PER_CHECK: usize = 3;
 
@@ -130,7 +131,9 @@ fn check_final_values(history: &RunHistory, verdict: &mut Verdict) {
         };
         verdict.expect(!differ(retained), || describe("the retained value is", retained));
         // A fault may have delayed the delivery to the subscribers, so a difference only counts after the deadline.
-        if !differ(received) || *to >= history.deadline_excluding_faults(*from, MAX_PROPAGATION_DELAY) {
+        if !differ(received)
+            || *to >= history.deadline_excluding_faults(*from, history.time_allowed(MAX_PROPAGATION_DELAY))
+        {
             verdict.expect(!differ(received), || describe("the last received value is", received));
         }
     }

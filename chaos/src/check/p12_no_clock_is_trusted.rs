@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{ExpiryProbe, RunHistory};
+use crate::history::{ExpiryProbe, RunHistory, TimeLimit};
 
 /// How much too early something may expire, because the cluster's log time may run ahead of the test's clock.
 const EARLY_EXPIRY_TOLERANCE: Duration = Duration::from_millis(300);
-/// How much too late something may expire, because a busy machine is slow to notice that a connection has ended.
-const LATE_EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
+/// How much too late something may expire, because the end of a connection takes time to be noticed and committed.
+const LATE_EXPIRY_TOLERANCE: TimeLimit =
+    TimeLimit { simulated: Duration::from_millis(500), real: Duration::from_secs(2) };
 
 /// Checks every expiry probe that was taken clearly before or clearly after the expiry.
 pub fn check(history: &RunHistory) -> Verdict {
@@ -21,7 +22,9 @@ pub fn check(history: &RunHistory) -> Verdict {
         };
         if *responded_at + EARLY_EXPIRY_TOLERANCE < started_between.0 + *ttl {
             verdict.expect(*present, || describe("already expired"));
-        } else if *requested_at > history.deadline_excluding_faults(started_between.1, *ttl + LATE_EXPIRY_TOLERANCE) {
+        } else if *requested_at
+            > history.deadline_excluding_faults(started_between.1, *ttl + history.time_allowed(LATE_EXPIRY_TOLERANCE))
+        {
             verdict.expect(!present, || describe("not yet expired"));
         }
     }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{LoggedEvent, LoggedEventKind, RunHistory};
+use crate::history::{LoggedEvent, LoggedEventKind, RunHistory, TimeLimit};
 
 /// How long a connection may stay open after a takeover, excluding time under faults.
-const MAX_CLOSE_DELAY: Duration = Duration::from_secs(5);
+const MAX_CLOSE_DELAY: TimeLimit = TimeLimit { simulated: Duration::from_millis(100), real: Duration::from_secs(5) };
 
 /// Checks the event log, and what superseded connections were still able to do.
 pub fn check(history: &RunHistory) -> Verdict {
@@ -27,12 +27,15 @@ pub fn check(history: &RunHistory) -> Verdict {
                 )
             });
         }
-        verdict.expect(old.ended_at <= history.deadline_excluding_faults(superseded_at, MAX_CLOSE_DELAY), || {
-            format!(
-                "{client} from {peer} at node-{node} was superseded at {superseded_at:.1?} and open until {:.1?}",
-                old.ended_at
-            )
-        });
+        verdict.expect(
+            old.ended_at <= history.deadline_excluding_faults(superseded_at, history.time_allowed(MAX_CLOSE_DELAY)),
+            || {
+                format!(
+                    "{client} from {peer} at node-{node} was superseded at {superseded_at:.1?} and open until {:.1?}",
+                    old.ended_at
+                )
+            },
+        );
     }
     verdict
 }

@@ -22,7 +22,9 @@ pub fn check(history: &RunHistory) -> Verdict {
             // Messages for clean sessions are lost with the node that accepted them. Retained messages are on a
             // majority.
             DeliveryExpectation::Live if !round.arrived && history.had_fault(publisher_node, published_at, round.ended_at, FaultKind::ends_processes) => {}
-            DeliveryExpectation::Live | DeliveryExpectation::Retained | DeliveryExpectation::BeforeDisconnect | DeliveryExpectation::SharedSubscription if round.interrupted => {}
+            DeliveryExpectation::Live | DeliveryExpectation::Retained | DeliveryExpectation::RetainedAcrossReconnects | DeliveryExpectation::BeforeDisconnect | DeliveryExpectation::SharedSubscription if round.interrupted => {}
+            // The node of the SUBSCRIBE queues the messages. If it fails first, the rest needs a new SUBSCRIBE.
+            DeliveryExpectation::RetainedAcrossReconnects if !round.arrived && history.had_fault(subscriber_node, published_at, round.ended_at, is_failure) => {}
             // A fault on any node may lose a QoS 0 message, but the DISCONNECT that follows it must not.
             DeliveryExpectation::BeforeDisconnect if !round.arrived && overlaps_fault(history, round) => {}
             // Messages queued for a member on a faulty node may reach another member late, or be lost with the node.
@@ -36,12 +38,17 @@ pub fn check(history: &RunHistory) -> Verdict {
             DeliveryExpectation::Live => verdict.expect(round.arrived, || {
                 format!("{topic} from node-{publisher_node}, published at {published_at:.1?}, did not reach node-{subscriber_node}")
             }),
-            DeliveryExpectation::Retained => verdict.expect(round.arrived, || {
+            DeliveryExpectation::Retained | DeliveryExpectation::RetainedAcrossReconnects => verdict.expect(round.arrived, || {
                 format!("{topic}, retained by node-{publisher_node} at {published_at:.1?}, was missing on node-{subscriber_node}")
             }),
         }
     }
     verdict
+}
+
+/// Returns whether a fault may end a node's work without a drain.
+fn is_failure(fault: FaultKind) -> bool {
+    fault.may_lose_client_packets() && !matches!(fault, FaultKind::Drain | FaultKind::RollingRestart | FaultKind::Join)
 }
 
 /// Returns whether any node had a fault during `round`.

@@ -194,7 +194,7 @@ impl DurableWorkload {
                 delivered = audit.delivered;
                 last_arrival = now;
             }
-            let is_complete = missing == 0 && last_arrival.elapsed() > QUIET_PERIOD;
+            let is_complete = missing == 0 && (self.sessions.is_empty() || last_arrival.elapsed() > QUIET_PERIOD);
             if is_complete || last_progress.elapsed() > STALL_TIMEOUT || started.elapsed() > timeout {
                 return;
             }

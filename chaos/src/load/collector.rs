@@ -96,7 +96,11 @@ async fn collect_retained(
         .await?;
     };
     let round = DeliveryRound {
-        expectation: DeliveryExpectation::Retained,
+        expectation: if is_persistent {
+            DeliveryExpectation::RetainedAcrossReconnects
+        } else {
+            DeliveryExpectation::Retained
+        },
         topic: format!("{} of {} messages of collection/{worker}", missing.lock().len(), messages.len()),
         subscriber_node: node,
         publisher_node: node,

@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Creates the sink. It begins with the first event.
 pub async fn create(cluster: &ChaosCluster) -> anyhow::Result<()> {
-    cluster.api.put(0, "sinks/events", &json!({ "type": "file", "after": 0 })).await
+    cluster.api.put(0, "sinks/events", &json!({ "type": "file", "mode": "json", "after": 0 })).await
 }
 
 /// Returns the `seq` of each written event, once there are `last_seq` of them or the timeout has passed.

@@ -200,7 +200,7 @@ async fn start_listeners(
 
 async fn wait_for_last_wills(recorder: &RunRecorder) {
     let mut before = usize::MAX;
-    loop {
+    while recorder.read(|history| !history.wills.is_empty()) {
         let now = recorder.read(|history| history.will_arrivals.len());
         if now == before {
             return;

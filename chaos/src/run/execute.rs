@@ -35,6 +35,7 @@ pub async fn execute(
     cluster.api.put(0, "limits", &serde_json::json!({ "max_connections": limit })).await?;
     let max_revocation_delay = PROMISED_REVOCATION_DELAY + scenario.slack;
     recorder.update(|history| {
+        history.is_simulated = scenario.is_simulated;
         history.connection_limit = limit;
         history.max_revocation_delay = max_revocation_delay;
     });
@@ -43,7 +44,7 @@ pub async fn execute(
     }
     let archive = scenario.max_stored_events.map(|max_stored| EventArchive::start(cluster, max_stored));
     let clients = ClientPool::start(cluster, scenario, seed, recorder).await?;
-    let presence_script = if scenario.runs_presence_example { PresenceExampleProcess::start(cluster)? } else { None };
+    let presence_script = if scenario.is_simulated { None } else { PresenceExampleProcess::start(cluster)? };
     let injector = ChaosInjector::new(clients.context.clone(), clients.storm_count(), scenario.max_stored_events);
     let duration = scenario.duration;
     let injected = {

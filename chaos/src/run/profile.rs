@@ -141,7 +141,7 @@ impl Scenario {
             load_divisor: 1,
             slack: Duration::try_from_secs_f64(arguments.slack).map_err(ScenarioError::Slack)?,
             max_stored_events: arguments.max_stored_events,
-            runs_presence_example: true,
+            is_simulated: false,
             streams,
             min_acknowledged,
             checks_presence: true,

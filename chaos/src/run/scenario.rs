@@ -25,6 +25,9 @@ pub const BASE_SETTINGS: [&str; 5] = [
 const RAFT_LOG_BYTES_PER_STORED_EVENT: u64 = 70;
 /// The promises that the probes and watchers of every run give something to compare.
 const ALWAYS_REQUIRED_PROMISES: [&str; 5] = ["P1", "P2", "P5", "P6", "P8"];
+/// One comparison for these takes seconds without a fault, so only a [`LONG_RUN`] is sure to make any.
+const SLOWLY_CHECKED_PROMISES: [&str; 2] = ["P10", "P12"];
+const LONG_RUN: Duration = Duration::from_secs(60);
 
 /// The size of the workload between persistent sessions.
 #[derive(Debug)]
@@ -49,8 +52,7 @@ pub struct Scenario {
     pub slack: Duration,
     /// How many events each node keeps, if it deletes older ones.
     pub max_stored_events: Option<u64>,
-    /// Whether the documented Python example follows the events too.
-    pub runs_presence_example: bool,
+    pub is_simulated: bool,
     pub streams: StreamLoad,
     /// The run fails if fewer messages of the streams are acknowledged.
     pub min_acknowledged: u64,
@@ -97,7 +99,8 @@ impl Scenario {
     /// Returns the promises that this scenario's clients are there to test, but whose checkers compared nothing.
     pub fn unchecked_promises(&self, verdicts: &[Verdict]) -> Vec<&'static str> {
         let of_clients = self.clients.iter().filter_map(|kind| kind.required_promise());
-        let required: Vec<&str> = of_clients.chain(ALWAYS_REQUIRED_PROMISES).collect();
+        let mut required: Vec<&str> = of_clients.chain(ALWAYS_REQUIRED_PROMISES).collect();
+        required.retain(|promise| self.duration >= LONG_RUN || !SLOWLY_CHECKED_PROMISES.contains(promise));
         let unchecked = verdicts.iter().filter(|verdict| verdict.checked == 0 && required.contains(&verdict.number()));
         unchecked.map(|verdict| verdict.promise).collect()
     }

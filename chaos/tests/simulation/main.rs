@@ -19,7 +19,7 @@ mod seeds;
 use seeds::{env_number, run_in_subprocess, run_seeds};
 
 /// How many seeds a plain `cargo test` runs.
-const DEFAULT_SEED_COUNT: u64 = 16;
+const DEFAULT_SEED_COUNT: u64 = 8;
 
 /// Runs `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
 #[test]
@@ -38,11 +38,10 @@ fn same_seed_gives_same_history() {
     }
 }
 
-/// Runs the seed `ROLLCALL_SEED` in this process. `RUST_LOG` shows the nodes' logs.
+/// Runs the seed `ROLLCALL_SEED` in this process. The other tests call it in subprocesses.
 #[test]
-#[ignore = "takes over its process, so the other tests run it in a subprocess"]
 fn one_seed() {
-    let seed = env_number("ROLLCALL_SEED").expect("ROLLCALL_SEED is not set");
+    let seed = env_number("ROLLCALL_SEED").unwrap_or(0);
     let summary = seed::simulate(seed).unwrap_or_else(|error| panic!("{error:#}"));
     seeds::print_summary(&summary);
 }

@@ -2,7 +2,8 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -16,8 +17,8 @@ use crate::hosts::{self, SimulatedHosts};
 use crate::plan::SeedPlan;
 use crate::{c_library, clock};
 
-/// How much real time one seed may take. It only catches tasks that never yield to the clock.
-const REAL_TIME_LIMIT: Duration = Duration::from_secs(600);
+/// Virtual time only passes while all tasks wait. If it stands still for this much real time, one of them never does.
+const STANDSTILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Metrics that show whether the small limits have had an effect, with their names in the summary.
 const REPORTED_METRICS: [(&str, &str); 2] = [
     ("rollcall_inbox_spilled_total", "messages spilled"),
@@ -47,7 +48,7 @@ pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
 
     let (sender, result) = mpsc::channel();
     std::thread::Builder::new().stack_size(64 << 20).spawn(move || drop(sender.send(run_plan(plan, &root))))?;
-    let (plan, history) = result.recv_timeout(REAL_TIME_LIMIT).context("the simulation has not finished")??;
+    let (plan, history) = wait_while_time_passes(&result)??;
 
     let verdicts = check::check_all(&history);
     print!("{}", run::report::render(&history, &verdicts));
@@ -68,6 +69,18 @@ pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
     let mut hasher = DefaultHasher::new();
     format!("{history:?}").hash(&mut hasher);
     Ok(SeedSummary { digest: hasher.finish(), counts })
+}
+
+fn wait_while_time_passes<T>(result: &mpsc::Receiver<T>) -> anyhow::Result<T> {
+    loop {
+        let before = clock::step_time();
+        match result.recv_timeout(STANDSTILL_TIMEOUT) {
+            Err(RecvTimeoutError::Timeout) => {
+                ensure!(clock::step_time() > before, "a task spins or blocks at {before:?}")
+            }
+            result => return result.context("the simulation has panicked"),
+        }
+    }
 }
 
 /// Takes over the calling thread, which must be new, and runs the nodes and the clients on it.

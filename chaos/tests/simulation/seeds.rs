@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::seed::SeedSummary;
 
 /// The arguments with which the test program runs one seed.
-const ONE_SEED_ARGUMENTS: [&str; 3] = ["one_seed", "--ignored", "--nocapture"];
+const ONE_SEED_ARGUMENTS: [&str; 2] = ["one_seed", "--nocapture"];
 /// Starts the line on which a subprocess reports its summary.
 const SUMMARY_PREFIX: &str = "simulated: ";
 const PROGRESS_INTERVAL_SEEDS: usize = 100;

@@ -65,7 +65,7 @@ fn impure_names_in(code: &str) -> Vec<&'static str> {
 }
 
 fn is_test_path(path: &Path) -> bool {
-    let names = ["tests", "tests.rs", "benches", "fuzz", "simulation", "simulation.rs"];
+    let names = ["tests", "tests.rs", "benches", "fuzz"];
     path.iter().any(|part| names.iter().any(|name| part == *name))
 }
 
@@ -103,6 +103,37 @@ fn only_one_file_uses_sled() {
     let file_uses_sled = |path: &PathBuf| !is_test_path(path) && read_source(path).lines().any(line_uses_sled);
     let found: Vec<PathBuf> = rust_files().into_iter().filter(file_uses_sled).collect();
     assert_eq!(found, [PathBuf::from("storage/src/spill.rs")]);
+}
+
+#[test]
+fn cluster_modules_import_only_from_lower_layers() {
+    let overview = read_source(Path::new("cluster/src/lib.rs"));
+    let layers: Vec<&str> =
+        overview.lines().filter_map(|line| line.strip_prefix("//! - `")?.split('`').next()).collect();
+    assert!(layers.len() >= 10, "{layers:?}");
+    for path in rust_files() {
+        let Ok(module) = path.strip_prefix("cluster/src") else { continue };
+        let Some(layer) = layers.iter().position(|layer| module.with_extension("").starts_with(layer)) else {
+            continue;
+        };
+        let code = read_source(&path);
+        for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            let higher = layers[..layer].iter().find(|higher| line.contains(&format!("crate::{higher}::")));
+            assert_eq!(higher, None, "{}: {line}", path.display());
+        }
+    }
+}
+
+/// The simulator only sees the sockets and blocking work that go through `rollcall_util`.
+#[test]
+fn node_uses_sockets_and_blocking_threads_only_through_the_environment() {
+    let node_paths = ["cluster/src", "broker/core", "broker/http", "broker/admin", "broker/access", "broker/sinks"];
+    let bypasses = ["task::spawn_blocking", "tokio::fs", "tokio::net::Tcp", "tokio::net::{"];
+    for path in rust_files().iter().filter(|path| node_paths.iter().any(|node| path.starts_with(node))) {
+        let code = production_code(&read_source(path));
+        let found = bypasses.iter().find(|bypass| code.contains(**bypass) && !is_test_path(path));
+        assert_eq!(found, None, "{}", path.display());
+    }
 }
 
 #[test]

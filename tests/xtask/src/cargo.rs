@@ -31,12 +31,10 @@ pub enum BuildTarget {
     Broker(BuildProfile),
     /// The `rollcall-chaos` binary.
     Chaos(BuildProfile),
-    /// An integration test of `rollcall-tests`, by name.
+    /// An integration test, by name.
     Test(&'static str),
     /// The `rollcall-tools` binary.
     Tools(BuildProfile),
-    /// The unit tests of all libraries.
-    UnitTests(BuildProfile),
     /// Everything that `cargo test` runs.
     DefaultTests,
     /// Every other target that has no Kafka client.
@@ -53,7 +51,7 @@ impl BuildTarget {
         match self {
             Self::Broker(Dev) | Self::Chaos(Dev) => "build/programs",
             Self::Test(_) | Self::Tools(Dev) => "build/suites",
-            Self::UnitTests(Dev) | Self::DefaultTests => "build/tests",
+            Self::DefaultTests => "build/tests",
             Self::Everything => "build/rest",
             Self::FullBroker(Dev) | Self::Forwarding(Dev) => "build/kafka",
             Self::Broker(Release)
@@ -61,7 +59,6 @@ impl BuildTarget {
             | Self::Chaos(Release)
             | Self::Tools(Release)
             | Self::Forwarding(Release) => "build/release",
-            Self::UnitTests(Release) => "build/release-tests",
         }
     }
 }
@@ -104,11 +101,6 @@ impl BuildStage {
                     arguments.extend(binary_arguments("forwarding_cost", profile));
                     arguments.extend((profile == BuildProfile::Dev).then(|| vec!["--test", "forwarding"]));
                 }
-                BuildTarget::UnitTests(_) if self.targets.contains(&BuildTarget::DefaultTests) => {}
-                BuildTarget::UnitTests(BuildProfile::Dev) => return vec![vec!["test", "--no-run", "--lib"]],
-                BuildTarget::UnitTests(BuildProfile::Release) => {
-                    return vec![vec!["test", "--no-run", "--lib", "--profile=bench"]];
-                }
                 BuildTarget::DefaultTests => return vec![vec!["test", "--no-run"]],
                 // A pattern also selects the targets with `test = false`. `--workspace` would add the Kafka tests to it.
                 BuildTarget::Everything => {
@@ -145,7 +137,6 @@ pub enum ExecutableKind {
     Binary,
     Example,
     IntegrationTest,
-    UnitTests,
 }
 
 /// An executable that cargo built. Steps run it directly, because `cargo test` would wait for the build lock.
@@ -165,7 +156,6 @@ impl Executable {
             "bin" if !is_test => ExecutableKind::Binary,
             "example" => ExecutableKind::Example,
             "test" => ExecutableKind::IntegrationTest,
-            "lib" => ExecutableKind::UnitTests,
             _ => return None,
         };
         Some(Self {
@@ -225,7 +215,6 @@ mod tests {
     fn programs_are_built_first_and_kafka_last() {
         let targets = [
             BuildTarget::DefaultTests,
-            BuildTarget::UnitTests(BuildProfile::Dev),
             BuildTarget::FullBroker(BuildProfile::Dev),
             BuildTarget::Test("alerts"),
             BuildTarget::Chaos(BuildProfile::Dev),

@@ -119,18 +119,6 @@ impl StepContext<'_> {
         Ok(self.test_command(user, executable, filters))
     }
 
-    /// Creates the command for the first library that has matching unit tests. The step must list
-    /// [`BuildTarget::UnitTests`].
-    pub fn unit_test(&self, profile: BuildProfile, filter: &str) -> Result<Command> {
-        for executable in self.executables {
-            let is_candidate = executable.kind == ExecutableKind::UnitTests && executable.profile == profile;
-            if is_candidate && self.has_tests(executable, &[filter])? {
-                return Ok(self.test_command(RunAs::Current, executable, &[filter]));
-            }
-        }
-        Err(self.no_tests_error(&[filter]))
-    }
-
     fn test_command(&self, user: RunAs, executable: &Executable, filters: &[&str]) -> Command {
         let mut command = self.command_as(user, &executable.path);
         command.current_dir(&executable.package_dir).env("CARGO_MANIFEST_DIR", &executable.package_dir);

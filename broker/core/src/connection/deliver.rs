@@ -15,7 +15,8 @@ use rollcall_util::clock::boottime;
 
 use super::Connection;
 use super::groups::is_group_packet_id;
-use super::inbox::{InboxCommit, InboxCursor};
+use super::inbox::InboxCursor;
+use super::inbox_progress::InboxCommit;
 use super::requests::ConnectionResponse;
 use super::restrictions::PermissionCheck;
 use super::retained::RetainedScan;
@@ -143,7 +144,7 @@ impl Connection {
                 self.session.resend_pubrel(id);
                 continue;
             };
-            let dup = self.inbox.as_ref().is_some_and(|inbox| inbox.is_redelivery(message.position));
+            let dup = self.inbox.as_ref().is_some_and(|inbox| inbox.progress.is_redelivery(message.position));
             let qos = message.qos;
             if qos == QoS::ExactlyOnce
                 && let Some(groups) = &mut self.groups
@@ -232,7 +233,7 @@ impl Connection {
             groups.on_inbox_message_settled(id);
         }
         if let Some(inbox) = &mut self.inbox
-            && !inbox.on_settled(id)
+            && !inbox.progress.on_settled(id)
             && let Some(events) = &mut self.events
         {
             events.on_settled(id);
@@ -244,13 +245,17 @@ impl Connection {
     pub(super) fn commit_acks(&mut self) {
         let Some(inbox) = &mut self.inbox else { return };
         if let Some((acknowledged, sent)) = self.events.as_mut().and_then(|events| events.take_progress()) {
-            inbox.set_event_progress(acknowledged.0, sent.0);
+            inbox.progress.set_event_progress(acknowledged.0, sent.0);
         }
         let cluster = &self.listener.cluster;
-        let (response, pubrec_ids) = match inbox.begin_commit(self.session.client_id(), self.epoch) {
+        let commit = inbox.progress.begin_commit(inbox.has_unsent());
+        let address = |acks| inbox.address(acks, self.session.client_id(), self.epoch);
+        let (response, pubrec_ids) = match commit {
             None => return,
-            Some(InboxCommit::Lazy(acks)) => return cluster.acknowledge_lazily(inbox.shard(), acks),
-            Some(InboxCommit::Urgent(acks, pubrec_ids)) => (cluster.acknowledge(inbox.shard(), acks), pubrec_ids),
+            Some(InboxCommit::Lazy(acks)) => return cluster.acknowledge_lazily(inbox.shard(), address(acks)),
+            Some(InboxCommit::Urgent(acks, pubrec_ids)) => {
+                (cluster.acknowledge(inbox.shard(), address(acks)), pubrec_ids)
+            }
         };
         self.requests.push(async move { ConnectionResponse::AcksCommitted(pubrec_ids, response.await.map(|_| ())) });
     }
@@ -258,7 +263,7 @@ impl Connection {
     /// Completes a commit of acknowledgements, and sends the PUBRELs that waited for it.
     pub(super) fn on_acks_committed(&mut self, pubrec_ids: Vec<PacketId>, result: Result<(), ClusterError>) {
         if let Some(inbox) = &mut self.inbox {
-            inbox.finish_commit();
+            inbox.progress.finish_commit();
         }
         match result {
             Ok(()) => pubrec_ids.into_iter().for_each(|id| self.session.send_pubrel(id)),

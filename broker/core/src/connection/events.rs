@@ -56,6 +56,8 @@ pub(super) struct EventCursor {
     has_more: bool,
     /// Whether the next message must wait for an acknowledgement to free its packet id.
     is_out_of_packet_ids: bool,
+    /// Whether the next message must wait for room in the client's window.
+    is_out_of_window: bool,
     latest_seq: watch::Receiver<Seq>,
     /// The unacknowledged messages, by [`message_number`]. Used only in a session with an inbox.
     in_flight: BTreeSet<u64>,
@@ -112,6 +114,7 @@ impl EventCursor {
             is_half_sent: false,
             has_more: false,
             is_out_of_packet_ids: false,
+            is_out_of_window: false,
             latest_seq,
             in_flight: BTreeSet::new(),
             previously_sent: Seq(0),
@@ -130,12 +133,13 @@ impl EventCursor {
         self.system.get_or_insert_with(|| Box::new(new()))
     }
 
-    /// Waits until there are events to read.
-    pub(super) async fn changed(&mut self) {
+    /// Waits until there are events to read. `has_window` says whether the client may get a message above QoS 0.
+    pub(super) async fn changed(&mut self, has_window: bool) {
         let latest_seq = &mut self.latest_seq;
         let position = self.position;
         let has_more = self.has_more;
-        let can_read = !self.subscriptions.is_empty() && !self.is_out_of_packet_ids;
+        let is_blocked = self.is_out_of_packet_ids || (self.is_out_of_window && !has_window);
+        let can_read = !self.subscriptions.is_empty() && !is_blocked;
         let Some(system) = &mut self.system else {
             return if can_read {
                 wait_for_events(latest_seq, position, has_more).await
@@ -200,6 +204,7 @@ impl EventCursor {
         let events = feed.read(self.position, MAX_EVENTS_PER_TURN)?;
         self.has_more = events.len() == MAX_EVENTS_PER_TURN;
         self.is_out_of_packet_ids = false;
+        self.is_out_of_window = false;
         for recorded in &events {
             let event = &recorded.event;
             if !self.is_half_sent {
@@ -241,7 +246,8 @@ impl EventCursor {
             let number = message_number(seq, index_in_event);
             let oldest = self.in_flight.first().copied().unwrap_or(number);
             self.is_out_of_packet_ids = number >= oldest + EVENT_PACKET_ID_COUNT;
-            if self.is_out_of_packet_ids || messages.iter().filter(|(id, _)| id.is_some()).count() >= capacity {
+            self.is_out_of_window = messages.iter().filter(|(id, _)| id.is_some()).count() >= capacity;
+            if self.is_out_of_packet_ids || self.is_out_of_window {
                 self.has_more = false;
                 return false;
             }
@@ -307,8 +313,18 @@ mod tests {
         let added = [Seq(1), Seq(EVENT_PACKET_ID_COUNT)]
             .map(|seq| cursor.add_message(seq, 0, "$events/a".into(), Bytes::new, Some(9), &mut messages));
         assert_eq!(added, [true, false]);
-        assert!(cursor.changed().now_or_never().is_none());
+        assert!(cursor.changed(true).now_or_never().is_none());
         cursor.on_settled(messages[0].0.unwrap());
-        assert!(cursor.changed().now_or_never().is_some());
+        assert!(cursor.changed(true).now_or_never().is_some());
+    }
+
+    #[test]
+    fn cursor_without_window_waits_until_there_is_one() {
+        let (_feed, latest_seq) = watch::channel(Seq(1));
+        let mut cursor = EventCursor::new(latest_seq);
+        cursor.subscribe("$events/#", EVENT_QOS, None, Seq(0));
+        assert!(!cursor.add_message(Seq(1), 0, "$events/a".into(), Bytes::new, Some(0), &mut Vec::new()));
+        assert!(cursor.changed(false).now_or_never().is_none());
+        assert!(cursor.changed(true).now_or_never().is_some());
     }
 }

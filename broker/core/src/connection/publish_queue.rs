@@ -354,3 +354,55 @@ pub(super) fn error_reason_code(error: &ClusterError) -> ReasonCode {
         _ => ReasonCode::UnspecifiedError,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rollcall_proto::packet::{Disconnect, QoS};
+
+    use super::*;
+
+    fn publish(topic: &'static str, payload_bytes: usize) -> InboundPublish {
+        let message = Arc::new(Message::from_server(topic, vec![0; payload_bytes], QoS::AtMostOnce));
+        InboundPublish { token: None, packet_id: None, message, ordering_permit: None }
+    }
+
+    fn next_topic(queue: &mut PublishQueue) -> Option<String> {
+        queue.take_routable().map(|publish| publish.message.topic.to_string())
+    }
+
+    #[test]
+    fn publish_overtakes_neither_a_waiting_nor_a_blocked_one() {
+        let mut queue = PublishQueue::new(None);
+        queue.defer(DeferredInput::Publish(publish("retained", 1), CommitState::NotSubmitted));
+        queue.defer(DeferredInput::Publish(publish("plain", 1), CommitState::NotNeeded));
+        assert_eq!(next_topic(&mut queue), None);
+        let Some(DeferredInput::Publish(retained, _)) = queue.pop_front() else { panic!("not a publish") };
+        queue.block(retained, pending());
+        assert!(queue.blocks_reading() && next_topic(&mut queue).is_none());
+        queue.take_blocked();
+        assert_eq!(next_topic(&mut queue).as_deref(), Some("plain"));
+        assert!(queue.is_idle());
+    }
+
+    #[test]
+    fn reading_stops_at_either_limit_and_resumes_below_it() {
+        for (count, payload_bytes) in [(MAX_DEFERRED_PACKETS, 1), (4, MAX_DEFERRED_BYTES / 4)] {
+            let mut queue = PublishQueue::new(None);
+            let defer = |_| queue.defer(DeferredInput::Publish(publish("t", payload_bytes), CommitState::NotNeeded));
+            assert_eq!((1..=count).map(defer).position(|is_full| is_full), Some(count - 1));
+            assert!(queue.blocks_reading());
+            queue.pop_front();
+            assert!(!queue.blocks_reading());
+        }
+    }
+
+    #[test]
+    fn disconnect_ends_the_input_and_can_be_taken_past_waiting_publishes() {
+        let mut queue = PublishQueue::new(None);
+        queue.defer(DeferredInput::Publish(publish("retained", 1), CommitState::NotSubmitted));
+        assert!(queue.take_disconnect().is_none());
+        let disconnect = Disconnect { reason: ReasonCode::Success, properties: Default::default() };
+        assert!(queue.defer(DeferredInput::Packet(Box::new(Packet::Disconnect(disconnect)))));
+        assert!(queue.take_disconnect().is_some() && queue.has_unsubmitted() && !queue.blocks_reading());
+    }
+}

@@ -242,16 +242,11 @@ impl RetainedScanQueue {
             };
             let read_point = scan.read_point;
             let (deliveries, rest) = scan.into_deliveries(page, cluster.retained_watermarks());
-            for delivery in deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce) {
-                // The command is already submitted, and its response is not needed.
-                drop(cluster.enqueue_for_session(
-                    session.shard,
-                    session.client_id,
-                    session.incarnation,
-                    delivery,
-                    read_point,
-                ));
-            }
+            let OfflineSession { client_id, shard, incarnation } = session;
+            let stored = deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce);
+            let enqueue = |delivery| cluster.enqueue_for_session(shard, client_id, incarnation, delivery, read_point);
+            // A drain waits for this connection, but not for the shard's queue. An error means that this node is cut off.
+            join_all(stored.map(enqueue)).await;
             if let Some(rest) = rest {
                 scans.push_front(rest);
             }

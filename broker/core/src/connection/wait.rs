@@ -27,14 +27,15 @@ impl Connection {
         }
         let is_caught_up = self.is_caught_up();
         let mut rare_sources = {
-            let inbox = self.inbox.as_ref().filter(|_| is_caught_up && self.session.available_window() > 0);
+            let has_window = || self.session.available_window() > 0;
+            let inbox = self.inbox.as_ref().filter(|_| is_caught_up && has_window());
             let events = self.events.as_mut().filter(|events| is_caught_up && events.is_active());
             let has_rare_source = self.publish_queue.is_waiting() || inbox.is_some() || events.is_some();
             // Boxed, so that the majority of connections, which wait for none of these, reserve no memory for them.
             has_rare_source.then(|| {
                 let publishing = self.publish_queue.wait_until_unblocked(&self.listener.cluster);
                 let inbox = OptionFuture::from(inbox.map(|inbox| inbox.changed()));
-                let events = OptionFuture::from(events.map(|events| events.changed()));
+                let events = OptionFuture::from(events.map(|events| events.changed(has_window())));
                 Box::pin(async move {
                     tokio::select! {
                         unblocked = publishing => WakeReason::PublishUnblocked(Box::new(unblocked)),

@@ -7,14 +7,14 @@ use std::time::Duration;
 use crate::check::p15_presence::positions::LogPositions;
 use crate::check::verdict::Verdict;
 use crate::history::presence::{PresenceEvent, PresenceHistory};
-use crate::history::{LoggedEventKind, RunHistory, RunTime};
+use crate::history::{LoggedEventKind, RunHistory, RunTime, TimeLimit};
 
 /// How far log time, in which the grace is counted, may drift from real time during an absence without faults.
 const LOG_TIME_DRIFT: Duration = Duration::from_millis(300);
 /// The additional drift for each fault: a new leader's log time may lag by up to a second before it is corrected.
 const DRIFT_PER_FAULT: Duration = Duration::from_secs(1);
 /// How long after the end of the grace a `client.offline` may be logged, excluding time under faults.
-const MAX_OFFLINE_DELAY: Duration = Duration::from_secs(4);
+const MAX_OFFLINE_DELAY: TimeLimit = TimeLimit { simulated: Duration::from_millis(1000), real: Duration::from_secs(4) };
 
 /// What the log has said about one client so far.
 #[derive(Default)]
@@ -120,7 +120,7 @@ impl SettledChecker<'_> {
         self.verdict.expect(!is_early, || format!("{event:?} is less than {grace:?} after {disconnect:?}"));
         let logged_after = self.positions.earliest(event.logged.seq);
         let is_late = self.positions.latest(disconnect.logged.seq).is_some_and(|left_at| {
-            let allowed = grace + MAX_OFFLINE_DELAY;
+            let allowed = grace + self.history.time_allowed(MAX_OFFLINE_DELAY);
             logged_after > left_at + allowed && logged_after > self.history.deadline_excluding_faults(left_at, allowed)
         });
         self.verdict.expect(!is_late, || format!("{event:?} is much more than {grace:?} after {disconnect:?}"));

@@ -100,7 +100,7 @@ impl GroupStateMachine {
     /// Applies one batch. A panic is converted to an error, which stops the group on this node.
     fn apply_batch(&mut self, index: LogIndex, stamped: &StampedBatch) -> io::Result<()> {
         self.batches_since_check += 1;
-        let is_checked = cfg!(debug_assertions)
+        let is_checked = (cfg!(debug_assertions) || rollcall_platform::environment::simulator().is_some())
             && self.batches_since_check >= MIN_BATCHES_BETWEEN_CHECKS
             && self.batches_since_check * CHECKED_BYTES_PER_BATCH >= self.state.estimated_snapshot_bytes();
         if is_checked {

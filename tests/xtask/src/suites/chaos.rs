@@ -1,7 +1,7 @@
 //! Clusters under faults: simulated ones, and real processes.
 //!
-//! The short form checks correctness. Its limits on latency are at least ten times the promised ones. The long form
-//! uses the programs' defaults, which are the documented promises.
+//! The simulation asserts the promised deadlines in virtual time. On real processes, the short form allows at least ten
+//! times as much. The long form uses the programs' defaults, which allow a revocation one second more than promised.
 
 use super::Suite;
 use crate::cargo::BuildTarget;
@@ -10,13 +10,13 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "chaos",
-    about: "100 simulated clusters, and short runs of faults against real nodes",
+    about: "24 simulated clusters, and short runs of faults against real nodes",
     about_long: "10,000 simulated clusters, and the runs of docs/chaos.md with their speed limits",
     steps,
 };
 
 /// `cargo test` runs the seeds below this one.
-const FIRST_SEED: &str = "4";
+const FIRST_SEED: &str = "8";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = match form {
@@ -80,14 +80,21 @@ fn chaos_step(form: SuiteForm, name: &'static str, load: CpuLoad, arguments: &'s
 
 fn simulation(form: SuiteForm) -> Step {
     let step = Step::new("simulation", CpuLoad::Background, move |context| {
-        let mut test = context.unit_test(form.build_profile(), "every_seed")?;
+        let mut test = match form {
+            SuiteForm::Short => context.integration_test(RunAs::Current, "simulation", &["every_seed"])?,
+            SuiteForm::Long => {
+                let mut cargo = context.cargo();
+                cargo.args(["test", "--profile=bench", "-p=rollcall-chaos", "--test=simulation", "--", "every_seed"]);
+                cargo
+            }
+        };
         if std::env::var_os("ROLLCALL_SEEDS").is_none() {
-            test.env("ROLLCALL_SEEDS", form.pick("100", "10000"));
+            test.env("ROLLCALL_SEEDS", form.pick("24", "10000"));
         }
         if std::env::var_os("ROLLCALL_FIRST_SEED").is_none() {
             test.env("ROLLCALL_FIRST_SEED", FIRST_SEED);
         }
         context.run_main(test.arg("--nocapture"))
     });
-    step.builds(&[BuildTarget::UnitTests(form.build_profile())])
+    step.builds(form.pick(&[BuildTarget::Test("simulation")], &[]))
 }

@@ -1,0 +1,220 @@
+//! What a client has been sent from its inbox and has acknowledged, and when that is committed.
+
+use std::collections::BTreeMap;
+
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::PacketId;
+use rollcall_proto::schema::shard::{Acknowledge, InboxLimits};
+use rollcall_state::inbox::{MAX_INBOX_PACKET_ID, packet_id};
+
+/// The maximum number of messages that are committed lazily in a row, together with those in flight.
+const MAX_LAZY_MESSAGES: u64 = 32;
+/// Those messages still count against the inbox's limits, and may take at most this fraction (1/n) of them.
+const LAZY_SHARE_OF_INBOX: u64 = 16;
+
+/// A command that records the client's progress.
+#[derive(Debug, PartialEq)]
+pub(super) enum InboxCommit {
+    /// Nothing depends on it, so it may wait for other commands, and its response is not needed.
+    Lazy(Acknowledge),
+    /// Its response must be passed to [`InboxProgress::finish_commit`]. The PUBRELs for these packet ids wait for it.
+    Urgent(Acknowledge, Vec<PacketId>),
+}
+
+/// Tracks which inbox messages have been sent and acknowledged on this connection. Its commands do not name the inbox.
+#[derive(Default)]
+pub(super) struct InboxProgress {
+    /// Messages up to this position may have been sent on an earlier connection.
+    previously_sent: u64,
+    /// The inbox positions of unacknowledged messages, by packet id.
+    in_flight: BTreeMap<PacketId, u64>,
+    /// The positions of the messages that were acknowledged or dropped since the last commit.
+    completed: Vec<u64>,
+    /// The positions of the QoS 2 messages whose PUBREC has arrived since the last commit.
+    pubrec_received: Vec<u64>,
+    /// The highest position that has been sent to the client.
+    sent_up_to: u64,
+    /// The sequence number up to which the client has acknowledged all events, once that is known.
+    events_acked_up_to: Option<u64>,
+    /// The sequence number up to which events may have been sent to the client.
+    events_sent_up_to: u64,
+    /// Whether there is progress to commit.
+    has_uncommitted: bool,
+    /// Whether more than small, completed messages depend on the next commit, so that it must not be lazy.
+    is_commit_urgent: bool,
+    /// Whether an urgent commit is in flight. Progress accumulates until it completes.
+    is_committing: bool,
+    /// The number of messages that were committed lazily since the last urgent commit.
+    lazy_messages: u64,
+    /// The maximum number and size of messages for which a commit may be lazy.
+    max_lazy_messages: u64,
+    max_lazy_message_bytes: u64,
+}
+
+impl InboxProgress {
+    pub(super) fn new(previously_sent: u64, limits: &InboxLimits) -> Self {
+        InboxProgress {
+            previously_sent,
+            sent_up_to: previously_sent,
+            max_lazy_messages: MAX_LAZY_MESSAGES.min(limits.max_messages / LAZY_SHARE_OF_INBOX),
+            max_lazy_message_bytes: limits.max_bytes / LAZY_SHARE_OF_INBOX / MAX_LAZY_MESSAGES,
+            ..InboxProgress::default()
+        }
+    }
+
+    /// Returns the first position whose packet id is still used by the oldest unacknowledged message.
+    pub(super) fn first_position_without_id(&self, next_position: u64) -> u64 {
+        let mut positions = self.in_flight.values();
+        // The map is ordered by packet id, which is also position order unless the ids have wrapped around.
+        let oldest = match (positions.next(), positions.next_back()) {
+            (Some(first), Some(last)) if first > last => self.in_flight.values().min(),
+            (first, _) => first,
+        };
+        oldest.unwrap_or(&next_position) + MAX_INBOX_PACKET_ID
+    }
+
+    /// Notes that the message at `position` is sent, and returns its packet id. A PUBREL has no `message`.
+    pub(super) fn on_send(&mut self, position: u64, message: Option<&Message>) -> PacketId {
+        let id = PacketId::new(packet_id(position)).unwrap_or(PacketId::MIN);
+        self.in_flight.insert(id, position);
+        if let Some(message) = message {
+            // Commit now instead of with the next acknowledgement, because a message must not expire once it was sent
+            // [MQTT-4.3.3-7].
+            self.has_uncommitted |= message.expires_at.is_some();
+            self.is_commit_urgent |=
+                message.expires_at.is_some() || message.memory_bytes() as u64 > self.max_lazy_message_bytes;
+        }
+        self.sent_up_to = self.sent_up_to.max(position);
+        id
+    }
+
+    /// Returns whether the message at `position` may have been sent on an earlier connection.
+    pub(super) fn is_redelivery(&self, position: u64) -> bool {
+        position <= self.previously_sent
+    }
+
+    /// Notes the client's PUBREC for the next commit.
+    pub(super) fn on_pubrec(&mut self, id: PacketId) {
+        if let Some(position) = self.in_flight.get(&id) {
+            self.pubrec_received.push(*position);
+            self.has_uncommitted = true;
+        }
+    }
+
+    /// Notes that a message was acknowledged or dropped. Returns `false` if the packet id is not from this inbox.
+    pub(super) fn on_settled(&mut self, id: PacketId) -> bool {
+        let Some(position) = self.in_flight.remove(&id) else { return false };
+        self.completed.push(position);
+        self.has_uncommitted = true;
+        true
+    }
+
+    /// Notes for the next commit that all events up to `seq` are acknowledged, and those up to `sent` may have been
+    /// sent.
+    pub(super) fn set_event_progress(&mut self, seq: u64, sent: u64) {
+        self.events_acked_up_to = Some(seq);
+        self.events_sent_up_to = sent;
+        self.is_commit_urgent = true;
+        self.has_uncommitted = true;
+    }
+
+    /// Starts a commit. Returns `None` if there is no progress or an urgent commit is in flight. While the inbox
+    /// `has_unsent` messages, it may need the space soon.
+    pub(super) fn begin_commit(&mut self, has_unsent: bool) -> Option<InboxCommit> {
+        if self.is_committing || !self.has_uncommitted {
+            return None;
+        }
+        self.lazy_messages += self.completed.len() as u64;
+        if !has_unsent && self.may_commit_lazily() {
+            return Some(InboxCommit::Lazy(self.take_acks()));
+        }
+        self.is_committing = true;
+        self.lazy_messages = 0;
+        let acks = self.take_acks();
+        let pubrec_ids =
+            acks.pubrec_received.iter().filter_map(|position| PacketId::new(packet_id(*position))).collect();
+        Some(InboxCommit::Urgent(acks, pubrec_ids))
+    }
+
+    /// Returns whether nothing waits for the commit, and the inbox does not need the space that it frees.
+    fn may_commit_lazily(&self) -> bool {
+        !self.is_commit_urgent
+            && self.pubrec_received.is_empty()
+            && self.lazy_messages + self.in_flight.len() as u64 <= self.max_lazy_messages
+    }
+
+    pub(super) fn finish_commit(&mut self) {
+        self.is_committing = false;
+    }
+
+    /// Builds the command that commits the accumulated progress, and resets that.
+    pub(super) fn take_acks(&mut self) -> Acknowledge {
+        self.has_uncommitted = false;
+        self.is_commit_urgent &= !self.in_flight.is_empty();
+        Acknowledge {
+            completed: std::mem::take(&mut self.completed),
+            pubrec_received: std::mem::take(&mut self.pubrec_received),
+            sent_up_to: self.sent_up_to,
+            events_acked_up_to: self.events_acked_up_to,
+            events_sent_up_to: self.events_sent_up_to,
+            ..Acknowledge::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn progress_after(previously_sent: u64) -> InboxProgress {
+        let limits = InboxLimits { max_messages: 64, max_bytes: 1 << 20, ..InboxLimits::default() };
+        InboxProgress::new(previously_sent, &limits)
+    }
+
+    fn send_and_settle(progress: &mut InboxProgress, position: u64) {
+        let id = progress.on_send(position, None);
+        assert!(progress.on_settled(id));
+    }
+
+    #[test]
+    fn commits_are_lazy_until_they_hold_a_sixteenth_of_the_inbox() {
+        let mut progress = progress_after(0);
+        let is_lazy = [1, 2, 3, 4, 5].map(|position| {
+            send_and_settle(&mut progress, position);
+            matches!(progress.begin_commit(false), Some(InboxCommit::Lazy(_)))
+        });
+        assert_eq!(is_lazy, [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn pubrel_waits_for_an_urgent_commit_and_later_progress_for_its_end() {
+        let mut progress = progress_after(0);
+        let id = progress.on_send(1, None);
+        progress.on_pubrec(id);
+        let acks = Acknowledge { pubrec_received: vec![1], sent_up_to: 1, ..Acknowledge::default() };
+        assert_eq!(progress.begin_commit(false), Some(InboxCommit::Urgent(acks, vec![id])));
+        send_and_settle(&mut progress, 2);
+        assert_eq!(progress.begin_commit(false), None);
+        progress.finish_commit();
+        let acks = Acknowledge { completed: vec![2], sent_up_to: 2, ..Acknowledge::default() };
+        assert_eq!(progress.begin_commit(true), Some(InboxCommit::Urgent(acks, Vec::new())));
+    }
+
+    #[test]
+    fn packet_id_is_not_reused_while_its_message_is_in_flight() {
+        let mut progress = progress_after(0);
+        let oldest = MAX_INBOX_PACKET_ID - 1;
+        let ids = [oldest, oldest + 1, oldest + 2].map(|position| progress.on_send(position, None));
+        assert!(ids[2] < ids[0], "the ids have wrapped around");
+        assert_eq!(progress.first_position_without_id(oldest + 3), oldest + MAX_INBOX_PACKET_ID);
+        assert!(progress.on_settled(ids[0]) && !progress.on_settled(ids[0]));
+        assert_eq!(progress.first_position_without_id(oldest + 3), oldest + 1 + MAX_INBOX_PACKET_ID);
+    }
+
+    #[test]
+    fn only_messages_of_earlier_connections_are_redeliveries() {
+        let mut progress = progress_after(7);
+        progress.on_send(8, None);
+        assert!(progress.is_redelivery(7) && !progress.is_redelivery(8));
+    }
+}
