@@ -9,8 +9,8 @@ pub mod drops;
 mod log_limiter;
 
 use rollcall_proto::schema::roster::{LifecycleEvent, Reason, lifecycle_event};
-use rollcall_sketch::{SLOT_DURATION, TopSketch};
 use rollcall_state::roster::presence::GroupCandidate;
+use rollcall_telemetry::sketch::{SLOT_DURATION, TopSketch};
 use rollcall_util::clock::boottime;
 use tokio::time::interval;
 

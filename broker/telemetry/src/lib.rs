@@ -5,6 +5,7 @@
 //! - `exposition` and `process` produce the values that are read at scrape time.
 //! - `totals` reads counters back as numbers, for the `$SYS` topics.
 //! - `activity` keeps a history of samples, for the charts in the web UI.
+//! - `sketch` finds the busiest clients and topics in bounded memory.
 //! - `log_format` formats log lines, and escapes client-supplied text in them.
 //! - `log_tail` keeps the latest log lines in memory, for the admin API.
 
@@ -18,6 +19,7 @@ mod metric;
 pub mod probe;
 pub mod process;
 mod reference;
+pub mod sketch;
 pub mod table;
 #[cfg(test)]
 mod tests;

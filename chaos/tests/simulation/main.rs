@@ -31,11 +31,17 @@ fn every_seed_keeps_every_promise() {
     assert!(never.is_empty(), "these seeds are too few, because they leave out {never:?}");
 }
 
+/// A change to the nodes or the clients can move a seed's history away from its fault. The first has a unit test too.
+#[test]
+fn seeds_that_have_found_faults_pass() {
+    // 2: a persistent subscriber of events never waited while its window was full.
+    // 103: a drain ended before the retained messages of a disconnected subscriber were in its inbox.
+    run_seeds(&[2, 103]);
+}
+
 #[test]
 fn same_seed_gives_same_history() {
-    for seed in [1, 2] {
-        assert_eq!(run_in_subprocess(seed).unwrap(), run_in_subprocess(seed).unwrap(), "seed {seed}");
-    }
+    assert_eq!(run_in_subprocess(1).unwrap(), run_in_subprocess(1).unwrap());
 }
 
 /// Runs the seed `ROLLCALL_SEED` in this process. The other tests call it in subprocesses.

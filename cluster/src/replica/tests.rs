@@ -1,4 +1,4 @@
-//! Tests of when the roster replica delivers wills, and of its feature level check.
+//! Tests of when the roster replica notifies its observer, and of its feature level check.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -133,6 +133,26 @@ fn log_replay_after_restart_delivers_no_wills() {
     fixture.connect_and_drop("x", None);
     assert_eq!(fixture.replica.roster().last_will_number(), 1);
     assert!(fixture.wills.topics().is_empty());
+}
+
+#[test]
+fn observer_hears_of_a_snapshot_also_while_the_node_is_not_up() {
+    #[derive(Default)]
+    struct SnapshotRecorder(Mutex<Vec<bool>>);
+
+    impl ClusterObserver for SnapshotRecorder {
+        fn on_roster_replaced(&self, is_up: bool) {
+            self.0.lock().push(is_up);
+        }
+    }
+
+    let dir = TempDir::new().unwrap();
+    let log = EventLog::open(dir.path(), EventLogOptions::default()).unwrap();
+    let replica = RosterReplica::new(ME, EventFeed::new(log, 100, 100));
+    let recorder = Arc::new(SnapshotRecorder::default());
+    replica.set_observer(Arc::<SnapshotRecorder>::downgrade(&recorder));
+    replica.install_roster(Roster::default(), LogIndex(9));
+    assert_eq!(*recorder.0.lock(), [false, false], "once at the start, and once for the snapshot");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use axum::{Json, extract::State};
 use rollcall_core::accounting::SHARED_CLIENT_ID_TAKEOVERS;
 use rollcall_core::accounting::drop_cause::DropCause;
 use rollcall_core::node_query::NodeQuery;
-use rollcall_sketch::{Measure, Ranking};
+use rollcall_telemetry::sketch::{Measure, Ranking};
 use rollcall_util::text::escape_controls;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 use rollcall_access::PolicyAction;
-use rollcall_sketch::shorten_key;
+use rollcall_telemetry::sketch::shorten_key;
 use rollcall_util::cache::{LruCache, lru_cache};
 use serde::{Deserialize, Serialize};
 

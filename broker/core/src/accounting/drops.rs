@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use parking_lot::Mutex;
-use rollcall_sketch::{TopSketch, shorten_key};
+use rollcall_telemetry::sketch::{TopSketch, shorten_key};
 use rollcall_util::cache::{LruCache, lru_cache};
 use rollcall_util::clock::{boottime, wall_ms};
 use serde::{Deserialize, Serialize};
@@ -104,7 +104,7 @@ impl DropAccounting {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_sketch::Measure;
+    use rollcall_telemetry::sketch::Measure;
 
     use super::*;
     use crate::accounting::drop_cause::QueueLimit;

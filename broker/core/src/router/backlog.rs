@@ -6,9 +6,9 @@ use std::collections::HashMap;
 
 use rollcall_cluster::Cluster;
 use rollcall_proto::ids::GroupId;
-use rollcall_sketch::{Ranking, shorten_key};
 use rollcall_state::page_map::PAGE_COUNT;
 use rollcall_state::roster::Roster;
+use rollcall_telemetry::sketch::{Ranking, shorten_key};
 
 use super::Router;
 

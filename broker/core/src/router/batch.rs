@@ -8,7 +8,7 @@ use rollcall_cluster::forward::NodeLink;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::Message;
 use rollcall_proto::trie::DecidingLevels;
-use rollcall_sketch::KeyRun;
+use rollcall_telemetry::sketch::KeyRun;
 
 use super::topic_routes::TopicRoutes;
 

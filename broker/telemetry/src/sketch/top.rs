@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
-use crate::counts::{Counts, EVENT_WEIGHT, FinishedSlots, Measure};
-use crate::ranking::Ranking;
+use super::counts::{Counts, EVENT_WEIGHT, FinishedSlots, Measure};
+use super::ranking::Ranking;
 
 const SETS: usize = 256;
 /// The number of keys that a set tracks. Their hashes fill one cache line.
@@ -31,7 +31,7 @@ const MAX_KEY_BYTES: usize = 512;
 const VACANT: u64 = 0;
 
 /// Counts events and bytes by key over the last minute. Its owner must call [`Self::advance`] every
-/// [`SLOT_DURATION`](crate::SLOT_DURATION).
+/// [`SLOT_DURATION`](super::SLOT_DURATION).
 pub struct TopSketch {
     /// Randomly seeded, because clients choose the keys. Keys are told apart by their hash alone.
     hasher: RandomState,

@@ -1,0 +1,13 @@
+//! Finds the keys, such as client ids or topics, with the most traffic in the last minute, in bounded memory.
+//!
+//! [`TopSketch`] counts on one node, and [`Ranking`] combines the results of several.
+
+mod counts;
+mod ranking;
+#[cfg(test)]
+mod tests;
+mod top;
+
+pub use counts::{Measure, SLOT_DURATION};
+pub use ranking::Ranking;
+pub use top::{KeyRun, TopSketch, shorten_key};
