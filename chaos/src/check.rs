@@ -7,6 +7,7 @@ pub mod fixtures;
 pub mod p10_revocation;
 pub mod p11_last_write_wins;
 pub mod p12_no_clock_is_trusted;
+pub mod p13_full_disks;
 pub mod p14_fault_containment;
 pub mod p15_presence;
 pub mod p16_group_loses_nothing;
@@ -40,6 +41,7 @@ pub fn check_all(history: &RunHistory) -> Vec<Verdict> {
         p10_revocation::check(history),
         p11_last_write_wins::check(history),
         p12_no_clock_is_trusted::check(history),
+        p13_full_disks::check(history),
         p14_fault_containment::check(history),
         p15_presence::check(history),
         p16_group_loses_nothing::check(history),

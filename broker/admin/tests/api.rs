@@ -2,7 +2,6 @@
 
 #![cfg(test)]
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{body::Body, http::StatusCode};

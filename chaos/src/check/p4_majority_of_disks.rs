@@ -21,8 +21,10 @@ pub fn check(history: &RunHistory) -> Verdict {
             format!("{} messages were never acknowledged", durable.unacknowledged)
         });
     }
-    for finding in
-        history.findings.iter().filter(|finding| !["P6", "P8", "P14"].iter().any(|other| finding.starts_with(other)))
+    for finding in history
+        .findings
+        .iter()
+        .filter(|finding| !["P6", "P8", "P13", "P14"].iter().any(|other| finding.starts_with(other)))
     {
         verdict.add_violations(1, || finding.clone());
     }

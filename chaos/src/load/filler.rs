@@ -38,9 +38,9 @@ pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     filler.delete_all(&mut rng).await;
     let retry = async { while !matches!(filler.retain(0, &payload, &mut rng).await, Ok(true)) {} };
     if tokio::time::timeout(SPACE_RECLAIM_TIMEOUT, retry).await.is_err() {
-        context
-            .recorder
-            .record_finding(format!("the disks are still full {SPACE_RECLAIM_TIMEOUT:?} after everything was deleted"));
+        context.recorder.record_finding(format!(
+            "P13: the disks are still full {SPACE_RECLAIM_TIMEOUT:?} after everything was deleted"
+        ));
     }
     filler.retained_count = 1;
     filler.delete_all(&mut rng).await;

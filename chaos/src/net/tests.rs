@@ -111,6 +111,6 @@ async fn slow_link_delays_bytes() {
 
 #[test]
 fn loss_costs_retransmissions() {
-    assert_eq!(retransmission_delay(0.0), Duration::ZERO);
-    assert_eq!(retransmission_delay(1.0), RETRANSMISSION_TIMEOUT * 7);
+    assert_eq!(LinkCondition::GOOD.sample_delay(), Duration::ZERO);
+    assert_eq!(LinkCondition { loss: 1.0, ..LinkCondition::GOOD }.sample_delay(), RETRANSMISSION_TIMEOUT * 7);
 }

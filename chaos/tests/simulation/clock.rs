@@ -2,14 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{self, Handle};
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::FormatTime;
 
 /// The machines' uptime when a simulation starts.
 pub const UPTIME_AT_START: Duration = Duration::from_secs(100);
@@ -24,6 +21,8 @@ thread_local! {
     static NODES: RefCell<HashMap<runtime::Id, usize>> = RefCell::default();
     /// How far each node's wall clock is ahead, in seconds.
     static WALL_CLOCK_OFFSETS: RefCell<HashMap<usize, i64>> = RefCell::default();
+    /// The node for which the simulator runs code between two steps.
+    static ACTING_NODE: Cell<Option<usize>> = const { Cell::new(None) };
     /// Set while [`now`] reads Tokio's clock, which may read the system's in turn.
     static IS_READING: Cell<bool> = const { Cell::new(false) };
 }
@@ -71,18 +70,15 @@ pub fn unregister_runtime(node: usize) {
     NODES.with_borrow_mut(|nodes| nodes.retain(|_, owner| *owner != node));
 }
 
-/// Returns the running node. It is `None` for the clients, and between steps.
-pub fn current_node() -> Option<usize> {
-    let runtime = Handle::try_current().ok()?.id();
-    NODES.with_borrow(|nodes| nodes.get(&runtime).copied())
+/// Calls `work` on behalf of `node`, between two steps.
+pub fn act_as(node: usize, work: impl FnOnce()) {
+    ACTING_NODE.set(Some(node));
+    work();
+    ACTING_NODE.set(None);
 }
 
-/// Begins each log line with the virtual time and the node.
-pub struct LogTimer;
-
-impl FormatTime for LogTimer {
-    fn format_time(&self, line: &mut Writer<'_>) -> fmt::Result {
-        write!(line, "{:8.3} ", now().as_secs_f64())?;
-        current_node().map_or(Ok(()), |node| write!(line, "node-{node}"))
-    }
+/// Returns the running node. It is `None` for the clients.
+pub fn current_node() -> Option<usize> {
+    let Ok(runtime) = Handle::try_current().map(|runtime| runtime.id()) else { return ACTING_NODE.get() };
+    NODES.with_borrow(|nodes| nodes.get(&runtime).copied())
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -13,6 +14,8 @@ use rollcall_chaos::cluster::DiskCondition;
 use rollcall_platform::environment::DiskSpace;
 use rustix::io::Errno;
 use tokio::time::sleep;
+
+use crate::clock;
 
 /// The size of each disk: a few times what a node uses unless a client fills it on purpose.
 const DISK_BYTES: u64 = 32 << 20;
@@ -23,6 +26,11 @@ const HANG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SPILL_DIR: &str = "bodies";
 /// A file whose size depends on the real CPU time.
 const ACTIVITY_FILE: &str = "activity";
+/// A disk writes whole sectors, or nothing of them.
+const SECTOR_BYTES: u64 = 512;
+
+/// Does the pending writes of a node's writer thread.
+pub type DiskWorker = Arc<Mutex<Box<dyn FnMut() + Send>>>;
 
 static DISKS: Mutex<BTreeMap<usize, NodeDisk>> = Mutex::new(BTreeMap::new());
 
@@ -30,6 +38,7 @@ static DISKS: Mutex<BTreeMap<usize, NodeDisk>> = Mutex::new(BTreeMap::new());
 struct NodeDisk {
     condition: DiskCondition,
     sync_count: u64,
+    workers: Vec<DiskWorker>,
     /// The files that the node has written, by inode.
     files: BTreeMap<u64, WrittenFile>,
 }
@@ -44,6 +53,7 @@ struct WrittenFile {
 /// What a write has replaced.
 struct UnsyncedWrite {
     offset: u64,
+    length: u64,
     old_bytes: Vec<u8>,
     /// The former length, if the write has extended the file.
     old_length: Option<u64>,
@@ -59,6 +69,21 @@ pub fn set_condition(node: usize, condition: DiskCondition) {
 
 pub fn sync_count(node: usize) -> u64 {
     disk_of(node).sync_count
+}
+
+pub fn add_worker(node: usize, worker: DiskWorker) {
+    disk_of(node).workers.push(worker);
+}
+
+/// Stops the writer threads of a node that is ending. Those that were waiting for a sync leave their writes unsynced.
+pub fn interrupt_workers(node: usize) {
+    let workers = std::mem::take(&mut disk_of(node).workers);
+    let condition = disk_of(node).condition;
+    if condition != DiskCondition::Full {
+        set_condition(node, DiskCondition::FailingSyncs);
+        clock::act_as(node, || workers.iter().for_each(|write| write.lock()()));
+        set_condition(node, condition);
+    }
 }
 
 /// Records how to undo a write, or refuses it.
@@ -81,7 +106,7 @@ pub fn before_write(node: usize, file: BorrowedFd<'_>, offset: u64, length: usiz
     let read = written.handle.read_at(&mut old_bytes, offset).unwrap();
     old_bytes.truncate(read);
     let old_length = (read < length).then_some(stat.st_size as u64);
-    written.unsynced.push(UnsyncedWrite { offset, old_bytes, old_length });
+    written.unsynced.push(UnsyncedWrite { offset, length: length as u64, old_bytes, old_length });
     Ok(())
 }
 
@@ -115,7 +140,7 @@ pub async fn wait_for_sync(node: usize) {
 }
 
 /// Copies what is on a node's disk now to the new directory `image`. A power cut loses any number of the last unsynced
-/// writes to each file.
+/// writes to each file, and the first of those may be torn.
 pub fn copy_image(node: usize, data_dir: &Path, image: &Path, is_power_cut: bool) -> io::Result<()> {
     let mut files = std::mem::take(&mut disk_of(node).files);
     if !is_power_cut {
@@ -146,9 +171,14 @@ fn copy_dir(from: &Path, to: &Path, files: &BTreeMap<u64, WrittenFile>) -> io::R
 
 fn undo_writes(path: &Path, writes: &[UnsyncedWrite]) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
-    for write in writes.iter().rev() {
-        file.write_all_at(&write.old_bytes, write.offset)?;
-        write.old_length.map_or(Ok(()), |length| file.set_len(length))?;
+    for (index, write) in writes.iter().enumerate().rev() {
+        let end = if index == 0 { write.offset + rand::random_range(0..=write.length) } else { write.offset };
+        let kept_end = (end - end % SECTOR_BYTES).max(write.offset);
+        let old_bytes = write.old_bytes.get((kept_end - write.offset) as usize..).unwrap_or_default();
+        file.write_all_at(old_bytes, kept_end)?;
+        if let Some(old_length) = write.old_length {
+            file.set_len(if kept_end > write.offset { old_length.max(kept_end) } else { old_length })?;
+        }
     }
     Ok(())
 }

@@ -142,6 +142,7 @@ fn update_process(sim: &mut Sim<'_>, node: usize, spec: &NodeSpec) -> io::Result
             // The node continues on a copy of its files, which destructors cannot change and leaked locks do not hold.
             let image = spec.data_dir.with_extension("image");
             let is_power_cut = exit == NodeExit::Killed && rand::random_bool(POWER_CUT_PROBABILITY);
+            disk::interrupt_workers(node);
             disk::copy_image(node, &spec.data_dir, &image, is_power_cut)?;
             clock::unregister_runtime(node);
             sim.crash(spec.name.as_str());
@@ -231,15 +232,17 @@ impl Simulator for SimulatedMachines {
         })
     }
 
-    fn spawn_disk_worker(&self, mut write: Box<dyn FnMut() + Send>) -> Waker {
+    fn spawn_disk_worker(&self, write: Box<dyn FnMut() + Send>) -> Waker {
         let node = clock::current_node().unwrap();
+        let write = Arc::new(Mutex::new(write));
+        disk::add_worker(node, write.clone());
         let signal = Arc::new(WorkerSignal::default());
         let waker = Waker::from(signal.clone());
         tokio::spawn(async move {
             loop {
                 signal.0.notified().await;
                 disk::wait_for_sync(node).await;
-                write();
+                write.lock()();
             }
         });
         waker

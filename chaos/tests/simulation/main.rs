@@ -11,6 +11,7 @@ mod c_library;
 mod clock;
 mod disk;
 mod hosts;
+mod logs;
 mod network;
 mod plan;
 mod seed;

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::ValueEnum as _;
+use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
 use rollcall_chaos::cluster::{ClusterLayout, DiskMode};
 use rollcall_chaos::durable::plan::StreamPlan;
 use rollcall_chaos::run::clients::ClientKind;
@@ -19,8 +19,10 @@ use rollcall_harness::node::{NodePorts, NodeSpec};
 const CLUSTER_SIZES: [usize; 6] = [1, 3, 3, 3, 3, 5];
 const CLIENT_KINDS_PER_SEED: usize = 5;
 const FAULT_KINDS_PER_SEED: usize = 3;
-/// Filling a disk takes long, so most seeds that draw those clients leave them out.
-const FILLER_PROBABILITY: f64 = 0.1;
+/// Filling the disks takes long, so only one in this many seeds does it.
+const SEEDS_PER_FILLED_DISK: u64 = 24;
+/// Shifts those seeds, so that the first is among the few that `cargo test` runs.
+const FILLED_DISK_SEED_OFFSET: u64 = 17;
 /// No fault begins later than this.
 const FAULT_PHASE: Duration = Duration::from_secs(8);
 /// Long enough for a node to be declared down.
@@ -55,7 +57,8 @@ pub struct SeedPlan {
 impl SeedPlan {
     pub fn new(seed: u64) -> Self {
         let rng = &mut SmallRng::seed_from_u64(seed);
-        let scenario = pick_scenario(rng);
+        let fills_disks = (seed + FILLED_DISK_SEED_OFFSET).is_multiple_of(SEEDS_PER_FILLED_DISK);
+        let scenario = pick_scenario(fills_disks, rng);
         let pick_limit = |(key, values): (&str, &[&str])| format!("{key}={}", pick(values, rng));
         let limits = LIMIT_CHOICES.map(pick_limit).to_vec();
         let mut layout = scenario.layout();
@@ -65,8 +68,8 @@ impl SeedPlan {
             scenario,
             layout,
             limits,
-            socket_buffer_bytes: pick(&[4 << 10, 256 << 10], rng),
-            snapshot_threshold_bytes: pick(&[4 << 10, 16 << 10, 64 << 10], rng),
+            socket_buffer_bytes: if fills_disks { 4 << 20 } else { pick(&[4 << 10, 256 << 10], rng) },
+            snapshot_threshold_bytes: pick(&[2 << 10, 4 << 10, 16 << 10], rng),
             inbox_memory_bytes: pick(&[1 << 10, 16 << 10, 256 << 20], rng),
         }
     }
@@ -110,11 +113,12 @@ fn pick<T: Copy>(values: &[T], rng: &mut SmallRng) -> T {
     *values.choose(rng).unwrap()
 }
 
-fn pick_scenario(rng: &mut SmallRng) -> Scenario {
+fn pick_scenario(fills_disks: bool, rng: &mut SmallRng) -> Scenario {
     let nodes = pick(&CLUSTER_SIZES, rng);
     let mut clients: Vec<_> =
         ClientKind::value_variants().choose_multiple(rng, CLIENT_KINDS_PER_SEED).copied().collect();
-    clients.retain(|kind| *kind != ClientKind::Fillers || rng.random_bool(FILLER_PROBABILITY));
+    clients.retain(|kind| *kind != ClientKind::Fillers);
+    clients.extend(fills_disks.then_some(ClientKind::Fillers));
     let possible: Vec<_> =
         FaultKind::value_variants().iter().copied().filter(|fault| can_inject(*fault, nodes)).collect();
     let stream_clients = usize::from(clients.contains(&ClientKind::Streams));

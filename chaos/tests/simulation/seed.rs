@@ -11,11 +11,10 @@ use rollcall_chaos::cluster::ChaosCluster;
 use rollcall_chaos::history::{RunHistory, RunRecorder};
 use rollcall_chaos::{check, run};
 use rollcall_harness::node::NodeSpec;
-use tracing_subscriber::EnvFilter;
 
 use crate::hosts::{self, SimulatedHosts};
 use crate::plan::SeedPlan;
-use crate::{c_library, clock};
+use crate::{c_library, clock, logs};
 
 /// Virtual time only passes while all tasks wait. If it stands still for this much real time, one of them never does.
 const STANDSTILL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,8 +35,7 @@ pub struct SeedSummary {
 
 /// Runs the simulation. A process can do that only once.
 pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
-    let logs = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
-    logs.with_writer(std::io::stderr).with_ansi(false).with_timer(clock::LogTimer).init();
+    logs::init();
     // The recorder calibrates its timer against the system's clock, which must still be real for that.
     let metrics = rollcall_telemetry::init_metrics()?;
     let ram_disk = Some(PathBuf::from("/dev/shm")).filter(|dir| dir.is_dir());
@@ -61,9 +59,7 @@ pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
     let mut counts: Vec<_> = verdicts.iter().map(|verdict| (verdict.promise.to_owned(), verdict.checked)).collect();
     counts.push(("faults".into(), history.spans.len() as u64));
     counts.push(("simulated seconds".into(), clock::step_time().as_secs()));
-    let snapshots =
-        |spec: &NodeSpec| std::fs::read_dir(spec.data_dir.join("snapshots")).map_or(0, Iterator::count) as u64;
-    counts.push(("snapshots at the end".into(), plan.node_specs(dir.path()).iter().map(snapshots).sum()));
+    counts.push(("snapshots installed".into(), logs::installed_snapshots()));
     let page = metrics.render();
     counts.extend(REPORTED_METRICS.map(|(metric, name)| (name.to_owned(), sum_of_series(&page, metric))));
     let mut hasher = DefaultHasher::new();

@@ -15,6 +15,9 @@ use crate::node::disk_space::DiskSpaceMonitor;
 
 /// How many entries before a snapshot stay in the log, so that a slightly lagging follower needs no snapshot.
 const ENTRIES_KEPT_BEHIND_SNAPSHOT: u64 = 500;
+/// Fewer entries are kept if they would exceed the snapshot threshold even at this size. Only the simulation has such a
+/// low threshold.
+const SMALL_ENTRY_BYTES: u64 = 128;
 /// A group counts as idle when its log has not changed for this long.
 const IDLE_THRESHOLD: Duration = Duration::from_secs(5);
 /// An idle group gets a snapshot when its log exceeds this size.
@@ -111,7 +114,8 @@ impl SnapshotScheduler {
         let Some(group) = self.groups.get(pending.group) else { return true };
         let latest = group.snapshots.latest().map_or(0, |snapshot| snapshot.index);
         if latest >= pending.index.0 {
-            purge_log(&group, pending.purge_to.max(latest.saturating_sub(ENTRIES_KEPT_BEHIND_SNAPSHOT))).await;
+            let kept = ENTRIES_KEPT_BEHIND_SNAPSHOT.min(self.snapshot_after_bytes / SMALL_ENTRY_BYTES);
+            purge_log(&group, pending.purge_to.max(latest.saturating_sub(kept))).await;
             return true;
         }
         if group.snapshots.abandoned_snapshot_count() > pending.abandoned_count_before {

@@ -401,7 +401,7 @@ mod tests {
         let mut queue = PublishQueue::new(None);
         queue.defer(DeferredInput::Publish(publish("retained", 1), CommitState::NotSubmitted));
         assert!(queue.take_disconnect().is_none());
-        let disconnect = Disconnect { reason: ReasonCode::Success, properties: Default::default() };
+        let disconnect = Box::new(Disconnect { reason: ReasonCode::Success, properties: Default::default() });
         assert!(queue.defer(DeferredInput::Packet(Box::new(Packet::Disconnect(disconnect)))));
         assert!(queue.take_disconnect().is_some() && queue.has_unsubmitted() && !queue.blocks_reading());
     }

@@ -8,7 +8,6 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::schema::node::ShareRecipient;
 use rollcall_proto::schema::roster::{NodeUp, RosterBatch, RosterCommand, roster_command};
 use rollcall_proto::time::BootTime;
-use rollcall_state::roster::{LostConnection, Roster};
 use rollcall_storage::{EventLog, EventLogOptions};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
