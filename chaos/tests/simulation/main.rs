@@ -19,8 +19,8 @@ mod seeds;
 
 use seeds::{env_number, run_in_subprocess, run_seeds};
 
-/// How many seeds a plain `cargo test` runs.
-const DEFAULT_SEED_COUNT: u64 = 8;
+/// How many seeds a plain `cargo test` runs: the fewest that compare something for every promise.
+const DEFAULT_SEED_COUNT: u64 = 10;
 
 /// Runs `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
 #[test]

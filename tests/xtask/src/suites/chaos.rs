@@ -16,7 +16,7 @@ pub const SUITE: Suite = Suite {
 };
 
 /// `cargo test` runs the seeds below this one.
-const FIRST_SEED: &str = "8";
+const FIRST_SEED: &str = "10";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = match form {
