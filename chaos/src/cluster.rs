@@ -184,6 +184,11 @@ impl<H: NodeHosts + ?Sized> ChaosCluster<H> {
         self.wait_for_clean_exit(node, DRAIN_TIMEOUT).await
     }
 
+    /// Returns how a node has ended, or `None` while it runs.
+    pub fn poll_exit(&mut self, node: usize) -> anyhow::Result<Option<NodeExit>> {
+        self.hosts.poll_exit(node)
+    }
+
     /// Waits until a node has exited. Returns `None` after `timeout`.
     pub async fn wait_for_exit(&mut self, node: usize, timeout: Duration) -> anyhow::Result<Option<NodeExit>> {
         let started = Instant::now();

@@ -12,6 +12,7 @@ pub(crate) mod server;
 mod shared_groups;
 pub(crate) mod start;
 mod status;
+mod stopping;
 
 use std::io;
 use std::ops::Deref;

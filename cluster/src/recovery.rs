@@ -2,8 +2,11 @@
 //! repairing corruption.
 
 pub mod backup;
+pub(crate) mod divergence;
+mod event_fetch;
 pub mod recover;
 pub(crate) mod repair;
 pub mod restore;
 pub(crate) mod scrub;
+pub(crate) mod state_check;
 pub(crate) mod survey;

@@ -106,14 +106,6 @@ impl RosterReplica {
         self.roster.read()
     }
 
-    /// Returns a copy of the roster with the index that it reflects exactly, or `None` while an entry is being applied.
-    /// The copy shares its pages with the original, so it is cheap.
-    pub(crate) fn consistent_copy(&self) -> Option<(LogIndex, Roster)> {
-        let applied = *self.applied.borrow();
-        let roster = self.roster.read();
-        (self.last_batch_index.load(Ordering::Acquire) <= applied.0).then(|| (applied, roster.clone()))
-    }
-
     /// Returns the log clock of the roster, by which everything in the cluster expires.
     pub fn clock(&self) -> &Arc<LogClock> {
         &self.clock
@@ -393,6 +385,10 @@ impl FrozenState for FrozenRoster {
     /// purged.
     fn write_to(&self, mut out: &mut dyn Write) -> io::Result<()> {
         self.replica.feed().sync()?;
+        self.roster.write_to(&mut out)
+    }
+
+    fn write_fingerprint(&self, mut out: &mut dyn Write) -> io::Result<()> {
         self.roster.write_to(&mut out)
     }
 }

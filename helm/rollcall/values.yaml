@@ -160,6 +160,8 @@ resources:
 
 # How long a new pod must have been ready before the next is restarted.
 minReadySeconds: 10
+# Allows an upgrade that restarts pods while some are not ready, which can end the majority. A number allows it only for that revision of the release, which the refusal names; `true` allows it always.
+allowDegradedUpgrade: false
 # How long a terminating pod still accepts connections, until load balancers have stopped sending any.
 preStopSeconds: 5
 probes:

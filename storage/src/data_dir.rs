@@ -11,6 +11,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use crate::disk::{DiskFile, create_dir};
+use crate::set_aside::{SET_ASIDE_DIR, SetAsideDir};
 use discard::{DISCARD_MARKER_FILE, LOST_AND_FOUND, empty_if_discarded};
 pub use discard::{discard_if_relocated, record_location};
 pub use error::{DataDirError, DataDirIdentity};
@@ -20,9 +21,10 @@ pub use repair::RepairMarker;
 const LOCK_FILE: &str = "lock";
 const META_FILE: &str = "meta";
 const META_TMP_FILE: &str = "meta.tmp";
-/// The files that a directory without a meta file may contain: leftovers of an interrupted first start or discard, and
-/// `lost+found`.
-const ALLOWED_IN_EMPTY_DIR: [&str; 4] = [LOCK_FILE, META_TMP_FILE, DISCARD_MARKER_FILE, LOST_AND_FOUND];
+/// The files that a directory without a meta file may contain: leftovers of an interrupted first start or discard,
+/// what a discard has set aside, and `lost+found`.
+const ALLOWED_IN_EMPTY_DIR: [&str; 5] = [LOCK_FILE, META_TMP_FILE, DISCARD_MARKER_FILE, SET_ASIDE_DIR, LOST_AND_FOUND];
+const RAFT_LOG_DIR: &str = "raft-log";
 
 /// An open data directory. It is locked against other processes until this is dropped.
 #[derive(Debug)]
@@ -30,6 +32,7 @@ pub struct DataDir {
     path: PathBuf,
     node_id: u64,
     created: bool,
+    was_meta_corrected: bool,
     _lock: File,
 }
 
@@ -50,8 +53,17 @@ impl DataDir {
         let lock = acquire_lock(path)?;
         empty_if_discarded(path).map_err(io_error)?;
         let meta_path = path.join(META_FILE);
+        let mut was_meta_corrected = false;
         let (node_id, created) = match std::fs::read(&meta_path) {
-            Ok(bytes) => (check_identity(path, &DataDirMeta::parse(&meta_path, &bytes)?, identity)?, false),
+            Ok(bytes) => {
+                let meta = DataDirMeta::parse_correcting_one_bit(&meta_path, &bytes)?;
+                let node_id = check_identity(path, &meta, identity)?;
+                was_meta_corrected = meta.render().as_bytes() != bytes;
+                if was_meta_corrected {
+                    write_meta(path, &meta).map_err(io_error)?;
+                }
+                (node_id, false)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Another process may have filled the directory between the first check and the lock.
                 check_no_foreign_files(path)?;
@@ -61,7 +73,7 @@ impl DataDir {
             }
             Err(source) => return Err(DataDirError::Io { path: meta_path, source }),
         };
-        Ok(DataDir { path: path.to_path_buf(), node_id, created, _lock: lock })
+        Ok(DataDir { path: path.to_path_buf(), node_id, created, was_meta_corrected, _lock: lock })
     }
 
     /// Like [`DataDir::open`], but never initializes a directory.
@@ -94,7 +106,7 @@ impl DataDir {
         if path.join(META_FILE).try_exists().map_err(io_error)? {
             return Err(DataDirError::Occupied { path: path.to_path_buf() });
         }
-        Ok(DataDir { path: path.to_path_buf(), node_id: 0, created: true, _lock: lock })
+        Ok(DataDir { path: path.to_path_buf(), node_id: 0, created: true, was_meta_corrected: false, _lock: lock })
     }
 
     /// Atomically rewrites the meta file with a new node id.
@@ -113,11 +125,27 @@ impl DataDir {
     }
 
     /// Returns whether this open initialized the directory.
-    ///
-    /// Use the Raft log to find out whether the node has ever been a member: a first start may have ended right after
-    /// initializing.
     pub fn was_created(&self) -> bool {
         self.created
+    }
+
+    /// Returns whether this open has corrected a flipped bit in the meta file.
+    pub fn was_meta_corrected(&self) -> bool {
+        self.was_meta_corrected
+    }
+
+    /// Returns whether the directory has anything that a node creates only after its write-ahead log.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    pub fn has_been_used(&self) -> io::Result<bool> {
+        for item in std::fs::read_dir(&self.path)? {
+            let name = item?.file_name();
+            if !ALLOWED_IN_EMPTY_DIR.iter().chain(&[META_FILE, RAFT_LOG_DIR]).any(|early| name == *early) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub fn path(&self) -> &Path {
@@ -126,7 +154,7 @@ impl DataDir {
 
     /// Returns the directory of the [`RaftLog`](crate::RaftLog).
     pub fn raft_log_dir(&self) -> PathBuf {
-        self.path.join("raft-log")
+        self.path.join(RAFT_LOG_DIR)
     }
 
     /// Returns the directory of the [`SnapshotStore`](crate::SnapshotStore)s of all groups.
@@ -152,6 +180,10 @@ impl DataDir {
     /// Returns the directory of the [`FileStore`](crate::FileStore).
     pub fn files_dir(&self) -> PathBuf {
         self.path.join("files")
+    }
+
+    pub fn set_aside_dir(&self) -> SetAsideDir {
+        SetAsideDir::in_data_dir(&self.path)
     }
 
     /// Returns the marker that records whether the node is being repaired from its peers.
@@ -341,13 +373,19 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_in_the_meta_file_is_refused() {
+    fn one_flipped_bit_in_meta_file_is_corrected_and_two_are_refused() {
         let tmp = tempfile::tempdir().unwrap();
         drop(DataDir::open(tmp.path(), &identity(), 7).unwrap());
         let good = std::fs::read(tmp.path().join(META_FILE)).unwrap();
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
+            std::fs::write(tmp.path().join(META_FILE), &bad).unwrap();
+            let dir = DataDir::open(tmp.path(), &identity(), 8).unwrap();
+            assert_eq!((dir.node_id(), dir.was_meta_corrected()), (7, true), "bit {bit}");
+            assert_eq!(std::fs::read(tmp.path().join(META_FILE)).unwrap(), good);
+            drop(dir);
+            bad[(bit / 8 + 1) % good.len()] ^= 1;
             std::fs::write(tmp.path().join(META_FILE), &bad).unwrap();
             assert!(DataDir::open(tmp.path(), &identity(), 7).is_err(), "bit {bit}");
         }

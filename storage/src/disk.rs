@@ -106,6 +106,15 @@ pub(crate) fn open_uncached(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+/// Returns whether an error from reading a stored file means that its content is wrong or lost. A lack of file
+/// descriptors, memory or permissions says nothing about the content.
+pub fn is_unreadable_content(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    /// The error number of a bad sector, which is the same on all Unix systems.
+    const EIO: i32 = 5;
+    matches!(error.kind(), InvalidData | NotFound | UnexpectedEof) || error.raw_os_error() == Some(EIO)
+}
+
 /// Syncs a directory, which makes created, renamed and removed entries durable.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()

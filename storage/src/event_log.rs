@@ -5,8 +5,11 @@
 //!
 //! Appends are not synced, because the events can be regenerated from the Raft log. The owner must call
 //! [`EventLog::sync`] before it purges those Raft entries.
+//!
+//! Damage does not keep the log from opening. Reading the affected events fails until their segment is rewritten.
 
 mod error;
+mod open;
 mod record;
 mod scrub;
 mod segment;
@@ -15,7 +18,8 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -23,12 +27,13 @@ use parking_lot::{Mutex, RwLock};
 pub use error::EventLogError;
 pub use scrub::EventSegmentId;
 
-use crate::disk::{DiskFile, create_dir, numbered_files, remove_file};
+use crate::disk::{DiskFile, remove_file};
 use crate::failure::{LogFailure, invalid_input};
 #[cfg(test)]
 use crate::fault::FaultInjector;
+use crate::set_aside::SetAsideDir;
 use record::{RECORD_HEADER_BYTES, encode_record};
-use segment::{EventSegmentFile, SEGMENT_SUFFIX, SegmentView};
+use segment::{EventSegmentFile, SegmentView};
 
 /// The approximate maximum size of one read, so that a reader that lags far behind uses bounded memory.
 const MAX_READ_BYTES: usize = 4 << 20;
@@ -40,6 +45,8 @@ const MAX_EVENT_BYTES: usize = 16 << 20;
 pub struct EventLogOptions {
     /// A new segment is started once the current one has this size. From 4 KiB to 1 GiB, and 4 MiB by default.
     pub segment_size_bytes: u64,
+    /// Where files with events that are given up are kept. With `None` they are deleted.
+    pub set_aside: Option<SetAsideDir>,
     #[cfg(test)]
     pub(crate) faults: FaultInjector,
 }
@@ -48,6 +55,7 @@ impl Default for EventLogOptions {
     fn default() -> Self {
         EventLogOptions {
             segment_size_bytes: 4 << 20,
+            set_aside: None,
             #[cfg(test)]
             faults: FaultInjector::default(),
         }
@@ -55,6 +63,14 @@ impl Default for EventLogOptions {
 }
 
 impl EventLogOptions {
+    /// Moves files out of the log, in order.
+    fn set_aside(&self, paths: &[PathBuf]) -> io::Result<()> {
+        match &self.set_aside {
+            Some(aside) => aside.move_in(paths),
+            None => paths.iter().filter(|path| path.exists()).try_for_each(|path| remove_file(path)),
+        }
+    }
+
     #[cfg(test)]
     fn inject_faults(&self, file: DiskFile) -> DiskFile {
         file.with_faults(&self.faults)
@@ -74,6 +90,7 @@ pub struct EventLog {
     appender: Mutex<AppendState>,
     /// The open segments, oldest first. There is always at least one, and appends go to the last.
     segments: RwLock<VecDeque<EventSegmentFile>>,
+    was_found_damaged: AtomicBool,
 }
 
 /// The writer's state. Its lock serializes all changes to the log.
@@ -100,41 +117,6 @@ enum WhenFull {
 }
 
 impl EventLog {
-    /// Opens the log in `dir`, creating it if necessary. A torn write at the end is truncated, and the rest is synced.
-    ///
-    /// # Errors
-    /// If the disk fails, or the files are damaged, incomplete or of a newer format.
-    pub fn open(dir: &Path, options: EventLogOptions) -> Result<EventLog, EventLogError> {
-        if !(4 << 10..=1 << 30).contains(&options.segment_size_bytes) {
-            return Err(EventLogError::SegmentSize { found: options.segment_size_bytes });
-        }
-        let io_error = |source| EventLogError::Io { path: dir.to_path_buf(), source };
-        create_dir(dir).map_err(io_error)?;
-        let files = remove_obsolete_segments(numbered_files(dir, SEGMENT_SUFFIX).map_err(io_error)?)?;
-        let mut segments: VecDeque<EventSegmentFile> = VecDeque::new();
-        let last = files.len().saturating_sub(1);
-        for (index, (ordinal, path)) in files.into_iter().enumerate() {
-            let segment = EventSegmentFile::open(&path, ordinal, index == last, &options)?;
-            if let Some(previous) = segments.back()
-                && (ordinal != previous.ordinal() + 1 || segment.first_seq() != previous.next_seq())
-            {
-                return Err(EventLogError::Gap { path, expected: previous.next_seq(), found: segment.first_seq() });
-            }
-            segments.push_back(segment);
-        }
-        if segments.is_empty() {
-            segments.push_back(EventSegmentFile::create(dir, 1, 1, true, &options).map_err(io_error)?);
-        }
-        let next_seq = segments.back().map_or(1, EventSegmentFile::next_seq);
-        let appender = AppendState { next_seq, synced_seq: next_seq - 1, resets: 0, buf: Vec::new(), failure: None };
-        Ok(EventLog {
-            dir: dir.to_path_buf(),
-            options,
-            appender: Mutex::new(appender),
-            segments: RwLock::new(segments),
-        })
-    }
-
     /// Appends events with their sequence numbers. They are readable at once, and durable after the next
     /// [`sync`](Self::sync).
     ///
@@ -250,7 +232,7 @@ impl EventLog {
     /// [`first_seq`](Self::first_seq).
     ///
     /// # Errors
-    /// If the disk fails or an event is damaged.
+    /// If the disk fails or the next event is damaged.
     pub fn read(&self, after: u64, limit: usize) -> io::Result<Vec<(u64, Bytes)>> {
         let mut events: Vec<(u64, Bytes)> = Vec::new();
         let mut bytes = 0;
@@ -259,7 +241,9 @@ impl EventLog {
             let Some(view) = self.view_of(next) else { break };
             next = next.max(view.first_seq);
             let from = events.len();
-            view.read(next, limit - from, MAX_READ_BYTES - bytes, &mut events)?;
+            if let Err(error) = view.read(next, limit - from, MAX_READ_BYTES - bytes, &mut events) {
+                return if events.is_empty() { Err(error) } else { Ok(events) };
+            }
             bytes += events[from..].iter().map(|event| event.1.len()).sum::<usize>();
             next += (events.len() - from) as u64;
         }
@@ -342,23 +326,6 @@ impl EventLog {
         let index = segments.partition_point(|segment| segment.next_seq() <= next);
         segments.get(index).filter(|segment| segment.next_seq() > segment.first_seq()).map(|segment| segment.view(next))
     }
-}
-
-/// Finishes an interrupted reset: deletes all files before the last one that starts a log, whatever their state.
-/// Returns the others.
-fn remove_obsolete_segments(mut files: Vec<(u64, PathBuf)>) -> Result<Vec<(u64, PathBuf)>, EventLogError> {
-    let mut valid = files.len();
-    while valid > 0 {
-        valid -= 1;
-        let (ordinal, path) = &files[valid];
-        if EventSegmentFile::starts_log(path, *ordinal)? {
-            break;
-        }
-    }
-    for (_, path) in files.drain(..valid) {
-        remove_file(&path).map_err(|source| EventLogError::Io { path, source })?;
-    }
-    Ok(files)
 }
 
 impl AppendState {

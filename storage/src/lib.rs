@@ -7,6 +7,7 @@
 //! - [`EventLog`]: the numbered lifecycle events
 //! - [`SpillStore`]: a disk cache for message bodies that do not fit in memory, and that are also stored elsewhere
 //! - [`FileStore`]: immutable files, named by their SHA-256
+//! - [`SetAsideDir`]: the files that a repair has replaced
 //! - [`DiskSpace`], [`DiskReserve`]: free disk space, and space set aside for emergencies
 //! - [`BackupWriter`], [`BackupReader`]: the framing of backup files
 
@@ -20,15 +21,18 @@ mod failure;
 mod fault;
 mod file_store;
 mod raft_log;
+mod set_aside;
 mod snapshot;
 mod spill;
 mod worker_signal;
 
 pub use backup::{BackupError, BackupReader, BackupWriter};
 pub use data_dir::{DataDir, DataDirError, DataDirIdentity, RepairMarker, discard_if_relocated, record_location};
+pub use disk::is_unreadable_content;
 pub use disk_space::{DiskReserve, DiskSpace};
 pub use event_log::{EventLog, EventLogError, EventLogOptions, EventSegmentId};
 pub use file_store::{FileStore, FileStoreError, PendingFile, is_sha256};
 pub use raft_log::{GroupState, MAX_PAYLOAD_BYTES, RaftLog, RaftLogError, RaftLogOptions, RaftLogStats, SegmentPin};
+pub use set_aside::SetAsideDir;
 pub use snapshot::{SnapshotReader, SnapshotStore, SnapshotStoreError, SnapshotWriter, StoredSnapshot};
 pub use spill::{SpillError, SpillOptions, SpillStats, SpillStore};

@@ -39,13 +39,13 @@ pub use ledger::SegmentPin;
 pub use options::RaftLogOptions;
 pub use shared::RaftLogStats;
 
-use crate::disk::create_dir;
+use crate::disk::{create_dir, numbered_files};
 use crate::failure::{LogFailure, invalid_input};
 use end_mark::EndMark;
 use group::{EntrySource, GroupLog};
 use record::RECORD_HEADER_BYTES;
 use replay::WalReplay;
-use segment::{SEGMENT_HEADER_BYTES, WalSegment};
+use segment::{SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, WalSegment};
 use shared::{SharedWal, WalState, WriteOp};
 use writer::WalWriter;
 
@@ -82,6 +82,21 @@ impl RaftLog {
             *log.inner.thread.lock() = Some(thread);
         }
         Ok(log)
+    }
+
+    /// Returns whether `dir` holds a segment of a log.
+    ///
+    /// # Errors
+    /// If the directory exists but cannot be read.
+    pub fn exists_in(dir: &Path) -> io::Result<bool> {
+        Ok(dir.try_exists()? && !numbered_files(dir, SEGMENT_SUFFIX)?.is_empty())
+    }
+
+    /// Returns the index from which on the log has a group's entries, or `None` if it has never had one.
+    pub fn first_index(&self, group: u32) -> Option<u64> {
+        let state = self.inner.shared.lock();
+        let group_log = state.groups.get(&group)?;
+        group_log.first_entry_index().or_else(|| Some(group_log.purged_index()? + 1))
     }
 
     /// Opens the log. Nothing is written until the caller runs the writer.

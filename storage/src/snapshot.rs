@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::disk::{FieldReader, create_dir, open_uncached, sync_dir};
+use crate::disk::{FieldReader, create_dir, is_unreadable_content, open_uncached, sync_dir};
 
 const SNAPSHOT_MAGIC: [u8; 8] = *b"rollcSNP";
 const FORMAT_VERSION: u32 = 1;
@@ -35,8 +35,21 @@ pub enum SnapshotStoreError {
         path = .path.display()
     )]
     Damaged { path: PathBuf },
-    #[error("{path} has format {found}, this program knows formats up to {known}; start the newer program", path = .path.display())]
+    #[error(
+        "{path} is damaged, or was written by a newer program: it has format {found}, and this one knows formats up to {known}",
+        path = .path.display()
+    )]
     NewerFormat { path: PathBuf, found: u32, known: u32 },
+}
+
+impl SnapshotStoreError {
+    /// Returns whether the content of a snapshot is wrong or lost.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => is_unreadable_content(source),
+            Self::Damaged { .. } | Self::NewerFormat { .. } => true,
+        }
+    }
 }
 
 /// Stores the newest snapshot of one Raft group. Several groups can share a directory.

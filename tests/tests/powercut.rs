@@ -221,7 +221,7 @@ fn open_raft_log(dir: &Path) -> RaftLog {
 }
 
 fn open_event_log(dir: &Path) -> EventLog {
-    let options = EventLogOptions { segment_size_bytes: 8 << 10 };
+    let options = EventLogOptions { segment_size_bytes: 8 << 10, set_aside: None };
     EventLog::open(&dir.join("events"), options).expect("failed to open event log")
 }
 

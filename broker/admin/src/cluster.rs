@@ -6,8 +6,6 @@ pub(super) mod changes;
 pub(super) mod diagnostics;
 pub(super) mod nodes;
 
-use std::io;
-
 use axum::{Json, extract::State};
 use rollcall_cluster::{Cluster, GroupStatus};
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
@@ -166,37 +164,10 @@ fn raft_group_status_view(
 /// without a replica.
 async fn hash_local_raft_group_state(cluster: &Cluster, group: GroupId) -> Result<Option<(LogIndex, String)>, Problem> {
     let cluster = cluster.clone();
-    let hashing = spawn_blocking(move || {
-        let mut hash = FnvHasher::default();
-        let written = cluster.write_state_fingerprint(group, &mut hash);
-        written.map(|written| written.map(|index| (index, format!("{:016x}", hash.0)))).transpose()
-    });
-    match hashing.await {
-        Ok(Ok(hash)) => Ok(hash),
+    match spawn_blocking(move || cluster.state_hash(group).transpose()).await {
+        Ok(Ok(state)) => Ok(state.map(|(index, hash)| (index, format!("{hash:016x}")))),
         Ok(Err(cause)) => Err(Problem::internal(format!("the state cannot be hashed: {cause}"))),
         Err(cause) => Err(Problem::internal(format!("the state cannot be hashed: {cause}"))),
-    }
-}
-
-/// The 64-bit FNV-1a hash. It detects replicas that diverged through a fault, and is not meant to resist an attacker.
-struct FnvHasher(u64);
-
-impl Default for FnvHasher {
-    fn default() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
-    }
-}
-
-impl io::Write for FnvHasher {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

@@ -26,7 +26,7 @@ impl DemoFleet {
     /// # Errors
     /// Fails if the first listener does not accept the first client. Later failures are retried on the other listeners.
     pub async fn start(addresses: Vec<String>) -> Result<Self, BenchError> {
-        crate::raise_open_file_limit();
+        rollcall_util::open_files::raise_limit();
         let profiles = catalog::client_profiles();
         client::connect(&profiles[0], &addresses[0]).await?.disconnect().await?;
         let addresses: Arc<[String]> = addresses.into();

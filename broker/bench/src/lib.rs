@@ -75,7 +75,7 @@ impl BenchCommand {
 /// # Errors
 /// Returns [`BenchError`] if a client fails, or if messages were lost, repeated or reordered.
 pub fn run(options: BenchArgs) -> Result<(), BenchError> {
-    raise_open_file_limit();
+    rollcall_util::open_files::raise_limit();
     let runtime = options.measurement.runtime().map_err(BenchError::Runtime)?;
     let BenchArgs { mut target, json, measurement } = options;
     target.load_ca()?;
@@ -100,13 +100,4 @@ fn print_report(report: &Value) {
     for (name, value) in report.as_object().into_iter().flatten() {
         println!("{:<24} {value:>12}", name.replace('_', " "));
     }
-}
-
-/// Raises the soft limit of open files to the hard limit, because each client needs a file descriptor.
-fn raise_open_file_limit() {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    // If it stays too low, connecting fails with an error that says so.
-    let _ = setrlimit(Resource::Nofile, limit);
 }

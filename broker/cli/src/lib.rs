@@ -68,6 +68,9 @@ struct RestoreOptions {
     /// the newest backup in it
     #[arg(value_parser = backup::location_parser())]
     file: backup::BackupLocation,
+    /// Pause all sinks, bridges and sources, so that a test of the backup reaches no other system
+    #[arg(long)]
+    pause_sinks: bool,
     #[command(flatten)]
     configuration: ConfigArgs,
 }
@@ -228,8 +231,8 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
             exit_code(written)
         }
         CliCommand::Backup(options) => exit_code(backup::run(&options)),
-        CliCommand::Restore(RestoreOptions { file, configuration }) => match configuration.load() {
-            Ok(effective) => exit_code(restore::run(&file, &effective)),
+        CliCommand::Restore(RestoreOptions { file, pause_sinks, configuration }) => match configuration.load() {
+            Ok(effective) => exit_code(restore::run(&file, &effective, pause_sinks)),
             Err(errors) => report_invalid_config(&errors),
         },
         CliCommand::Recover(RecoverOptions { configuration, accept_data_loss }) => match configuration.load() {

@@ -9,7 +9,8 @@ use indicatif::HumanDuration;
 use rollcall_cluster::backup::BackupRecords;
 use rollcall_cluster::restore::{RestoreError, restore};
 use rollcall_config::EffectiveConfig;
-use rollcall_terminal::{progress_bar, spinner};
+use rollcall_sinks::restore::ActiveSinks;
+use rollcall_terminal::{TextTable, progress_bar, spinner};
 
 use super::backup::BackupLocation;
 use super::recover::{ChownError, chown_to_dir_owner, recovery_target_from_config};
@@ -31,7 +32,7 @@ pub enum RestoreCommandError {
 ///
 /// # Errors
 /// Fails without changing anything if the directory is not empty, or the backup is damaged or from a newer version.
-pub fn run(from: &BackupLocation, effective: &EffectiveConfig) -> Result<(), RestoreCommandError> {
+pub fn run(from: &BackupLocation, effective: &EffectiveConfig, pause_sinks: bool) -> Result<(), RestoreCommandError> {
     let unreadable = |cause| RestoreCommandError::Unreadable { from: from.clone(), cause };
     let newest = from.resolve_newest().map_err(unreadable)?;
     let failed = |cause| RestoreCommandError::Restore { from: newest.clone(), cause: Box::new(cause) };
@@ -45,7 +46,12 @@ pub fn run(from: &BackupLocation, effective: &EffectiveConfig) -> Result<(), Res
     let cluster = backup.header().cluster_name.clone();
     let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RestoreCommandError::Runtime)?;
     let node = recovery_target_from_config(&effective.config);
-    runtime.block_on(restore(backup, &node)).map_err(failed)?;
+    let mut sinks = ActiveSinks::default();
+    let restored = runtime.block_on(restore(backup, &node, &mut |roster| {
+        sinks = ActiveSinks::of(roster);
+        pause_sinks.then(|| sinks.pause_in(roster.clone()))
+    }));
+    restored.map_err(failed)?;
     chown_to_dir_owner(&node.data_dir)?;
     bar.finish_and_clear();
     let age = HumanDuration(created_at.elapsed().unwrap_or_default());
@@ -53,5 +59,25 @@ pub fn run(from: &BackupLocation, effective: &EffectiveConfig) -> Result<(), Res
         "Done: this is cluster {cluster} as it was {age} ago. Start this node: it is the whole cluster now. Start the others \
          with empty data directories, and they will join it. Make sure that no node of the old cluster is still running."
     );
+    print_sinks(&sinks, pause_sinks);
     Ok(())
+}
+
+fn print_sinks(sinks: &ActiveSinks, are_paused: bool) {
+    if sinks.names_and_kinds().next().is_none() {
+        return;
+    }
+    if are_paused {
+        println!("\nThese are paused. To start one, run `rollcall ctl sinks resume NAME`:");
+    } else {
+        println!(
+            "\nThese resume when the node starts, and report the backup's clients as disconnected. For a test of the \
+             backup, empty the data directory and restore again with --pause-sinks:"
+        );
+    }
+    let mut table = TextTable::new(&["name", "type"]);
+    for (name, kind) in sinks.names_and_kinds() {
+        table.push_row(vec![name.to_owned(), serde_json::json!(kind).as_str().unwrap_or_default().to_owned()]);
+    }
+    print!("{table}");
 }

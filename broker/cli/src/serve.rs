@@ -1,12 +1,16 @@
 //! `rollcall serve`: runs one node, and turns signals into shutdowns and configuration reloads.
 
+use std::env;
 use std::io::{self, Read};
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 use std::sync::Arc;
 
 use rollcall_admin::reloader::ConfigReloader;
 use rollcall_config::EffectiveConfig;
 use rollcall_server::{IdlePolicy, NodeFailure, Server, ServerOptions, StartError};
 use rollcall_telemetry::LogFormat;
+use rollcall_util::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
@@ -32,6 +36,7 @@ pub fn run(
     exit_with_parent: bool,
 ) -> Result<(), ServeError> {
     rollcall_telemetry::init_logging(log);
+    open_files::raise_limit();
     if effective.is_default() {
         tracing::info!(
             "no configuration: running a cluster of one node on loopback, with data in ./rollcall-data, and anonymous clients \
@@ -52,14 +57,27 @@ pub fn run(
         idle_policy.enable_interval_polling(&server);
         server.node.cluster.supervisor().spawn("SIGHUP", reload_on_hangup(hangup, server.reloader.clone()));
         // An error means that the sender is gone, which also means to stop.
-        server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await?;
-        Ok(())
+        let result = server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await;
+        if matches!(result, Err(NodeFailure::Diverged(_))) && !*stop.borrow() {
+            tracing::warn!("restarting to replace this node's data");
+            let error = restart_process();
+            tracing::error!(%error, "failed to restart");
+        }
+        Ok(result?)
     });
     if matches!(result, Err(ServeError::Failed(_))) {
         // Dropping the runtime would wait for threads that may be waiting for the disk.
         runtime.shutdown_background();
     }
     result
+}
+
+/// Replaces this process by the same command. It returns only if that fails.
+fn restart_process() -> io::Error {
+    match env::current_exe() {
+        Ok(program) => Command::new(program).args(env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    }
 }
 
 async fn reload_on_hangup(mut hangup: Signal, reloader: Arc<ConfigReloader>) {

@@ -136,10 +136,14 @@ impl BrokerNode {
         }
     }
 
-    /// Shuts the node down gracefully: transfers its leadership, stops accepting connections, redirects its clients,
-    /// and leaves the cluster. Connections that remain after `drain.timeout` are closed when the process exits.
+    /// Shuts the node down gracefully: waits while a majority needs it, transfers its leadership, stops accepting
+    /// connections, redirects its clients, and leaves the cluster.
+    ///
+    /// Connections that remain after `drain.timeout` are closed when the process exits.
     pub async fn drain(&self) {
-        let deadline = Instant::now() + self.drain_config.load().timeout;
+        let timeout = self.drain_config.load().timeout;
+        let deadline = Instant::now() + timeout;
+        self.cluster.wait_until_dispensable(timeout / 2).await;
         self.report_drain_step(self.cluster.begin_drain()).await;
         self.stop_accepting.send_replace(true);
         self.redirect_all_clients(deadline).await;

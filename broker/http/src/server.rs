@@ -21,6 +21,7 @@ use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
 use rollcall_config::HttpTlsSection;
 use rollcall_core::listener::transport::tls::{self, TlsError};
 use rollcall_util::net::{TcpListener, TcpStream};
+use rollcall_util::open_files::{self, SocketUser};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -58,7 +59,7 @@ pub struct HttpServer {
     /// How many connections from one address may be open without having sent a request. It is half of all connections,
     /// so that silent ones leave room for others.
     max_handshakes_per_ip: usize,
-    title_case: bool,
+    user: SocketUser,
 }
 
 impl HttpServer {
@@ -90,13 +91,14 @@ impl HttpServer {
             idle: Arc::default(),
             handshake_limiter,
             max_handshakes_per_ip: (max_connections / 2).max(1),
-            title_case: false,
+            user: SocketUser::Operator,
         })
     }
 
-    /// Writes header names in title case, such as `Content-Length`, because some devices compare them case-sensitively.
-    pub fn with_title_case(self) -> Self {
-        HttpServer { title_case: true, ..self }
+    /// Makes this a server for devices. They get no reserved file descriptors, and header names in title case, such as
+    /// `Content-Length`, because some compare them case-sensitively.
+    pub fn for_devices(self) -> Self {
+        HttpServer { user: SocketUser::Device, ..self }
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -122,6 +124,10 @@ impl HttpServer {
                     continue;
                 }
             };
+            if open_files::is_in_reserve(&stream, self.user) {
+                tracing::debug!(%peer, "rejected HTTP connection: the limit of open files is almost reached");
+                continue;
+            }
             let Some(handshake_permit) = self.handshake_limiter.try_acquire(peer.ip(), self.max_handshakes_per_ip)
             else {
                 tracing::debug!(%peer, "rejected HTTP connection: too many pending handshakes from its address");
@@ -135,7 +141,7 @@ impl HttpServer {
                 handshake_permit: Some(handshake_permit),
                 tracker: Some(tracker.clone()),
                 router: router.clone(),
-                title_case: self.title_case,
+                title_case: self.user == SocketUser::Device,
             };
             tokio::spawn(async move {
                 tokio::select! {

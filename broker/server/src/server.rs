@@ -119,7 +119,10 @@ impl Server {
                 tracing::info!("drain requested by operator");
             }
             _ = self.http.join_next() => supervisor.fail(NodeFailure::TaskPanicked("HTTP server")),
-            _ = supervisor.wait_for_failure() => drop(timeout(self.exit_delay, stop).await),
+            // A diverged node is repaired by its next start, which also reports the damage.
+            failure = supervisor.wait_for_failure() => if !matches!(failure, NodeFailure::Diverged(_)) {
+                drop(timeout(self.exit_delay, stop).await);
+            },
         }
         if let Some(failure) = supervisor.failure() {
             return Err(failure);

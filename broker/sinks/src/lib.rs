@@ -45,6 +45,7 @@ pub mod progress;
 pub mod pull;
 mod queue;
 pub mod record;
+pub mod restore;
 mod secret;
 mod setup;
 pub mod template;

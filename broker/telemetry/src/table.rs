@@ -80,6 +80,10 @@ table! {
     DAMAGE_FOUND: "rollcall_damage_found_timestamp_seconds", Gauge, "seconds", [],
         "Unix time when this node last found corrupt or missing data, or 0 if it has not since startup.";
     REPAIRS: "rollcall_repairs_total", Counter, "times", [], "Repairs of corrupt or missing data.";
+    DAMAGED_EVENTS_LOST: "rollcall_damaged_events_lost_total", Counter, "events", [],
+        "Stored events that this node gave up, because they or later ones were damaged on every node.";
+    SET_ASIDE_DELETED: "rollcall_set_aside_deleted_total", Counter, "times", [],
+        "Folders in `set-aside/` that were deleted because the disk was almost full.";
     DISK_FREE: "rollcall_disk_free_bytes", Gauge, "bytes", [], "Free space on the data disk.";
     DISK_RESERVE: "rollcall_disk_reserve_bytes", Gauge, "bytes", [],
         "Space that must stay free: `disk.reserve`, or a quarter of a small disk. Below it, the node stores \

@@ -149,6 +149,11 @@ pub fn copy_image(node: usize, data_dir: &Path, image: &Path, is_power_cut: bool
     copy_dir(data_dir, image, &files)
 }
 
+/// Copies a data directory to the new directory `to`, as a volume snapshot does.
+pub fn copy_volume(from: &Path, to: &Path) -> io::Result<()> {
+    copy_dir(from, to, &BTreeMap::new())
+}
+
 fn copy_dir(from: &Path, to: &Path, files: &BTreeMap<u64, WrittenFile>) -> io::Result<()> {
     fs::create_dir(to)?;
     let mut entries = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;

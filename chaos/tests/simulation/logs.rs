@@ -1,8 +1,8 @@
-//! Prints the nodes' logs as `RUST_LOG` asks, and counts the snapshots that they install.
+//! Prints the nodes' logs as `RUST_LOG` asks, and keeps those of the cluster and its storage.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
@@ -14,29 +14,29 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::clock;
 
-const INSTALL_TARGET: &str = "rollcall_cluster::cluster::server";
-const INSTALL_MESSAGE: &str = "installed snapshot from leader";
+const KEPT_TARGETS: [&str; 3] = ["rollcall_cluster", "rollcall_storage", "rollcall_util"];
 
-static INSTALLED_SNAPSHOTS: AtomicU64 = AtomicU64::new(0);
+/// The fields of each kept log line.
+static KEPT_LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 pub fn init() {
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false).with_timer(VirtualTimer);
-    let counter = InstallCounter.with_filter(Targets::new().with_target(INSTALL_TARGET, Level::INFO));
-    tracing_subscriber::registry().with(lines.with_filter(EnvFilter::from_default_env())).with(counter).init();
+    let keeper = LineKeeper.with_filter(Targets::new().with_targets(KEPT_TARGETS.map(|target| (target, Level::INFO))));
+    tracing_subscriber::registry().with(lines.with_filter(EnvFilter::from_default_env())).with(keeper).init();
 }
 
-/// Returns how often a node has caught up from a snapshot.
-pub fn installed_snapshots() -> u64 {
-    INSTALLED_SNAPSHOTS.load(Ordering::Relaxed)
+/// Returns how many lines of all nodes contain `text`.
+pub fn count(text: &str) -> u64 {
+    KEPT_LINES.lock().iter().filter(|line| line.contains(text)).count() as u64
 }
 
-struct InstallCounter;
+struct LineKeeper;
 
-impl<S: Subscriber> Layer<S> for InstallCounter {
+impl<S: Subscriber> Layer<S> for LineKeeper {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        event.record(&mut |_: &Field, value: &dyn fmt::Debug| {
-            INSTALLED_SNAPSHOTS.fetch_add(u64::from(format!("{value:?}") == INSTALL_MESSAGE), Ordering::Relaxed);
-        });
+        let mut line = String::new();
+        event.record(&mut |_: &Field, value: &dyn fmt::Debug| line.push_str(&format!("{value:?} ")));
+        KEPT_LINES.lock().push(line);
     }
 }
 

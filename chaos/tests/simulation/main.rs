@@ -7,6 +7,7 @@
 #![cfg(target_os = "linux")]
 #![cfg(test)]
 
+mod accidents;
 mod c_library;
 mod clock;
 mod disk;
@@ -17,19 +18,29 @@ mod plan;
 mod seed;
 mod seeds;
 
-use seeds::{env_number, run_in_subprocess, run_seeds};
+use seeds::{RunKind, env_number, run_in_subprocess, run_seeds};
 
 /// How many seeds a plain `cargo test` runs: the fewest that compare something for every promise.
 const DEFAULT_SEED_COUNT: u64 = 10;
 
-/// Runs `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
+/// Returns `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
+fn selected_seeds() -> Vec<u64> {
+    let first = env_number("ROLLCALL_FIRST_SEED").unwrap_or(0);
+    (first..first + env_number("ROLLCALL_SEEDS").unwrap_or(DEFAULT_SEED_COUNT)).collect()
+}
+
 #[test]
 fn every_seed_keeps_every_promise() {
-    let first = env_number("ROLLCALL_FIRST_SEED").unwrap_or(0);
-    let count = env_number("ROLLCALL_SEEDS").unwrap_or(DEFAULT_SEED_COUNT);
-    let totals = run_seeds(&(first..first + count).collect::<Vec<_>>());
+    let totals = run_seeds(RunKind::Faults, &selected_seeds());
     let never: Vec<_> = totals.iter().filter(|(_, count)| *count == 0).collect();
     assert!(never.is_empty(), "these seeds are too few, because they leave out {never:?}");
+}
+
+#[test]
+fn every_seed_survives_or_reports_its_accidents() {
+    let totals = run_seeds(RunKind::Accidents, &selected_seeds());
+    let mut comparisons = totals.iter().filter(|(name, _)| name.ends_with("compared") || name.ends_with("checked"));
+    assert!(comparisons.all(|(_, count)| *count > 0), "these seeds are too few: {totals:?}");
 }
 
 /// A change to the nodes or the clients can move a seed's history away from its fault. The first has a unit test too.
@@ -37,18 +48,20 @@ fn every_seed_keeps_every_promise() {
 fn seeds_that_have_found_faults_pass() {
     // 2: a persistent subscriber of events never waited while its window was full.
     // 103: a drain ended before the retained messages of a disconnected subscriber were in its inbox.
-    run_seeds(&[2, 103]);
+    run_seeds(RunKind::Faults, &[2, 103]);
 }
 
 #[test]
 fn same_seed_gives_same_history() {
-    assert_eq!(run_in_subprocess(1).unwrap(), run_in_subprocess(1).unwrap());
+    assert_eq!(run_in_subprocess(RunKind::Faults, 1).unwrap(), run_in_subprocess(RunKind::Faults, 1).unwrap());
 }
 
-/// Runs the seed `ROLLCALL_SEED` in this process. The other tests call it in subprocesses.
+/// Runs the seed `ROLLCALL_SEED` in this process, with accidents if `ROLLCALL_ACCIDENTS` is 1. The other tests call it in
+/// subprocesses.
 #[test]
 fn one_seed() {
     let seed = env_number("ROLLCALL_SEED").unwrap_or(0);
-    let summary = seed::simulate(seed).unwrap_or_else(|error| panic!("{error:#}"));
+    let simulate = if env_number("ROLLCALL_ACCIDENTS") == Some(1) { seed::simulate_accidents } else { seed::simulate };
+    let summary = simulate(seed).unwrap_or_else(|error| panic!("{error:#}"));
     seeds::print_summary(&summary);
 }

@@ -74,6 +74,19 @@ impl SeedPlan {
         }
     }
 
+    /// Returns a plan with the same cluster and limits, but without clients and faults.
+    pub fn for_accidents(seed: u64) -> Self {
+        let mut plan = SeedPlan::new(seed);
+        plan.scenario.clients.clear();
+        plan.scenario.faults.clear();
+        // The lowest retention gives the smallest files of events.
+        let settings = [&plan.limits[..], &["events.max_stored=1000".to_owned()]].concat();
+        plan.layout = ClusterLayout { size: plan.scenario.nodes, settings, ..ClusterLayout::default() };
+        // Some nodes never take a snapshot.
+        plan.snapshot_threshold_bytes *= if seed.is_multiple_of(4) { 1_000 } else { 4 };
+        plan
+    }
+
     pub fn schedule(&self) -> FaultSchedule {
         FaultSchedule::new(self.seed, &self.scenario.faults, self.scenario.nodes, MAX_FAULT_DURATION)
     }

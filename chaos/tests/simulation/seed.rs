@@ -1,7 +1,7 @@
 //! Simulates one seed in this process, and checks its history.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -10,19 +10,25 @@ use anyhow::{Context as _, ensure};
 use rollcall_chaos::cluster::ChaosCluster;
 use rollcall_chaos::history::{RunHistory, RunRecorder};
 use rollcall_chaos::{check, run};
-use rollcall_harness::node::NodeSpec;
 
+use crate::accidents::AccidentRun;
 use crate::hosts::{self, SimulatedHosts};
 use crate::plan::SeedPlan;
 use crate::{c_library, clock, logs};
 
 /// Virtual time only passes while all tasks wait. If it stands still for this much real time, one of them never does.
-const STANDSTILL_TIMEOUT: Duration = Duration::from_secs(20);
+/// It is long, because CI runs the simulation at the lowest priority beside a build.
+const STANDSTILL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Metrics that show whether the small limits have had an effect, with their names in the summary.
 const REPORTED_METRICS: [(&str, &str); 2] = [
     ("rollcall_inbox_spilled_total", "messages spilled"),
     ("rollcall_publishes_held_total", "publishes held by a full queue"),
 ];
+
+/// A part of the message with which a node stops because it differs. None of the usual faults may cause that.
+const DIVERGENCE_MESSAGE: &str = "differs from";
+
+type SimulatedCluster = ChaosCluster<SimulatedHosts>;
 
 /// The result of a seed that has kept every promise.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,15 +44,9 @@ pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
     logs::init();
     // The recorder calibrates its timer against the system's clock, which must still be real for that.
     let metrics = rollcall_telemetry::init_metrics()?;
-    let ram_disk = Some(PathBuf::from("/dev/shm")).filter(|dir| dir.is_dir());
-    let dir = tempfile::tempdir_in(ram_disk.unwrap_or_else(std::env::temp_dir))?;
-    let root = dir.path().to_owned();
-    let plan = SeedPlan::new(seed);
-    eprintln!("{plan}");
-
-    let (sender, result) = mpsc::channel();
-    std::thread::Builder::new().stack_size(64 << 20).spawn(move || drop(sender.send(run_plan(plan, &root))))?;
-    let (plan, history) = wait_while_time_passes(&result)??;
+    let plan = Arc::new(SeedPlan::new(seed));
+    let history = run_on_new_thread(plan.clone(), run_clients)?;
+    ensure!(logs::count(DIVERGENCE_MESSAGE) == 0, "P14: a node has found that it differs from the others");
 
     let verdicts = check::check_all(&history);
     print!("{}", run::report::render(&history, &verdicts));
@@ -59,12 +59,43 @@ pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
     let mut counts: Vec<_> = verdicts.iter().map(|verdict| (verdict.promise.to_owned(), verdict.checked)).collect();
     counts.push(("faults".into(), history.spans.len() as u64));
     counts.push(("simulated seconds".into(), clock::step_time().as_secs()));
-    counts.push(("snapshots installed".into(), logs::installed_snapshots()));
+    counts.push(("snapshots installed".into(), logs::count("installed snapshot from leader")));
     let page = metrics.render();
     counts.extend(REPORTED_METRICS.map(|(metric, name)| (name.to_owned(), sum_of_series(&page, metric))));
     let mut hasher = DefaultHasher::new();
     format!("{history:?}").hash(&mut hasher);
     Ok(SeedSummary { digest: hasher.finish(), counts })
+}
+
+/// Like [`simulate`], but with [accidents](crate::accidents) instead of the usual clients and faults.
+pub fn simulate_accidents(seed: u64) -> anyhow::Result<SeedSummary> {
+    logs::init();
+    rollcall_telemetry::init_metrics()?;
+    let run = async |_, mut cluster: SimulatedCluster| AccidentRun::execute(&mut cluster).await;
+    let counts = run_on_new_thread(Arc::new(SeedPlan::for_accidents(seed)), run)?;
+    Ok(SeedSummary { digest: clock::step_time().as_millis() as u64, counts })
+}
+
+/// Starts the plan's cluster, and runs `clients` against it.
+fn run_on_new_thread<T: Send + 'static>(
+    plan: Arc<SeedPlan>,
+    clients: impl AsyncFnOnce(Arc<SeedPlan>, SimulatedCluster) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let ram_disk = Some(PathBuf::from("/dev/shm")).filter(|dir| dir.is_dir());
+    let dir = tempfile::tempdir_in(ram_disk.unwrap_or_else(std::env::temp_dir))?;
+    let root = dir.path().to_owned();
+    eprintln!("{plan}");
+    let simulation = move || {
+        c_library::take_over_thread(plan.seed);
+        let specs = plan.node_specs(&root);
+        hosts::run(&plan.clone(), &specs.clone(), async move {
+            let cluster = ChaosCluster::start_on(SimulatedHosts, &plan.layout, &root, specs).await?;
+            clients(plan, cluster).await
+        })?
+    };
+    let (sender, result) = mpsc::channel();
+    std::thread::Builder::new().stack_size(64 << 20).spawn(move || drop(sender.send(simulation())))?;
+    wait_while_time_passes(&result)?
 }
 
 fn wait_while_time_passes<T>(result: &mpsc::Receiver<T>) -> anyhow::Result<T> {
@@ -79,18 +110,7 @@ fn wait_while_time_passes<T>(result: &mpsc::Receiver<T>) -> anyhow::Result<T> {
     }
 }
 
-/// Takes over the calling thread, which must be new, and runs the nodes and the clients on it.
-fn run_plan(plan: SeedPlan, root: &Path) -> anyhow::Result<(Arc<SeedPlan>, RunHistory)> {
-    c_library::take_over_thread(plan.seed);
-    let plan = Arc::new(plan);
-    let specs = plan.node_specs(root);
-    let clients = run_clients(plan.clone(), root.to_owned(), specs.clone());
-    let history = hosts::run(&plan, &specs, clients)??;
-    Ok((plan, history))
-}
-
-async fn run_clients(plan: Arc<SeedPlan>, root: PathBuf, specs: Vec<NodeSpec>) -> anyhow::Result<RunHistory> {
-    let mut cluster = ChaosCluster::start_on(SimulatedHosts, &plan.layout, &root, specs).await?;
+async fn run_clients(plan: Arc<SeedPlan>, mut cluster: SimulatedCluster) -> anyhow::Result<RunHistory> {
     let recorder = Arc::new(RunRecorder::default());
     eprintln!("the times of the history count from {:.3?} in the nodes' logs", clock::now());
     run::execute(&mut cluster, &plan.scenario, plan.schedule(), plan.seed, &recorder).await

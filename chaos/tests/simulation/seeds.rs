@@ -10,11 +10,18 @@ use parking_lot::Mutex;
 
 use crate::seed::SeedSummary;
 
-/// The arguments with which the test program runs one seed.
-const ONE_SEED_ARGUMENTS: [&str; 2] = ["one_seed", "--nocapture"];
 /// Starts the line on which a subprocess reports its summary.
 const SUMMARY_PREFIX: &str = "simulated: ";
 const PROGRESS_INTERVAL_SEEDS: usize = 100;
+
+/// What happens to a seed's cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunKind {
+    /// The clients and faults of `rollcall-chaos run`.
+    Faults,
+    /// [Accidents](crate::accidents) with its files.
+    Accidents,
+}
 
 pub fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|error| panic!("invalid {name}: {error}")))
@@ -25,14 +32,16 @@ pub fn print_summary(summary: &SeedSummary) {
 }
 
 /// Simulates one seed. The error has the output, and the command that replays it.
-pub fn run_in_subprocess(seed: u64) -> anyhow::Result<SeedSummary> {
+pub fn run_in_subprocess(kind: RunKind, seed: u64) -> anyhow::Result<SeedSummary> {
     let mut command = Command::new(std::env::current_exe()?);
-    let output = command.args(ONE_SEED_ARGUMENTS).env("ROLLCALL_SEED", seed.to_string()).output()?;
+    let accidents = u8::from(kind == RunKind::Accidents);
+    command.env("ROLLCALL_SEED", seed.to_string()).env("ROLLCALL_ACCIDENTS", accidents.to_string());
+    let output = command.args(["one_seed", "--nocapture"]).output()?;
     ensure!(
         output.status.success(),
-        "seed {seed} has failed:\n{}replay it with: ROLLCALL_SEED={seed} cargo test --test simulation -- {}",
-        String::from_utf8_lossy(&output.stderr),
-        ONE_SEED_ARGUMENTS.join(" ")
+        "seed {seed} has failed:\n{}replay it with: ROLLCALL_SEED={seed} ROLLCALL_ACCIDENTS={accidents} \
+         cargo test --test simulation -- one_seed --nocapture",
+        String::from_utf8_lossy(&output.stderr)
     );
     let stdout = String::from_utf8_lossy(&output.stdout);
     let (_, line) = stdout.lines().find_map(|line| line.split_once(SUMMARY_PREFIX)).context("there is no summary")?;
@@ -41,7 +50,7 @@ pub fn run_in_subprocess(seed: u64) -> anyhow::Result<SeedSummary> {
 }
 
 /// Runs seeds on all cores, and prints and returns the sums of their counts. Panics if any seed fails.
-pub fn run_seeds(seeds: &[u64]) -> Vec<(String, u64)> {
+pub fn run_seeds(kind: RunKind, seeds: &[u64]) -> Vec<(String, u64)> {
     let started = Instant::now();
     let next = AtomicUsize::new(0);
     let summaries = Mutex::new(Vec::new());
@@ -53,7 +62,7 @@ pub fn run_seeds(seeds: &[u64]) -> Vec<(String, u64)> {
             if index > 0 && index.is_multiple_of(PROGRESS_INTERVAL_SEEDS) {
                 println!("{index} of {} seeds, {} failed", seeds.len(), failed_seeds.lock().len());
             }
-            match run_in_subprocess(seed) {
+            match run_in_subprocess(kind, seed) {
                 Ok(summary) => summaries.lock().push(summary),
                 Err(error) => {
                     eprintln!("{error:#}\n");

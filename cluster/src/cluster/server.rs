@@ -3,17 +3,18 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::{Stream, StreamExt as _};
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use prost::Message as _;
-use rollcall_proto::ids::{GroupId, LogIndex, NodeId, Seq};
+use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeId, Seq};
 use rollcall_proto::schema::node as wire;
 use rollcall_rpc::node_server::Node;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
-use rollcall_storage::SnapshotStore;
+use rollcall_storage::{SnapshotStore, is_unreadable_content};
 use rollcall_util::clock::wall_ms;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -35,7 +36,7 @@ use crate::node::downtime::DowntimeClock;
 use crate::node::task::spawn_boxed;
 use crate::presence::transfer::serve_history;
 use crate::recovery::backup::part::serve_backup;
-use crate::recovery::survey;
+use crate::recovery::{state_check, survey};
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 use crate::shard::serve::{serve_group_depths, serve_inbox, serve_retained};
@@ -82,6 +83,8 @@ pub(crate) struct NodeService {
     pub drain_requested: watch::Sender<bool>,
     pub context: Arc<NodeContext>,
     pub log_once: LogOnce,
+    /// Limits how many states are hashed for other nodes at the same time.
+    pub hash_permits: Semaphore,
     pub downtime_clock: Arc<DowntimeClock>,
     pub shards: Arc<ShardRouter>,
     pub disk_space: Arc<DiskSpaceMonitor>,
@@ -122,6 +125,18 @@ impl Node for NodeService {
         Ok(Response::new(survey::handle_survey(&self.context, request).await))
     }
 
+    async fn hash_state(
+        &self,
+        request: Request<wire::HashStateRequest>,
+    ) -> Result<Response<wire::HashStateReply>, Status> {
+        let request = request.into_inner();
+        self.check_recipient(request.to())?;
+        let group = self.group(request.group())?;
+        let _permit = self.hash_permits.try_acquire().map_err(|_| Status::resource_exhausted("too many requests"))?;
+        let hashed = state_check::hash_state_at(&group, LogTime(request.log_time_ms)).await;
+        hashed.map(|(reply, _)| Response::new(reply)).ok_or_else(|| Status::unavailable("failed to capture the state"))
+    }
+
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
         self.join_handler.join(request.into_inner()).await.map(Response::new)
     }
@@ -139,6 +154,7 @@ impl Node for NodeService {
             unhealthy_disk: self.context.disk_health.borrow().is_unhealthy,
             log_time_ms: self.replica.clock().now().max(self.downtime_clock.now()).0,
             wall_clock_ms: wall_ms(),
+            is_stopping: self.context.is_stopping.load(Ordering::Acquire),
             low_disk_space: self.disk_space.is_low(),
         }))
     }
@@ -196,16 +212,19 @@ impl Node for NodeService {
         if !group.may_vote_for(request.last_log_id.as_ref().map(decode_log_id)) {
             return Err(Status::failed_precondition("the candidate may lack entries that this replica has lost"));
         }
+        let vote = decode_vote(request.vote).map_err(invalid_argument)?;
+        if self.groups.vote_guard().contradicts(vote.leader_id.node_id) {
+            return Err(Status::failed_precondition(
+                "the candidate's log contradicts entries that this node has applied",
+            ));
+        }
         // Raft may not have heard from the leader of an idle group, but the node-level heartbeats show that it is
         // alive.
         if request.pre_vote && group.has_live_leader() {
             let vote = Some(encode_vote(&group.metrics().vote));
             return Ok(Response::new(wire::VoteReply { vote, granted: false, last_log_id: None }));
         }
-        let mut rpc: VoteRequest<TypeConfig> = VoteRequest::new(
-            decode_vote(request.vote).map_err(invalid_argument)?,
-            request.last_log_id.as_ref().map(decode_log_id),
-        );
+        let mut rpc: VoteRequest<TypeConfig> = VoteRequest::new(vote, request.last_log_id.as_ref().map(decode_log_id));
         rpc.leadership_transfer = request.leadership_transfer;
         let response = if request.pre_vote { group.raft.pre_vote(rpc).await } else { group.raft.vote(rpc).await };
         let response = response.map_err(internal_error)?;
@@ -247,9 +266,12 @@ impl Node for NodeService {
         let meta = decode_snapshot_meta(&wire_meta).map_err(invalid_argument)?;
         let group = self.group(header.group())?;
         reject_conflicting_snapshot(&group, meta.last_log_id.as_ref())?;
+        if !group.may_follow(&vote, meta.last_log_id.into_iter()) {
+            return Err(Status::failed_precondition("the sender's log contradicts entries that this node has applied"));
+        }
         if group.group_id == GroupId::ROSTER {
             // Fetch the events first, because a snapshot on this disk implies that all earlier events are here too.
-            self.fetch_events(&header.event_source_address, wire_meta.seq()).await?;
+            self.fetch_events(vote.leader_id.node_id, &header.event_source_address, wire_meta.seq()).await?;
         }
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let seq = wire_meta.seq;
@@ -358,7 +380,10 @@ impl Node for NodeService {
     type EventsStream = ResponseStream<wire::EventsChunk>;
 
     async fn events(&self, request: Request<wire::EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
-        let wire::EventsRequest { after_seq, until_seq } = request.into_inner();
+        let wire::EventsRequest { after_seq, until_seq, to } = request.into_inner();
+        if to != 0 {
+            self.check_recipient(NodeId(to))?;
+        }
         let context = self.context.clone();
         let chunks = futures_util::stream::try_unfold(after_seq, move |after| {
             let replica = context.replica.clone();
@@ -368,8 +393,14 @@ impl Node for NodeService {
                     return Ok(None);
                 }
                 let read = run_blocking(move || replica.feed().read_raw(Seq(after), MAX_EVENTS_PER_CHUNK)).await;
-                let records =
-                    read.flatten().inspect_err(|_| groups.damage().suspected.notify_one()).map_err(internal_error)?;
+                let records = read.flatten().map_err(|error| {
+                    groups.damage().suspected.notify_one();
+                    if is_unreadable_content(&error) {
+                        Status::data_loss(error.to_string())
+                    } else {
+                        internal_error(error)
+                    }
+                })?;
                 let Some((last, _)) = records.last() else { return Ok(None) };
                 let last = *last;
                 let (seqs, records) = records.into_iter().unzip();
@@ -527,12 +558,12 @@ impl NodeService {
     ///
     /// The snapshot replaces log entries that this node never applied, so it could not generate their events. They must
     /// be durable before the snapshot is installed.
-    async fn fetch_events(&self, from: &str, until: Seq) -> Result<(), Status> {
+    async fn fetch_events(&self, from: NodeId, address: &str, until: Seq) -> Result<(), Status> {
         let after = self.replica.feed().last();
         if after < until {
-            let mut client = self.peers.dedicated_client(from).map_err(internal_error)?;
-            let mut chunks =
-                client.events(wire::EventsRequest { after_seq: after.0, until_seq: until.0 }).await?.into_inner();
+            let mut client = self.peers.dedicated_client(address).map_err(internal_error)?;
+            let request = wire::EventsRequest { after_seq: after.0, until_seq: until.0, to: from.0 };
+            let mut chunks = client.events(request).await?.into_inner();
             while let Some(chunk) = chunks.message().await? {
                 let records: Vec<_> = chunk.seqs.into_iter().zip(chunk.records).collect();
                 self.with_feed_blocking(move |feed| feed.import(&records)).await?;

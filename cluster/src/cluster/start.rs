@@ -10,7 +10,7 @@ use rollcall_rpc::node_server::NodeServer;
 use rollcall_storage::{DataDir, RaftLog};
 use rollcall_util::net::TcpListener;
 use rollcall_util::supervisor::NodeFailure;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tracing::Instrument as _;
@@ -38,12 +38,13 @@ use crate::membership::upgrade::FeatureLevelUpgrader;
 use crate::membership::watchdog::DiskWatchdog;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::DamageTracker;
-use crate::node::disk::NodeStorage;
+use crate::node::disk::{DiskError, NodeStorage, ReplicatedStores, StoredData, io_error_in};
 use crate::node::downtime::DowntimeClock;
 use crate::node::tls::NodeTlsContext;
 use crate::presence::indexer::PresenceIndexer;
-use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, discard_if_replicated};
-use crate::recovery::scrub::DiskScrubber;
+use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, set_aside_if_replicated};
+use crate::recovery::scrub::{DiskScrubber, EVENT_LOG_LABEL};
+use crate::recovery::state_check::{MAX_CONCURRENT_HASH_REQUESTS, StateChecker};
 use crate::recovery::survey::SurveyTask;
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
@@ -89,24 +90,32 @@ impl Cluster {
     /// Opens the data directory, binds the RPC port and replays the logs.
     ///
     /// # Errors
-    /// [`ClusterStartError`]. No stored data has been removed then, unless it was corrupt and the other nodes have it
-    /// too.
+    /// [`ClusterStartError`]. No stored data has been removed then.
     pub fn open(config: ClusterNodeConfig) -> BoxFuture<'static, Result<OpenedCluster, ClusterStartError>> {
         // An `async fn` is compiled in each crate that awaits it. Boxing the future compiles openraft only once, here.
         Box::pin(Self::bind_and_open(config))
     }
 
     async fn bind_and_open(config: ClusterNodeConfig) -> Result<OpenedCluster, ClusterStartError> {
-        let listener = bind(&config)?;
+        let mut listener = bind(&config)?;
         let tls = config.tls.as_ref().map(NodeTlsContext::load).transpose()?;
-        let (listener, disk) = match NodeStorage::open(&config) {
-            Ok(disk) => (listener, disk),
-            Err(error) => {
-                // Close the port, so that the other nodes see immediately that this one is down.
-                drop(listener);
-                discard_if_replicated(&config, &PeerConnections::new(config.rpc_timeout, tls.clone()), error).await?;
-                (bind(&config)?, NodeStorage::open(&config)?)
+        let mut stored = StoredData::classify(&config)?;
+        if let StoredData::Repairable { data_dir, cause } = stored {
+            // Close the port, so that the other nodes see immediately that this one is down.
+            drop(listener);
+            let peers = PeerConnections::new(config.rpc_timeout, tls.clone());
+            set_aside_if_replicated(&config, &peers, data_dir, cause).await?;
+            listener = bind(&config)?;
+            stored = StoredData::classify(&config)?;
+        }
+        let disk = match stored {
+            StoredData::New(disk) => {
+                tracing::info!(path = %config.data_dir.display(), "initialized a new data directory");
+                disk
             }
+            StoredData::Intact(disk) => disk,
+            StoredData::Repairable { cause, .. } => return Err(cause.into()),
+            StoredData::NotOurs(error) => return Err(DiskError::from(error).into()),
         };
         if let Some(tls) = tls.clone() {
             let reloader = tls.reload_periodically(config.meters.certificate_expiry.clone());
@@ -124,7 +133,8 @@ impl Cluster {
         connections: IncomingConnections,
     ) -> Result<OpenedCluster, ClusterStartError> {
         let config = Arc::new(config);
-        let NodeStorage { data_dir, log, snapshot_indexes, events, spill_store, files, disk_space } = disk;
+        let NodeStorage { data_dir, replicated, spill_store, files, disk_space } = disk;
+        let ReplicatedStores { log, snapshot_indexes, events } = replicated;
         let disk_space = Arc::new(disk_space);
         let budget = config.inbox_memory_bytes / u64::from(config.shards.max(1));
         let spill =
@@ -152,13 +162,11 @@ impl Cluster {
             supervisor: config.supervisor.clone(),
             fleet_load: config.fleet_load.clone(),
         });
-        if data_dir.repair_marker().is_set() {
-            let cause = "it was discarded or rolled back, and is not complete yet";
-            groups.damage().record_damage(REPLICATED_DATA_LABEL, cause);
-            groups.vote_guard().begin_repair();
-        }
+        record_damage_found_at_startup(&groups, &data_dir, &replica);
         let downtime_clock = Arc::new(DowntimeClock::load(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
         let roster = groups.start_roster(replica.clone()).await?;
+        let replayed_seq = replica.roster().seq();
+        replica.feed().truncate_after(replayed_seq).map_err(|source| io_error_in(&config, source))?;
         let leader_service = Arc::new(LeaderService::new(
             groups.clone(),
             roster.clone(),
@@ -180,6 +188,8 @@ impl Cluster {
             relay: RelayService::default(),
             disk_space,
             disk_health: watch::Sender::default(),
+            repair_marker: data_dir.repair_marker(),
+            is_stopping: AtomicBool::new(false),
             instance_id: rand::random::<u64>() | 1,
         });
         let (may_register, surveyed) = watch::channel(false);
@@ -205,7 +215,7 @@ impl Cluster {
         let shards = ShardRouter::new(context.clone());
         let barrier = watch::Sender::new(LogIndex(0));
         let drain_requested = watch::Sender::new(false);
-        spawn_disk_tasks(&context, &shards, &data_dir);
+        spawn_disk_tasks(&context, &shards);
         let peer_monitor = PeerMonitor::default();
         let group_dispatchers = GroupDispatchers::new(context.clone(), shards.clone(), peer_monitor.clone());
         let inner = ClusterInner {
@@ -238,6 +248,7 @@ impl Cluster {
             drain_requested: drain_requested.clone(),
             context: context.clone(),
             log_once: LogOnce::default(),
+            hash_permits: Semaphore::new(MAX_CONCURRENT_HASH_REQUESTS),
             inbound_links: Arc::new(InboundLinks::default()),
             leases: leases.clone(),
             peers: peers.clone(),
@@ -260,6 +271,25 @@ impl Cluster {
             spawn_join_tasks(&context, &roster, proposer, drain_requested, may_register);
         });
         OpenedCluster { cluster: Cluster { inner: Arc::new(inner) }, spawn_remaining_tasks }
+    }
+}
+
+/// Reports the damage with which the node has started, and starts the repairs.
+fn record_damage_found_at_startup(groups: &RaftGroups, data_dir: &DataDir, replica: &RosterReplica) {
+    /// The name under which damage to the meta file is reported.
+    const META_FILE_LABEL: &str = "the meta file";
+    let damage = groups.damage();
+    if data_dir.was_meta_corrected() {
+        damage.record_damage(META_FILE_LABEL, "a bit has flipped");
+        damage.record_repair(META_FILE_LABEL);
+    }
+    if data_dir.repair_marker().is_set() {
+        damage.record_damage(REPLICATED_DATA_LABEL, "it was set aside or rolled back, and is not complete yet");
+        groups.vote_guard().begin_repair();
+    }
+    if replica.feed().log().was_found_damaged() {
+        damage.record_damage(EVENT_LOG_LABEL, "events were unreadable or missing at startup");
+        damage.suspected.notify_one();
     }
 }
 
@@ -428,7 +458,7 @@ async fn serve(server: NodeService, connections: ReceiverStream<io::Result<NodeS
 }
 
 /// Spawns the tasks that write events, monitor the disk, and detect and repair corruption.
-fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>, data_dir: &DataDir) {
+fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>) {
     let supervisor = &context.config.supervisor;
     let log = context.groups.log().clone();
     let on_failure = supervisor.clone();
@@ -439,8 +469,8 @@ fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>, data_
     supervisor.spawn("disk space", async move { space.run().await });
     supervisor.spawn("disk watchdog", DiskWatchdog(context.clone()).run());
     supervisor.spawn("scrubber", DiskScrubber::run(context.clone()));
-    let repairer = RepairTask { context: context.clone(), shards: shards.clone(), marker: data_dir.repair_marker() };
-    supervisor.spawn("repair", repairer.run());
+    supervisor.spawn("state check", StateChecker(context.clone()).run());
+    supervisor.spawn("repair", RepairTask { context: context.clone(), shards: shards.clone() }.run());
 }
 
 /// Waits for a fatal failure, and then takes the node out of service: revokes its leases, closes its connections and

@@ -13,6 +13,7 @@ use rollcall_util::clock::boottime;
 use super::Cluster;
 use crate::consensus::groups::{RaftGroup, group_name};
 use crate::consensus::raft::LogId;
+use crate::recovery::state_check::hash_state;
 
 /// The status of one Raft group, as seen from this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -188,18 +189,12 @@ impl Cluster {
         sum
     }
 
-    /// Writes a representation of a group's applied state that can be hashed to compare replicas, and returns the
-    /// applied index.
+    /// Returns the applied index of a group and a hash of its state there, which is equal on all replicas.
     ///
     /// Returns `None` if this node has no replica of the group. It may take long, so call it where blocking is allowed.
-    pub fn write_state_fingerprint(&self, group: GroupId, out: &mut impl io::Write) -> Option<io::Result<LogIndex>> {
-        if group == GroupId::ROSTER {
-            let (index, copy) = spin_until_some(|| self.inner.replica.consistent_copy());
-            return Some(copy.write_to(out).map(|()| index));
-        }
-        let replica = self.inner.groups.shard(group)?;
-        let (index, copy) = spin_until_some(|| replica.consistent_copy());
-        Some(copy.write_without_bodies_to(out).map(|()| index))
+    pub fn state_hash(&self, group: GroupId) -> Option<io::Result<(LogIndex, u64)>> {
+        let group = self.inner.groups.get(group)?;
+        Some(hash_state(&spin_until_some(|| group.capture.now())))
     }
 
     /// Transfers the leadership of every group that this node leads to another voter.

@@ -1,8 +1,9 @@
 //! The components that the background tasks of a node share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use rollcall_storage::FileStore;
+use rollcall_storage::{FileStore, RepairMarker};
 use tokio::sync::watch;
 
 use crate::consensus::groups::RaftGroups;
@@ -31,6 +32,9 @@ pub(crate) struct NodeContext {
     pub relay: RelayService,
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub disk_health: watch::Sender<DiskHealth>,
+    pub repair_marker: RepairMarker,
+    /// Set once the node has been asked to stop.
+    pub is_stopping: AtomicBool,
     /// A random id of this process. It distinguishes the node from a duplicate that runs on a copy of its data
     /// directory.
     pub instance_id: u64,
@@ -38,5 +42,5 @@ pub(crate) struct NodeContext {
 
 rollcall_util::impl_send_and_sync!(
     NodeContext: config, replica, groups, leader_service, peers, leases, files, presence, rounds, relay, disk_space,
-    disk_health, instance_id
+    disk_health, repair_marker, is_stopping, instance_id
 );

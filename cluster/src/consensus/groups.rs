@@ -28,8 +28,9 @@ use crate::consensus::raft::heartbeat_acks::HeartbeatAcks;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::GroupStateMachine;
 use crate::consensus::raft::network::GroupNetwork;
-use crate::consensus::raft::{LogId, MemberInfo, Raft, RaftMetrics, TypeConfig};
-use crate::consensus::vote_guard::VoteGuard;
+use crate::consensus::raft::state_capture::StateCapture;
+use crate::consensus::raft::{LogId, MemberInfo, Raft, RaftMetrics, TypeConfig, Vote};
+use crate::consensus::vote_guard::{VoteGuard, are_contradictory};
 use crate::node::blocking::run_blocking;
 use crate::node::clock::LogClock;
 use crate::node::damage::DamageTracker;
@@ -80,6 +81,7 @@ pub(crate) struct RaftGroup {
     pub store: LogStore,
     pub snapshots: SnapshotStore,
     pub state: Arc<dyn ReplicatedState>,
+    pub capture: Arc<StateCapture>,
     /// The term in which this node leads, or 0.
     leader_term: watch::Receiver<u64>,
     pub liveness: Arc<GroupLiveness>,
@@ -90,8 +92,8 @@ pub(crate) struct RaftGroup {
 }
 
 rollcall_util::impl_send_and_sync!(
-    RaftGroup: group_id, raft, batch_committer, store, snapshots, state, leader_term, liveness, heartbeat_acks, env,
-    read_index_timeout
+    RaftGroup: group_id, raft, batch_committer, store, snapshots, state, capture, leader_term, liveness, heartbeat_acks,
+    env, read_index_timeout
 );
 
 impl RaftGroup {
@@ -133,6 +135,25 @@ impl RaftGroup {
     /// Returns whether this replica may vote for a candidate whose log ends at `last`: see [`VoteGuard`].
     pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
         self.env.vote_guard.may_vote_for(self.group_id, last) || self.needs_every_voter()
+    }
+
+    /// Returns whether Raft may see a request of the leader with `vote`, whose log has the entries `log_ids`.
+    ///
+    /// openraft takes any entry up to the committed one for a match without comparing it. It would then continue a state
+    /// that the leader's log does not lead to.
+    pub(crate) fn may_follow(&self, vote: &Vote, mut log_ids: impl Iterator<Item = LogId>) -> bool {
+        let leader = vote.leader_id.node_id;
+        let (own_vote, applied) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.vote, metrics.last_applied)
+        };
+        // A deposed leader may well have other entries. Raft rejects it by its vote.
+        let is_current = vote.leader_id >= own_vote.leader_id;
+        if is_current && applied.is_some_and(|applied| log_ids.any(|id| are_contradictory(applied, id))) {
+            self.env.vote_guard.record_contradiction(leader);
+        }
+        !self.env.vote_guard.contradicts(leader)
     }
 
     /// Enables elections on this replica, unless it may have lost entries that it has acknowledged.
@@ -385,6 +406,7 @@ impl RaftGroups {
             Ok::<_, GroupError>((snapshots, machine))
         });
         let (snapshots, machine) = opening.await.map_err(GroupError::ReadState)??;
+        let capture = machine.capture.clone();
         let heartbeat_acks = Arc::new(HeartbeatAcks::default());
         let network = GroupNetwork { group: group_id, env: self.env.clone(), heartbeat_acks: heartbeat_acks.clone() };
         let store = self.log_store(group_id);
@@ -412,6 +434,7 @@ impl RaftGroups {
             store,
             snapshots,
             state,
+            capture,
             leader_term,
             liveness,
             heartbeat_acks,

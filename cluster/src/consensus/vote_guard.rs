@@ -8,11 +8,12 @@
 //! - Right after the start, it votes for no candidate whose log is behind that of a node which has responded.
 //! - If it has lost data, it does not vote in a group until it has caught up there, except for a candidate whose log is
 //!   at least as up to date as those of all other voters.
+//! - It neither follows nor votes for a node whose committed history [contradicts](crate::recovery::divergence) its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::GroupId;
+use rollcall_proto::ids::{GroupId, NodeId};
 use tokio::sync::watch;
 
 use crate::consensus::raft::LogId;
@@ -26,6 +27,12 @@ pub(crate) struct BestPeerLog {
 }
 
 pub(crate) type BestPeerLogs = BTreeMap<GroupId, BestPeerLog>;
+
+/// Returns whether no log can have both entries, because the terms in a log never decrease.
+pub(crate) fn are_contradictory(one: LogId, other: LogId) -> bool {
+    (one.index <= other.index && one.leader_id > other.leader_id)
+        || (one.index >= other.index && one.leader_id < other.leader_id)
+}
 
 #[derive(Default)]
 struct VoteGuardState {
@@ -41,6 +48,8 @@ struct VoteGuardState {
 #[derive(Default)]
 pub(crate) struct VoteGuard {
     state: Mutex<VoteGuardState>,
+    /// The nodes whose committed history contradicts this node's.
+    contradicting: Mutex<BTreeSet<NodeId>>,
     is_surveyed: watch::Sender<bool>,
     is_repairing: watch::Sender<bool>,
 }
@@ -83,6 +92,23 @@ impl VoteGuard {
         }
         drop(state);
         self.is_surveyed.send_replace(true);
+    }
+
+    pub(crate) fn record_contradiction(&self, node: NodeId) {
+        self.contradicting.lock().insert(node);
+    }
+
+    /// Replaces all recorded contradictions with the result of a survey.
+    pub(crate) fn set_contradictions(&self, nodes: BTreeSet<NodeId>) {
+        *self.contradicting.lock() = nodes;
+    }
+
+    pub(crate) fn contradicts(&self, node: NodeId) -> bool {
+        self.contradicting.lock().contains(&node)
+    }
+
+    pub(crate) fn has_contradictions(&self) -> bool {
+        !self.contradicting.lock().is_empty()
     }
 
     pub(crate) fn is_repairing(&self) -> bool {
@@ -134,6 +160,17 @@ mod tests {
             guard.may_vote_for(GROUP, Some(log_id_at(9))),
             guard.may_vote_for(GROUP, Some(log_id_at(10))),
         ]
+    }
+
+    #[test]
+    fn entries_contradict_if_term_would_decrease_along_log() {
+        let id = |term, index| decode_log_id(&wire::LogId { term, node: 1, index });
+        for other in [id(1, 4), id(2, 5), id(2, 9), id(3, 6)] {
+            assert!(!are_contradictory(id(2, 5), other), "{other}");
+        }
+        for other in [id(3, 4), id(3, 5), id(1, 5), id(1, 6)] {
+            assert!(are_contradictory(id(2, 5), other), "{other}");
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use tonic::{Code, Response, Status};
 use crate::consensus::raft::{MemberInfo, Raft};
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
+use crate::node::fnv::FnvHasher;
 use crate::replica::RosterReplica;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
@@ -120,7 +121,7 @@ impl ClusterBootstrap {
         match run_blocking(move || rollcall_storage::discard_if_relocated(&data_dir, &host_id)).await.flatten() {
             Ok(true) => {
                 tracing::warn!(
-                    "removed node has a new node.host_id; discarding its data and exiting to join as a new node"
+                    "removed node has a new node.host_id; setting its data aside and exiting to join as a new node"
                 );
                 self.drain_requested.send_replace(true);
             }
@@ -236,8 +237,5 @@ pub(crate) fn peers_hash(peers: &[String]) -> u64 {
     let mut sorted = peers.to_vec();
     sorted.sort();
     sorted.dedup();
-    sorted
-        .join(",")
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
+    FnvHasher::default().add(sorted.join(",").as_bytes())
 }

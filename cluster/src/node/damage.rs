@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::Range;
 
 use parking_lot::Mutex;
 use rollcall_util::clock::wall_ms;
@@ -16,6 +17,8 @@ pub struct DamageStatus {
     pub last_found_ms: u64,
     /// The number of completed repairs.
     pub repairs: u64,
+    /// The number of events that were given up, because no node had an intact copy of them or of a later one.
+    pub lost_events: u64,
 }
 
 /// Records which parts of the local data are corrupt, and logs each finding and repair once.
@@ -45,6 +48,18 @@ impl DamageTracker {
             tracing::info!(part, "the damaged data has been repaired");
             damage.repairs += 1;
         }
+    }
+
+    /// Counts and logs that this node no longer has the events `seqs`.
+    pub(crate) fn record_lost_events(&self, seqs: Range<u64>) {
+        let first_seq = seqs.end;
+        let count = seqs.end.saturating_sub(seqs.start);
+        tracing::error!(
+            count,
+            first_seq,
+            "gave up the oldest events, because no node has an intact copy of some of them"
+        );
+        self.damage.lock().lost_events += count;
     }
 
     pub(crate) fn status(&self) -> DamageStatus {

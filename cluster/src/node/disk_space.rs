@@ -6,13 +6,15 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_proto::ids::NodeId;
-use rollcall_storage::{DataDir, DiskReserve, DiskSpace};
+use rollcall_storage::{DataDir, DiskReserve, DiskSpace, SetAsideDir};
 use tokio::sync::watch;
 
+use crate::node::blocking::run_blocking;
 use crate::node::clock::next_tick;
 
 /// How often a nearly full disk is polled. What is written in between must fit into the space that is kept free.
@@ -41,6 +43,8 @@ pub struct DiskSpaceMonitor {
     min_free_bytes: u64,
     /// A file that holds back some space, and is deleted when the disk is full.
     reserve: DiskReserve,
+    set_aside: SetAsideDir,
+    deleted_set_aside_count: AtomicU64,
     usage: Mutex<DiskSpace>,
     low_nodes: watch::Sender<BTreeSet<NodeId>>,
 }
@@ -61,6 +65,8 @@ impl DiskSpaceMonitor {
             dir,
             min_free_bytes,
             reserve,
+            set_aside: data_dir.set_aside_dir(),
+            deleted_set_aside_count: AtomicU64::new(0),
             usage: Mutex::new(usage),
             low_nodes: watch::Sender::default(),
         };
@@ -83,8 +89,29 @@ impl DiskSpaceMonitor {
                 }
                 Err(_) => {}
             }
+            if self.is_low() {
+                self.delete_oldest_set_aside().await;
+            }
             next_tick(self.poll_interval()).await;
         }
+    }
+
+    /// Makes room by deleting the files of the oldest repair, if there are any.
+    async fn delete_oldest_set_aside(&self) {
+        let set_aside = self.set_aside.clone();
+        match run_blocking(move || set_aside.delete_oldest()).await.flatten() {
+            Ok(Some(folder)) => {
+                tracing::warn!(folder = %folder.display(), "deleted files that were set aside, because the disk is almost full");
+                self.deleted_set_aside_count.fetch_add(1, Ordering::Relaxed);
+            }
+            Ok(None) => {}
+            Err(error) => tracing::debug!(%error, "failed to delete files that were set aside"),
+        }
+    }
+
+    /// Returns how many folders with set-aside files have been deleted to make room.
+    pub fn deleted_set_aside_count(&self) -> u64 {
+        self.deleted_set_aside_count.load(Ordering::Relaxed)
     }
 
     /// Returns the earliest time at which the disk could become low, within the bounds of the poll interval.

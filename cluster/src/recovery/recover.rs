@@ -24,7 +24,7 @@ use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::SnapshotFile;
 use crate::consensus::raft::wire::encode_entry;
 use crate::consensus::raft::{LogId, MemberInfo, RaftLogEntry, StampedBatch, Vote};
-use crate::node::disk::raft_log_options;
+use crate::node::disk::{DiskError, raft_log_options, verify_snapshots};
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<crate::consensus::raft::TypeConfig>;
 
@@ -57,6 +57,8 @@ pub enum RecoverError {
     Log(#[from] RaftLogError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotStoreError),
+    #[error(transparent)]
+    Damaged(#[from] DiskError),
     #[error("failed to read or write the data directory: {0}")]
     Disk(#[from] io::Error),
     #[error("{0} holds no cluster: an empty node is simply started")]
@@ -105,8 +107,15 @@ pub(crate) struct OfflineStorage {
 impl OfflineStorage {
     fn open(target: &RecoveryTarget) -> Result<Self, RecoverError> {
         let dir = DataDir::open_existing(&target.data_dir, &data_dir_identity(target))?;
+        dir.repair_marker().finish_discarding()?;
+        // Opening a missing log would create an empty one, on which the node would start as if nothing were lost.
+        if !RaftLog::exists_in(&dir.raft_log_dir())? && dir.has_been_used()? {
+            return Err(DiskError::LogMissing { path: dir.raft_log_dir() }.into());
+        }
         let log =
             RaftLog::open(&dir.raft_log_dir(), RaftLogOptions { allow_shortened: true, ..raft_log_options(&dir) })?;
+        // A node could not start on this data afterwards.
+        verify_snapshots(&dir, &log)?;
         Ok(OfflineStorage { dir, log })
     }
 
@@ -118,6 +127,7 @@ impl OfflineStorage {
         }
         // There is no other node left to repair this one from.
         self.dir.repair_marker().clear()?;
+        self.dir.repair_marker().clear_divergence()?;
         // Change the id last. Until then the node keeps its old id, which is no longer a voter, so an interrupted
         // recovery cannot serve.
         self.dir.change_node_id(&data_dir_identity(target), me.0)?;

@@ -1,7 +1,8 @@
 //! Repairs a node that has lost acknowledged data, by replicating it again from the other nodes.
 //!
-//! If its files are corrupt at startup, the node discards them, but only when the others have a quorum without it. It
-//! keeps its id, and the leaders send it everything again. If its disk was rolled back, nothing has to be discarded. In
+//! If its data is damaged, incomplete or [diverged](super::divergence) at startup, the node sets it aside, but only when
+//! the other members of its own cluster have a quorum without it. It keeps its id, and the leaders send it everything
+//! again. If its disk was rolled back, nothing has to be set aside. In
 //! both cases the [`VoteGuard`](crate::consensus::vote_guard::VoteGuard) keeps it out of elections until it has caught
 //! up. A marker file makes the repair continue after a restart.
 
@@ -13,16 +14,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::schema::node::{SurveyReply, VoterSet};
-use rollcall_storage::{DataDirError, RepairMarker};
+use rollcall_storage::DataDir;
 use tokio::time::{Instant, sleep};
 
-use super::survey::PeerSurvey;
+use super::survey::{PeerSurvey, survey_request};
 use crate::consensus::context::NodeContext;
 use crate::consensus::leader_client::LeaderClient;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
-use crate::node::disk::{self, DiskError};
+use crate::node::disk::{DiskError, io_error_in};
 use crate::shard::ShardRouter;
+use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 
 /// The name of the part that is reported as damaged during a repair.
@@ -31,45 +33,50 @@ pub(crate) const REPLICATED_DATA_LABEL: &str = "the replicated data";
 /// How long a node with corrupt files waits for the others to have a quorum, before it exits.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Handles an error from opening the storage: discards the corrupt data if the other nodes have it too. After `Ok`, the
-/// storage can be opened.
+/// Sets the node's replicated data aside once the other nodes have proved that they have it.
 ///
 /// # Errors
-/// The given error if it is not corruption, or if the other nodes cannot replace the data. Nothing has been changed
-/// then.
-pub(crate) async fn discard_if_replicated(
+/// `cause` if they have not done so in time. Nothing has been changed then.
+pub(crate) async fn set_aside_if_replicated(
     config: &ClusterNodeConfig,
     peers: &PeerConnections,
-    error: DiskError,
+    data_dir: DataDir,
+    cause: DiskError,
 ) -> Result<(), DiskError> {
     let mut addresses: BTreeSet<String> = config.peers.iter().cloned().collect();
-    if !error.is_damage() || addresses.iter().all(|address| *address == config.rpc_advertise) {
-        return Err(error);
+    if addresses.iter().all(|address| *address == config.rpc_advertise) {
+        return Err(cause);
     }
-    tracing::error!(%error, "data on this node is damaged: waiting until the other nodes have a majority without it");
-    let data_dir = disk::open_data_dir(config)?;
-    let instance_id = rand::random::<u64>() | 1;
+    tracing::error!(error = %cause, "data on this node is damaged: waiting until the other nodes have a majority without it");
+    let request = survey_request(config, NodeId(data_dir.node_id()), rand::random::<u64>() | 1);
+    let log_once = LogOnce::default();
     let deadline = Instant::now() + MAJORITY_TIMEOUT;
     while Instant::now() < deadline {
-        let survey = PeerSurvey::collect(config, peers, NodeId(data_dir.node_id()), instance_id, &addresses).await;
+        let mut survey = PeerSurvey::collect(config, peers, &request, &addresses).await;
         if survey.duplicate_node_failure().is_some() {
             break;
         }
+        survey.remove_strangers(&BTreeSet::new(), &log_once);
         if have_intact_quorums(&survey.replies) {
             tracing::warn!("discarding this node's log, snapshots and events: the other nodes will send them again");
-            let discarded = data_dir.repair_marker().discard_replicated_data();
-            return discarded.map_err(|source| DataDirError::Io { path: config.data_dir.clone(), source }.into());
+            return data_dir.repair_marker().discard_replicated_data().map_err(|source| io_error_in(config, source));
         }
         addresses.extend(survey.replies.into_iter().flat_map(|reply| reply.addresses));
         sleep(config.election_timeout).await;
     }
-    Err(error)
+    tracing::error!("no majority of this node's cluster has shown that it has the data, so nothing was changed");
+    Err(cause)
 }
 
-/// Returns whether intact nodes form a majority in each of this node's groups. Every committed entry is then on at
-/// least one of them.
+/// Returns whether intact nodes of this node's cluster form a majority in each of its groups. Every committed entry is
+/// then on at least one of them.
+///
+/// A node of the same cluster is one that has this node's random id as a member. Neither the cluster's name nor its id
+/// would prove that: a restored backup has both.
 fn have_intact_quorums(replies: &[SurveyReply]) -> bool {
-    let intact = || replies.iter().filter(|reply| reply.is_intact);
+    // An older version shows the membership only through the voters.
+    let has_member = |reply: &SurveyReply| reply.is_caller_member.unwrap_or(!reply.shared_groups.is_empty());
+    let intact = || replies.iter().filter(|reply| reply.is_intact && has_member(reply));
     let nodes: BTreeSet<NodeId> = intact().map(SurveyReply::node).collect();
     let has_majority =
         |group: &VoterSet| group.ids().filter(|voter| nodes.contains(voter)).count() * 2 > group.ids.len();
@@ -80,7 +87,6 @@ fn have_intact_quorums(replies: &[SurveyReply]) -> bool {
 pub(crate) struct RepairTask {
     pub context: Arc<NodeContext>,
     pub shards: Arc<ShardRouter>,
-    pub marker: RepairMarker,
 }
 
 impl RepairTask {
@@ -99,7 +105,7 @@ impl RepairTask {
     /// Sets the marker file, waits until the roster and every local shard have caught up, and clears the marker.
     async fn repair(&self) -> io::Result<()> {
         let NodeContext { replica, groups, .. } = &*self.context;
-        let marker = self.marker.clone();
+        let marker = self.context.repair_marker.clone();
         run_blocking(move || marker.set()).await??;
 
         let index = LeaderClient::new(self.context.clone(), GroupId::ROSTER).read_index_with_retries().await;
@@ -119,7 +125,7 @@ impl RepairTask {
 
         // Entries can be applied before they are durable on this node, so sync first.
         groups.log_store(GroupId::ROSTER).probe_disk().await?;
-        let marker = self.marker.clone();
+        let marker = self.context.repair_marker.clone();
         run_blocking(move || marker.clear()).await?
     }
 }
@@ -141,5 +147,15 @@ mod tests {
         assert!(!have_intact_quorums(&[reply(2, true, &[three])]));
         assert!(!have_intact_quorums(&[reply(2, true, &[three]), reply(3, false, &[three])]));
         assert!(!have_intact_quorums(&[reply(2, true, &[three, &[1]]), reply(3, true, &[three])]), "the only replica");
+    }
+
+    #[test]
+    fn nodes_of_another_cluster_prove_nothing() {
+        for is_caller_member in [None, Some(false)] {
+            let strangers = [2, 3].map(|node| SurveyReply { is_caller_member, ..reply(node, true, &[]) });
+            assert!(!have_intact_quorums(&strangers));
+        }
+        let of_learner = SurveyReply { is_caller_member: Some(true), ..reply(2, true, &[]) };
+        assert!(have_intact_quorums(&[of_learner]));
     }
 }

@@ -11,6 +11,7 @@ use rollcall_proto::ids::GroupId;
 use rollcall_proto::schema::backup::backup_record::Kind;
 use rollcall_proto::schema::backup::{BackupEvents, BackupGroup};
 use rollcall_proto::schema::node as wire;
+use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{
     DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, RaftLog, RaftLogError, SnapshotStore,
@@ -52,18 +53,26 @@ pub enum RestoreError {
     Recover(#[from] RecoverError),
 }
 
+/// Returns a changed copy of a restored roster, or `None` to keep it.
+pub type RosterEditor<'a> = &'a mut dyn FnMut(&Roster) -> Option<Roster>;
+
 /// Restores a backup into an empty data directory, as a single-node cluster with a new node id.
+/// `edit_roster` sees the restored roster, and may return another to store instead.
 ///
 /// # Errors
 /// [`RestoreError`]. The directory is then left empty again.
-pub async fn restore<R: Read>(backup: BackupRecords<R>, node: &RecoveryTarget) -> Result<(), RestoreError> {
+pub async fn restore<R: Read>(
+    backup: BackupRecords<R>,
+    node: &RecoveryTarget,
+    edit_roster: RosterEditor<'_>,
+) -> Result<(), RestoreError> {
     let level = backup.header().feature_level;
     if level > MAX_SUPPORTED_LEVEL {
         return Err(RestoreError::NewerLevel { found: level });
     }
     let dir = DataDir::create_empty(&node.data_dir, &data_dir_identity(node))?;
     let created_dirs = [dir.snapshots_dir(), dir.events_dir(), dir.raft_log_dir(), dir.presence_dir()];
-    let restored = write_data_dir(dir, backup, node).await;
+    let restored = write_data_dir(dir, backup, node, edit_roster).await;
     if restored.is_err() {
         created_dirs.iter().for_each(|path| remove_dir(path));
     }
@@ -85,6 +94,7 @@ async fn write_data_dir<R: Read>(
     dir: DataDir,
     mut backup: BackupRecords<R>,
     node: &RecoveryTarget,
+    edit_roster: RosterEditor<'_>,
 ) -> Result<(), RestoreError> {
     let me = random_node_id();
     let mut snapshots = SnapshotImporter {
@@ -114,6 +124,7 @@ async fn write_data_dir<R: Read>(
     if !has_all_groups || groups.first().is_none_or(|roster| roster.seq != events.last_seq()) {
         return Err(RestoreError::Inconsistent("groups or events are missing"));
     }
+    edit_roster_snapshot(&dir, edit_roster)?;
     events.sync()?;
     drop(events);
     if let Some(import) = presence {
@@ -124,6 +135,18 @@ async fn write_data_dir<R: Read>(
         LogStore::new(log.clone(), GroupId(group.number)).purge(decode_log_id(&snapshot_log_id(group))).await?;
     }
     Ok(OfflineStorage { dir, log }.force_new_cluster(me, node).await?)
+}
+
+fn edit_roster_snapshot(dir: &DataDir, edit_roster: RosterEditor<'_>) -> Result<(), RestoreError> {
+    let snapshots = SnapshotStore::open(&dir.snapshots_dir(), GroupId::ROSTER.0)?;
+    let stored = snapshots.latest().ok_or(RestoreError::Inconsistent("the roster is missing"))?;
+    let roster = Roster::read_from(&mut stored.open()?);
+    if let Some(edited) = edit_roster(&roster.map_err(|_| RestoreError::Inconsistent("the roster is unreadable"))?) {
+        let mut writer = snapshots.begin()?;
+        edited.write_to(&mut writer)?;
+        writer.finish(stored.index, &stored.meta)?;
+    }
+    Ok(())
 }
 
 fn append_events(log: &EventLog, BackupEvents { first_seq, records }: BackupEvents) -> Result<(), RestoreError> {

@@ -4,19 +4,17 @@
 //! |---|---|
 //! | a snapshot | it is written again from memory |
 //! | a segment of the write-ahead log | snapshots replace it, and it is deleted |
-//! | a segment of the event log | it is written again from memory, or with the events of another node |
+//! | a segment of the event log | it is written again from memory, or with the events of another node, or given up |
 
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use rollcall_proto::schema::node::EventsRequest;
-use rollcall_storage::EventSegmentId;
+use rollcall_storage::{EventLogError, EventSegmentId, SnapshotStoreError, is_unreadable_content};
 use rollcall_util::retry::Backoff;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::event_fetch::fetch_events;
 use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
 
@@ -24,24 +22,26 @@ use crate::node::blocking::run_blocking;
 const PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a pass that has found corruption. It doubles while some is left, up to [`PASS_INTERVAL`].
 const FIRST_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long another node may take to send the events of one segment.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long damaged events are waited for while a node that may have them does not respond.
+const MAX_EVENT_WAIT: Duration = Duration::from_secs(600);
 
 /// The name under which corruption of the write-ahead log is reported.
 const WAL_LABEL: &str = "the write-ahead log";
 /// The name under which corruption of the event log is reported.
-const EVENT_LOG_LABEL: &str = "the event log";
+pub(crate) const EVENT_LOG_LABEL: &str = "the event log";
 
 /// The task that verifies all snapshots and log segments, over and over.
 pub(crate) struct DiskScrubber {
     context: Arc<NodeContext>,
     /// Set when corruption is suspected or known. The pass then ignores `disk.scrub_rate`.
     is_urgent: bool,
+    /// When events were first requested from other nodes, while some are still damaged.
+    events_damaged_since: Option<Instant>,
 }
 
 impl DiskScrubber {
     pub(crate) async fn run(context: Arc<NodeContext>) {
-        let mut scrubber = DiskScrubber { context, is_urgent: false };
+        let mut scrubber = DiskScrubber { context, is_urgent: false, events_damaged_since: None };
         let mut backoff = Backoff::new(FIRST_RECHECK_INTERVAL, PASS_INTERVAL);
         // The files were verified when they were opened.
         scrubber.pause(PASS_INTERVAL).await;
@@ -71,9 +71,14 @@ impl DiskScrubber {
         }
     }
 
-    /// Runs `verify`, which returns the number of bytes read, and then pauses to keep the scrub rate. Returns whether
-    /// the file is intact.
-    async fn check_file<E>(&mut self, part: &str, verify: impl FnOnce() -> Result<u64, E> + Send + 'static) -> bool
+    /// Runs `verify`, which returns the number of bytes read, and then pauses to keep the scrub rate. Returns false
+    /// if the file is damaged.
+    async fn check_file<E>(
+        &mut self,
+        part: &str,
+        verify: impl FnOnce() -> Result<u64, E> + Send + 'static,
+        is_damage: fn(&E) -> bool,
+    ) -> bool
     where
         E: std::error::Error + Send + 'static,
     {
@@ -81,6 +86,10 @@ impl DiskScrubber {
             Ok(Ok(bytes)) => {
                 let bytes_per_second = self.context.config.scrub_bytes_per_second;
                 self.pause(Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64)).await;
+                true
+            }
+            Ok(Err(error)) if !is_damage(&error) => {
+                tracing::warn!(part, %error, "failed to verify a file; will retry");
                 true
             }
             Ok(Err(error)) => {
@@ -100,7 +109,7 @@ impl DiskScrubber {
         for group in groups.all() {
             let part = format!("the snapshot of group {}", group.group_id);
             let snapshots = group.snapshots.clone();
-            if self.check_file(&part, move || snapshots.verify()).await {
+            if self.check_file(&part, move || snapshots.verify(), SnapshotStoreError::is_damage).await {
                 groups.damage().record_repair(&part);
                 continue;
             }
@@ -119,7 +128,7 @@ impl DiskScrubber {
         let log = self.context.groups.log().clone();
         for number in log.segments() {
             let reader = log.clone();
-            if !self.check_file(WAL_LABEL, move || reader.verify_segment(number)).await {
+            if !self.check_file(WAL_LABEL, move || reader.verify_segment(number), is_unreadable_content).await {
                 is_intact = false;
                 log.retire_segment(number);
             }
@@ -135,7 +144,8 @@ impl DiskScrubber {
         let mut is_intact = true;
         for segment in self.context.replica.feed().log().segments() {
             let replica = self.context.replica.clone();
-            if !self.check_file(EVENT_LOG_LABEL, move || replica.feed().log().verify_segment(segment)).await {
+            let verify = move || replica.feed().log().verify_segment(segment);
+            if !self.check_file(EVENT_LOG_LABEL, verify, EventLogError::is_damage).await {
                 is_intact = false;
                 if let Err(error) = self.rewrite_events(segment).await {
                     tracing::warn!(%error, "failed to repair event log segment; will retry");
@@ -143,12 +153,13 @@ impl DiskScrubber {
             }
         }
         if is_intact {
+            self.events_damaged_since = None;
             self.context.groups.damage().record_repair(EVENT_LOG_LABEL);
         }
         is_intact
     }
 
-    async fn rewrite_events(&self, segment: EventSegmentId) -> io::Result<()> {
+    async fn rewrite_events(&mut self, segment: EventSegmentId) -> io::Result<()> {
         let replica = self.context.replica.clone();
         let Some(seqs) = run_blocking(move || replica.feed().log().seal_segment(segment)).await?? else {
             return Ok(());
@@ -158,36 +169,21 @@ impl DiskScrubber {
         let retained = replica.feed().first().0.clamp(seqs.start, seqs.end)..seqs.end;
         let events = match replica.feed().encoded_from_memory(retained.clone()) {
             Some(events) => events,
-            None => self.fetch_events(retained).await?,
-        };
-        run_blocking(move || replica.feed().log().rewrite_segment(segment, &events)).await?
-    }
-
-    async fn fetch_events(&self, seqs: Range<u64>) -> io::Result<Vec<(u64, Bytes)>> {
-        let replica = &self.context.replica;
-        let addresses: Vec<String> = replica
-            .roster()
-            .nodes()
-            .filter(|node| node.id() != replica.node_id())
-            .map(|node| node.rpc_address.clone())
-            .collect();
-        for address in addresses {
-            if let Ok(Some(events)) = timeout(FETCH_TIMEOUT, self.fetch_events_from(&address, seqs.clone())).await {
-                return Ok(events);
+            None => {
+                let fetched = fetch_events(&self.context, retained.clone()).await;
+                let damaged_since = *self.events_damaged_since.get_or_insert_with(Instant::now);
+                if !fetched.is_final && damaged_since.elapsed() < MAX_EVENT_WAIT {
+                    return Err(io::Error::other(format!("no other node has sent the events {retained:?} yet")));
+                }
+                fetched.events
             }
+        };
+        let first_before = replica.feed().first();
+        let first_kept = retained.end - events.len() as u64;
+        run_blocking(move || replica.feed().log().rewrite_segment(segment, &events)).await??;
+        if first_kept > retained.start {
+            self.context.groups.damage().record_lost_events(first_before.0..first_kept);
         }
-        Err(io::Error::other(format!("no other node has sent the events {seqs:?}")))
-    }
-
-    /// Fetches events from one node, and returns `None` unless it has all of them.
-    async fn fetch_events_from(&self, address: &str, seqs: Range<u64>) -> Option<Vec<(u64, Bytes)>> {
-        let mut client = self.context.peers.dedicated_client(address).ok()?;
-        let request = EventsRequest { after_seq: seqs.start - 1, until_seq: seqs.end - 1 };
-        let mut chunks = client.events(request).await.ok()?.into_inner();
-        let mut events = Vec::new();
-        while let Some(chunk) = chunks.message().await.ok()? {
-            events.extend(chunk.seqs.into_iter().zip(chunk.records).filter(|(seq, _)| seqs.contains(seq)));
-        }
-        (events.len() == seqs.count()).then_some(events)
+        Ok(())
     }
 }

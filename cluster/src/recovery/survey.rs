@@ -6,6 +6,7 @@
 //!   reach exits.
 //! - whether it lacks entries that it has acknowledged, because its disk was rolled back. It is then
 //!   [repaired](super::repair).
+//! - whether its history [contradicts](super::divergence) theirs, because their disks were rolled back.
 //! - how up to date the other nodes' logs are, for the [`VoteGuard`](crate::consensus::vote_guard::VoteGuard).
 //!
 //! The request also announces the node's current [address](crate::transport::addresses).
@@ -24,13 +25,16 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
+use super::divergence::{contradicted_groups, history_digest, take_out_of_service};
 use super::repair::REPLICATED_DATA_LABEL;
 use crate::consensus::context::NodeContext;
+use crate::consensus::groups::group_name;
 use crate::consensus::raft::LogId;
 use crate::consensus::raft::wire::{decode_log_id, encode_log_id};
 use crate::consensus::vote_guard::{BestPeerLog, BestPeerLogs};
 use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
+use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 
 /// For this many election timeouts after startup, a node votes only for the most up-to-date log that it knows of.
@@ -41,6 +45,12 @@ const MIN_SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
 /// known address.
 fn survey_timeout(config: &ClusterNodeConfig) -> Duration {
     MIN_SURVEY_TIMEOUT.max(config.route_lease / 2)
+}
+
+/// Builds a request without a history.
+pub(super) fn survey_request(config: &ClusterNodeConfig, me: NodeId, instance_id: u64) -> SurveyRequest {
+    let cluster = config.cluster_name.clone();
+    SurveyRequest { cluster, node: me.0, instance_id, rpc_address: config.rpc_advertise.clone(), history: None }
 }
 
 /// The responses to one round of survey requests.
@@ -56,16 +66,9 @@ impl PeerSurvey {
     pub(super) async fn collect(
         config: &ClusterNodeConfig,
         peers: &PeerConnections,
-        me: NodeId,
-        instance_id: u64,
+        request: &SurveyRequest,
         addresses: &BTreeSet<String>,
     ) -> Self {
-        let request = SurveyRequest {
-            cluster: config.cluster_name.clone(),
-            node: me.0,
-            instance_id,
-            rpc_address: config.rpc_advertise.clone(),
-        };
         let others = addresses.iter().filter(|address| **address != config.rpc_advertise);
         let responses = others.map(async |address| {
             let mut client = peers.client(address).ok()?;
@@ -86,6 +89,23 @@ impl PeerSurvey {
     pub(super) fn duplicate_node_failure(&self) -> Option<NodeFailure> {
         let address = self.replies.iter().map(|reply| &reply.duplicate_address).find(|address| !address.is_empty())?;
         Some(NodeFailure::Duplicate(address.clone()))
+    }
+
+    /// Drops the replies of nodes that belong to another cluster of the same name: they do not have this node as a
+    /// member, and are not among its `members`.
+    pub(super) fn remove_strangers(&mut self, members: &BTreeSet<NodeId>, log_once: &LogOnce) {
+        let is_stranger =
+            |reply: &mut SurveyReply| reply.is_caller_member == Some(false) && !members.contains(&reply.node());
+        for stranger in self.replies.extract_if(.., is_stranger) {
+            let node = stranger.node().to_string();
+            if log_once.is_new(&node, "") {
+                tracing::error!(
+                    node,
+                    "a node in cluster.peers belongs to another cluster of the same name, or this node was removed; \
+                     check that all nodes have their own volumes"
+                );
+            }
+        }
     }
 
     /// Returns whether all other voters of this node's groups have responded.
@@ -113,12 +133,20 @@ impl SurveyTask {
     pub(crate) async fn run(self) {
         let NodeContext { config, replica, groups, leases, peers, instance_id, .. } = &*self.context;
         let start_ends = boottime() + config.election_timeout * STARTUP_PHASE_ELECTION_TIMEOUTS;
+        let log_once = LogOnce::default();
         loop {
-            let survey =
-                PeerSurvey::collect(config, peers, replica.node_id(), *instance_id, &known_addresses(&self.context))
-                    .await;
+            let history = Some(history_digest(&self.context).await);
+            let request = SurveyRequest { history, ..survey_request(config, replica.node_id(), *instance_id) };
+            let mut survey = PeerSurvey::collect(config, peers, &request, &known_addresses(&self.context)).await;
             if let Some(duplicate) = survey.duplicate_node_failure() {
                 return config.supervisor.fail(duplicate);
+            }
+            let members = roster_members(&self.context);
+            if !members.is_empty() {
+                survey.remove_strangers(&members, &log_once);
+            }
+            if let Some(difference) = self.compare_histories(&mut survey, &log_once).await {
+                return take_out_of_service(&self.context, difference).await;
             }
             let best_logs = self.compare_logs(&survey).await;
             let is_starting = boottime() < start_ends;
@@ -136,10 +164,44 @@ impl SurveyTask {
             }
 
             sleep(if is_starting { config.election_timeout / 3 } else { config.election_timeout }).await;
-            while is_settled && leases.has_recent_quorum_contact() && !groups.vote_guard().is_repairing() {
+            let has_doubts = || groups.vote_guard().is_repairing() || groups.vote_guard().has_contradictions();
+            while is_settled && leases.has_recent_quorum_contact() && !has_doubts() {
                 next_tick(config.route_lease / 2).await;
             }
         }
+    }
+
+    /// Keeps this node apart from those whose history contradicts its own, and drops their replies. If one of them leads
+    /// with a quorum, this node is the odd one, and the difference is returned.
+    async fn compare_histories(&self, survey: &mut PeerSurvey, log_once: &LogOnce) -> Option<String> {
+        let mut contradicting = BTreeSet::new();
+        for reply in &survey.replies {
+            let Some(history) = &reply.history else { continue };
+            let mut groups = contradicted_groups(&self.context, history).await;
+            groups.extend(reply.contradicted_groups.iter().copied().map(GroupId));
+            let Some(first) = groups.first() else { continue };
+            let node = self.context.replica.node_name(reply.node());
+            let mut with_quorum = reply.log_positions.iter().filter(|position| position.has_quorum);
+            if let Some(led) = with_quorum.find(|position| groups.contains(&position.group())) {
+                let group = group_name(led.group());
+                return Some(format!(
+                    "it has committed entries of {group} that the leader {node} lacks. The other disks were probably \
+                     rolled back, and the cluster has lost what only this node has"
+                ));
+            }
+            if log_once.is_new(&node, "contradiction") {
+                let group = group_name(*first);
+                tracing::error!(
+                    node,
+                    group,
+                    "another node has committed other entries; the one without a majority gives way"
+                );
+            }
+            contradicting.insert(reply.node());
+        }
+        survey.replies.retain(|reply| !contradicting.contains(&reply.node()));
+        self.context.groups.vote_guard().set_contradictions(contradicting);
+        None
     }
 
     /// Starts a repair if this node lacks an entry that it has acknowledged. Returns the most up-to-date log that other
@@ -167,6 +229,10 @@ impl SurveyTask {
     }
 }
 
+fn roster_members(context: &NodeContext) -> BTreeSet<NodeId> {
+    context.groups.get(GroupId::ROSTER).map(|roster| roster.members().into_keys().collect()).unwrap_or_default()
+}
+
 /// Returns the addresses in `cluster.peers`, and those of all known members.
 fn known_addresses(context: &NodeContext) -> BTreeSet<String> {
     let members = context.groups.get(GroupId::ROSTER).into_iter().flat_map(|roster| {
@@ -192,6 +258,15 @@ pub(crate) async fn handle_survey(context: &NodeContext, request: SurveyRequest)
         }
         groups.addresses().announce(caller, request.rpc_address);
     }
+    let members = roster_members(context);
+    reply.is_caller_member = (!members.is_empty()).then(|| members.contains(&caller));
+    if let Some(history) = request.history.filter(|_| members.contains(&caller)) {
+        reply.contradicted_groups = contradicted_groups(context, &history).await.iter().map(|group| group.0).collect();
+        if !reply.contradicted_groups.is_empty() {
+            groups.vote_guard().record_contradiction(caller);
+        }
+        reply.history = Some(history_digest(context).await);
+    }
     reply.is_intact = leases.has_recent_quorum_contact() && !groups.vote_guard().is_repairing();
     reply.addresses = known_addresses(context).into_iter().collect();
     reply.shared_groups = shared_groups(context, caller);
@@ -204,6 +279,7 @@ pub(crate) async fn handle_survey(context: &NodeContext, request: SurveyRequest)
             last_log_id: last_log_id(context, number).await.as_ref().map(encode_log_id),
             acknowledged: acknowledged.as_ref().map(encode_log_id),
             is_leader: replication.is_some(),
+            has_quorum: replication.is_some() && groups.get(number).is_some_and(|group| group.has_live_leader()),
         });
     }
     reply

@@ -324,6 +324,18 @@ impl EventFeed {
         Ok(())
     }
 
+    /// Removes the events after `seq`, which is where the replay of the Raft log has ended at startup.
+    ///
+    /// They come from entries that are no longer known to be committed. If those are committed again, so are the events.
+    /// If the cluster was rolled back and commits others, the stored events would hide theirs.
+    pub(crate) fn truncate_after(&self, seq: Seq) -> io::Result<()> {
+        if self.last() > seq {
+            self.log.set_last_seq(seq.0)?;
+            self.last.send_replace(seq);
+        }
+        Ok(())
+    }
+
     /// Makes all events durable. It must be called before the Raft log that they came from is purged.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.write_backlog()?;

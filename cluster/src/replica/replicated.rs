@@ -52,4 +52,7 @@ pub(crate) trait FrozenState: Send + Sync {
     /// Serializes the state. It is called where blocking is allowed, and first syncs whatever must be durable before
     /// the log is purged.
     fn write_to(&self, out: &mut dyn Write) -> io::Result<()>;
+
+    /// Writes bytes that are equal on all replicas with the same state. It leaves out message bodies, and uses no disk.
+    fn write_fingerprint(&self, out: &mut dyn Write) -> io::Result<()>;
 }

@@ -134,14 +134,6 @@ impl ShardReplica {
         self.shard.read()
     }
 
-    /// Returns a copy of the state with the index that it reflects exactly, or `None` while an entry is being applied.
-    /// The copy shares its pages with the original, so it is cheap.
-    pub(crate) fn consistent_copy(&self) -> Option<(LogIndex, Shard)> {
-        let applied = *self.applied.borrow();
-        let shard = self.shard.read();
-        (self.last_batch_index.load(Ordering::Acquire) <= applied.0).then(|| (applied, shard.clone()))
-    }
-
     /// Watches the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<LogIndex> {
         self.applied.subscribe()
@@ -393,6 +385,10 @@ impl FrozenState for FrozenShard {
 
     fn write_to(&self, mut out: &mut dyn Write) -> io::Result<()> {
         self.shard.write_to(&mut out, &|id| self.spill.get(self.namespace, id))
+    }
+
+    fn write_fingerprint(&self, mut out: &mut dyn Write) -> io::Result<()> {
+        self.shard.write_without_bodies_to(&mut out)
     }
 }
 

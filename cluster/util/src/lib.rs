@@ -5,6 +5,7 @@ pub mod blocking;
 pub mod cache;
 pub mod clock;
 pub mod net;
+pub mod open_files;
 pub mod pem;
 pub mod percent;
 pub mod rate;

@@ -23,6 +23,9 @@ pub enum NodeFailure {
          or stop the other process"
     )]
     Duplicate(String),
+    /// The node's data differs from the cluster's in the described way. Its next start replaces the data.
+    #[error("the data of this node differs from the cluster's: {0}")]
+    Diverged(String),
 }
 
 /// Spawns a node's long-lived tasks and holds its first fatal failure. Clones share their state.

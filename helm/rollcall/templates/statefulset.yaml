@@ -1,9 +1,13 @@
 {{- include "rollcall.check" . }}
 {{- $name := include "rollcall.name" . }}
-{{- $listeners := include "rollcall.listeners" . | fromJson }}
+{{- $podTemplate := include "rollcall.podTemplate" . }}
+{{- /* Parsed first, so that comments and formatting do not change the checksum. */}}
+{{- $checksum := $podTemplate | fromYaml | toJson | sha256sum }}
+{{- include "rollcall.checkUpgrade" (dict "root" . "checksum" $checksum) }}
+{{- $annotations := dict "rollcall/pod-template" $checksum }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {{- include "rollcall.metadata" (dict "root" . "name" $name) | nindent 2 }}
+metadata: {{- include "rollcall.metadata" (dict "root" . "name" $name "annotations" $annotations) | nindent 2 }}
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ $name }}-nodes
@@ -12,7 +16,30 @@ spec:
   minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
     matchLabels: {{- include "rollcall.podSelector" . | nindent 6 }}
-  template:
+  template: {{- $podTemplate }}
+  {{- if .Values.persistence.enabled }}
+  # Kept when pods go: it is the nodes' memory.
+  persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+        {{- with .Values.persistence.annotations }}
+        annotations: {{- toYaml . | nindent 10 }}
+        {{- end }}
+      spec:
+        accessModes: {{- toYaml .Values.persistence.accessModes | nindent 10 }}
+        {{- with include "rollcall.storageClass" .Values.persistence.storageClass }}
+        {{- . | nindent 8 }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.persistence.size }}
+  {{- end }}
+
+{{- /* The StatefulSet's `spec.template`, indented for its place there. Any change to it restarts the pods. */}}
+{{- define "rollcall.podTemplate" }}
+{{- $name := include "rollcall.name" . }}
+{{- $listeners := include "rollcall.listeners" . | fromJson }}
     metadata:
       # Without versions: another chart alone is no reason to restart.
       labels: {{- merge (include "rollcall.podSelector" . | fromYaml) .Values.podLabels .Values.commonLabels | toYaml | nindent 8 }}
@@ -181,21 +208,4 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  {{- if .Values.persistence.enabled }}
-  # Kept when pods go: it is the nodes' memory.
-  persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
-  volumeClaimTemplates:
-    - metadata:
-        name: data
-        {{- with .Values.persistence.annotations }}
-        annotations: {{- toYaml . | nindent 10 }}
-        {{- end }}
-      spec:
-        accessModes: {{- toYaml .Values.persistence.accessModes | nindent 10 }}
-        {{- with include "rollcall.storageClass" .Values.persistence.storageClass }}
-        {{- . | nindent 8 }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.persistence.size }}
-  {{- end }}
+{{- end }}

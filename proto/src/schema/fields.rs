@@ -20,6 +20,8 @@ fields! {
     node::HelloReply { node: NodeId }
     node::SurveyRequest { node: NodeId }
     node::SurveyReply { node: NodeId }
+    node::CommittedEntry { group: GroupId }
+    node::HashStateRequest { to: NodeId, group: GroupId }
     node::LogPosition { group: GroupId }
     node::PingRequest { to: NodeId }
     node::TakeOverRequest { node: NodeId }

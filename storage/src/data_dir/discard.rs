@@ -1,4 +1,4 @@
-//! Wipes the data directory of a removed node that is started in a new location, so that it can join as a new node.
+//! Empties the data directory of a removed node that is started in a new location, so that it can join as a new node.
 //!
 //! The location is the opaque `node.host_id` setting. In the location where it was a member, a removed node stays
 //! removed.
@@ -8,6 +8,7 @@ use std::path::Path;
 
 use super::{LOCK_FILE, META_FILE};
 use crate::disk::{DiskFile, remove_file, sync_dir};
+use crate::set_aside::{SET_ASIDE_DIR, SetAsideDir};
 
 /// The name of the marker file that makes the next open empty the directory.
 pub(super) const DISCARD_MARKER_FILE: &str = "discarded";
@@ -53,27 +54,22 @@ fn is_recorded_location(dir: &Path, location: &str) -> io::Result<bool> {
     }
 }
 
-/// Empties `dir` if it is marked as discarded. The meta file and then the marker are removed last, so the next open
+/// Sets the contents of `dir` aside if it is marked as discarded. The meta file and then the marker are removed last, so the next open
 /// finishes the job after a crash.
 pub(super) fn empty_if_discarded(dir: &Path) -> io::Result<()> {
     if !dir.join(DISCARD_MARKER_FILE).try_exists()? {
         return Ok(());
     }
+    let mut paths = Vec::new();
     for item in std::fs::read_dir(dir)? {
         let item = item?;
-        if [LOCK_FILE, META_FILE, DISCARD_MARKER_FILE, LOST_AND_FOUND].iter().any(|kept| item.file_name() == *kept) {
-            continue;
-        }
-        if item.file_type()?.is_dir() {
-            std::fs::remove_dir_all(item.path())?;
-        } else {
-            std::fs::remove_file(item.path())?;
+        let staying = [LOCK_FILE, META_FILE, DISCARD_MARKER_FILE, SET_ASIDE_DIR, LOST_AND_FOUND];
+        if !staying.iter().any(|name| item.file_name() == *name) {
+            paths.push(item.path());
         }
     }
-    sync_dir(dir)?;
-    if dir.join(META_FILE).try_exists()? {
-        remove_file(&dir.join(META_FILE))?;
-    }
+    paths.push(dir.join(META_FILE));
+    SetAsideDir::in_data_dir(dir).move_in(&paths)?;
     remove_file(&dir.join(DISCARD_MARKER_FILE))
 }
 
@@ -87,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn relocated_data_is_deleted_on_next_open_only() {
+    fn relocated_data_is_set_aside_on_next_open_only() {
         let tmp = tempfile::tempdir().unwrap();
         let held = open(tmp.path(), 7);
         std::fs::create_dir(held.raft_log_dir()).unwrap();
@@ -100,6 +96,8 @@ mod tests {
         let reopened = open(tmp.path(), 8);
         assert_eq!((reopened.node_id(), reopened.was_created()), (8, true));
         assert!(!reopened.raft_log_dir().exists());
+        let folder = std::fs::read_dir(tmp.path().join(SET_ASIDE_DIR)).unwrap().next().unwrap().unwrap().path();
+        assert!(folder.join("raft-log/1.log").exists() && folder.join(META_FILE).exists());
         drop(reopened);
         assert_eq!(open(tmp.path(), 9).node_id(), 8, "the directory is emptied only once");
     }

@@ -9,7 +9,8 @@
 //! crc32 89abcdef
 //! ```
 //!
-//! The checksum covers all lines before it. Future formats must keep the form of the first line.
+//! The checksum covers all lines before it. Future formats must keep the form of the first line, and raise its number
+//! whenever the format of any file changes. A higher number in another file is therefore damage.
 
 use std::path::Path;
 
@@ -17,6 +18,8 @@ use super::error::{DataDirError, DataDirIdentity};
 
 const FORMAT_VERSION: u32 = 1;
 const FORMAT_LINE_PREFIX: &str = "rollcall data format ";
+/// More than the size of the file with the longest names.
+const MAX_META_BYTES: usize = 1024;
 
 /// The contents of the meta file.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,8 +41,19 @@ impl DataDirMeta {
         text
     }
 
-    /// Parses and verifies the file. `path` is only used in errors.
-    pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<DataDirMeta, DataDirError> {
+    /// Parses and verifies the file, and corrects a single flipped bit. No other node has this file, but its checksum is
+    /// strong enough to locate one bit. `path` is only used in errors.
+    pub(super) fn parse_correcting_one_bit(path: &Path, bytes: &[u8]) -> Result<DataDirMeta, DataDirError> {
+        let with_bit_flipped = |bit: usize| {
+            let mut flipped = bytes.to_vec();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            DataDirMeta::parse(path, &flipped).ok()
+        };
+        let bits = if bytes.len() <= MAX_META_BYTES { bytes.len() * 8 } else { 0 };
+        DataDirMeta::parse(path, bytes).or_else(|error| (0..bits).find_map(with_bit_flipped).ok_or(error))
+    }
+
+    fn parse(path: &Path, bytes: &[u8]) -> Result<DataDirMeta, DataDirError> {
         let damaged = || DataDirError::Damaged { path: path.to_path_buf() };
         let text = std::str::from_utf8(bytes).map_err(|_| damaged())?;
         let found: u32 = text

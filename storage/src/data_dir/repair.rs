@@ -1,29 +1,33 @@
-//! A marker file for a node that has lost data which it had acknowledged. It survives restarts until the node has
-//! copied that data from its peers.
+//! The marker files of a node whose data is lost or wrong. They survive restarts until the node has copied the data of
+//! its peers.
 
 use std::io;
 use std::path::PathBuf;
 
 use super::DataDir;
 use crate::disk::{DiskFile, remove_file, sync_dir};
+use crate::set_aside::SetAsideDir;
 
 /// The name of the marker file that exists while the node is being repaired.
 const REPAIRING_FILE: &str = "repairing";
-/// The name of the marker file that exists while the damaged files are being removed, so that the removal is finished
+/// The name of the marker file that exists while the damaged files are being set aside, so that this is finished
 /// after a crash.
 const DISCARDING_FILE: &str = "discarding";
+/// The name of the marker file that says how the node's data differs from the cluster's.
+const DIVERGED_FILE: &str = "diverged";
 
-/// A handle to the marker file that says that this node is being repaired from its peers.
+/// A handle to the marker files that say how far this node's repair from its peers has come.
 #[derive(Clone, Debug)]
 pub struct RepairMarker {
     dir: PathBuf,
-    /// The directories whose contents other nodes also have.
-    replicated_dirs: [PathBuf; 3],
+    /// The directories whose contents other nodes also have, starting with the Raft log.
+    replicated_dirs: [PathBuf; 4],
 }
 
 impl RepairMarker {
     pub(super) fn new(data_dir: &DataDir) -> Self {
-        let replicated_dirs = [data_dir.raft_log_dir(), data_dir.snapshots_dir(), data_dir.events_dir()];
+        let replicated_dirs =
+            [data_dir.raft_log_dir(), data_dir.snapshots_dir(), data_dir.events_dir(), data_dir.presence_dir()];
         RepairMarker { dir: data_dir.path().to_owned(), replicated_dirs }
     }
 
@@ -37,7 +41,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn set(&self) -> io::Result<()> {
-        self.create_empty_file(REPAIRING_FILE)
+        self.create_file(REPAIRING_FILE, "")
     }
 
     /// Durably removes the marker, if it is set.
@@ -45,16 +49,49 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn clear(&self) -> io::Result<()> {
-        if self.is_set() { remove_file(&self.dir.join(REPAIRING_FILE)) } else { Ok(()) }
+        self.remove_if_present(REPAIRING_FILE)
     }
 
-    /// Removes the Raft log, the snapshots and the event log, and sets the marker. The node keeps its identity and its
-    /// other files.
+    /// Returns whether the node's data has been set aside, and nothing has been stored since.
+    pub fn has_just_discarded(&self) -> bool {
+        self.is_set() && self.replicated_dirs[1..].iter().all(|dir| !dir.exists())
+    }
+
+    /// Durably records that the node's data differs from the cluster's, so that the node never serves it again.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn mark_diverged(&self, difference: &str) -> io::Result<()> {
+        self.create_file(DIVERGED_FILE, difference)
+    }
+
+    /// Returns the difference that [`Self::mark_diverged`] has recorded, if any.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn divergence(&self) -> io::Result<Option<String>> {
+        match std::fs::read(self.dir.join(DIVERGED_FILE)) {
+            Ok(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Durably undoes [`Self::mark_diverged`].
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn clear_divergence(&self) -> io::Result<()> {
+        self.remove_if_present(DIVERGED_FILE)
+    }
+
+    /// Sets the Raft log, the snapshots, the event log and the presence history aside, and marks the node as being
+    /// repaired. It keeps its identity and its other files.
     ///
     /// # Errors
     /// If the disk fails.
     pub fn discard_replicated_data(&self) -> io::Result<()> {
-        self.create_empty_file(DISCARDING_FILE)?;
+        self.create_file(DISCARDING_FILE, "")?;
         self.finish_discarding()
     }
 
@@ -66,13 +103,21 @@ impl RepairMarker {
         if !self.dir.join(DISCARDING_FILE).try_exists()? {
             return Ok(());
         }
-        self.replicated_dirs.iter().filter(|dir| dir.exists()).try_for_each(std::fs::remove_dir_all)?;
+        SetAsideDir::in_data_dir(&self.dir).move_in(&self.replicated_dirs)?;
         self.set()?;
+        self.clear_divergence()?;
         remove_file(&self.dir.join(DISCARDING_FILE))
     }
 
-    fn create_empty_file(&self, name: &str) -> io::Result<()> {
-        DiskFile::create(&self.dir.join(name))?.sync_all()?;
+    fn create_file(&self, name: &str, text: &str) -> io::Result<()> {
+        let file = DiskFile::create(&self.dir.join(name))?;
+        file.write_all_at(text.as_bytes(), 0)?;
+        file.sync_all()?;
         sync_dir(&self.dir)
+    }
+
+    fn remove_if_present(&self, name: &str) -> io::Result<()> {
+        let path = self.dir.join(name);
+        if path.try_exists()? { remove_file(&path) } else { Ok(()) }
     }
 }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use super::segment::{EventSegmentFile, SegmentView};
 use super::{EventLog, EventLogError};
-use crate::disk::remove_file;
 use crate::failure::invalid_input;
 
 /// Identifies one segment file of an [`EventLog`].
@@ -51,7 +50,7 @@ impl EventLog {
 
     /// Replaces a sealed segment with one that contains `events`, which must be a suffix of its events.
     ///
-    /// If they are not all of its events, all older events are deleted, so that the log has no gap.
+    /// If they are not all of its events, all older events are set aside, so that the log has no gap.
     ///
     /// # Errors
     /// `InvalidInput` if `events` is not such a suffix. Any other error is a disk failure.
@@ -63,13 +62,19 @@ impl EventLog {
             return Err(invalid_input(format!("these are not the last of the events {seqs:?}")));
         }
         let drops_older = first > seqs.start;
+        if drops_older {
+            let segments = self.segments.read();
+            let replaced = segments.iter().take_while(|other| other.ordinal() <= segment.0);
+            let paths: Vec<_> = replaced.map(|other| other.path().to_owned()).collect();
+            drop(segments);
+            self.options.set_aside(&paths)?;
+        }
         let rewritten = EventSegmentFile::create_with(&self.dir, segment.0, first, drops_older, events, &self.options)?;
         let mut segments = self.segments.write();
         let Some(index) = segments.iter().position(|other| other.ordinal() == segment.0) else { return Ok(()) };
         segments[index] = rewritten;
-        let older: Vec<EventSegmentFile> = segments.drain(..if drops_older { index } else { 0 }).collect();
-        drop(segments);
-        older.iter().try_for_each(|segment| remove_file(segment.path()))
+        segments.drain(..if drops_older { index } else { 0 });
+        Ok(())
     }
 
     /// Returns a view of a segment, and the sequence numbers of its events.

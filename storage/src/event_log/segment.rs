@@ -8,6 +8,7 @@
 //! segment with `starts log` set invalidates all earlier ones, which makes a reset atomic.
 
 use std::io::Read;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -44,7 +45,10 @@ struct SegmentHeader {
 pub(super) struct EventSegmentFile {
     file: Arc<DiskFile>,
     header: SegmentHeader,
+    /// The sequence number after the last readable event.
     next_seq: u64,
+    /// How many more events belong here, because the next segment begins later.
+    missing_count: u64,
     /// The offset after the last event.
     end: u64,
     /// The offsets of the first event and of every [`INDEX_STRIDE`]th after it.
@@ -62,6 +66,8 @@ pub(super) struct SegmentView {
     pub(super) end: u64,
     /// The offset of an event at or before the requested one.
     offset: u64,
+    /// The events that belong to the segment, but were not readable when it was opened.
+    missing: Range<u64>,
 }
 
 impl EventSegmentFile {
@@ -107,13 +113,14 @@ impl EventSegmentFile {
             file: Arc::new(file),
             header,
             next_seq: header.first_seq,
+            missing_count: 0,
             end: SEGMENT_HEADER_BYTES as u64,
             sparse_offsets: Vec::new(),
         }
     }
 
-    /// Opens a segment and verifies all its events. In the last segment, a torn tail is truncated and the rest is
-    /// synced.
+    /// Opens a segment with its events up to the first unreadable one. The last segment is truncated there and synced,
+    /// and any other is left unchanged.
     pub(super) fn open(
         path: &Path,
         ordinal: u64,
@@ -137,11 +144,13 @@ impl EventSegmentFile {
             rest = &rest[found.size()..];
         }
         segment.index_appended(&sizes);
-        if !rest.is_empty() {
-            if !is_last || was_durable(rest, header.salt, next_seq) {
-                return Err(EventLogError::Corrupt { path: path.to_path_buf(), offset: segment.end });
+        if is_last && !rest.is_empty() {
+            if was_durable(rest, header.salt, next_seq) {
+                tracing::error!(path = %path.display(), offset = segment.end, "truncating damaged event log");
+                options.set_aside.iter().try_for_each(|aside| aside.copy_in(path)).map_err(io_error)?;
+            } else {
+                tracing::warn!(path = %path.display(), offset = segment.end, "truncating torn write in event log");
             }
-            tracing::warn!(path = %path.display(), offset = segment.end, "truncating torn write in event log");
             segment.file.set_len(segment.end).map_err(io_error)?;
         }
         if is_last {
@@ -154,13 +163,13 @@ impl EventSegmentFile {
         self.header.ordinal
     }
 
-    /// Reads the header of a segment file, and returns whether it invalidates all earlier segments.
+    /// Reads the header of a segment file, and returns whether it is intact and invalidates all earlier segments.
     pub(super) fn starts_log(path: &Path, ordinal: u64) -> Result<bool, EventLogError> {
         let io_error = |source| EventLogError::Io { path: path.to_path_buf(), source };
         let mut bytes = Vec::new();
         let file = std::fs::File::open(path).map_err(io_error)?;
         file.take(SEGMENT_HEADER_BYTES as u64).read_to_end(&mut bytes).map_err(io_error)?;
-        Ok(SegmentHeader::parse(path, &bytes, ordinal)?.starts_log)
+        Ok(SegmentHeader::parse(path, &bytes, ordinal).is_ok_and(|header| header.starts_log))
     }
 
     /// Returns the sequence number of the first event.
@@ -168,9 +177,33 @@ impl EventSegmentFile {
         self.header.first_seq
     }
 
-    /// Returns the sequence number after the last event.
+    /// Returns the sequence number after the last event, including the missing ones.
     pub(super) fn next_seq(&self) -> u64 {
-        self.next_seq
+        self.next_seq + self.missing_count
+    }
+
+    /// Returns the events that belong to the segment, but cannot be read.
+    pub(super) fn missing(&self) -> Range<u64> {
+        self.next_seq..self.next_seq()
+    }
+
+    /// Records where the next segment begins. The events up to there are missing.
+    pub(super) fn set_successor_seq(&mut self, first_seq: u64) {
+        self.missing_count = first_seq - self.next_seq;
+    }
+
+    /// Durably removes the events after `seq` from the file. The segment must be opened again afterwards.
+    pub(super) fn truncate_file_after(&self, seq: u64) -> std::io::Result<()> {
+        if seq + 1 >= self.next_seq {
+            return Ok(());
+        }
+        let view = self.view(seq + 1);
+        let kept_count = (seq + 1 - self.header.first_seq) % INDEX_STRIDE;
+        let mut kept = Vec::new();
+        view.read(seq + 1 - kept_count, kept_count as usize, usize::MAX, &mut kept)?;
+        let kept_bytes: usize = kept.iter().map(|(_, payload)| RECORD_HEADER_BYTES + payload.len()).sum();
+        self.file.set_len(view.offset + kept_bytes as u64)?;
+        self.file.sync_all()
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -198,6 +231,7 @@ impl EventSegmentFile {
             first_seq: self.header.first_seq,
             end: self.end,
             offset: self.sparse_offsets.get(index).copied().unwrap_or(self.end),
+            missing: self.missing(),
         }
     }
 }
@@ -211,6 +245,9 @@ impl SegmentView {
         max_bytes: usize,
         events: &mut Vec<(u64, Bytes)>,
     ) -> std::io::Result<()> {
+        if self.missing.contains(&seq) {
+            return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, self.incomplete_error()));
+        }
         let mut offset = self.offset;
         let mut events_left = limit;
         let mut bytes_left = max_bytes;
@@ -237,6 +274,9 @@ impl SegmentView {
 
     /// Reads the file from disk, bypassing the page cache, and verifies its header and all events.
     pub(super) fn verify(&self) -> Result<(), EventLogError> {
+        if !self.missing.is_empty() {
+            return Err(self.incomplete_error());
+        }
         let path = self.file.path();
         let io_error = |source| EventLogError::Io { path: path.to_path_buf(), source };
         let mut bytes = Vec::new();
@@ -251,6 +291,10 @@ impl SegmentView {
         } else {
             Err(EventLogError::Corrupt { path: path.to_path_buf(), offset: offset as u64 })
         }
+    }
+
+    fn incomplete_error(&self) -> EventLogError {
+        EventLogError::Incomplete { path: self.file.path().to_path_buf(), seqs: self.missing.clone() }
     }
 
     /// Reads from `offset` enough bytes to contain at least one whole record.

@@ -2,11 +2,14 @@
 
 use std::fs;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use proptest::prelude::*;
 
+use super::segment::SEGMENT_SUFFIX;
 use super::*;
+use crate::disk::numbered_files;
 
 /// Opens a log with the smallest segment size, so that a few events fill several segments.
 fn open(dir: &Path) -> Result<EventLog, EventLogError> {
@@ -168,7 +171,7 @@ fn torn_tail_is_truncated_at_every_offset() {
 }
 
 #[test]
-fn damage_is_rejected_if_synced_and_truncated_otherwise() {
+fn damaged_last_file_is_truncated_and_copy_is_kept_if_it_was_synced() {
     let tmp = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
     log.append(&events(1..5, 60)).unwrap();
@@ -184,50 +187,66 @@ fn damage_is_rejected_if_synced_and_truncated_otherwise() {
         bad[byte] ^= 0x10;
         fs::write(&path, &bad).unwrap();
         let at = (byte - first) / record;
-        match open(tmp.path()) {
-            Err(EventLogError::Corrupt { path: named, offset }) => {
-                assert!(at < 4, "byte {byte}");
-                assert_eq!((&named, offset), (&path, (first + at * record) as u64));
-                assert_eq!(fs::read(&path).unwrap(), bad, "a rejected file was modified");
-            }
-            Ok(log) => {
-                assert!(at >= 4, "byte {byte}");
-                assert_eq!(read_all(&log), events(1..at as u64 + 1, 60));
-            }
-            Err(other) => panic!("{other}"),
+        let aside = tempfile::tempdir().unwrap();
+        let set_aside = SetAsideDir::in_data_dir(aside.path());
+        let options = EventLogOptions { set_aside: Some(set_aside.clone()), ..small_options() };
+        assert_eq!(read_all(&EventLog::open(tmp.path(), options).unwrap()), events(1..at as u64 + 1, 60));
+        assert_eq!(set_aside.delete_oldest().unwrap().is_some(), at < 4, "byte {byte}");
+    }
+}
+
+#[test]
+fn damage_in_older_file_affects_only_its_events_until_it_is_rewritten() {
+    let flip = |path: &Path, byte: usize| {
+        let mut bytes = fs::read(path).unwrap();
+        bytes[byte] ^= 2;
+        fs::write(path, bytes).unwrap();
+    };
+    let damages: [&dyn Fn(&Path); 5] = [
+        &|path| flip(path, 2_000),
+        // The format number, and the salt.
+        &|path| flip(path, 8),
+        &|path| flip(path, 24),
+        &|path| fs::write(path, &fs::read(path).unwrap()[..1_000]).unwrap(),
+        &|path| fs::remove_file(path).unwrap(),
+    ];
+    for damage in damages {
+        let tmp = tempfile::tempdir().unwrap();
+        let all = events(1..101, 100);
+        open(tmp.path()).unwrap().append(&all).unwrap();
+        damage(&segment_files(tmp.path())[1]);
+        let log = open(tmp.path()).unwrap();
+        let segment = log.segments()[1];
+        let seqs = log.seal_segment(segment).unwrap().unwrap();
+        assert_eq!(log.last_missing_seq(), Some(seqs.end - 1));
+        assert!(log.verify_segment(segment).unwrap_err().is_damage());
+        let before = log.read(0, 100).unwrap();
+        assert!(all.starts_with(&before) && before.len() as u64 >= seqs.start - 1);
+        assert_eq!(log.read(before.len() as u64, 1).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(log.read(seqs.end - 1, 100).unwrap(), events(seqs.end..101, 100));
+
+        log.rewrite_segment(segment, &events(seqs, 100)).unwrap();
+        assert_eq!((log.last_missing_seq(), read_all(&log)), (None, all.clone()));
+        assert_eq!(read_all(&open(tmp.path()).unwrap()), all);
+    }
+}
+
+#[test]
+fn log_can_be_made_to_end_at_any_event() {
+    // A segment holds 163 of these events, so its sparse index has several offsets.
+    for last in [0, 1, 63, 64, 65, 162, 163, 164, 300, 399, 400, 450] {
+        let tmp = tempfile::tempdir().unwrap();
+        let log = open(tmp.path()).unwrap();
+        log.append(&events(1..401, 1)).unwrap();
+        log.set_last_seq(last).unwrap();
+        log.append(&events(last + 1..last + 4, 9)).unwrap();
+        for log in [log, open(tmp.path()).unwrap()] {
+            assert_eq!(log.last_missing_seq(), (last > 400).then_some(last));
+            let kept = last.min(400);
+            assert_eq!(log.read(0, kept as usize).unwrap(), events(1..kept + 1, 1));
+            assert_eq!(log.read(last, 9).unwrap(), events(last + 1..last + 4, 9));
         }
     }
-}
-
-#[test]
-fn damage_in_any_but_the_last_file_is_refused() {
-    let tmp = tempfile::tempdir().unwrap();
-    open(tmp.path()).unwrap().append(&events(1..101, 100)).unwrap();
-    let path = segment_files(tmp.path()).remove(0);
-    let good = fs::read(&path).unwrap();
-    fs::write(&path, &good[..good.len() - 1]).unwrap();
-    assert!(matches!(open(tmp.path()), Err(EventLogError::Corrupt { .. })));
-    fs::write(&path, &good).unwrap();
-    fs::remove_file(segment_files(tmp.path()).remove(1)).unwrap();
-    assert!(matches!(open(tmp.path()), Err(EventLogError::Gap { .. })));
-}
-
-#[test]
-fn damaged_header_and_a_newer_format_are_refused() {
-    let tmp = tempfile::tempdir().unwrap();
-    open(tmp.path()).unwrap().append(&events(1..4, 60)).unwrap();
-    let path = segment_files(tmp.path()).remove(0);
-    let good = fs::read(&path).unwrap();
-    for byte in 0..48 {
-        let mut bad = good.clone();
-        bad[byte] ^= 0x10;
-        fs::write(&path, &bad).unwrap();
-        assert!(open(tmp.path()).is_err(), "byte {byte}");
-    }
-    let mut newer = good.clone();
-    newer[8] = 2;
-    fs::write(&path, &newer).unwrap();
-    assert!(matches!(open(tmp.path()), Err(EventLogError::NewerFormat { found: 2, known: 1, .. })));
 }
 
 /// Asserts that every write fails with the original error, and that the stored events can still be read.

@@ -42,7 +42,10 @@ pub enum RaftLogError {
         path = .path.display()
     )]
     Shortened { path: PathBuf },
-    #[error("{path} has format {found}, this program knows formats up to {known}; start the newer program", path = .path.display())]
+    #[error(
+        "{path} is damaged, or was written by a newer program: it has format {found}, and this one knows formats up to {known}",
+        path = .path.display()
+    )]
     NewerFormat { path: PathBuf, found: u32, known: u32 },
     #[error("the segment size is {found} bytes; allowed are 4096 to 1073741824")]
     SegmentSize { found: u64 },
@@ -51,6 +54,6 @@ pub enum RaftLogError {
 impl RaftLogError {
     /// Returns whether the files were readable, but their contents are corrupt or incomplete.
     pub fn is_damage(&self) -> bool {
-        !matches!(self, Self::Io { .. } | Self::NewerFormat { .. } | Self::SegmentSize { .. })
+        !matches!(self, Self::Io { .. } | Self::SegmentSize { .. })
     }
 }

@@ -10,12 +10,14 @@ use std::sync::{Arc, Mutex};
 
 use reqwest::Method;
 use rollcall_proto::packet::{Connect, QoS};
+use rollcall_tests::access::put;
 use rollcall_tests::binary::rollcall_binary;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{assert_alternating, assert_gap_free};
 use rollcall_tests::external::command;
 use rollcall_tests::node::NodeSpec;
+use rollcall_tests::receiver::WebhookReceiver;
 use rollcall_tests::wait::until;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
@@ -102,7 +104,7 @@ impl PublishLoad {
 }
 
 /// Runs `rollcall` with these arguments, and with the settings of `node` if there is one.
-async fn run_rollcall(arguments: &[&str], node: Option<&NodeSpec>) -> Output {
+pub async fn run_rollcall(arguments: &[&str], node: Option<&NodeSpec>) -> Output {
     let mut command = command(&rollcall_binary().display().to_string(), arguments);
     for setting in node.into_iter().flat_map(|node| &node.settings) {
         command.args(["--set", setting]);
@@ -378,4 +380,42 @@ async fn restore_from_pipe(node: &NodeSpec, backup: &[u8]) -> Output {
     let mut command = command.spawn().expect("failed to run process");
     command.stdin.take().expect("stdin is piped").write_all(backup).await.expect("failed to write backup to stdin");
     command.wait_with_output().await.expect("failed to wait for exit")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_lists_sinks_and_can_pause_them() {
+    let mut cluster = PROFILE.start(1).await;
+    let webhook = WebhookReceiver::start().await;
+    assert!(put(&cluster, "sinks/pager", json!({"type": "webhook", "url": webhook.url})).await.is_success());
+    let _device = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("device")).await;
+    let file = cluster.scratch_path("backup");
+    assert!(back_up(&cluster, 0, &file).await.status.success());
+    let spec = cluster.nodes[0].spec.clone();
+
+    wipe_disks(&mut cluster);
+    let listed = combined_output(&restore(&spec, &file).await);
+    assert!(
+        listed.contains("These resume") && listed.contains("pager") && listed.contains("--pause-sinks"),
+        "{listed}"
+    );
+    std::fs::remove_dir_all(&spec.data_dir).unwrap();
+    let paused = run_rollcall(&["restore", "--pause-sinks", &file.display().to_string()], Some(&spec)).await;
+    assert!(combined_output(&paused).contains("These are paused"), "{}", combined_output(&paused));
+
+    cluster.nodes[0].spawn();
+    cluster.wait_until_all_ready().await;
+    let api = cluster.nodes[0].api();
+    let is_disconnect = |event: &Value| event["event"] == "client.disconnected";
+    until("the restored client is disconnected", HANG_TIMEOUT, || async {
+        api.events_after(0).await.into_iter().find(is_disconnect).ok_or("not yet".to_owned())
+    })
+    .await;
+    assert_eq!(api.get("/api/v1/sinks/pager").await.unwrap()["paused"], true);
+    let is_delivered = || webhook.accepted_events().iter().any(|event| event.to_string().contains("Disconnected"));
+    assert!(!is_delivered());
+    assert!(api.request(Method::POST, "/api/v1/sinks/pager/resume", None).await.unwrap().status().is_success());
+    until("the resumed sink delivers", HANG_TIMEOUT, || async {
+        is_delivered().then_some(()).ok_or("not yet".to_owned())
+    })
+    .await;
 }

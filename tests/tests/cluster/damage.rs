@@ -12,14 +12,14 @@ use rollcall_tests::wait::until;
 use crate::PROFILE;
 use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};
 
-async fn publish_numbers(cluster: &TestCluster, node: usize, numbers: Range<u32>) {
+pub async fn publish_numbers(cluster: &TestCluster, node: usize, numbers: Range<u32>) {
     let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5("publisher")).await;
     for number in numbers {
         publisher.publish(QUEUED_TOPIC, &number.to_be_bytes(), QoS::AtLeastOnce).await;
     }
 }
 
-async fn wait_for_repair(node: &TestNode) {
+pub async fn wait_for_repair(node: &TestNode) {
     until("the node has repaired itself", HANG_TIMEOUT, || async {
         let repairs = node.api().metric("rollcall_repairs_total").await;
         let damaged = node.api().metric("rollcall_damaged_parts").await;

@@ -93,3 +93,27 @@ async fn subscribe_does_not_wait_for_lease_of_stopped_node() {
         cluster.wait_until_all_ready().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_is_asked_to_stop_serves_on_until_majority_is_safe() {
+    let mut cluster = PROFILE.start_with(3, &["drain.timeout=10m"]).await;
+    cluster.nodes[0].kill();
+    RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("before")).await.disconnect().await;
+    cluster.wait_until_ready(1).await;
+    cluster.wait_until_ready(2).await;
+    cluster.nodes[2].terminate();
+    until("the node waits", HANG_TIMEOUT, || async {
+        cluster.nodes[2].log_lines("stopping now would end a majority").pop().ok_or("not yet".to_owned())
+    })
+    .await;
+    RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("meanwhile")).await.disconnect().await;
+    assert!(cluster.nodes[2].is_running());
+    cluster.nodes[0].spawn();
+    assert!(cluster.nodes[2].wait_for_exit(2 * HANG_TIMEOUT).await.success());
+
+    // Nobody waits if the whole cluster is stopped.
+    cluster.nodes[..2].iter().for_each(|node| node.terminate());
+    for node in &mut cluster.nodes[..2] {
+        assert!(node.wait_for_exit(2 * HANG_TIMEOUT).await.success());
+    }
+}

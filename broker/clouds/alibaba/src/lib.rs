@@ -76,7 +76,7 @@ impl AlibabaPlugin {
         self.platform.set(platform.clone());
         if let Some(server) = self.device_http {
             let api = DeviceApi::new(config, platform.clone(), devices.clone());
-            let serving = server.with_title_case().serve(api.routes());
+            let serving = server.for_devices().serve(api.routes());
             platform.cluster.supervisor().spawn("device HTTP", async move { match serving.await {} });
         }
         plugins.dialects.push((config::ListenerDialect::Alibaba, Arc::new(AlibabaDialect { platform, devices })));

@@ -82,7 +82,8 @@ config_section! {
         #[config(integer(0, 1_000_000), default = "1000", change = Reload)]
         pub rate: u32,
         /// Maximum duration of a drain. All clients are asked to leave within its first four fifths, and any that
-        /// remain at its end are disconnected.
+        /// remain at its end are disconnected. For up to half of it, the node first serves on while its stop would end a
+        /// majority.
         #[config(duration(SECOND, HOUR), default = "30s", change = Reload)]
         pub timeout: Duration,
     }

@@ -10,13 +10,16 @@ use arc_swap::ArcSwap;
 use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
 use rollcall_telemetry::table;
 use rollcall_util::net::{TcpListener, TcpStream};
+use rollcall_util::open_files::{self, SocketUser};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::connection::{Connection, ListenerContext, NewConnection, span};
 use crate::listener::handshake::{HandshakeError, HandshakeOutcome, ListenerHandshake};
 
 /// The delay after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+const OPEN_FILES_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The settings that apply to a listener's new connections. They are replaced as a whole on a configuration reload.
 pub struct ListenerSettings {
@@ -43,6 +46,7 @@ impl ListenerAcceptor {
         let accepted = table::ACCEPTED_SOCKETS.counter(&[&self.name]);
         let refused = table::REFUSED_SOCKETS.counter(&[&self.name]);
         let handshake_limiter = HandshakeLimiter::default();
+        let mut last_warned_at: Option<Instant> = None;
         loop {
             let (stream, peername) = tokio::select! {
                 accepted = self.listener.accept() => match accepted {
@@ -59,6 +63,14 @@ impl ListenerAcceptor {
             let settings = self.settings.load_full();
             if sockets.open.load(Ordering::Relaxed) >= settings.max_connections {
                 refused.increment(1);
+                continue;
+            }
+            if open_files::is_in_reserve(&stream, SocketUser::Device) {
+                refused.increment(1);
+                if last_warned_at.is_none_or(|at| at.elapsed() > OPEN_FILES_WARNING_INTERVAL) {
+                    tracing::warn!(listener = self.name, "refusing clients: the limit of open files is almost reached");
+                    last_warned_at = Some(Instant::now());
+                }
                 continue;
             }
             // One address may use at most half of the sockets for connections without a session, so that it cannot lock

@@ -86,10 +86,7 @@ impl InProcessCluster {
 
     /// Waits until all replicas of each shard have the same applied state.
     async fn wait_until_replicas_agree(&self) {
-        let hash = |node: &Cluster, shard: GroupId| {
-            let mut bytes = Vec::new();
-            node.write_state_fingerprint(shard, &mut bytes).map(|written| written.map(|_| bytes).unwrap())
-        };
+        let hash = |node: &Cluster, shard: GroupId| node.state_hash(shard).map(|hashed| hashed.unwrap().1);
         wait_for("all replicas agree", || {
             (1..=SHARD_COUNT).all(|shard| {
                 let mut states: Vec<_> = self.running.iter().filter_map(|node| hash(node, GroupId(shard))).collect();
@@ -270,8 +267,6 @@ async fn shard_state_survives_restart() {
     restarted.shutdown().await;
 }
 
-fn first_shard_fingerprint(cluster: &Cluster) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    cluster.write_state_fingerprint(GroupId(1), &mut bytes).unwrap().unwrap();
-    bytes
+fn first_shard_fingerprint(cluster: &Cluster) -> u64 {
+    cluster.state_hash(GroupId(1)).unwrap().unwrap().1
 }

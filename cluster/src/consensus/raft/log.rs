@@ -44,6 +44,19 @@ impl LogStore {
         decode_vote(Some(vote)).map(Some).map_err(invalid_data)
     }
 
+    /// Returns the last entry that is known to be committed.
+    pub(crate) fn committed(&self) -> io::Result<Option<LogId>> {
+        let state = self.log.group_state(self.group.0);
+        let committed = state.committed.map(Self::decode_stored_log_id).transpose()?;
+        let purged = state.purged.map(|(_, meta)| Self::decode_stored_log_id(meta)).transpose()?;
+        Ok(committed.max(purged))
+    }
+
+    /// Returns the entry at `index`, unless it has been purged or does not exist yet.
+    pub(crate) async fn entry(&self, index: u64) -> io::Result<Option<RaftLogEntry>> {
+        Ok(self.read(index..index.saturating_add(1), u64::MAX).await?.pop())
+    }
+
     /// Waits until the disk has completed a test write, and thereby all earlier writes.
     pub(crate) async fn probe_disk(&self) -> io::Result<()> {
         let (done, written) = oneshot::channel();
@@ -117,7 +130,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let state = self.log.group_state(self.group.0);
         let last_purged_log_id = state.purged.map(|(_, meta)| Self::decode_stored_log_id(meta)).transpose()?;
         let last = match state.last_index {
-            Some(index) => self.read(index..index + 1, u64::MAX).await?.pop(),
+            Some(index) => self.entry(index).await?,
             None => None,
         };
         let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);

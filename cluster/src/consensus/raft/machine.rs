@@ -12,7 +12,9 @@ use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex};
 use rollcall_proto::schema::node as wire;
 use rollcall_storage::{SnapshotStore, StoredSnapshot};
+use rollcall_util::open_files;
 
+use super::state_capture::StateCapture;
 use super::types::{LogId, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig};
 use super::wire::{decode_snapshot_meta, encode_snapshot_meta};
 use crate::consensus::groups::group_name;
@@ -60,6 +62,7 @@ impl SnapshotFile {
 pub(crate) struct GroupStateMachine {
     group: GroupId,
     state: Arc<dyn ReplicatedState>,
+    pub capture: Arc<StateCapture>,
     snapshots: SnapshotStore,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -78,8 +81,9 @@ impl GroupStateMachine {
     /// Restores the state from the latest snapshot, if any. Raft then replays the log after it. It does blocking I/O.
     pub(crate) fn open(group: GroupId, state: Arc<dyn ReplicatedState>, snapshots: SnapshotStore) -> io::Result<Self> {
         let membership = StoredMembership::default();
+        let capture = Arc::new(StateCapture::new(state.clone()));
         let mut machine =
-            GroupStateMachine { group, state, snapshots, applied: None, membership, batches_since_check: 0 };
+            GroupStateMachine { group, state, capture, snapshots, applied: None, membership, batches_since_check: 0 };
         if let Some(file) = machine.latest_snapshot() {
             let meta = file.meta()?;
             file.restore(&*machine.state, LogIndex(last_index_of(&meta)))?;
@@ -94,11 +98,13 @@ impl GroupStateMachine {
 
     fn adopt_snapshot_meta(&mut self, meta: &SnapshotMeta) {
         self.applied = meta.last_log_id;
+        self.capture.record_applied(LogIndex(last_index_of(meta)));
         self.membership = meta.last_membership.clone();
     }
 
     /// Applies one batch. A panic is converted to an error, which stops the group on this node.
     fn apply_batch(&mut self, index: LogIndex, stamped: &StampedBatch) -> io::Result<()> {
+        self.capture.before_batch(stamped.time);
         self.batches_since_check += 1;
         let is_checked = (cfg!(debug_assertions) || rollcall_platform::environment::simulator().is_some())
             && self.batches_since_check >= MIN_BATCHES_BETWEEN_CHECKS
@@ -149,6 +155,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
                 }
             }
             self.applied = Some(entry.log_id);
+            self.capture.record_applied(LogIndex(index));
             self.state.mark_applied(LogIndex(index));
             if let Some(responder) = responder {
                 responder.send(());
@@ -206,17 +213,19 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         };
         match run_blocking(write).await? {
             Ok(stored) => Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(stored) }),
-            // A full disk is not fatal here, because the log still has everything. Raft ignores a snapshot that covers
-            // no entry.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                tracing::warn!(
-                    group = group_name(self.group),
-                    "not enough disk space for a snapshot; will retry later"
-                );
+            // This is not fatal, because the log still has everything. Raft ignores a snapshot that covers no entry.
+            Err(error) if is_lack_of_resources(&error) => {
+                let group = group_name(self.group);
+                tracing::warn!(group, %error, "not enough disk space or open files for a snapshot; will retry later");
                 let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
                 Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(StoredSnapshot::default()) })
             }
             Err(error) => Err(error),
         }
     }
+}
+
+fn is_lack_of_resources(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        || open_files::are_exhausted(error)
 }

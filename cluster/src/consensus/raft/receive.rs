@@ -44,6 +44,8 @@ enum DispatchError {
     Malformed(#[from] WireError),
     #[error("group {0} does not run here")]
     UnknownGroup(GroupId),
+    #[error("the sender's log contradicts entries that this node has applied")]
+    Contradiction,
     #[error("too many concurrent requests")]
     TooManyRequests,
     #[error("the lane is closed, or the sender has exceeded its window")]
@@ -107,6 +109,10 @@ impl AppendReceiver {
         }
         let append = decode_append_request(request)?;
         let group = self.groups.get(group_id).ok_or(DispatchError::UnknownGroup(group_id))?;
+        let log_ids = append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
+        if !group.may_follow(&append.vote, log_ids) {
+            return Err(DispatchError::Contradiction);
+        }
         if last && !self.lanes.contains_key(&lane) {
             let permit = self.single_permits.clone().try_acquire_owned().map_err(|_| DispatchError::TooManyRequests)?;
             let responses = self.responses.clone();

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::*;
 
 fn open_feed(dir: &TempDir, memory: usize, retention: u64) -> EventFeed {
-    let log = EventLog::open(dir.path(), EventLogOptions { segment_size_bytes: 4 << 10 }).unwrap();
+    let log = EventLog::open(dir.path(), EventLogOptions { segment_size_bytes: 4 << 10, set_aside: None }).unwrap();
     EventFeed::new(log, memory, retention)
 }
 

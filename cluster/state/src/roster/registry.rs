@@ -99,7 +99,7 @@ impl Roster {
     }
 
     /// Returns this roster with an entry set or removed, bypassing the log. Use it only on a clone, to preview a
-    /// change.
+    /// change, or on a backup that is being restored.
     pub fn preview_registry_change(mut self, section: &str, name: &str, value: Option<Bytes>) -> Self {
         let key = registry_key(section, name);
         match value {

@@ -9,7 +9,7 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "helm",
-    about: "The rendered chart, an install and an upgrade, and a rolling update of real pods under load",
+    about: "The rendered chart, an install, an upgrade, one of a degraded cluster, and a rolling update of real pods under load",
     about_long: "all kinds of installs and upgrades, and scaling up and down",
     steps,
 };
@@ -35,6 +35,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         Step::new("pods", CpuLoad::Light, move |context| {
             run_script(context, RunAs::Root, "test_pods.py", form.pick(&["--short"], &[]))
         }),
+        Step::new("upgrade", CpuLoad::Light, |context| run_script(context, RunAs::Root, "test_upgrade.py", &[])),
         Step::new("releases", CpuLoad::Heavy, move |context| {
             run_script(context, RunAs::Current, "test_releases.py", form.pick(SHORT_RELEASE_TESTS, &[]))
         }),

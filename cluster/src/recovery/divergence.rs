@@ -1,0 +1,107 @@
+//! Finds out whether two nodes have committed different histories, and takes the odd node out of service.
+//!
+//! That happens when the disks of a majority are rolled back: they commit new entries at indexes that another node has
+//! applied already. Raft assumes that this is impossible, and even the terms can be equal. So each
+//! [survey](super::survey) compares contents: the last committed entry of each group, and the last event, which outlives
+//! the entry that it came from.
+
+use std::io;
+
+use openraft::EntryPayload;
+use rollcall_proto::ids::{GroupId, Seq};
+use rollcall_proto::schema::node::{CommittedEntry, HistoryDigest};
+use rollcall_util::supervisor::NodeFailure;
+
+use crate::consensus::context::NodeContext;
+use crate::consensus::raft::RaftLogEntry;
+use crate::consensus::raft::wire::{decode_log_id, decode_vote, encode_log_id, encode_vote};
+use crate::consensus::vote_guard::are_contradictory;
+use crate::node::blocking::run_blocking;
+use crate::node::fnv::FnvHasher;
+
+/// Stops the node, and makes its next start replace its data with the cluster's.
+pub(super) async fn take_out_of_service(context: &NodeContext, difference: String) {
+    context.leases.revoke_permanently();
+    let marker = context.repair_marker.clone();
+    let recorded = difference.clone();
+    let failure = match run_blocking(move || marker.mark_diverged(&recorded)).await.flatten() {
+        Ok(()) => NodeFailure::Diverged(difference),
+        Err(error) => NodeFailure::Disk(format!("{error}, while recording that {difference}")),
+    };
+    context.config.supervisor.fail(failure);
+}
+
+/// Describes the end of this node's committed history. What cannot be read is left out.
+pub(super) async fn history_digest(context: &NodeContext) -> HistoryDigest {
+    let mut entries = Vec::new();
+    for group in context.groups.log().groups() {
+        entries.extend(last_committed_entry(context, GroupId(group)).await.ok().flatten());
+    }
+    let last_seq = context.replica.feed().last();
+    let last_event_time_ms = event_time_ms(context, last_seq).await.unwrap_or(0);
+    HistoryDigest { entries, last_seq: last_seq.0, last_event_time_ms }
+}
+
+async fn last_committed_entry(context: &NodeContext, group: GroupId) -> io::Result<Option<CommittedEntry>> {
+    let store = context.groups.log_store(group);
+    let Some(committed) = store.committed()? else { return Ok(None) };
+    // The vote is read second, so that it is at least that of the leader which has announced the commit.
+    let vote = store.vote()?.as_ref().map(encode_vote);
+    let content_hash = store.entry(committed.index).await?.as_ref().map(hash_content);
+    Ok(Some(CommittedEntry { group: group.0, log_id: Some(encode_log_id(&committed)), content_hash, vote }))
+}
+
+/// Returns the groups in which this node's history contradicts another node's. Only the node that has come further can
+/// tell for sure, so both sides must check.
+pub(super) async fn contradicted_groups(context: &NodeContext, theirs: &HistoryDigest) -> Vec<GroupId> {
+    let mut groups = Vec::new();
+    for entry in &theirs.entries {
+        if contradicts_entry(context, entry).await.unwrap_or(false) {
+            groups.push(entry.group());
+        }
+    }
+    if theirs.last_event_time_ms != 0
+        && event_time_ms(context, Seq(theirs.last_seq)).await.is_some_and(|own| own != theirs.last_event_time_ms)
+    {
+        groups.push(GroupId::ROSTER);
+    }
+    groups
+}
+
+async fn contradicts_entry(context: &NodeContext, theirs: &CommittedEntry) -> io::Result<bool> {
+    let store = context.groups.log_store(theirs.group());
+    let Some(their_id) = theirs.log_id.as_ref().map(decode_log_id) else { return Ok(false) };
+    let Some(committed) = store.committed()? else { return Ok(false) };
+    if are_contradictory(committed, their_id) {
+        return Ok(true);
+    }
+    // A leader has every entry that was committed in its term or before.
+    let metrics = context.groups.get(theirs.group()).map(|group| group.metrics());
+    let their_vote = decode_vote(theirs.vote).ok();
+    let must_have_it = metrics.zip(their_vote).is_some_and(|(metrics, their_vote)| {
+        metrics.state.is_leader() && metrics.vote.leader_id >= their_vote.leader_id
+    });
+    if their_id.index > committed.index && !must_have_it {
+        return Ok(false);
+    }
+    Ok(match store.entry(their_id.index).await? {
+        Some(own) => own.log_id != their_id || theirs.content_hash.is_some_and(|hash| hash != hash_content(&own)),
+        // It has been purged, or the log is too short.
+        None => store.committed()?.is_some_and(|committed| their_id.index > committed.index),
+    })
+}
+
+fn hash_content(entry: &RaftLogEntry) -> u64 {
+    match &entry.payload {
+        EntryPayload::Normal(stamped) => FnvHasher(stamped.time.0).add(&stamped.batch),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
+}
+
+/// Returns the time of an event, if this node has it and can read it.
+async fn event_time_ms(context: &NodeContext, seq: Seq) -> Option<u64> {
+    let replica = context.replica.clone();
+    let before = Seq(seq.0.checked_sub(1)?);
+    let record = run_blocking(move || replica.feed().read(before, 1)).await.ok()?.ok()?.pop()?;
+    (record.event.seq == seq.0).then_some(record.event.time_ms)
+}

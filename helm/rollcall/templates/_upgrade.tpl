@@ -1,0 +1,38 @@
+{{/*
+Fails if the upgrade would restart the pods of a degraded cluster. `.checksum` is that of the new pod template.
+
+With `podManagementPolicy: Parallel`, the StatefulSet controller deletes the highest outdated pod even while a lower one is down, and
+it ignores disruption budgets. Without a StatefulSet (an install, an orphaned release, `helm template`) nothing is checked.
+*/}}
+{{- define "rollcall.checkUpgrade" -}}
+{{- $name := include "rollcall.name" .root }}
+{{- $release := .root.Release }}
+{{- $found := lookup "apps/v1" "StatefulSet" $release.Namespace $name | default dict }}
+{{- $replicas := dig "spec" "replicas" 0 $found | int }}
+{{- $restartsPods := ne .checksum (dig "metadata" "annotations" "rollcall/pod-template" "" $found) }}
+{{- /* The override can name one revision, because `--reset-then-reuse-values` would keep `true` for all later upgrades. */}}
+{{- $isAllowed := has (toString .root.Values.allowDegradedUpgrade) (list "true" (toString $release.Revision)) }}
+{{- /* Fewer than three nodes do not tolerate a restart in any case. */}}
+{{- if and $restartsPods (ge $replicas 3) (not $isAllowed) }}
+{{- $notReady := list }}
+{{- range $ordinal := until $replicas }}
+{{- $podName := printf "%s-%d" $name $ordinal }}
+{{- $pod := lookup "v1" "Pod" $release.Namespace $podName | default dict }}
+{{- if not (include "rollcall.isPodReady" $pod) }}{{ $notReady = append $notReady $podName }}{{ end }}
+{{- end }}
+{{- /* If no pod is ready, there is no majority to lose. */}}
+{{- if and $notReady (lt (len $notReady) $replicas) }}
+{{- $reason := printf "the cluster is degraded (not ready: %s), and this upgrade restarts pods, which can end its majority" (join ", " $notReady) }}
+{{- fail (printf "%s. Wait until all pods are ready, or upgrade anyway with --set allowDegradedUpgrade=%d" $reason $release.Revision) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if the pod exists, is ready and is not terminating. */}}
+{{- define "rollcall.isPodReady" -}}
+{{- if not (dig "metadata" "deletionTimestamp" "" .) }}
+{{- range dig "status" "conditions" list . }}
+{{- if and (eq .type "Ready") (eq .status "True") }}yes{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
