@@ -4,7 +4,6 @@ pub(crate) mod blocking;
 pub(crate) mod clock;
 pub(crate) mod config;
 pub(crate) mod damage;
-pub(crate) mod disk;
 pub(crate) mod disk_health;
 pub(crate) mod disk_space;
 pub(crate) mod downtime;

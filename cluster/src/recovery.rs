@@ -9,4 +9,5 @@ pub(crate) mod repair;
 pub mod restore;
 pub(crate) mod scrub;
 pub(crate) mod state_check;
+pub(crate) mod stored_data;
 pub(crate) mod survey;

@@ -34,7 +34,7 @@ impl Cluster {
                     return;
                 }
             }
-            tracing::error!(group, "no other node has come back; stopping, although that ends a majority");
+            tracing::warn!(group, "no other node has come back; stopping, although that ends a majority");
         })
     }
 

@@ -20,11 +20,11 @@ use rollcall_storage::{
 };
 use rollcall_util::clock::wall_ms;
 
+use super::stored_data::{DiskError, raft_log_options, verify_snapshots};
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::SnapshotFile;
 use crate::consensus::raft::wire::encode_entry;
 use crate::consensus::raft::{LogId, MemberInfo, RaftLogEntry, StampedBatch, Vote};
-use crate::node::disk::{DiskError, raft_log_options, verify_snapshots};
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<crate::consensus::raft::TypeConfig>;
 

@@ -17,12 +17,12 @@ use rollcall_proto::schema::node::{SurveyReply, VoterSet};
 use rollcall_storage::DataDir;
 use tokio::time::{Instant, sleep};
 
+use super::stored_data::{DiskError, io_error_in};
 use super::survey::{PeerSurvey, survey_request};
 use crate::consensus::context::NodeContext;
 use crate::consensus::leader_client::LeaderClient;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
-use crate::node::disk::{DiskError, io_error_in};
 use crate::shard::ShardRouter;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;

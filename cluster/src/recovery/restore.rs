@@ -18,9 +18,9 @@ use rollcall_storage::{
     SnapshotStoreError, SnapshotWriter,
 };
 
+use super::stored_data::raft_log_options;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::wire::{decode_log_id, encode_membership};
-use crate::node::disk::raft_log_options;
 use crate::recovery::backup::{BackupReadError, BackupRecords};
 use crate::recovery::recover::{
     OfflineStorage, RecoverError, RecoveryTarget, data_dir_identity, random_node_id, single_node_membership,

@@ -410,7 +410,7 @@ async fn restore_lists_sinks_and_can_pause_them() {
         api.events_after(0).await.into_iter().find(is_disconnect).ok_or("not yet".to_owned())
     })
     .await;
-    assert_eq!(api.get("/api/v1/sinks/pager").await.unwrap()["paused"], true);
+    assert_eq!(api.get("sinks/pager").await.unwrap()["paused"], true);
     let is_delivered = || webhook.accepted_events().iter().any(|event| event.to_string().contains("Disconnected"));
     assert!(!is_delivered());
     assert!(api.request(Method::POST, "/api/v1/sinks/pager/resume", None).await.unwrap().status().is_success());

@@ -10,11 +10,11 @@ use rollcall_storage::{
     RaftLogError, RaftLogOptions, SnapshotStore, SnapshotStoreError, SpillError, SpillOptions, SpillStore,
 };
 
+use super::recover::random_node_id;
 use crate::consensus::groups::group_name;
 use crate::consensus::raft::machine::SnapshotFile;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::{DiskSpaceMonitor, free_reserve_if_full, log_segment_bytes};
-use crate::recovery::recover::random_node_id;
 
 /// Why a node's storage could not be opened.
 #[derive(Debug, thiserror::Error)]
