@@ -296,16 +296,16 @@ impl EventLog {
 
     /// Deletes the segments whose events all come before `needed`, except the last segment.
     fn delete_segments_before(&self, needed: u64) -> io::Result<()> {
-        loop {
-            let mut segments = self.segments.write();
-            let old = match segments.get(1) {
-                Some(second) if second.first_seq() <= needed => segments.pop_front(),
-                Some(_) | None => None,
-            };
-            drop(segments);
-            let Some(old) = old else { return Ok(()) };
-            remove_file(old.path())?;
+        let segments = self.segments.read();
+        let old_count = segments.iter().skip(1).take_while(|successor| successor.first_seq() <= needed).count();
+        if old_count == 0 {
+            return Ok(());
         }
+        let start_log = segments[old_count].start_log_here();
+        drop(segments);
+        start_log()?;
+        let old: Vec<_> = self.segments.write().drain(..old_count).collect();
+        old.iter().try_for_each(|segment| remove_file(segment.path()))
     }
 
     /// Locks the log for writing, or returns the error that it has failed with.

@@ -41,7 +41,7 @@ pub use shared::RaftLogStats;
 
 use crate::disk::{create_dir, numbered_files};
 use crate::failure::{LogFailure, invalid_input};
-use end_mark::EndMark;
+use end_mark::{EndMark, WalPosition};
 use group::{EntrySource, GroupLog};
 use record::RECORD_HEADER_BYTES;
 use replay::WalReplay;
@@ -92,6 +92,11 @@ impl RaftLog {
         Ok(dir.try_exists()? && !numbered_files(dir, SEGMENT_SUFFIX)?.is_empty())
     }
 
+    /// Returns whether the log in `dir` has an intact end mark. Without one, opening it cannot detect a truncation.
+    pub fn has_end_mark(dir: &Path) -> bool {
+        EndMark::read(dir).is_some()
+    }
+
     /// Returns the index from which on the log has a group's entries, or `None` if it has never had one.
     pub fn first_index(&self, group: u32) -> Option<u64> {
         let state = self.inner.shared.lock();
@@ -109,8 +114,13 @@ impl RaftLog {
     /// Replays the segments in `dir`, and returns a writer that continues at their end.
     fn recover_writer(dir: &Path, options: &RaftLogOptions) -> Result<WalWriter, RaftLogError> {
         options.validate()?;
-        create_dir(dir).map_err(|source| RaftLogError::Io { path: dir.to_path_buf(), source })?;
+        let io_error = |source| RaftLogError::Io { path: dir.to_path_buf(), source };
+        create_dir(dir).map_err(io_error)?;
         let (replay, tail) = WalReplay::run(dir, options)?;
+        if !options.allow_shortened {
+            let end = WalPosition { segment: tail.segment.number, offset: tail.end };
+            EndMark::create_if_missing(dir, end).map_err(io_error)?;
+        }
         let state = WalState::new(replay.groups, replay.segments);
         let shared = Arc::new(SharedWal::new(state));
         let writer = WalWriter {
@@ -120,7 +130,7 @@ impl RaftLog {
             ledger: replay.ledger,
             active: tail.segment,
             end: tail.end,
-            end_mark: EndMark::open(dir).map_err(|source| RaftLogError::Io { path: dir.to_path_buf(), source })?,
+            end_mark: EndMark::open(dir).map_err(io_error)?,
             capacity: tail.capacity,
             allocated_bytes: tail.allocated_bytes,
             sealed_sizes: replay.sealed_sizes,

@@ -67,6 +67,7 @@ const RESTORE_PROBABILITY: f64 = 0.15;
 pub struct AccidentRun<'a> {
     cluster: &'a mut ChaosCluster,
     conditions: Vec<DataCondition>,
+    was_emptied: Vec<bool>,
     is_running: Vec<bool>,
     /// The errors with which nodes have refused to run.
     exit_errors: Vec<String>,
@@ -85,6 +86,7 @@ impl<'a> AccidentRun<'a> {
         let mut run = AccidentRun {
             cluster,
             conditions: vec![DataCondition::Intact; size],
+            was_emptied: vec![false; size],
             is_running: vec![true; size],
             exit_errors: Vec::new(),
             acknowledged: AcknowledgedNumbers::default(),
@@ -120,7 +122,10 @@ impl<'a> AccidentRun<'a> {
                 ensure!(!has_intact_majority, "P4: messages are lost although a majority is intact: {lost:?}");
                 ensure!(is_reported || may_lose_silently, "messages are lost without a report: {lost:?}");
                 let is_new_cluster = logs::count("formed a cluster") > 1;
-                let is_recent = |number: &u32| run.acknowledged.lock()[acknowledged_before..].contains(number);
+                // One more PUBACK may have been on its way during the last accident.
+                let is_recent = |number: &u32| {
+                    run.acknowledged.lock().iter().skip(acknowledged_before + 1).any(|later| later == number)
+                };
                 ensure!(is_new_cluster || !lost.iter().any(is_recent), "P4: later messages are lost too: {lost:?}");
             }
         }
@@ -202,7 +207,9 @@ impl<'a> AccidentRun<'a> {
             Accident::File(accident) => {
                 let condition;
                 (path, condition) = accident.apply(&data_dir, &self.volume_snapshot(node))?;
-                condition
+                // The cluster may not know the node's new id yet, and the older files belong to its old one.
+                let lacks_identity = self.was_emptied[node] && condition > DataCondition::Intact;
+                if lacks_identity { DataCondition::Unidentified } else { condition }
             }
             Accident::VolumeRolledBack => {
                 files::replace(&data_dir, &self.volume_snapshot(node))?;
@@ -210,6 +217,7 @@ impl<'a> AccidentRun<'a> {
             }
             Accident::VolumeEmpty => {
                 self.cluster.wipe(node)?;
+                self.was_emptied[node] = true;
                 DataCondition::Forgotten
             }
             Accident::VolumesSwapped if other != node => {

@@ -545,10 +545,11 @@ impl NodeService {
     /// Rejects a vote request if this replica has an empty log although its shard is formed.
     ///
     /// The node may have been a member before and have forgotten entries that it acknowledged. So it does not vote
-    /// until the leader has replicated to it.
+    /// until the leader has replicated to it. During a repair the vote guard decides instead, because it has compared the
+    /// logs of all voters.
     fn reject_vote_without_log(&self, group: &RaftGroup) -> Result<(), Status> {
         let formed = self.replica.roster().placement(group.group_id).is_some_and(|placement| placement.formed);
-        if formed && !group.has_log() {
+        if formed && !group.has_log() && !self.groups.vote_guard().is_repairing() {
             return Err(Status::failed_precondition("this replica has no log yet and does not vote"));
         }
         Ok(())

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use futures_util::future::BoxFuture;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
 use rollcall_rpc::node_server::NodeServer;
+use rollcall_state::roster::level;
 use rollcall_storage::{DataDir, RaftLog};
 use rollcall_util::net::TcpListener;
 use rollcall_util::supervisor::NodeFailure;
@@ -134,7 +135,7 @@ impl Cluster {
     ) -> Result<OpenedCluster, ClusterStartError> {
         let config = Arc::new(config);
         let NodeStorage { data_dir, replicated, spill_store, files, disk_space } = disk;
-        let ReplicatedStores { log, snapshot_indexes, events } = replicated;
+        let ReplicatedStores { log, had_end_mark, snapshot_indexes, events } = replicated;
         let disk_space = Arc::new(disk_space);
         let budget = config.inbox_memory_bytes / u64::from(config.shards.max(1));
         let spill =
@@ -165,6 +166,7 @@ impl Cluster {
         record_damage_found_at_startup(&groups, &data_dir, &replica);
         let downtime_clock = Arc::new(DowntimeClock::load(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
         let roster = groups.start_roster(replica.clone()).await?;
+        record_missing_end_mark(&groups, had_end_mark, &replica);
         let replayed_seq = replica.roster().seq();
         replica.feed().truncate_after(replayed_seq).map_err(|source| io_error_in(&config, source))?;
         let leader_service = Arc::new(LeaderService::new(
@@ -290,6 +292,15 @@ fn record_damage_found_at_startup(groups: &RaftGroups, data_dir: &DataDir, repli
     if replica.feed().log().was_found_damaged() {
         damage.record_damage(EVENT_LOG_LABEL, "events were unreadable or missing at startup");
         damage.suspected.notify_one();
+    }
+}
+
+/// Starts a repair if the log may have been truncated unnoticed. Call it after the roster's log has been replayed.
+fn record_missing_end_mark(groups: &RaftGroups, had_end_mark: bool, replica: &RosterReplica) {
+    // Every version that supports this level writes the end mark.
+    if !had_end_mark && replica.roster().level() >= level::SHARED_QUEUES {
+        groups.damage().record_damage(REPLICATED_DATA_LABEL, "raft-log/end is missing, so the log may be incomplete");
+        groups.vote_guard().begin_repair();
     }
 }
 

@@ -74,9 +74,14 @@ impl PresenceIndexer {
     }
 
     fn set_aside_damaged_store(&self, error: &PresenceError) {
+        /// The name under which the damage is reported.
+        const HISTORY_LABEL: &str = "the presence history";
+        let damage = self.context.groups.damage();
+        damage.record_damage(HISTORY_LABEL, error);
         match PresenceStore::set_aside_as_damaged(&self.history.dir) {
             Ok(path) => {
-                tracing::error!(%error, moved_to = %path.display(), "the presence history is damaged; replacing it")
+                tracing::error!(%error, moved_to = %path.display(), "the presence history is damaged; replacing it");
+                damage.record_repair(HISTORY_LABEL);
             }
             Err(cause) => tracing::error!(%error, %cause, "the presence history is damaged, and cannot be moved"),
         }

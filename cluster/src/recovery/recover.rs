@@ -210,6 +210,12 @@ impl OfflineStorage {
     ) -> Result<(), RecoverError> {
         let mut store = LogStore::new(self.log.clone(), group);
         let last = self.last_log_id(group).await?;
+        // A truncated log can end before the snapshot. New entries must continue the snapshot then.
+        if let Some(of_snapshot) = last
+            && store.get_log_state().await?.last_log_id < last
+        {
+            store.purge(of_snapshot).await?;
+        }
         let voted = store.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
         let term = voted.max(last.map_or(0, |id| id.leader_id.term)) + 1;
         let leader_id = LeaderId { term, node_id: me };

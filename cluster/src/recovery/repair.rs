@@ -45,6 +45,7 @@ pub(crate) async fn set_aside_if_replicated(
 ) -> Result<(), DiskError> {
     let mut addresses: BTreeSet<String> = config.peers.iter().cloned().collect();
     if addresses.iter().all(|address| *address == config.rpc_advertise) {
+        tracing::error!("data on this node is damaged, and cluster.peers names no other node to fetch it from");
         return Err(cause);
     }
     tracing::error!(error = %cause, "data on this node is damaged: waiting until the other nodes have a majority without it");
@@ -57,7 +58,8 @@ pub(crate) async fn set_aside_if_replicated(
             break;
         }
         survey.remove_strangers(&BTreeSet::new(), &log_once);
-        if have_intact_quorums(&survey.replies) {
+        let is_diverged = matches!(cause, DiskError::Diverged(_));
+        if have_intact_quorums(&survey.replies) || (is_diverged && have_other_history(&survey.replies)) {
             tracing::warn!("discarding this node's log, snapshots and events: the other nodes will send them again");
             return data_dir.repair_marker().discard_replicated_data().map_err(|source| io_error_in(config, source));
         }
@@ -68,19 +70,37 @@ pub(crate) async fn set_aside_if_replicated(
     Err(cause)
 }
 
-/// Returns whether intact nodes of this node's cluster form a majority in each of its groups. Every committed entry is
-/// then on at least one of them.
+/// Returns the replies of the intact nodes of this node's cluster.
 ///
 /// A node of the same cluster is one that has this node's random id as a member. Neither the cluster's name nor its id
 /// would prove that: a restored backup has both.
-fn have_intact_quorums(replies: &[SurveyReply]) -> bool {
+fn intact_members(replies: &[SurveyReply]) -> impl Iterator<Item = &SurveyReply> {
     // An older version shows the membership only through the voters.
     let has_member = |reply: &SurveyReply| reply.is_caller_member.unwrap_or(!reply.shared_groups.is_empty());
-    let intact = || replies.iter().filter(|reply| reply.is_intact && has_member(reply));
-    let nodes: BTreeSet<NodeId> = intact().map(SurveyReply::node).collect();
-    let has_majority =
-        |group: &VoterSet| group.ids().filter(|voter| nodes.contains(voter)).count() * 2 > group.ids.len();
-    !nodes.is_empty() && intact().flat_map(|reply| &reply.shared_groups).all(has_majority)
+    replies.iter().filter(move |reply| reply.is_intact && has_member(reply))
+}
+
+/// Returns for each of this node's groups how many of its voters are intact, and how many it has.
+fn intact_voter_counts(replies: &[SurveyReply]) -> impl Iterator<Item = (usize, usize)> {
+    let nodes: BTreeSet<NodeId> = intact_members(replies).map(SurveyReply::node).collect();
+    let count = move |group: &VoterSet| (group.ids().filter(|voter| nodes.contains(voter)).count(), group.ids.len());
+    intact_members(replies).flat_map(|reply| &reply.shared_groups).map(count)
+}
+
+/// Returns whether intact nodes form a majority in each of this node's groups. Every committed entry is then on at least
+/// one of them.
+fn have_intact_quorums(replies: &[SurveyReply]) -> bool {
+    intact_members(replies).next().is_some() && intact_voter_counts(replies).all(|(intact, all)| intact * 2 > all)
+}
+
+/// Returns whether the roster has a quorum without this node, and each of its shards an intact replica.
+///
+/// That is enough for a diverged node, whose data can never be served again. Two such nodes can be the majority of a shard,
+/// and would otherwise wait for each other.
+fn have_other_history(replies: &[SurveyReply]) -> bool {
+    let mut positions = intact_members(replies).flat_map(|reply| &reply.log_positions);
+    positions.any(|position| position.group() == GroupId::ROSTER && position.has_quorum)
+        && intact_voter_counts(replies).all(|(intact, _)| intact > 0)
 }
 
 /// The task that completes each repair, once all local replicas have caught up.
@@ -132,6 +152,8 @@ impl RepairTask {
 
 #[cfg(test)]
 mod tests {
+    use rollcall_proto::schema::node::LogPosition;
+
     use super::*;
 
     fn reply(node: u64, is_intact: bool, groups: &[&[u64]]) -> SurveyReply {
@@ -147,6 +169,17 @@ mod tests {
         assert!(!have_intact_quorums(&[reply(2, true, &[three])]));
         assert!(!have_intact_quorums(&[reply(2, true, &[three]), reply(3, false, &[three])]));
         assert!(!have_intact_quorums(&[reply(2, true, &[three, &[1]]), reply(3, true, &[three])]), "the only replica");
+    }
+
+    #[test]
+    fn diverged_node_needs_roster_quorum_and_one_intact_replica_of_each_shard() {
+        let leader = |shard: &[u64]| SurveyReply {
+            log_positions: vec![LogPosition { has_quorum: true, ..LogPosition::default() }],
+            ..reply(3, true, &[&[1, 2, 3, 4, 5], shard])
+        };
+        assert!(have_other_history(&[leader(&[1, 2, 3])]));
+        assert!(!have_other_history(&[leader(&[1])]));
+        assert!(!have_other_history(&[reply(3, true, &[&[1, 2, 3]])]));
     }
 
     #[test]

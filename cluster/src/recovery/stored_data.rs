@@ -116,6 +116,8 @@ impl StoredData {
 /// The stores whose contents the other nodes have too.
 pub(crate) struct ReplicatedStores {
     pub log: RaftLog,
+    /// False if the log is new, was written by an older version, or may have been truncated unnoticed.
+    pub had_end_mark: bool,
     /// The index of each group's latest snapshot, by group id.
     pub snapshot_indexes: BTreeMap<u32, u64>,
     pub events: EventLog,
@@ -123,9 +125,11 @@ pub(crate) struct ReplicatedStores {
 
 impl ReplicatedStores {
     fn open(data_dir: &DataDir, config: &ClusterNodeConfig) -> Result<Self, DiskError> {
+        let had_end_mark = RaftLog::has_end_mark(&data_dir.raft_log_dir());
         let log = RaftLog::open(&data_dir.raft_log_dir(), raft_log_options(data_dir))?;
         let snapshot_indexes = verify_snapshots(data_dir, &log)?;
         let events = EventLog::open(&data_dir.events_dir(), event_log_options(data_dir, config.max_stored_events))?;
+        events.expect_last(config.max_stored_events).map_err(|source| io_error_in(config, source))?;
         let roster_snapshot = SnapshotStore::open(&data_dir.snapshots_dir(), GroupId::ROSTER.0)?.latest();
         let meta = roster_snapshot.map(|stored| SnapshotFile::new(stored).wire_meta()).transpose();
         let snapshot_seq = meta.map_err(|source| io_error_in(config, source))?.map_or(Seq(0), |meta| meta.seq());
@@ -137,7 +141,7 @@ impl ReplicatedStores {
             );
             events.set_last_seq(snapshot_seq.0).map_err(|source| io_error_in(config, source))?;
         }
-        Ok(ReplicatedStores { log, snapshot_indexes, events })
+        Ok(ReplicatedStores { log, had_end_mark, snapshot_indexes, events })
     }
 }
 

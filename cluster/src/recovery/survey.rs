@@ -108,6 +108,16 @@ impl PeerSurvey {
         }
     }
 
+    /// Logs an error if no responder has this node as a member. A node that has a log does not ask to join.
+    fn report_if_unknown(&self, log_once: &LogOnce) {
+        let denies = |reply: &SurveyReply| reply.is_intact && reply.is_caller_member == Some(false);
+        if !self.replies.is_empty() && self.replies.iter().all(denies) && log_once.is_new("", "unknown") {
+            tracing::error!(
+                "this node was removed from the cluster, or has another node's log: empty its node.data_dir to let it join"
+            );
+        }
+    }
+
     /// Returns whether all other voters of this node's groups have responded.
     fn is_complete(&self, me: NodeId) -> bool {
         let responders: BTreeSet<NodeId> = self.replies.iter().map(SurveyReply::node).chain([me]).collect();
@@ -144,6 +154,9 @@ impl SurveyTask {
             let members = roster_members(&self.context);
             if !members.is_empty() {
                 survey.remove_strangers(&members, &log_once);
+                if !members.contains(&replica.node_id()) {
+                    survey.report_if_unknown(&log_once);
+                }
             }
             if let Some(difference) = self.compare_histories(&mut survey, &log_once).await {
                 return take_out_of_service(&self.context, difference).await;

@@ -67,6 +67,26 @@ impl EventLog {
         })
     }
 
+    /// Counts those of the last `event_count` events as missing whose files are gone without having been pruned. Nobody may
+    /// use the log meanwhile.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn expect_last(&self, event_count: u64) -> io::Result<()> {
+        let expected_seq = (self.last_seq() + 1).saturating_sub(event_count).max(1);
+        let mut segments = self.segments.write();
+        // Older versions prune without marking the new start, but they too keep enough events.
+        let lacks_predecessor =
+            |oldest: &&EventSegmentFile| !oldest.is_start_of_log() && oldest.first_seq() > expected_seq;
+        let Some(oldest) = segments.front().filter(lacks_predecessor) else { return Ok(()) };
+        let Some(ordinal) = oldest.ordinal().checked_sub(1) else { return Ok(()) };
+        let mut placeholder = EventSegmentFile::create(&self.dir, ordinal, expected_seq, true, &self.options)?;
+        placeholder.set_successor_seq(oldest.first_seq());
+        segments.push_front(placeholder);
+        self.was_found_damaged.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Returns whether events were unreadable or missing at startup, even if they have been replaced since.
     pub fn was_found_damaged(&self) -> bool {
         self.was_found_damaged.load(Ordering::Relaxed)

@@ -69,7 +69,8 @@ impl EventLog {
             drop(segments);
             self.options.set_aside(&paths)?;
         }
-        let rewritten = EventSegmentFile::create_with(&self.dir, segment.0, first, drops_older, events, &self.options)?;
+        let starts_log = drops_older || self.segments().first() == Some(&segment);
+        let rewritten = EventSegmentFile::create_with(&self.dir, segment.0, first, starts_log, events, &self.options)?;
         let mut segments = self.segments.write();
         let Some(index) = segments.iter().position(|other| other.ordinal() == segment.0) else { return Ok(()) };
         segments[index] = rewritten;

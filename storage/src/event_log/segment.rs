@@ -5,7 +5,8 @@
 //! ```
 //!
 //! A segment is renamed into place only after its header is durable, and gets a successor only after its events are. A
-//! segment with `starts log` set invalidates all earlier ones, which makes a reset atomic.
+//! segment with `starts log` set invalidates all earlier ones. That makes a reset atomic, and distinguishes files that were
+//! pruned from files that are missing.
 
 use std::io::Read;
 use std::ops::Range;
@@ -170,6 +171,22 @@ impl EventSegmentFile {
         let file = std::fs::File::open(path).map_err(io_error)?;
         file.take(SEGMENT_HEADER_BYTES as u64).read_to_end(&mut bytes).map_err(io_error)?;
         Ok(SegmentHeader::parse(path, &bytes, ordinal).is_ok_and(|header| header.starts_log))
+    }
+
+    /// Returns whether the segment invalidated all earlier ones when it was opened.
+    pub(super) fn is_start_of_log(&self) -> bool {
+        self.header.starts_log
+    }
+
+    /// Returns a function that durably invalidates all earlier segments. It needs no lock on the list of segments.
+    pub(super) fn start_log_here(&self) -> impl FnOnce() -> std::io::Result<()> + use<> {
+        let file = self.file.clone();
+        let header = SegmentHeader { starts_log: true, ..self.header };
+        move || {
+            // The header lies within one sector, so the write is atomic.
+            file.write_all_at(&header.encode(), 0)?;
+            file.sync_data()
+        }
     }
 
     /// Returns the sequence number of the first event.

@@ -113,6 +113,31 @@ fn retention_removes_whole_segments_and_keeps_requested_count() {
 }
 
 #[test]
+fn missing_oldest_file_is_not_mistaken_for_pruning() {
+    let tmp = tempfile::tempdir().unwrap();
+    let reopen = |retention| {
+        let log = open(tmp.path()).unwrap();
+        log.expect_last(retention).unwrap();
+        log
+    };
+    let log = reopen(100);
+    log.append(&events(1..501, 100)).unwrap();
+    log.retain_last(100).unwrap();
+    drop(log);
+    assert!(!reopen(1_000).was_found_damaged(), "the retention was raised");
+
+    segment_files(tmp.path())[..2].iter().for_each(|path| fs::remove_file(path).unwrap());
+    let log = reopen(100);
+    assert!(log.was_found_damaged() && log.read(0, 1).is_err());
+    let oldest = log.segments()[0];
+    let missing = log.seal_segment(oldest).unwrap().unwrap();
+    assert_eq!(missing.start, 401);
+    log.rewrite_segment(oldest, &events(missing, 100)).unwrap();
+    drop(log);
+    assert_eq!(read_all(&reopen(1_000)), events(401..501, 100));
+}
+
+#[test]
 fn reset_restarts_at_given_seq() {
     let tmp = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();

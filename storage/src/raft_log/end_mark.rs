@@ -1,8 +1,8 @@
 //! The end mark: a small file that records how far the write-ahead log has been synced.
 //!
 //! A log that has lost its last records looks like one whose last write was torn by a crash, and this file
-//! distinguishes the two. It is written after each sync of the log, but is not synced itself. After a power cut it may
-//! be old or missing, but it is never ahead.
+//! distinguishes the two. It is written after each sync of the log, but is itself synced only when it is created. After a
+//! power cut it may be old, but it is never ahead.
 //!
 //! ```text
 //! segment u64 | offset u64 | crc u32
@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use crate::disk::FieldReader;
+use crate::disk::{DiskFile, FieldReader, sync_dir};
 
 const FILE_NAME: &str = "end";
 
@@ -45,6 +45,17 @@ impl EndMark {
         let mut fields = FieldReader(&bytes);
         let position = WalPosition { segment: fields.u64()?, offset: fields.u64()? };
         (position.encode() == *bytes).then_some(position)
+    }
+
+    /// Durably creates the file, unless it is intact.
+    pub(crate) fn create_if_missing(dir: &Path, position: WalPosition) -> io::Result<()> {
+        if Self::read(dir).is_some() {
+            return Ok(());
+        }
+        let file = DiskFile::create(&dir.join(FILE_NAME))?;
+        file.write_all_at(&position.encode(), 0)?;
+        file.sync_all()?;
+        sync_dir(dir)
     }
 
     pub(crate) fn open(dir: &Path) -> io::Result<EndMark> {

@@ -30,6 +30,15 @@ pub async fn wait_for_repair(node: &TestNode) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_truncated_log_waits_for_only_complete_replica() {
+    check_truncated_log_loses_nothing(true, "is shorter than it was").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_with_truncated_log_and_no_end_mark_waits_for_only_complete_replica() {
+    check_truncated_log_loses_nothing(false, "raft-log/end is missing").await;
+}
+
+async fn check_truncated_log_loses_nothing(keeps_end_mark: bool, expected_log: &str) {
     let mut cluster = PROFILE.start(3).await;
     create_offline_session(&cluster).await;
     cluster.nodes[2].kill();
@@ -37,10 +46,13 @@ async fn node_with_truncated_log_waits_for_only_complete_replica() {
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
     damage::truncate_log(&cluster.nodes[1].spec.data_dir).expect("failed to modify log files");
+    if !keeps_end_mark {
+        std::fs::remove_file(cluster.nodes[1].spec.data_dir.join("raft-log/end")).expect("failed to remove end mark");
+    }
     cluster.nodes[2].spawn();
     cluster.nodes[1].spawn();
     until("the node detects the truncation", HANG_TIMEOUT, || async {
-        cluster.nodes[1].log_lines("is shorter than it was").pop().ok_or("not yet".to_owned())
+        cluster.nodes[1].log_lines(expected_log).pop().ok_or("not yet".to_owned())
     })
     .await;
     cluster.nodes[0].spawn();

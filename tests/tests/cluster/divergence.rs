@@ -7,6 +7,7 @@ use rollcall_chaos::disk::damage;
 use rollcall_proto::packet::QoS;
 use rollcall_storage::SnapshotStore;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::TestNode;
 use rollcall_tests::wait::until;
 
@@ -23,25 +24,50 @@ pub fn set_aside_folder(node: &TestNode) -> PathBuf {
     folder.clone()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_that_is_ahead_of_restored_majority_takes_its_history() {
-    let mut cluster = PROFILE.start(3).await;
-    create_offline_session(&cluster).await;
+/// Publishes messages, stops all nodes, and starts the first `restored_count` on volumes from before those messages.
+async fn restore_first_nodes(cluster: &mut TestCluster, restored_count: usize) {
+    create_offline_session(cluster).await;
     cluster.kill_all();
-    for node in 0..2 {
+    for node in 0..restored_count {
         let copy = cluster.scratch_path(&format!("volume-{node}"));
         damage::copy_replicated_dirs(&cluster.nodes[node].spec.data_dir, &copy).expect("failed to copy data dir");
     }
     cluster.nodes.iter_mut().for_each(TestNode::spawn);
     cluster.wait_until_all_ready().await;
-    publish_numbers(&cluster, 2, 0..30).await;
+    publish_numbers(cluster, 2, 0..30).await;
     cluster.wait_for_same_seq().await;
     cluster.kill_all();
-    for node in 0..2 {
+    for node in 0..restored_count {
         let copy = cluster.scratch_path(&format!("volume-{node}"));
         damage::copy_replicated_dirs(&copy, &cluster.nodes[node].spec.data_dir).expect("failed to copy data dir");
         cluster.nodes[node].spawn();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_diverged_nodes_that_are_majority_of_shard_do_not_wait_for_each_other() {
+    let mut cluster = PROFILE.start(5).await;
+    restore_first_nodes(&mut cluster, 3).await;
+    until("the restored nodes have a leader", HANG_TIMEOUT, || async { cluster.nodes[0].api().leader().await }).await;
+    cluster.nodes[3..].iter_mut().for_each(TestNode::spawn);
+    for node in &cluster.nodes[3..] {
+        until("the node sets its data aside", HANG_TIMEOUT, || async {
+            node.log_lines("set files aside").pop().ok_or("not yet".to_owned())
+        })
+        .await;
+    }
+    cluster.wait_until_all_ready().await;
+    for node in &cluster.nodes[3..] {
+        wait_for_repair(node).await;
+    }
+    publish_numbers(&cluster, 4, 100..105).await;
+    assert_queued(&cluster, 3, &(100..105).collect::<Vec<_>>()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_is_ahead_of_restored_majority_takes_its_history() {
+    let mut cluster = PROFILE.start(3).await;
+    restore_first_nodes(&mut cluster, 2).await;
     cluster.wait_until_ready(0).await;
     cluster.wait_until_ready(1).await;
     publish_numbers(&cluster, 0, 100..105).await;

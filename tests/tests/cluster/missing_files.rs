@@ -113,6 +113,42 @@ async fn damaged_event_files_on_two_nodes_are_fetched() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn events_are_pieced_together_from_copies_that_are_all_incomplete() {
+    let mut cluster = PROFILE.start_with(3, SETTINGS).await;
+    cause_roster_snapshot(&cluster.nodes[1]).await;
+    let events = cluster.agreed_events().await;
+    cluster.kill_all();
+    let files: Vec<_> = cluster.nodes.iter().map(|node| files_in(&node.spec.data_dir.join("events"))).collect();
+    fs::remove_dir_all(cluster.nodes[0].spec.data_dir.join("events")).unwrap();
+    fs::remove_file(&files[1][0]).unwrap();
+    flip_bit_at(&files[2][1], 1_000);
+    cluster.nodes.iter_mut().for_each(TestNode::spawn);
+    cluster.wait_until_all_ready().await;
+    for node in &cluster.nodes {
+        wait_for_repair(node).await;
+        assert_eq!(node.api().metric("rollcall_damaged_events_lost_total").await as u64, 0);
+    }
+    assert!(cluster.agreed_events().await.starts_with(&events));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recover_accepts_log_that_ends_before_its_snapshot() {
+    let mut cluster = PROFILE.start_with(1, SETTINGS).await;
+    create_offline_session(&cluster).await;
+    let node = &mut cluster.nodes[0];
+    cause_roster_snapshot(node).await;
+    node.kill();
+    let log_file = files_in(&node.spec.data_dir.join("raft-log")).remove(0);
+    fs::OpenOptions::new().write(true).open(log_file).unwrap().set_len(16 << 10).unwrap();
+    let recovered = run_rollcall(&["recover", "--accept-data-loss"], Some(&node.spec)).await;
+    assert!(recovered.status.success(), "{}", combined_output(&recovered));
+    node.spawn();
+    node.wait_until_ready().await;
+    publish_numbers(&cluster, 0, 0..3).await;
+    assert_queued(&cluster, 0, &[0, 1, 2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_node_gives_up_damaged_events_and_says_so() {
     let mut cluster = PROFILE.start_with(1, SETTINGS).await;
     create_offline_session(&cluster).await;
