@@ -40,6 +40,9 @@ use crate::transport::peers::PeerConnections;
 const UNKNOWN_SHARD_DELAY: Duration = Duration::from_millis(50);
 /// How often a caller that waits for disk space checks whether the shard has moved.
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The connection number that all wills share. The roster's log orders them, so they need not wait for each other. Two in
+/// one batch would wait until the timeout, because both are delivered together.
+const WILL_CONNECTION: u64 = u64::MAX;
 
 pub use crate::replica::shard::ShardReplica;
 use client::ShardClient;
@@ -115,12 +118,13 @@ impl ShardRouter {
         ShardResponseFuture(client.and_then(|client| client.submit(command, retained_by, is_publish)))
     }
 
-    /// Like [`Self::submit`], for a retained message from the local `connection`, or 0 if there is none.
+    /// Like [`Self::submit`], for a retained message from the local `connection`, or 0 if there is none. Wills
+    /// have [`WILL_CONNECTION`].
     ///
     /// The future completes when the previous retained message on the topic has been delivered everywhere, or after one
     /// route lease. Keep the response's ordering permit until this one has been delivered too.
     pub(crate) fn retain(self: &Arc<Self>, shard: GroupId, retain: SetRetained, connection: u64) -> RetainFuture {
-        let is_publish = connection != 0;
+        let is_publish = connection != 0 && connection != WILL_CONNECTION;
         let response = self.enqueue(shard, shard_command::Kind::Retain(retain), Some(connection), is_publish);
         let shards = self.clone();
         Box::pin(async move {

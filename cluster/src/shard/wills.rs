@@ -25,8 +25,8 @@ use crate::consensus::leader_service::LeaderService;
 use crate::consensus::propose::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
-use crate::shard::ShardRouter;
 use crate::shard::nonce::nonce_for;
+use crate::shard::{ShardRouter, WILL_CONNECTION};
 
 /// How often due wills are checked for while there are any or the roster changes.
 const WILL_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -107,7 +107,7 @@ impl WillPublisher {
                 limits: self.config.retained_limits_per_shard(&self.replica.roster()),
             };
             ids.push(will.id());
-            responses.push(self.shards.retain(shard, retain, 0));
+            responses.push(self.shards.retain(shard, retain, WILL_CONNECTION));
         }
         // Each may wait a whole route lease for the previous message on its topic, for example after a restart of that
         // message's node. They wait concurrently, because clients cannot reconnect until their wills are delivered.

@@ -122,3 +122,26 @@ async fn takeover_publishes_immediate_will_and_cancels_delayed_will() {
         assert_eq!(receive_topics_until(subscriber, "wills/last").await, ["wills/hasty", "wills/short", "wills/last"]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retained_wills_on_one_topic_do_not_wait_for_each_other() {
+    const DEVICE_COUNT: usize = 20;
+    // A will that waits for the permit of another does so for one route lease.
+    let cluster =
+        PROFILE.start_with(1, &["cluster.route_lease=1m", "cluster.lease=2m", "cluster.node_timeout=3m"]).await;
+    let mut subscriber = subscribe_to_wills(&cluster, &[0]).await.remove(0);
+    let mut devices = Vec::new();
+    for number in 0..DEVICE_COUNT {
+        let client_id = format!("device-{number}");
+        let mut connect = ClientOptions::v5(&client_id).will("wills/shared", client_id.as_bytes()).to_packet();
+        connect.will.iter_mut().for_each(|will| will.retain = true);
+        devices.push(RawClient::connect(cluster.nodes[0].mqtt(), connect).await);
+    }
+    drop(devices);
+    let mut last = None;
+    for _ in 0..DEVICE_COUNT {
+        last = Some(subscriber.next_message(HANG_TIMEOUT).await.payload);
+    }
+    subscriber.subscribe("wills/shared", QoS::AtLeastOnce).await;
+    assert_eq!(Some(subscriber.next_message(HANG_TIMEOUT).await.payload), last, "the last one is retained");
+}
