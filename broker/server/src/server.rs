@@ -96,10 +96,11 @@ impl Server {
         http.spawn(admin::serve(http_server, admin_state.clone(), extra_routes.clone()));
 
         let (node, sinks) = start_node(config, alibaba, options.access).await?;
+        let exit_delay = config.node.exit_delay;
+        // The reloader comes first, because the node can be reported as ready once it is attached.
+        let reloader = start_reloader(options.sources, effective, node.clone(), admin_state.clone());
         admin_state.attach(&node, sinks);
         admin::serve_relayed_requests(&admin_state, &node.cluster, extra_routes);
-        let exit_delay = config.node.exit_delay;
-        let reloader = start_reloader(options.sources, effective, node.clone(), admin_state);
         Ok(Server { node, reloader, http_address, http, exit_delay })
     }
 
