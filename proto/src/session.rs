@@ -40,6 +40,7 @@ use timers::IdleTimer;
 /// It does no I/O and reads no clock. The caller drives it by
 ///
 /// - reporting input with the `handle_*` methods: a packet, a decode error, the end of the stream, or a timeout,
+/// - holding a packet back until [`Session::has_answered_all`], unless [`Session::can_pipeline`] allows it earlier,
 /// - responding to its actions, as each [`SessionAction`] describes,
 /// - passing messages to [`Session::deliver`], or closing it with [`Session::disconnect`],
 /// - applying flow control with [`Session::pause_keep_alive`] and [`Session::set_congested`].
@@ -214,6 +215,55 @@ impl Session {
         }
     }
 
+    /// Returns whether every packet so far has its answer.
+    pub fn has_answered_all(&self) -> bool {
+        !self.has_pending_requests() && self.inbound.pending_ack_count() == 0 && !self.outbound.has_uncommitted_pubrec()
+    }
+
+    /// Returns whether a SUBSCRIBE or UNSUBSCRIBE awaits its acknowledgement.
+    pub fn has_pending_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    /// Returns whether handling `packet` while earlier ones are unanswered looks the same to the client as handling it
+    /// after them. That holds within a run of valid publishes, of SUBSCRIBEs or of UNSUBSCRIBEs.
+    #[inline]
+    pub fn can_pipeline(&self, packet: &Packet) -> bool {
+        match packet {
+            Packet::Publish(publish) => !self.has_pending_requests() && self.can_pipeline_publish(publish),
+            Packet::PubRel(pubrel) => !self.has_pending_requests() && self.inbound.awaits_pubrel(pubrel.packet_id),
+            Packet::Subscribe(subscribe) => self.can_pipeline_subscribe(subscribe),
+            Packet::Unsubscribe(unsubscribe) => self.can_pipeline_unsubscribe(unsubscribe),
+            Packet::Connect(_)
+            | Packet::ConnAck(_)
+            | Packet::PubAck(_)
+            | Packet::PubRec(_)
+            | Packet::PubComp(_)
+            | Packet::SubAck(_)
+            | Packet::UnsubAck(_)
+            | Packet::PingReq
+            | Packet::PingResp
+            | Packet::Disconnect(_)
+            | Packet::Auth(_) => false,
+        }
+    }
+
+    /// Restarts the keep alive for a packet that the caller holds back.
+    pub fn record_packet(&mut self, now: BootTime) {
+        self.idle_timer.touch(now);
+    }
+
+    /// Extends the keep alive for received bytes, so that it does not expire within a large packet on a slow link.
+    pub fn record_progress(&mut self, bytes: u32, now: BootTime) {
+        if self.stage == SessionStage::Online {
+            self.idle_timer.credit(bytes, now);
+        }
+    }
+
+    pub fn is_keep_alive_paused(&self) -> bool {
+        self.idle_timer.is_paused()
+    }
+
     /// Pauses the keep alive timer, because the caller has stopped reading from the client.
     pub fn pause_keep_alive(&mut self, now: BootTime) {
         self.idle_timer.pause(now);
@@ -230,7 +280,6 @@ impl Session {
             self.actions = VecDeque::new();
         }
         self.inbound.trim();
-        self.requests.trim();
         self.outbound.trim();
     }
 

@@ -152,6 +152,7 @@ fn add_disk_metrics(page: &mut MetricsText, cluster: &Cluster) {
     page.add(&table::DAMAGE_FOUND, (damage.last_found_ms / 1_000) as f64);
     page.add(&table::REPAIRS, damage.repairs as f64);
     page.add(&table::DAMAGED_EVENTS_LOST, damage.lost_events as f64);
+    page.add(&table::LOG_LINES_DROPPED, rollcall_telemetry::log_output::dropped_line_count() as f64);
     let space = cluster.disk_space();
     page.add(&table::SET_ASIDE_DELETED, space.deleted_set_aside_count() as f64);
     page.add(&table::DISK_FREE, space.usage().free_bytes as f64);

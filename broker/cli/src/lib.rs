@@ -186,7 +186,7 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
             match EffectiveConfig::load(&sources) {
                 Ok(effective) => {
                     let options = ServerOptions { sources, static_files, ..ServerOptions::default() };
-                    exit_code(serve::run(effective, options, log, exit_with_parent))
+                    serve::run(effective, options, log, exit_with_parent)
                 }
                 Err(errors) => report_invalid_config(&errors),
             }

@@ -1,18 +1,24 @@
 //! `rollcall serve`: runs one node, and turns signals into shutdowns and configuration reloads.
 
+use std::backtrace::Backtrace;
 use std::env;
-use std::io::{self, Read};
+use std::io::{self, Read, Write as _};
 use std::os::unix::process::CommandExt as _;
-use std::process::Command;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rollcall_admin::reloader::ConfigReloader;
 use rollcall_config::EffectiveConfig;
 use rollcall_server::{IdlePolicy, NodeFailure, Server, ServerOptions, StartError};
 use rollcall_telemetry::LogFormat;
+use rollcall_telemetry::log_output::{self, QueuedStderr};
 use rollcall_util::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
+
+/// How long work on the blocking pool may delay the exit after the drain.
+const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why `rollcall serve` failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,16 +32,33 @@ pub enum ServeError {
 }
 
 /// Runs a node until it has shut down.
-///
-/// # Errors
-/// Fails if the node cannot start, or fails while it runs.
 pub fn run(
     effective: EffectiveConfig,
     options: ServerOptions,
     log: Option<LogFormat>,
     exit_with_parent: bool,
-) -> Result<(), ServeError> {
+) -> ExitCode {
     rollcall_telemetry::init_logging(log);
+    std::panic::set_hook(Box::new(|panic| {
+        let thread = std::thread::current();
+        print_and_flush(&format!("thread '{}' {panic}\n{}", thread.name().unwrap_or_default(), Backtrace::capture()));
+    }));
+    let result = serve(effective, options, exit_with_parent);
+    match &result {
+        Ok(()) => log_output::flush(),
+        Err(error) => print_and_flush(&format!("rollcall: {error}")),
+    }
+    if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Prints behind the log. Unlike `eprintln!`, it returns even if nobody reads standard error.
+fn print_and_flush(text: &str) {
+    // Queuing cannot fail.
+    let _ = QueuedStderr.write_all(format!("{text}\n").as_bytes());
+    log_output::flush();
+}
+
+fn serve(effective: EffectiveConfig, options: ServerOptions, exit_with_parent: bool) -> Result<(), ServeError> {
     open_files::raise_limit();
     if effective.is_default() {
         tracing::info!(
@@ -60,15 +83,14 @@ pub fn run(
         let result = server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await;
         if matches!(result, Err(NodeFailure::Diverged(_))) && !*stop.borrow() {
             tracing::warn!("restarting to replace this node's data");
+            log_output::flush();
             let error = restart_process();
             tracing::error!(%error, "failed to restart");
         }
         Ok(result?)
     });
-    if matches!(result, Err(ServeError::Failed(_))) {
-        // Dropping the runtime would wait for threads that may be waiting for the disk.
-        runtime.shutdown_background();
-    }
+    // Dropping the runtime would wait for threads that may be waiting for the disk or another server.
+    runtime.shutdown_timeout(if result.is_ok() { BLOCKING_WORK_TIMEOUT } else { Duration::ZERO });
     result
 }
 
@@ -107,6 +129,7 @@ fn stop_signal(exit_with_parent: bool) -> io::Result<watch::Receiver<bool>> {
             _ = terminate.recv() => {}
         }
         tracing::warn!("received second stop signal; exiting immediately");
+        log_output::flush();
         std::process::exit(EXIT_INTERRUPTED);
     });
     Ok(stop)

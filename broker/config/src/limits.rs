@@ -21,7 +21,7 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["listeners.NAME.max_connections"],
-        effect: "New connections are closed immediately.",
+        effect: "A new connection replaces one that has not sent its CONNECT, or is closed.",
         signals: "`rollcall_refused_sockets_total`",
     },
     LimitEffect {
@@ -110,7 +110,7 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["session.receive_maximum"],
-        effect: "A 5.0 client is disconnected with 0x93.",
+        effect: "Reading pauses. A 5.0 client with more unfinished QoS 2 messages is disconnected with 0x93.",
         signals: "the event's `detail`",
     },
     LimitEffect {

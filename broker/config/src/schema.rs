@@ -89,6 +89,9 @@ fn value_schema(value_type: ValueType) -> Value {
         ValueType::Bool => json!({ "type": "boolean" }),
         ValueType::OptionalBool => json!({ "enum": [true, false, ""] }),
         ValueType::Integer { min, max } => json!({ "type": "integer", "minimum": min, "maximum": max }),
+        ValueType::AutoInteger { min, max } => {
+            json!({ "type": ["integer", "string"], "minimum": min, "maximum": max, "pattern": "^auto$" })
+        }
         ValueType::Limit { min } => json!({ "type": ["integer", "string"], "minimum": min, "pattern": "^unlimited$" }),
         ValueType::Duration { .. } => json!({ "type": "string", "pattern": "^[0-9]+ *(ms|s|m|h|d)$" }),
         ValueType::DurationLimit { .. } => json!({ "type": "string", "pattern": "^([0-9]+ *(ms|s|m|h|d)|unlimited)$" }),

@@ -36,7 +36,7 @@ fn sample_value(key: &KeySpec) -> &str {
         ValueType::OptionalUrl => "https://example.org",
         ValueType::OptionalPath => "file.pem",
         ValueType::OptionalName | ValueType::OptionalText | ValueType::Texts => "rack-7",
-        ValueType::Limit { .. } => "100",
+        ValueType::Limit { .. } | ValueType::AutoInteger { .. } => "100",
         ValueType::SizeLimit { .. } => "100KiB",
         ValueType::DurationLimit { .. } => "7d",
         _ => key.default,

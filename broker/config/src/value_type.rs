@@ -50,6 +50,11 @@ pub enum ValueType {
         min: u64,
         max: u64,
     },
+    /// A whole number within a range, or `"auto"`.
+    AutoInteger {
+        min: u64,
+        max: u64,
+    },
     /// A whole number, or `"unlimited"`.
     Limit {
         min: u64,
@@ -157,7 +162,10 @@ impl ValueType {
                 (_, Some("false")) => Ok(Some(Value::Boolean(false))),
                 _ => Err(InvalidValue),
             },
-            ValueType::Integer { min, max } => validate_integer(raw, min, max).map(Some),
+            ValueType::AutoInteger { .. } if text == Some("auto") => Ok(None),
+            ValueType::Integer { min, max } | ValueType::AutoInteger { min, max } => {
+                validate_integer(raw, min, max).map(Some)
+            }
             ValueType::Limit { .. } | ValueType::SizeLimit { .. } | ValueType::DurationLimit { .. }
                 if text == Some("unlimited") =>
             {
@@ -235,6 +243,7 @@ impl ValueType {
             ValueType::Bool => "true or false".into(),
             ValueType::OptionalBool => "true or false; empty: not set".into(),
             ValueType::Integer { min, max } => format!("a whole number from {min} to {max}"),
+            ValueType::AutoInteger { min, max } => format!("a whole number from {min} to {max}, or \"auto\""),
             ValueType::Limit { min } => format!("a whole number from {min}, or \"unlimited\""),
             ValueType::Duration { min, max } => format!(
                 "a duration from {} to {} (units: ms, s, m, h, d)",
@@ -285,6 +294,7 @@ impl ValueType {
             ValueType::Addresses => "list of host:port".into(),
             ValueType::Bool | ValueType::OptionalBool => "boolean".into(),
             ValueType::Integer { min, max } => format!("{min}–{max}"),
+            ValueType::AutoInteger { min, max } => format!("{min}–{max}, `auto`"),
             ValueType::Limit { min } => format!("≥{min}, `unlimited`"),
             ValueType::Duration { min, max } => format!("{}–{}", format_ms(min), format_ms(max)),
             ValueType::DurationLimit { min, .. } => format!("≥{}, `unlimited`", format_ms(min)),
@@ -314,6 +324,7 @@ impl ValueType {
             | ValueType::OptionalAddress
             | ValueType::OptionalUrl
             | ValueType::OptionalPath => Some(""),
+            ValueType::AutoInteger { .. } => Some("auto"),
             ValueType::Limit { .. } | ValueType::SizeLimit { .. } | ValueType::DurationLimit { .. } => {
                 Some("unlimited")
             }

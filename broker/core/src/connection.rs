@@ -7,13 +7,14 @@
 //!
 //! The submodules fall into three groups:
 //!
-//! - state: `framed`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `inbox_progress`, `groups`, `events`,
-//!   `retained`, `requests`
-//! - handlers: `connect`, `subscribe`, `publish`, `deliver`, `group_delivery`, `external_authorization`, `inherited`,
-//!   `system`, `drops`, `close`
+//! - state: `framed`, `backlog`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `inbox_progress`, `groups`,
+//!   `events`, `retained`, `requests`
+//! - handlers: `input`, `connect`, `subscribe`, `publish`, `deliver`, `group_delivery`, `external_authorization`,
+//!   `inherited`, `system`, `drops`, `close`
 //! - interfaces for other crates: `client_handle`, `sessionless`, `reader`
 
 mod authorization;
+mod backlog;
 mod client_handle;
 pub mod close;
 mod connect;
@@ -28,6 +29,7 @@ mod groups;
 mod inbox;
 mod inbox_progress;
 mod inherited;
+mod input;
 mod lazy_queue;
 mod publish;
 mod publish_queue;
@@ -53,7 +55,6 @@ use rollcall_access::refusal_events::RefusalReporter;
 use rollcall_access::{ListenerAccessControl, quota};
 use rollcall_cluster::{Cluster, HandshakePermit, SubscriptionLimits};
 use rollcall_config::{LowSpaceAction, RateLimitAction, RateLimits};
-use rollcall_proto::codec::{DecodeError, OversizedPublish};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{Packet, QoS};
@@ -65,7 +66,6 @@ use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep_until};
 
-use crate::accounting::drop_cause::DropCause;
 use crate::listener::handshake::AcceptedConnection;
 use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::{Transport, TransportReady};
@@ -74,13 +74,15 @@ use crate::router::mailbox::{Mailbox, MailboxLimits};
 use crate::router::{PublishBatch, Router, mailbox};
 use crate::system_topics::SystemTopics;
 use authorization::ClientAuthorization;
+use backlog::InputBacklog;
 use drops::UnchargedDrops;
 use events::EventCursor;
 use framed::{EndOfStream, FramedTransport};
 use groups::GroupMemberships;
 use inbox::InboxCursor;
-use publish_queue::{DeferredInput, InboundPublish, PendingAcks, PublishQueue, Unblocked};
-use requests::{ConnectionResponse, PendingRequests};
+use lazy_queue::LazyQueue;
+use publish_queue::{InboundPublish, PendingAcks, PublishQueue, Unblocked};
+use requests::{CommittedSubscribe, ConnectionResponse, PendingRequests};
 use retained::RetainedScanQueue;
 
 pub use client_handle::ClientHandle;
@@ -120,9 +122,6 @@ pub struct ListenerContext {
     pub status_format: Option<Arc<dyn StatusFormat>>,
 }
 
-/// The maximum number of packets handled in one turn. Output is flushed between turns, so a flood of input cannot delay
-/// responses indefinitely.
-const MAX_PACKETS_PER_TURN: usize = 256;
 /// The deadline of a timer that is not armed.
 const TIMER_UNSET: BootTime = BootTime::from_nanos(u64::MAX);
 
@@ -149,6 +148,7 @@ pub struct Connection {
     connect_state: Option<Box<ConnectState>>,
     authorization: ClientAuthorization,
     framed: FramedTransport,
+    backlog: InputBacklog,
     mailbox: Arc<Mailbox>,
     /// Set when another task has requested that this connection close.
     close_request: Option<Box<mailbox::CloseRequest>>,
@@ -165,6 +165,8 @@ pub struct Connection {
     /// The read position in the event log, if the client subscribes to events or `$SYS`.
     events: Option<Box<EventCursor>>,
     retained: RetainedScanQueue,
+    /// The SUBSCRIBEs whose SUBACKs wait for the retained messages of an earlier one.
+    committed_subscribes: LazyQueue<CommittedSubscribe>,
     requests: PendingRequests,
     /// The counters of the client's presence groups. Looked up at its first message while any group exists.
     group_membership: Option<Arc<GroupMembership>>,
@@ -183,14 +185,16 @@ struct ConnectState {
     /// When the CONNECT was received, for the connect latency histogram.
     connect_received_at: Option<Instant>,
     /// Held to limit the number of connections per address that have no session yet.
-    _handshake_permit: HandshakePermit,
+    handshake_permit: HandshakePermit,
 }
 
 /// Why the connection's task woke up. It is moved for every message, so the large and rare variants are boxed.
 enum WakeReason {
     Transport(TransportReady),
-    /// The previous turn left packets in the read buffer.
-    UndecodedInput,
+    /// The previous turn left input that can be handled now.
+    PendingInput,
+    /// A full listener needs the place of this connection, whose CONNECT has not arrived.
+    Evicted,
     Response(Box<ConnectionResponse>),
     /// A publish that was blocked or deferred can continue.
     PublishUnblocked(Box<Unblocked>),
@@ -229,14 +233,11 @@ impl Connection {
             peername,
             session: Session::new(listener.session_config.clone(), accepted_at),
             epoch: Epoch(0),
-            connect_state: Some(Box::new(ConnectState {
-                sockname,
-                connect_received_at: None,
-                _handshake_permit: handshake_permit,
-            })),
+            connect_state: Some(Box::new(ConnectState { sockname, connect_received_at: None, handshake_permit })),
             mailbox: Arc::new(Mailbox::new(listener.mailbox_limits).with_certificate(certificate.clone())),
             authorization: ClientAuthorization::new(certificate, host),
             framed: FramedTransport::new(transport, listener.session_config.max_packet_bytes),
+            backlog: InputBacklog::default(),
             close_request: None,
             mailbox_buffer: VecDeque::new(),
             batch: None,
@@ -246,6 +247,7 @@ impl Connection {
             groups: None,
             events: None,
             retained: RetainedScanQueue::default(),
+            committed_subscribes: LazyQueue::default(),
             requests: PendingRequests::default(),
             group_membership: None,
             timer_deadline: TIMER_UNSET,
@@ -301,6 +303,10 @@ impl Connection {
         if close.is_some() {
             return close;
         }
+        if self.retained.holds_input() && self.is_waiting_for_client() {
+            self.retained.release_input();
+        }
+        self.update_keep_alive();
         let close = self.handle_actions();
         self.trim();
         close
@@ -308,120 +314,28 @@ impl Connection {
 
     fn handle_wakeup(&mut self, wake_reason: WakeReason) -> Option<Box<SessionClose>> {
         match wake_reason {
-            WakeReason::Transport(TransportReady::Readable(Ok(()))) => {
-                if let Err(end) = self.framed.read() {
-                    self.on_end_of_stream(end);
-                }
-            }
+            WakeReason::Transport(TransportReady::Readable(Ok(()))) => self.read_input(),
             WakeReason::Transport(TransportReady::Readable(Err(_))) => self.on_end_of_stream(EndOfStream::SocketClosed),
             WakeReason::Transport(TransportReady::Writable(Err(_))) => self.framed.mark_write_failed(),
             WakeReason::Transport(TransportReady::Writable(Ok(())))
-            | WakeReason::UndecodedInput
+            | WakeReason::PendingInput
             | WakeReason::StoredMessages
             | WakeReason::PublishesAcknowledged => {}
+            WakeReason::Evicted => self.session.give_way(),
             WakeReason::Response(response) => return self.on_responses(*response),
             WakeReason::PublishUnblocked(unblocked) => self.on_unblocked(*unblocked),
             WakeReason::Mailbox => return self.process_mailbox(),
             WakeReason::Timer => {
                 self.timer_deadline = TIMER_UNSET;
-                self.session.handle_timeout(boottime());
+                let now = boottime();
+                self.answer_overdue_pings(now);
+                self.session.handle_timeout(now);
                 if self.authorization.is_expired() {
                     self.session.disconnect(DisconnectReason::AuthenticationExpired, None);
                 }
             }
         }
         None
-    }
-
-    /// Decodes buffered packets and passes them to the session for as long as it accepts them.
-    fn handle_input(&mut self) -> Option<Box<SessionClose>> {
-        if !self.framed.has_undecoded() {
-            return None;
-        }
-        let now = boottime();
-        self.listener.cluster.config().fleet_load.record_input(self.session.last_packet_at(), now);
-        let mut has_queued_subscribes = false;
-        for _ in 0..MAX_PACKETS_PER_TURN {
-            if !self.framed.has_undecoded() || !self.may_read() {
-                break;
-            }
-            match self.framed.decode() {
-                Ok(Some(packet)) => {
-                    if !self.framed.recorder.is_off() {
-                        self.record_received(&packet);
-                    }
-                    // The actions of consecutive SUBSCRIBEs stay queued, and are then submitted together.
-                    has_queued_subscribes =
-                        matches!(packet, Packet::Subscribe(_)) && !self.authorization.has_external_authorizer();
-                    self.handle_packet(packet, now);
-                    if has_queued_subscribes {
-                        continue;
-                    }
-                }
-                Ok(None) => break,
-                Err(error) => self.handle_decode_error(error, now),
-            }
-            if let Some(close) = self.handle_actions() {
-                return Some(close);
-            }
-        }
-        if has_queued_subscribes { self.handle_actions() } else { None }
-    }
-
-    /// Returns whether more packets may be read from the client, which is not so while any backpressure applies.
-    fn may_read(&self) -> bool {
-        !self.publish_queue.blocks_reading()
-            && self.session.accepts_packets()
-            && !self.framed.has_too_many_unsent_replies()
-    }
-
-    /// Passes a packet to the session. SUBSCRIBE, UNSUBSCRIBE and DISCONNECT wait behind deferred publishes, because
-    /// they would change who receives those, or close the connection.
-    fn handle_packet(&mut self, packet: Packet, now: BootTime) {
-        let must_defer = self.publish_queue.has_deferred()
-            && matches!(packet, Packet::Subscribe(_) | Packet::Unsubscribe(_) | Packet::Disconnect(_));
-        if must_defer {
-            self.defer(DeferredInput::Packet(Box::new(packet)));
-        } else {
-            self.session.handle_packet(packet, now);
-        }
-    }
-
-    /// Skips an oversized PUBLISH if `listeners.NAME.oversize_action` is `drop`. Any other decode error closes the
-    /// connection.
-    fn handle_decode_error(&mut self, error: DecodeError, now: BootTime) {
-        let is_dropped = matches!(error, DecodeError::PacketTooLarge { .. })
-            && self.listener.drops_oversized
-            && self.session.is_online();
-        let skipped = if is_dropped { self.framed.skip_oversized() } else { Err(error) };
-        match skipped {
-            Ok(Some(OversizedPublish { qos, dup, packet_id, .. })) => {
-                self.count_drop(DropCause::TooLargeToPublish);
-                self.session.handle_oversized(qos, dup, packet_id, now);
-            }
-            Ok(None) => {}
-            Err(error) => {
-                tracing::debug!(%error, "received malformed packet");
-                self.session.handle_decode_error(&error, self.framed.version());
-            }
-        }
-    }
-
-    /// Handles the end of the client's stream, after all input that preceded it.
-    fn on_end_of_stream(&mut self, end: EndOfStream) {
-        if self.publish_queue.has_deferred() {
-            self.defer(DeferredInput::EndOfStream(end));
-        } else {
-            self.close_at_end_of_stream(end);
-        }
-    }
-
-    /// Closes the session now, because the client's stream has ended.
-    fn close_at_end_of_stream(&mut self, end: EndOfStream) {
-        match end {
-            EndOfStream::SocketClosed => self.session.handle_closed(),
-            EndOfStream::GracefulClose => self.session.handle_graceful_close(),
-        }
     }
 
     /// Executes the session's pending actions. Returns `Some` when the session closes.
@@ -477,7 +391,7 @@ impl Connection {
             ConnectionResponse::WillAuthorized(request, decision) => self.on_will_authorized(request, decision),
             ConnectionResponse::DeliveryAuthorized(decision) => return self.on_delivery_authorized(decision),
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
-            ConnectionResponse::Subscribed(results, retained_scans) => self.on_subscribed(results, retained_scans),
+            ConnectionResponse::Subscribed(committed) => self.on_subscribed(committed),
             ConnectionResponse::SubscriptionsRevoked(Ok(_)) => self.sync_group_memberships(),
             // The removal is retried when the session is resumed.
             ConnectionResponse::SubscriptionsRevoked(Err(error)) => {
@@ -489,8 +403,11 @@ impl Connection {
             }
             ConnectionResponse::AcksCommitted(received, result) => self.on_acks_committed(received, result),
             ConnectionResponse::PubRelCommitted(id, Ok(())) => self.session.send_pubcomp(id),
-            // The client resends its PUBREL on its next connection.
-            ConnectionResponse::PubRelCommitted(_, Err(error)) => tracing::debug!(%error, "failed to commit PUBREL"),
+            // No later answer may overtake the PUBCOMP. The client resends its PUBREL on its next connection.
+            ConnectionResponse::PubRelCommitted(_, Err(error)) => {
+                tracing::debug!(%error, "failed to commit PUBREL");
+                self.session.disconnect(DisconnectReason::ServerInternalError, None);
+            }
             ConnectionResponse::GroupMessageTaken(id, outcome) => self.on_group_message_taken(id, outcome),
             ConnectionResponse::RetainedPage(scan, page) => self.on_retained_page(*scan, page),
             ConnectionResponse::RetainedEnqueued => self.retained.on_page_delivered(),

@@ -159,6 +159,15 @@ impl Router {
         self.accounting.slide_windows().await;
     }
 
+    /// Frees the cached routes of departed clients even if nothing is published. Never returns.
+    pub async fn trim_route_cache(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(route_cache::TRIM_INTERVAL).await;
+            let removed_filter_count = self.cluster.replica().routes().removed_filter_count();
+            self.route_cache.forget_removed_filters(removed_filter_count);
+        }
+    }
+
     /// Returns the mailboxes of the local connections whose certificate, client, device or user has changed.
     fn mailboxes_affected_by_access_changes(&self, changes: &AccessChanges) -> Vec<Arc<Mailbox>> {
         if changes.affects_all_clients() {

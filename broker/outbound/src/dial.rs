@@ -16,7 +16,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> OutboundStream for S {}
 
 /// Connects to `address`, which is `host:port`, and performs a TLS handshake if `tls` is given.
 pub async fn dial(address: &str, tls: Option<&Arc<ClientConfig>>) -> io::Result<Box<dyn OutboundStream>> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = TcpStream::connect(&rollcall_util::dns::resolve(address).await?[..]).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = tls else { return Ok(Box::new(stream)) };
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);

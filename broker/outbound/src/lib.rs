@@ -4,6 +4,7 @@
 pub mod aws;
 pub mod dial;
 mod https;
+mod resolver;
 mod url;
 pub mod web;
 

@@ -9,12 +9,12 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use ureq::config::Config;
 use ureq::http::{Response, Uri};
-use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnector};
 use ureq::{Agent, Body};
 
 use crate::SecretUrl;
 use crate::https::HttpsConnector;
+use crate::resolver::SharedResolver;
 
 /// An HTTP request has failed. URLs are displayed with their secrets redacted.
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +82,7 @@ pub fn configured_agent(config: Config, ca_pem: Option<&str>) -> Agent {
         None => SYSTEM_TRUST_STORE.clone(),
     };
     let plain = Connector::<()>::chain(ConnectProxyConnector::default(), TcpConnector::default());
-    Agent::with_parts(config, plain.chain(HttpsConnector::new(trusted)), DefaultResolver::default())
+    Agent::with_parts(config, plain.chain(HttpsConnector::new(trusted)), SharedResolver)
 }
 
 /// Creates an HTTP client with its own trust and redirect settings. For `ca_pem`, see [`configured_agent`]. A redirect beyond

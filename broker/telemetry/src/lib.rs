@@ -7,12 +7,14 @@
 //! - `activity` keeps a history of samples, for the charts in the web UI.
 //! - `sketch` finds the busiest clients and topics in bounded memory.
 //! - `log_format` formats log lines, and escapes client-supplied text in them.
+//! - `log_output` writes them to standard error without blocking.
 //! - `log_tail` keeps the latest log lines in memory, for the admin API.
 
 pub mod activity;
 pub mod exposition;
 pub mod groups;
 mod log_format;
+pub mod log_output;
 pub mod log_tail;
 pub mod meters;
 mod metric;
@@ -38,6 +40,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
 use log_format::JsonLineWriter;
+use log_output::QueuedStderr;
 pub use metric::{LabelValues, MetricKind, MetricSpec};
 pub use metrics_exporter_prometheus::BuildError as MetricsError;
 pub use reference::markdown_reference;
@@ -51,7 +54,8 @@ pub enum LogFormat {
     Json,
 }
 
-/// Installs the global `tracing` subscriber, which writes to stderr and to the in-memory log tail.
+/// Installs the global `tracing` subscriber, which writes to stderr and to the in-memory log tail. Call
+/// [`log_output::flush`] before the process ends.
 ///
 /// Without a `format`, logs are human-readable on a terminal and JSON otherwise. `RUST_LOG` sets the level.
 pub fn init_logging(format: Option<LogFormat>) {
@@ -62,8 +66,8 @@ pub fn init_logging(format: Option<LogFormat>) {
     let is_terminal = std::io::stderr().is_terminal();
     let format = format.unwrap_or(if is_terminal { LogFormat::Human } else { LogFormat::Json });
     let logs = match format {
-        LogFormat::Human => log_format::human_layer(std::io::stderr, is_terminal).boxed(),
-        LogFormat::Json => log_format::json_layer(|| JsonLineWriter(std::io::stderr())).boxed(),
+        LogFormat::Human => log_format::human_layer(|| QueuedStderr, is_terminal).boxed(),
+        LogFormat::Json => log_format::json_layer(|| JsonLineWriter(QueuedStderr)).boxed(),
     };
     // This only fails if a subscriber is already installed, which then receives the logs.
     let _ = tracing_subscriber::registry().with(logs).with(log_tail::layer()).with(filter).try_init();

@@ -84,6 +84,8 @@ table! {
         "Stored events that this node gave up, because they or later ones were damaged on every node.";
     SET_ASIDE_DELETED: "rollcall_set_aside_deleted_total", Counter, "times", [],
         "Folders in `set-aside/` that were deleted because the disk was almost full.";
+    LOG_LINES_DROPPED: "rollcall_log_lines_dropped_total", Counter, "lines", [],
+        "Log lines that could not be written to standard error, or were dropped while 1 MiB of them waited for its reader.";
     DISK_FREE: "rollcall_disk_free_bytes", Gauge, "bytes", [], "Free space on the data disk.";
     DISK_RESERVE: "rollcall_disk_reserve_bytes", Gauge, "bytes", [],
         "Space that must stay free: `disk.reserve`, or a quarter of a small disk. Below it, the node stores \

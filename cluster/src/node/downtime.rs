@@ -1,6 +1,6 @@
 //! Measures how long this node was down, so that log time can include the time when all nodes were stopped.
 //!
-//! The node periodically writes a checkpoint with the log time and two of the machine's clocks. After a restart within
+//! The node writes a checkpoint with the log time and two of the machine's clocks. After a restart within
 //! the same boot, the monotonic clock tells how much time has passed. After a reboot only the wall clock can, and it
 //! may be wrong. So the leader trusts no single node, only what a majority has measured.
 
@@ -18,8 +18,10 @@ use crate::node::blocking::run_blocking;
 use crate::node::clock::LogClock;
 
 const CHECKPOINT_FILE_NAME: &str = "clock";
-/// The time between two checkpoints.
+/// How often the last checkpoint is compared with the clocks.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+/// A new checkpoint is written only if the last one is off by more than this, because each write wears flash storage.
+const MAX_CHECKPOINT_ERROR_MS: u64 = 250;
 /// How often the writer checks whether log time is valid yet.
 const LOG_START_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -54,6 +56,14 @@ impl ClockCheckpoint {
         } else {
             self.wall_clock_ms.saturating_sub(earlier.wall_clock_ms)
         }
+    }
+
+    /// Returns whether this checkpoint still leads to the log time of a later one, by either of the machine's clocks.
+    fn predicts(&self, later: &ClockCheckpoint) -> bool {
+        let is_close = |before_ms: u64, after_ms: u64| {
+            (self.log_time_ms + after_ms).abs_diff(later.log_time_ms + before_ms) <= MAX_CHECKPOINT_ERROR_MS
+        };
+        is_close(self.wall_clock_ms, later.wall_clock_ms) && is_close(self.uptime_ms, later.uptime_ms)
     }
 
     fn to_text(&self) -> String {
@@ -99,9 +109,10 @@ impl DowntimeClock {
         self.estimate.now()
     }
 
-    /// Writes a checkpoint every [`CHECKPOINT_INTERVAL`], for ever.
+    /// Writes a checkpoint, and another whenever a clock has drifted or jumped. Never returns.
     pub(crate) async fn write_checkpoints(self: Arc<Self>, clock: Arc<LogClock>) {
         let started = boottime();
+        let mut last_written: Option<ClockCheckpoint> = None;
         loop {
             let checkpoint_path = self.checkpoint_path.clone();
             let log_time = clock.now();
@@ -112,10 +123,14 @@ impl DowntimeClock {
                 sleep(LOG_START_POLL_INTERVAL).await;
                 continue;
             }
-            let written =
-                run_blocking(move || write_checkpoint(&checkpoint_path, &ClockCheckpoint::now(log_time.0))).await;
-            if let Err(error) = written.flatten() {
-                tracing::debug!(%error, "failed to write clock checkpoint");
+            let checkpoint = ClockCheckpoint::now(log_time.0);
+            if last_written.as_ref().is_none_or(|last| !last.predicts(&checkpoint)) {
+                let writing =
+                    run_blocking(move || write_checkpoint(&checkpoint_path, &checkpoint).map(|()| checkpoint));
+                match writing.await.flatten() {
+                    Ok(written) => last_written = Some(written),
+                    Err(error) => tracing::debug!(%error, "failed to write clock checkpoint"),
+                }
             }
             sleep(CHECKPOINT_INTERVAL).await;
         }
@@ -171,6 +186,14 @@ mod tests {
             checkpoint(0, 11 * HOUR_MS, 2 * HOUR_MS, "").elapsed_ms_since(&checkpoint(0, 10 * HOUR_MS, HOUR_MS, "")),
             HOUR_MS
         );
+    }
+
+    #[test]
+    fn checkpoint_is_replaced_only_after_a_clock_has_drifted_or_jumped() {
+        let written = checkpoint(500, 9_000, 70, "this");
+        assert!(written.predicts(&checkpoint(500 + HOUR_MS, 9_100 + HOUR_MS, 70 + HOUR_MS, "this")));
+        assert!(!written.predicts(&checkpoint(500 + HOUR_MS, 8_000 + HOUR_MS, 70 + HOUR_MS, "this")));
+        assert!(!written.predicts(&checkpoint(900 + HOUR_MS, 9_400 + HOUR_MS, 70 + HOUR_MS, "this")));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen, ForwardedMessage};
@@ -91,6 +92,18 @@ impl OutboundLinks {
         };
         self.config.supervisor.spawn("link", sender.run());
         Some(link)
+    }
+
+    /// Waits until the other nodes have the messages that are queued now, but no longer than `max_wait`.
+    pub async fn wait_for_queued(&self, max_wait: Duration) {
+        let pending: Vec<_> = {
+            let links = self.links.read();
+            links.values().filter(|link| link.unacked_count() > 0).map(|link| link.clone().wait_for_queued()).collect()
+        };
+        if !pending.is_empty() {
+            // The messages stay queued after a timeout.
+            let _ = timeout(max_wait, join_all(pending)).await;
+        }
     }
 
     /// Returns how many messages that node has not acknowledged.

@@ -12,7 +12,6 @@ use rollcall_util::net::{TcpListener, TcpStream};
 use rollcall_util::supervisor::Supervisor;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-use tokio::net::lookup_host;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -118,7 +117,7 @@ pub(crate) async fn connect(
     tls: Option<Arc<NodeTlsContext>>,
     max_wait: Duration,
 ) -> io::Result<NodeSocket> {
-    let found: Vec<SocketAddr> = lookup_host(&address).await?.collect();
+    let found = rollcall_util::dns::resolve(&address).await?;
     let stream = connect_to_first_reachable(&found, max_wait).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = tls else { return Ok(NodeSocket::Plain(stream)) };
@@ -333,7 +332,8 @@ mod tests {
         let mut other = TcpStream::connect(address).await.expect("failed to connect");
         other.write_all(b"P").await.expect("failed to write");
         let handshaken = timeout(Duration::from_secs(10), sockets.next()).await.expect("timed out waiting for accept");
-        let Some(Ok(NodeSocket::Plain(TcpStream::System(handshaken)))) = handshaken else { panic!("not accepted") };
+        let Some(Ok(NodeSocket::Plain(handshaken))) = handshaken else { panic!("not accepted") };
+        let handshaken = handshaken.system_socket().expect("the socket is simulated");
         assert_eq!(
             handshaken.peer_addr().expect("failed to get socket address"),
             other.local_addr().expect("failed to get socket address")

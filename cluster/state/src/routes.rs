@@ -124,6 +124,7 @@ pub struct RouteTable {
     trie: TopicTrie<FilterRoute>,
     /// The number of changes so far.
     version: u64,
+    removed_filter_count: u64,
 }
 
 /// Identifies the filters that match a topic, and their state. Equal ids and versions mean equal subscribers.
@@ -140,11 +141,12 @@ pub type FilterIds = SmallVec<[u64; 4]>;
 
 impl RouteTable {
     pub fn new(this_node: NodeId) -> Self {
-        RouteTable { this_node, trie: TopicTrie::new(), version: 0 }
+        RouteTable { this_node, trie: TopicTrie::new(), version: 0, removed_filter_count: 0 }
     }
 
     /// Removes all routes. Their ids are not used again.
     pub fn clear(&mut self) {
+        self.removed_filter_count += self.trie.len() as u64;
         self.trie = TopicTrie::new();
     }
 
@@ -174,6 +176,11 @@ impl RouteTable {
                 || route.shared.values().any(|group| group.members.contains_key(client_id));
         });
         is_subscribed
+    }
+
+    /// Returns how many filters have lost their last subscriber so far.
+    pub fn removed_filter_count(&self) -> u64 {
+        self.removed_filter_count
     }
 
     /// Returns the number of filters that have a subscriber.
@@ -214,6 +221,7 @@ impl RouteTable {
         change(route);
         if route.is_empty() {
             self.trie.remove(key);
+            self.removed_filter_count += 1;
         }
     }
 }

@@ -4,6 +4,7 @@ pub mod addresses;
 pub mod blocking;
 pub mod cache;
 pub mod clock;
+pub mod dns;
 pub mod net;
 pub mod open_files;
 pub mod pem;

@@ -56,11 +56,11 @@ impl TcpListener {
         match self {
             Self::System(listener) => {
                 let (stream, peer) = listener.accept().await?;
-                Ok((TcpStream::System(stream), peer))
+                Ok((TcpStream::new(Socket::System(stream)), peer))
             }
             Self::Simulated(listener) => {
                 let (stream, peer) = poll_fn(|cx| listener.poll_accept(cx)).await;
-                Ok((TcpStream::Simulated(stream), peer))
+                Ok((TcpStream::new(Socket::Simulated(stream)), peer))
             }
         }
     }
@@ -74,37 +74,59 @@ impl TcpListener {
 }
 
 /// A TCP connection. Its methods behave like those of [`tokio::net::TcpStream`].
-pub enum TcpStream {
+pub struct TcpStream {
+    socket: Socket,
+    received_bytes: u32,
+}
+
+enum Socket {
     System(tokio::net::TcpStream),
     Simulated(Box<dyn SimulatedStream>),
 }
 
 impl TcpStream {
+    fn new(socket: Socket) -> Self {
+        TcpStream { socket, received_bytes: 0 }
+    }
+
+    /// Returns the kernel's socket, unless this one is simulated.
+    pub fn system_socket(&self) -> Option<&tokio::net::TcpStream> {
+        match &self.socket {
+            Socket::System(stream) => Some(stream),
+            Socket::Simulated(_) => None,
+        }
+    }
+
+    /// Returns how many bytes have been read. The count wraps around.
+    pub fn received_bytes(&self) -> u32 {
+        self.received_bytes
+    }
+
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         match simulator() {
-            None => tokio::net::TcpStream::connect(address).await.map(Self::System),
-            Some(simulator) => simulator.connect(address).await.map(Self::Simulated),
+            None => tokio::net::TcpStream::connect(address).await.map(Socket::System).map(Self::new),
+            Some(simulator) => simulator.connect(address).await.map(Socket::Simulated).map(Self::new),
         }
     }
 
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
-        match self {
-            Self::System(stream) => stream.set_nodelay(nodelay),
-            Self::Simulated(_) => Ok(()),
+        match &self.socket {
+            Socket::System(stream) => stream.set_nodelay(nodelay),
+            Socket::Simulated(_) => Ok(()),
         }
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        match self {
-            Self::System(stream) => stream.local_addr(),
-            Self::Simulated(stream) => Ok(stream.local_addr()),
+        match &self.socket {
+            Socket::System(stream) => stream.local_addr(),
+            Socket::Simulated(stream) => Ok(stream.local_addr()),
         }
     }
 
     pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Self::System(stream) => stream.peek(buffer).await,
-            Self::Simulated(stream) => {
+        match &self.socket {
+            Socket::System(stream) => stream.peek(buffer).await,
+            Socket::Simulated(stream) => {
                 let bytes = poll_fn(|cx| stream.poll_peek(cx, buffer.len())).await?;
                 buffer[..bytes.len()].copy_from_slice(&bytes);
                 Ok(bytes.len())
@@ -115,36 +137,36 @@ impl TcpStream {
     /// Returns whether there is input to read, or the stream has ended. It polls the kernel directly, because the
     /// runtime may not have seen the readiness event yet.
     pub fn has_unread(&self) -> bool {
-        match self {
-            Self::System(stream) => {
+        match &self.socket {
+            Socket::System(stream) => {
                 let mut poll_fds = [PollFd::from_borrowed_fd(stream.as_fd(), PollFlags::IN)];
                 poll(&mut poll_fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
             }
-            Self::Simulated(stream) => stream.is_readable(),
+            Socket::Simulated(stream) => stream.is_readable(),
         }
     }
 
     #[inline]
     pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self {
-            Self::System(stream) => stream.poll_read_ready(cx),
-            Self::Simulated(stream) => stream.poll_peek(cx, 0).map(|_| Ok(())),
+        match &self.socket {
+            Socket::System(stream) => stream.poll_read_ready(cx),
+            Socket::Simulated(stream) => stream.poll_peek(cx, 0).map(|_| Ok(())),
         }
     }
 
     #[inline]
     pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self {
-            Self::System(stream) => stream.poll_write_ready(cx),
-            Self::Simulated(stream) => stream.poll_write(cx, &[]).map(|_| Ok(())),
+        match &self.socket {
+            Socket::System(stream) => stream.poll_write_ready(cx),
+            Socket::Simulated(stream) => stream.poll_write(cx, &[]).map(|_| Ok(())),
         }
     }
 
     #[inline]
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Self::System(stream) => stream.try_write(bytes),
-            Self::Simulated(stream) => match stream.poll_write(&mut Context::from_waker(Waker::noop()), bytes) {
+        match &self.socket {
+            Socket::System(stream) => stream.try_write(bytes),
+            Socket::Simulated(stream) => match stream.poll_write(&mut Context::from_waker(Waker::noop()), bytes) {
                 Poll::Ready(written) => written,
                 Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
             },
@@ -155,24 +177,27 @@ impl TcpStream {
 impl AsyncRead for TcpStream {
     #[inline]
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::System(stream) => Pin::new(stream).poll_read(cx, into),
-            Self::Simulated(stream) => {
+        let this = self.get_mut();
+        let filled_before = into.filled().len();
+        match &mut this.socket {
+            Socket::System(stream) => ready!(Pin::new(stream).poll_read(cx, into))?,
+            Socket::Simulated(stream) => {
                 let bytes = ready!(stream.poll_peek(cx, into.remaining()))?;
                 into.put_slice(&bytes);
                 stream.consume(bytes.len());
-                Poll::Ready(Ok(()))
             }
         }
+        this.received_bytes = this.received_bytes.wrapping_add((into.filled().len() - filled_before) as u32);
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for TcpStream {
     #[inline]
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::System(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Simulated(stream) => stream.poll_write(cx, bytes),
+        match &mut self.get_mut().socket {
+            Socket::System(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Socket::Simulated(stream) => stream.poll_write(cx, bytes),
         }
     }
 
@@ -181,9 +206,9 @@ impl AsyncWrite for TcpStream {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::System(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
-            Self::Simulated(stream) => {
+        match &mut self.get_mut().socket {
+            Socket::System(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
+            Socket::Simulated(stream) => {
                 let parts: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
                 stream.poll_write(cx, &parts.concat())
             }
@@ -199,9 +224,9 @@ impl AsyncWrite for TcpStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::System(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Simulated(stream) => {
+        match &mut self.get_mut().socket {
+            Socket::System(stream) => Pin::new(stream).poll_shutdown(cx),
+            Socket::Simulated(stream) => {
                 stream.shutdown();
                 Poll::Ready(Ok(()))
             }

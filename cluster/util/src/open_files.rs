@@ -38,7 +38,7 @@ pub fn are_exhausted(error: &io::Error) -> bool {
 
 /// Returns whether an accepted socket has a reserved descriptor, and must be closed.
 pub fn is_in_reserve(stream: &TcpStream, user: SocketUser) -> bool {
-    let TcpStream::System(socket) = stream else { return false };
+    let Some(socket) = stream.system_socket() else { return false };
     // The limit is read each time, because `prlimit` can change it.
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     socket.as_raw_fd() as u64 >= first_reserved(limit, user)

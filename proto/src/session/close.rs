@@ -14,6 +14,11 @@ impl Session {
         self.close_silently(DisconnectReason::TcpClosed, None);
     }
 
+    /// Closes a connection without a CONNECT, because a newer one needs its place.
+    pub fn give_way(&mut self) {
+        self.close_silently(DisconnectReason::TcpClosed, Some("no CONNECT in time"));
+    }
+
     /// Closes the session because the client used its transport's closing handshake without a DISCONNECT. That counts
     /// as a normal disconnect, but the will is still published.
     pub fn handle_graceful_close(&mut self) {

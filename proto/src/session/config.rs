@@ -52,8 +52,9 @@ pub struct SessionConfig {
     /// Reading from a client stops when this many of its SUBSCRIBE and UNSUBSCRIBE packets are unacknowledged, or
     /// when they take 256 KiB.
     pub max_pending_requests: usize,
-    /// The maximum number of QoS 1 and 2 messages in flight to a client, within its Receive Maximum.
-    pub max_outbound_in_flight: NonZeroU16,
+    /// The maximum number of QoS 1 and 2 messages in flight to a client, within its Receive Maximum. Without either,
+    /// it adapts to the client.
+    pub max_outbound_in_flight: Option<NonZeroU16>,
     /// The maximum number of QoS 1 and 2 messages that wait for space in the send window.
     pub max_queued_messages: usize,
     /// The maximum total size of the messages that wait for space in the send window.
@@ -65,7 +66,7 @@ pub struct SessionConfig {
 impl Default for SessionConfig {
     fn default() -> Self {
         SessionConfig {
-            connect_timeout: Duration::from_secs(10),
+            connect_timeout: Duration::from_secs(60),
             keep_alive_min_secs: 0,
             keep_alive_max_secs: u16::MAX,
             keep_alive_out_of_range: KeepAliveOutOfRange::Adjust,
@@ -88,7 +89,7 @@ impl Default for SessionConfig {
             topic_alias_maximum: 16,
             max_outbound_topic_aliases: 16,
             max_pending_requests: 256,
-            max_outbound_in_flight: NonZeroU16::MIN.saturating_add(999),
+            max_outbound_in_flight: None,
             max_queued_messages: 1000,
             max_queued_bytes: 16 * 1024 * 1024,
             overflow: OverflowPolicy::DropOldest,

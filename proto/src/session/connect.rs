@@ -4,7 +4,7 @@ use bytestring::ByteString;
 
 use super::authentication::AuthExchange;
 use super::detach::{detach, detach_will};
-use super::outbound::OutboundState;
+use super::outbound::{InFlightWindow, OutboundState};
 use super::{
     AuthenticationStart, ClientIdPolicy, ConnectRequest, KeepAliveOutOfRange, Session, SessionAction, SessionConfig,
     SessionStage, timers::IdleTimer,
@@ -59,7 +59,7 @@ impl Session {
         let p = &connect.properties;
         self.wants_problem_information = p.request_problem_information.unwrap_or(true);
         self.outbound = OutboundState::new(
-            p.receive_maximum.map_or(u16::MAX, |m| m.max(1)).min(self.config.max_outbound_in_flight.get()),
+            InFlightWindow::new(self.config.max_outbound_in_flight, p.receive_maximum),
             p.maximum_packet_size,
             p.topic_alias_maximum.unwrap_or(0).min(self.config.max_outbound_topic_aliases),
         );

@@ -13,8 +13,8 @@ use crate::reason::ReasonCode;
 /// The in-flight QoS 1 and 2 publishes of a client, and its topic aliases.
 #[derive(Debug, Default)]
 pub(super) struct InboundState {
-    /// The packet ids in use, sorted. Ids usually increase, so most insertions are at the end. The length counts
-    /// against the server's Receive Maximum.
+    /// The packet ids of unfinished QoS 2 publishes, sorted. Ids usually increase, so most insertions are at the end. The
+    /// length counts against the server's Receive Maximum. QoS 1 has no entries, so that a client may reuse an id.
     in_flight: Vec<(PacketId, InboundStage)>,
     /// The acknowledgements to send, which must be in the order of arrival [MQTT-4.6.0-2], [MQTT-4.6.0-3].
     pending_acks: VecDeque<PendingAck>,
@@ -24,24 +24,30 @@ pub(super) struct InboundState {
     aliases: Vec<Option<ByteString>>,
 }
 
-/// How far the acknowledgement of an inbound publish has progressed.
+/// How far the acknowledgement of an inbound QoS 2 publish has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InboundStage {
-    /// QoS 1: the PUBACK has not been sent yet.
-    PubAckPending,
-    /// QoS 2: the PUBREC has not been sent yet.
+    /// The PUBREC has not been sent yet.
     PubRecPending,
-    /// QoS 2: the PUBREC has been sent.
+    /// The PUBREC has been sent.
     AwaitPubRel,
-    /// QoS 2 in a persistent session: the PUBREL has arrived and is being committed.
+    /// In a persistent session: the PUBREL has arrived and is being committed.
     PubCompPending,
 }
 
-/// A PUBACK or PUBREC that has not been sent yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(clippy::enum_variant_names, reason = "these are the names of the packets")]
+enum AckKind {
+    PubAck,
+    PubRec,
+    PubComp,
+}
+
+/// A PUBACK, PUBREC or PUBCOMP that has not been sent yet.
 #[derive(Debug, Clone, Copy)]
 struct PendingAck {
     packet_id: PacketId,
-    exactly_once: bool,
+    kind: AckKind,
     /// Whether the session decided the code itself, without passing the publish to the caller.
     is_immediate: bool,
     /// The reason code, or `None` until the caller has provided it.
@@ -89,7 +95,7 @@ impl ProtocolViolation {
 }
 
 impl InboundState {
-    /// Returns the number of publishes whose PUBACK or PUBREC has not been sent.
+    /// Returns the number of acknowledgements that have not been sent.
     pub(super) fn pending_ack_count(&self) -> usize {
         self.pending_acks.len()
     }
@@ -108,8 +114,19 @@ impl InboundState {
         self.in_flight = awaiting_pubrel.into_iter().map(|id| (id, InboundStage::AwaitPubRel)).collect();
     }
 
-    pub(super) fn contains(&self, id: PacketId) -> bool {
-        self.find(id).is_ok()
+    pub(super) fn awaits_pubrel(&self, id: PacketId) -> bool {
+        self.stage(id) == Some(InboundStage::AwaitPubRel)
+    }
+
+    fn stage(&self, id: PacketId) -> Option<InboundStage> {
+        self.find(id).ok().map(|index| self.in_flight[index].1)
+    }
+
+    fn set_stage(&mut self, id: PacketId, stage: InboundStage) {
+        match self.find(id) {
+            Ok(index) => self.in_flight[index].1 = stage,
+            Err(index) => self.in_flight.insert(index, (id, stage)),
+        }
     }
 
     fn find(&self, id: PacketId) -> Result<usize, usize> {
@@ -125,28 +142,29 @@ impl InboundState {
         }
     }
 
-    /// Replaces a topic alias with its topic, or stores a new mapping [MQTT 5.0 §3.3.2.3.4].
-    fn resolve_alias(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), ProtocolViolation> {
-        let Some(alias) = publish.properties.as_ref().and_then(|p| p.topic_alias) else {
-            return if publish.topic.is_empty() { Err(ProtocolViolation::MissingTopic) } else { Ok(()) };
-        };
-        if alias == 0 || alias > maximum {
+    /// Checks that a publish has a topic or a known alias [MQTT 5.0 §3.3.2.3.4].
+    fn check_alias(&self, publish: &Publish, maximum: u16) -> Result<(), ProtocolViolation> {
+        let is_known = |alias| matches!(self.aliases.get(usize::from(alias) - 1), Some(Some(_)));
+        match publish.properties.as_ref().and_then(|p| p.topic_alias) {
+            None if publish.topic.is_empty() => Err(ProtocolViolation::MissingTopic),
             // [MQTT-3.3.2-8], [MQTT-3.3.2-9]
-            return Err(ProtocolViolation::TopicAliasOutOfRange);
+            Some(alias) if alias == 0 || alias > maximum => Err(ProtocolViolation::TopicAliasOutOfRange),
+            Some(alias) if publish.topic.is_empty() && !is_known(alias) => Err(ProtocolViolation::UnknownTopicAlias),
+            Some(_) | None => Ok(()),
         }
+    }
+
+    /// Replaces a checked topic alias with its topic, or stores a new mapping.
+    fn resolve_alias(&mut self, publish: &mut Publish) {
+        let Some(alias) = publish.properties.as_ref().and_then(|p| p.topic_alias) else { return };
         let index = usize::from(alias) - 1;
-        if publish.topic.is_empty() {
-            let Some(Some(topic)) = self.aliases.get(index) else {
-                return Err(ProtocolViolation::UnknownTopicAlias);
-            };
-            publish.topic = topic.clone();
-            return Ok(());
-        }
         if self.aliases.len() <= index {
             self.aliases.resize(index + 1, None);
         }
-        self.aliases[index] = Some(detach(&publish.topic));
-        Ok(())
+        match &self.aliases[index] {
+            Some(topic) if publish.topic.is_empty() => publish.topic = topic.clone(),
+            Some(_) | None => self.aliases[index] = Some(detach(&publish.topic)),
+        }
     }
 
     /// Removes the first pending acknowledgement if its reason code is known.

@@ -10,7 +10,7 @@ use super::aliases::OutboundAliases;
 use super::detach::detach_message;
 use crate::message::Delivery;
 use crate::packet::{PacketId, QoS};
-use window::InFlightWindow;
+pub(super) use window::InFlightWindow;
 
 /// A client counts as busy when this many messages to it are unacknowledged.
 const BUSY_IN_FLIGHT_THRESHOLD: usize = 64;
@@ -85,9 +85,9 @@ impl OutboundSlot {
 }
 
 impl OutboundState {
-    pub(super) fn new(window: u16, max_packet_bytes: Option<u32>, aliases: u16) -> Self {
+    pub(super) fn new(window: InFlightWindow, max_packet_bytes: Option<u32>, aliases: u16) -> Self {
         let aliases = OutboundAliases::new(aliases);
-        OutboundState { window: InFlightWindow::new(window), max_packet_bytes, aliases, ..OutboundState::default() }
+        OutboundState { window, max_packet_bytes, aliases, ..OutboundState::default() }
     }
 
     pub(super) fn max_packet_bytes(&self) -> Option<usize> {
@@ -111,9 +111,13 @@ impl OutboundState {
         }
     }
 
-    fn can_send(&self) -> bool {
-        !self.congested
-            && self.in_flight < self.window.size()
+    /// Returns whether a PUBREL waits for the commit of its PUBREC.
+    pub(super) fn has_uncommitted_pubrec(&self) -> bool {
+        self.external_slots.values().any(|slot| *slot == OutboundSlot::AwaitCommit)
+    }
+
+    fn has_room(&self) -> bool {
+        self.in_flight < self.window.size()
             && self.slots.len() < PACKET_ID_COUNT
             && self.shared.as_ref().is_none_or(|shared| shared.bytes < shared.max_bytes)
     }
@@ -128,7 +132,7 @@ impl OutboundState {
         self.uses_external_ids || id.get() >= FIRST_GROUP_PACKET_ID
     }
 
-    /// Allocates the next packet id. Call it only if `can_send` is true.
+    /// Allocates the next packet id. Call it only if `has_room` is true.
     fn allocate_id(&mut self, slot: OutboundSlot) -> Option<PacketId> {
         let id = u16::try_from((self.first_slot_offset + self.slots.len()) % PACKET_ID_COUNT + 1).ok()?;
         self.slots.push_back(slot);

@@ -16,7 +16,7 @@ use crate::harness::*;
 const PAYLOADS: [&str; 6] = ["0", "1", "2", "3", "4", "5"];
 
 fn config_with_window(size: u16) -> SessionConfig {
-    SessionConfig { max_outbound_in_flight: size.try_into().unwrap(), ..test_config() }
+    SessionConfig { max_outbound_in_flight: size.try_into().ok(), ..test_config() }
 }
 
 /// Delivers each of `PAYLOADS` at QoS 1 and returns the outcomes.
@@ -82,6 +82,14 @@ fn window_grows_and_shrinks_with_the_ack_rate() {
     assert_eq!(in_flight_after(&mut harness, 501..=1_500, 4), 250);
     assert_eq!(in_flight_after(&mut harness, 1_501..=4_000, 0), 1_000);
     assert_eq!(in_flight_after(&mut harness, 4_001..=5_000, 100), 100);
+}
+
+#[test]
+fn configured_or_announced_window_is_filled_for_a_slow_client() {
+    assert_eq!(in_flight_after(&mut SessionHarness::online(Version::V311, config_with_window(700)), 1..=9, 900), 700);
+    let mut packet = connect_packet(Version::V5, "c");
+    packet.properties.receive_maximum = Some(300);
+    assert_eq!(in_flight_after(&mut SessionHarness::online_as(packet, test_config()), 1..=9, 900), 300);
 }
 
 #[test]

@@ -85,7 +85,7 @@ fn pubcomp_before_pubrel_is_a_protocol_error() {
 #[test]
 fn available_window_tracks_in_flight_and_congestion() {
     let mut harness =
-        resumed_session(SessionConfig { max_outbound_in_flight: NonZeroU16::new(2).unwrap(), ..test_config() }, &[]);
+        resumed_session(SessionConfig { max_outbound_in_flight: NonZeroU16::new(2), ..test_config() }, &[]);
     assert_eq!(harness.session.available_window(), 2);
     deliver(&mut harness, QoS::AtLeastOnce, 1);
     assert_eq!(harness.session.deliver(delivery("live", QoS::AtMostOnce), at_ms(0)), DeliveryOutcome::Sent);
@@ -137,11 +137,9 @@ fn resumed_qos_2_duplicate_is_acknowledged_but_not_republished() {
 fn pubcomp_is_sent_only_after_pubrel_is_committed() {
     let mut harness = resumed_session(test_config(), &[4]);
     assert_eq!(harness.handle(Packet::PubRel(success_ack(4))), [SessionAction::CommitPubRel(id(4))]);
-    assert_eq!(harness.handle(Packet::PubRel(success_ack(4))), [], "the commit is requested only once");
-    assert_eq!(
-        disconnect_code(&harness.handle(publish_packet("t", QoS::ExactlyOnce, 4))),
-        Some(ReasonCode::ProtocolError)
-    );
+    for packet in [Packet::PubRel(success_ack(4)), publish_packet("t", QoS::ExactlyOnce, 4)] {
+        assert!(!harness.session.can_pipeline(&packet), "{packet:?} must wait for the PUBCOMP");
+    }
 
     let mut harness = resumed_session(test_config(), &[4]);
     harness.handle(Packet::PubRel(success_ack(4)));

@@ -73,6 +73,8 @@ struct SessionModel {
     expected_acks: VecDeque<(u16, QoS, PublishToken)>,
     /// QoS 2 ids between PUBREC and PUBREL.
     received: BTreeSet<u16>,
+    /// The QoS 2 ids between PUBREL and PUBCOMP, in order.
+    expected_pubcomps: VecDeque<u16>,
     /// The packet ids in flight to the client, with their QoS and whether a PUBREC has arrived.
     in_flight: BTreeMap<u16, (QoS, bool)>,
     /// The packet id of the PUBLISH that was fed last.
@@ -85,7 +87,7 @@ impl SessionModel {
     fn new(version: Version) -> Self {
         let config = SessionConfig {
             receive_maximum: RECEIVE_MAXIMUM.try_into().unwrap(),
-            max_outbound_in_flight: OUTBOUND_WINDOW.try_into().unwrap(),
+            max_outbound_in_flight: OUTBOUND_WINDOW.try_into().ok(),
             max_queued_messages: 4,
             ..test_config()
         };
@@ -96,6 +98,7 @@ impl SessionModel {
             acknowledged: BTreeSet::new(),
             expected_acks: VecDeque::new(),
             received: BTreeSet::new(),
+            expected_pubcomps: VecDeque::new(),
             in_flight: BTreeMap::new(),
             last_publish_id: 0,
             requests: BTreeSet::new(),
@@ -117,11 +120,11 @@ impl SessionModel {
             }
             ModelStep::PubRec(id, is_error) => self.feed_pubrec(id, is_error),
             ModelStep::PubRel(id) => {
-                let expected = self.received.remove(&id);
-                let before = self.harness.session.is_closed();
-                let actions = self.feed(Packet::PubRel(success_ack(id)));
-                let comp = sent_packets(&actions).into_iter().any(|p| p == Packet::PubComp(success_ack(id)));
-                assert!(before || !expected || comp, "PUBREL must get a PUBCOMP");
+                let pubrel = Packet::PubRel(success_ack(id));
+                if self.may_feed(&pubrel) && self.received.remove(&id) {
+                    self.expected_pubcomps.push_back(id);
+                }
+                self.feed(pubrel);
             }
             ModelStep::PubComp(id) => {
                 self.in_flight.retain(|&other, state| other != id || *state != (QoS::ExactlyOnce, true));
@@ -175,8 +178,17 @@ impl SessionModel {
         self.feed(Packet::PubRec(ack(id, reason)));
     }
 
+    /// Returns whether a caller that keeps the session's contract would pass this packet on now.
+    fn may_feed(&self, packet: &Packet) -> bool {
+        let session = &self.harness.session;
+        matches!(packet, Packet::PubAck(_) | Packet::PubRec(_) | Packet::PubComp(_))
+            || session.accepts_packets() && (session.has_answered_all() || session.can_pipeline(packet))
+    }
+
     fn feed(&mut self, packet: Packet) -> Vec<SessionAction> {
-        self.harness.session.handle_packet(packet, self.harness.now);
+        if self.may_feed(&packet) {
+            self.harness.session.handle_packet(packet, self.harness.now);
+        }
         self.check_actions()
     }
 
@@ -192,6 +204,9 @@ impl SessionModel {
                 }
                 SessionAction::Send(Packet::PubRec(ack)) => {
                     self.check_sent_pubrec(ack.packet_id.get(), ack.reason.is_error())
+                }
+                SessionAction::Send(Packet::PubComp(ack)) if !ack.reason.is_error() => {
+                    assert_eq!(self.expected_pubcomps.pop_front(), Some(ack.packet_id.get()));
                 }
                 SessionAction::Deliver(out) => {
                     let qos = out.delivery.qos;
@@ -276,5 +291,6 @@ proptest! {
             model.check_actions();
         }
         prop_assert!(model.closed || model.expected_acks.is_empty(), "unacknowledged publishes: {:?}", model.expected_acks);
+        prop_assert!(model.closed || model.expected_pubcomps.is_empty(), "PUBREL must get a PUBCOMP");
     }
 }

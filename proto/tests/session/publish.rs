@@ -88,11 +88,8 @@ fn qos_2_flow_publishes_exactly_once() {
     // [MQTT-4.3.3-8], [MQTT-4.3.3-10], [MQTT-4.3.3-11]
     let mut harness = SessionHarness::online(Version::V5, test_config());
     let token = harness.publish(QoS::ExactlyOnce, 4);
-    assert_eq!(
-        harness.handle(with_dup_flag(publish_packet("t", QoS::ExactlyOnce, 4))),
-        [],
-        "the PUBREC is still pending"
-    );
+    let repeated = with_dup_flag(publish_packet("t", QoS::ExactlyOnce, 4));
+    assert!(!harness.session.can_pipeline(&repeated), "the PUBREC is still pending");
     assert_eq!(sent_packets(&harness.acknowledge(token, ReasonCode::Success)), [Packet::PubRec(success_ack(4))]);
     let again = harness.handle(publish_packet("t", QoS::ExactlyOnce, 4));
     assert_eq!(again, [SessionAction::Send(Packet::PubRec(success_ack(4)))]);
@@ -119,33 +116,40 @@ fn pubrel_for_unknown_id_gets_not_found() {
 }
 
 #[test]
-fn pubrel_before_pubrec_is_a_protocol_error() {
+fn pubrel_waits_for_its_pubrec_and_pubcomp_for_earlier_acknowledgements() {
     let mut harness = SessionHarness::online(Version::V5, test_config());
-    harness.publish(QoS::ExactlyOnce, 4);
-    assert_eq!(disconnect_code(&harness.handle(Packet::PubRel(success_ack(4)))), Some(ReasonCode::ProtocolError));
+    let pubrel = Packet::PubRel(success_ack(4));
+    let first = harness.publish(QoS::ExactlyOnce, 4);
+    assert!(!harness.session.can_pipeline(&pubrel));
+    harness.acknowledge(first, ReasonCode::Success);
+    let second = harness.publish(QoS::AtLeastOnce, 5);
+    assert!(harness.session.can_pipeline(&pubrel));
+    assert_eq!(harness.handle(pubrel), []);
+    let acks = sent_packets(&harness.acknowledge(second, ReasonCode::Success));
+    assert_eq!(acks, [Packet::PubAck(success_ack(5)), Packet::PubComp(success_ack(4))]);
 }
 
 #[test]
-fn packet_id_in_use_is_a_protocol_error_unless_retransmitted() {
-    let mut harness = SessionHarness::online(Version::V311, test_config());
-    harness.publish(QoS::AtLeastOnce, 1);
-    assert_eq!(harness.handle(with_dup_flag(publish_packet("t", QoS::AtLeastOnce, 1))), []);
-    let actions = harness.handle(publish_packet("t", QoS::AtLeastOnce, 1));
-    assert_eq!(expect_close(&actions).reason, DisconnectReason::TcpClosed);
-
-    let mut harness = SessionHarness::online(Version::V5, test_config());
-    harness.publish(QoS::AtLeastOnce, 1);
-    let actions = harness.handle(with_dup_flag(publish_packet("t", QoS::ExactlyOnce, 1)));
-    assert_eq!(disconnect_code(&actions), Some(ReasonCode::ProtocolError));
+fn each_qos_1_publish_with_the_same_packet_id_is_published_and_acknowledged() {
+    for version in [Version::V311, Version::V5] {
+        let mut harness = SessionHarness::online(version, test_config());
+        let first = harness.publish(QoS::AtLeastOnce, 1);
+        assert!(harness.session.can_pipeline(&publish_packet("t", QoS::AtLeastOnce, 1)));
+        let second = harness.publish(QoS::AtLeastOnce, 1);
+        harness.acknowledge(second, ReasonCode::Success);
+        let acks = sent_packets(&harness.acknowledge(first, ReasonCode::Success));
+        assert_eq!(acks, [Packet::PubAck(success_ack(1)), Packet::PubAck(success_ack(1))]);
+    }
 }
 
 #[test]
 fn exceeding_receive_maximum_closes_a_v5_connection() {
     // [MQTT-3.3.4-7]
     let mut harness = SessionHarness::online(Version::V5, config_with_receive_maximum_2());
-    let first = harness.publish(QoS::ExactlyOnce, 1);
-    harness.publish(QoS::AtLeastOnce, 2);
-    harness.acknowledge(first, ReasonCode::Success);
+    for packet_id in [1, 2] {
+        let token = harness.publish(QoS::ExactlyOnce, packet_id);
+        harness.acknowledge(token, ReasonCode::Success);
+    }
     assert_eq!(sent_packets(&harness.handle(publish_packet("t", QoS::AtMostOnce, 0))), [], "QoS 0 does not count");
     let actions = harness.handle(publish_packet("t", QoS::AtLeastOnce, 3));
     assert_eq!(disconnect_code(&actions), Some(ReasonCode::ReceiveMaximumExceeded), "PUBREC frees no quota");
@@ -263,8 +267,8 @@ fn events_cannot_be_published_to() {
 fn oversized_publish_is_acknowledged_in_order_and_dropped() {
     let mut harness = SessionHarness::online(Version::V5, test_config());
     let token = harness.publish(QoS::AtLeastOnce, 1);
-    harness.session.handle_oversized(QoS::AtLeastOnce, false, PacketId::new(2), at_ms(0));
-    harness.session.handle_oversized(QoS::AtMostOnce, false, None, at_ms(0));
+    harness.session.handle_oversized(QoS::AtLeastOnce, PacketId::new(2), at_ms(0));
+    harness.session.handle_oversized(QoS::AtMostOnce, None, at_ms(0));
     assert_eq!(harness.actions(), []);
     let actions = harness.acknowledge(token, ReasonCode::Success);
     let acks = sent_packets(&actions).into_iter().map(|packet| match packet {
@@ -275,7 +279,7 @@ fn oversized_publish_is_acknowledged_in_order_and_dropped() {
     assert!(reason_string(&actions).unwrap().contains("max_packet"));
 
     let mut harness = SessionHarness::online(Version::V311, test_config());
-    harness.session.handle_oversized(QoS::ExactlyOnce, false, PacketId::new(7), at_ms(0));
+    harness.session.handle_oversized(QoS::ExactlyOnce, PacketId::new(7), at_ms(0));
     assert_eq!(harness.actions(), [SessionAction::Send(Packet::PubRec(success_ack(7)))]);
     assert_eq!(harness.handle(Packet::PubRel(success_ack(7))), [SessionAction::Send(Packet::PubComp(success_ack(7)))]);
 }

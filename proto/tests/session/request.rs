@@ -124,22 +124,32 @@ fn missing_reasons_default_to_unspecified_error() {
 }
 
 #[test]
-fn packet_id_cannot_be_shared_by_pending_requests() {
-    // [MQTT-2.2.1-3]
+fn other_kinds_of_packets_and_reused_ids_wait_for_the_suback() {
     let mut harness = SessionHarness::online(Version::V5, test_config());
-    harness.handle(subscribe_packet(1, &["a"]));
-    assert_eq!(disconnect_code(&harness.handle(unsubscribe(1, &["a"]))), Some(ReasonCode::ProtocolError));
+    harness.session.handle_packet(subscribe_packet(1, &["a"]), harness.now);
+    assert!(harness.session.can_pipeline(&subscribe_packet(2, &["b"])));
+    let publish = publish_packet("t", QoS::AtMostOnce, 0);
+    for packet in [subscribe_packet(1, &["b"]), unsubscribe(2, &["a"]), publish, Packet::PingReq] {
+        assert!(!harness.session.can_pipeline(&packet), "{packet:?}");
+    }
+    assert!(!harness.session.has_answered_all());
+    harness.session.acknowledge_subscribe(id(1), &[ReasonCode::Success]);
+    assert!(harness.session.has_answered_all());
+}
 
+#[test]
+fn message_that_matches_a_pending_subscription_follows_its_suback() {
     let mut harness = SessionHarness::online(Version::V5, test_config());
-    harness.publish(QoS::AtLeastOnce, 1);
-    assert_eq!(disconnect_code(&harness.handle(subscribe_packet(1, &["a"]))), Some(ReasonCode::ProtocolError));
-
-    let mut harness = SessionHarness::online(Version::V5, test_config());
-    harness.handle(subscribe_packet(1, &["a"]));
-    assert_eq!(
-        disconnect_code(&harness.handle(publish_packet("t", QoS::AtLeastOnce, 1))),
-        Some(ReasonCode::ProtocolError)
-    );
+    harness.handle(subscribe_packet(1, &["other"]));
+    harness.session.deliver(delivery("at once", QoS::AtMostOnce), harness.now);
+    assert_eq!(outgoing_publishes(&harness.actions()).len(), 1);
+    harness.handle(subscribe_packet(2, &["+"]));
+    harness.session.deliver(delivery("held", QoS::AtLeastOnce), harness.now);
+    harness.session.acknowledge_subscribe(id(1), &[ReasonCode::Success]);
+    assert_eq!(outgoing_publishes(&harness.actions()), []);
+    harness.session.acknowledge_subscribe(id(2), &[ReasonCode::Success]);
+    let actions = harness.actions();
+    assert!(matches!(&actions[..], [SessionAction::Send(Packet::SubAck(_)), SessionAction::Deliver(_)]), "{actions:?}");
 }
 
 #[test]

@@ -11,8 +11,8 @@ use crate::harness::*;
 #[test]
 fn connection_without_connect_times_out() {
     let mut harness = SessionHarness::new(test_config());
-    assert_eq!(harness.session.poll_timeout(), Some(at_ms(10_000)));
-    assert_eq!(harness.advance(9_999), []);
+    assert_eq!(harness.session.poll_timeout(), Some(at_ms(60_000)));
+    assert_eq!(harness.advance(59_999), []);
     let actions = harness.advance(1);
     assert_eq!(actions.len(), 1);
     assert_eq!(expect_close(&actions).reason, DisconnectReason::TcpClosed);
@@ -32,6 +32,18 @@ fn connection_closes_after_one_and_a_half_keep_alives() {
     assert_eq!(close.reason, DisconnectReason::KeepAliveTimeout);
     assert_eq!(close.will.map(|w| w.topic), Some("w".into()));
     assert_eq!(harness.session.poll_timeout(), None);
+}
+
+#[test]
+fn progress_within_a_packet_counts_only_above_the_minimum_rate() {
+    for (bytes_per_second, survives) in [(100, true), (50, false)] {
+        let mut harness = SessionHarness::online(Version::V311, test_config());
+        for _ in 0..60 {
+            harness.advance(1_000);
+            harness.session.record_progress(bytes_per_second, harness.now);
+        }
+        assert_eq!(harness.session.is_closed(), !survives);
+    }
 }
 
 #[test]

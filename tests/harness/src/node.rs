@@ -241,7 +241,14 @@ impl NodeProcess {
 
     /// Returns the log lines that contain `text`, from all runs of this node.
     pub fn log_lines(&self, text: &str) -> Vec<String> {
-        self.read_log().lines().filter(|line| line.contains(text)).map(str::to_owned).collect()
+        let find = || self.read_log().lines().filter(|line| line.contains(text)).map(str::to_owned).collect::<Vec<_>>();
+        let found = find();
+        if !found.is_empty() {
+            return found;
+        }
+        // The node writes its log on another thread, so a line can come just after the response that it belongs to.
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        find()
     }
 
     /// Returns the last `count` lines of the log.

@@ -78,6 +78,8 @@ mod single_owner;
 mod sink_check;
 mod sink_placement;
 mod sinks;
+mod slow_devices;
+mod small_machines;
 mod snapshot_install;
 mod spilling;
 mod startup_errors;

@@ -15,7 +15,7 @@ crate::cases![
     v3_persistent_session_needs_client_id,
     invalid_client_id_is_refused,
     in_flight_packet_ids_are_unique,
-    packet_id_in_use_is_rejected,
+    packet_id_in_use_is_tolerated,
     packet_id_is_reusable_after_ack,
 ];
 
@@ -123,10 +123,9 @@ async fn in_flight_packet_ids_are_unique(broker: Broker) {
     }
 }
 
-/// A SUBSCRIBE with the packet id of an unfinished QoS 2 exchange is rejected.
-///
-/// [MQTT-2.2.1-3]
-async fn packet_id_in_use_is_rejected(broker: Broker) {
+/// A SUBSCRIBE with the packet id of an unfinished QoS 2 exchange breaks the client's duty, but is not ambiguous. It is
+/// granted, and the exchange goes on.
+async fn packet_id_in_use_is_tolerated(broker: Broker) {
     let id = PacketId::new(5);
     let exactly_once = |topic| {
         let publish = new_publish(broker.topic(topic), "x", QoS::ExactlyOnce);
@@ -139,11 +138,12 @@ async fn packet_id_in_use_is_rejected(broker: Broker) {
     let subscribe = packet_bytes(0x82, &[&[0, 5, 0], &length_prefixed(broker.topic("in/use")), &[0]]);
     client.send_raw(&subscribe).await.expect("failed to send SUBSCRIBE");
     match client.receive(HANG_TIMEOUT).await {
-        Received::Packet(Packet::Disconnect(response)) => assert_eq!(response.reason, ReasonCode::ProtocolError),
-        // 5.0 also has a reason code for this.
-        Received::Packet(Packet::SubAck(response)) => assert_eq!(response.reasons, [ReasonCode::PacketIdentifierInUse]),
+        Received::Packet(Packet::SubAck(response)) => assert_eq!(response.reasons, [ReasonCode::Success]),
         other => panic!("{other:?} after an identifier in use"),
     }
+    let id = id.expect("value is not zero");
+    client.send(&Packet::PubRel(ack(id))).await.expect("failed to send PUBREL");
+    assert_eq!(client.pubcomp(id).await.reason, ReasonCode::Success);
 }
 
 /// Each acknowledgement has the packet id of its request, which the client may then use again.

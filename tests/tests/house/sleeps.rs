@@ -20,6 +20,10 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/measurements.rs", 2),
     // Clients that reconnect slowly.
     ("cluster/membership.rs", 1),
+    // The rate of a slow link.
+    ("cluster/slow_devices.rs", 1),
+    // The window in which a file would be rewritten.
+    ("cluster/small_machines.rs", 1),
     // The length of a fault.
     ("forwarding/faults.rs", 1),
     // The schedule of kills.

@@ -12,8 +12,9 @@ const MAX_EXPIRY_MS: u64 = (u32::MAX as u64 - 1) * SECOND;
 config_section! {
     /// The `[session]` section: the limits of each MQTT session.
     pub struct SessionSection {
-        /// How long a new connection may take to send its CONNECT.
-        #[config(duration(100, 10 * MINUTE), default = "10s", change = Reload)]
+        /// How long a new connection may take for its handshakes and its CONNECT. On a full listener, an older one of these
+        /// gives way to a new one.
+        #[config(duration(100, 10 * MINUTE), default = "1m", change = Reload)]
         pub connect_timeout: Duration,
         /// Maximum lifetime of a session without a connection. It also applies to persistent 3.x sessions.
         #[config(ValueType::DurationLimit { min: SECOND, max: MAX_EXPIRY_MS }, default = "unlimited", change = Reload)]
@@ -21,10 +22,10 @@ config_section! {
         /// Maximum unacknowledged QoS 1 and 2 messages from a client.
         #[config(integer(1, 65_535), default = "256", change = Reload)]
         pub receive_maximum: u16,
-        /// Maximum unacknowledged QoS 1 and 2 messages to a client, capped by its Receive Maximum. A client gets more
-        /// than 100 only if it acknowledges that many QoS 1 messages per second.
-        #[config(integer(1, 10_000), default = "1000", change = Reload)]
-        pub max_inflight: u16,
+        /// Maximum unacknowledged QoS 1 and 2 messages to a client, capped by its Receive Maximum. With `auto`, it is 1000,
+        /// but a client that announces no Receive Maximum gets more than 100 only if it acknowledges that many per second.
+        #[config(ValueType::AutoInteger { min: 1, max: 10_000 }, default = "auto", change = Reload)]
+        pub max_inflight: Option<u16>,
         /// Maximum topic aliases that a 5.0 client may set per connection.
         #[config(integer(0, 65_535), default = "32", change = Reload)]
         pub topic_alias_maximum: u16,

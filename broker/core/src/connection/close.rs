@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use futures_util::future::Either;
 use rollcall_access::Refusal;
-use rollcall_cluster::ClaimOutcome;
+use rollcall_cluster::{ClaimOutcome, Cluster};
+use rollcall_proto::ids::GroupId;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::{ConnectionRefused, Reason, Release};
+use rollcall_proto::schema::shard::Acknowledge;
 use rollcall_proto::session::{CloseStage, SessionClose};
 use rollcall_util::clock::{boottime, wall_ms};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::requests::{ConnectionResponse, PendingRequests};
 use super::retained::OfflineSession;
@@ -23,6 +25,9 @@ use crate::listener::transport::Transport;
 /// How long the client's input is still handled after a close request. A limit is needed because the client may keep
 /// sending, or its publishes may be blocked.
 const REMAINING_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
+/// In a takeover, [`REMAINING_INPUT_TIMEOUT`] is granted up to this many times while the input keeps advancing. It may be
+/// slowed by a rate limit or an authorizer.
+const MAX_TAKEOVER_INPUT_ROUNDS: usize = 3;
 /// How long deferred publishes may still wait to be routed after the connection has closed.
 const REMAINING_PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long writing the last packets may take.
@@ -30,6 +35,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the final commit of acknowledgements may take before the session is released without it. The sum of this
 /// and [`REMAINING_PUBLISH_TIMEOUT`] is less than `cluster.claim_timeout`, which is how long a takeover waits.
 const FINAL_ACK_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the release of a session waits for other nodes to confirm its last messages.
+const LAST_MESSAGES_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the connection that takes over the session to claim it.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a redirected client's DISCONNECT is held back while its session is being released.
@@ -65,33 +72,52 @@ impl Connection {
     /// Handles all input that the client has sent so far. This matters most for a DISCONNECT: with one, the client left
     /// normally and was not taken over.
     async fn handle_remaining_input(&mut self) -> Box<SessionClose> {
-        let mut timer = pin!(sleep_until(Instant::now()));
-        let handling = async {
-            while !self.publish_queue.is_idle() || self.framed.has_unread() {
-                let wake_reason = self.wait_for_wakeup(timer.as_mut()).await;
-                if let Some(close) = self.run_turn(wake_reason) {
-                    return Some(close);
-                }
+        let is_takeover =
+            self.close_request.as_ref().is_some_and(|request| request.reason == DisconnectReason::TakenOver);
+        let mut handled = None;
+        for _ in 0..if is_takeover { MAX_TAKEOVER_INPUT_ROUNDS } else { 1 } {
+            let waiting_before = (self.backlog.len(), self.framed.buffered_input_bytes());
+            handled = timeout(REMAINING_INPUT_TIMEOUT, self.run_until_input_is_handled()).await.ok();
+            if handled.is_some() || waiting_before == (self.backlog.len(), self.framed.buffered_input_bytes()) {
+                break;
             }
-            None
-        };
-        let handled = timeout(REMAINING_INPUT_TIMEOUT, handling).await.ok().flatten();
-        let close = handled.unwrap_or_else(|| {
+        }
+        if handled.is_none() {
+            let client_id = self.session.client_id();
+            tracing::info!(%client_id, "timed out handling the last packets of a connection; discarding the rest");
+        }
+        let close = handled.flatten().unwrap_or_else(|| {
             // Publishes can be blocked by a full disk or a network partition. A DISCONNECT behind them still counts.
-            if let Some(disconnect) = self.publish_queue.take_disconnect().or_else(|| self.framed.find_disconnect()) {
+            if let Some(disconnect) = self.backlog.take_disconnect().or_else(|| self.framed.find_disconnect()) {
                 self.session.handle_packet(disconnect, boottime());
             } else if let Some(request) = &self.close_request {
                 self.session.disconnect(request.reason, request.server_reference.clone());
             }
             loop {
                 // This terminates, because the session has been closed above.
-                if let Some(close) = self.run_turn(WakeReason::UndecodedInput) {
+                if let Some(close) = self.run_turn(WakeReason::PendingInput) {
                     return close;
                 }
             }
         });
         self.flush_traffic_counters();
         close
+    }
+
+    /// Runs turns until no input is left (`None`), or the session closes.
+    async fn run_until_input_is_handled(&mut self) -> Option<Box<SessionClose>> {
+        let mut timer = pin!(sleep_until(Instant::now()));
+        while !self.publish_queue.is_idle()
+            || self.session.has_pending_requests()
+            || !self.backlog.is_empty()
+            || self.framed.has_unread()
+        {
+            let wake_reason = self.wait_for_wakeup(timer.as_mut()).await;
+            if let Some(close) = self.run_turn(wake_reason) {
+                return Some(close);
+            }
+        }
+        None
     }
 
     /// Routes the publishes that were still deferred when the connection closed. A node without a route lease drops
@@ -129,24 +155,19 @@ impl Connection {
         let release = self.release_command(&close);
         let inbox = self.inbox.as_ref().map(|inbox| (inbox.shard(), inbox.incarnation()));
         let final_acks = self.inbox.take().map(|inbox| (inbox.shard(), inbox.into_final_acks(&client_id, self.epoch)));
-        let refusal_event = self.refusal_event(&close);
-        let peer = self.peername.ip();
+        let refusal_event = self.refusal_event(&close).map(|event| (self.peername.ip(), event));
+        self.queue_unacknowledged_scans();
         let undelivered = self.take_undelivered_shared();
         // Leave the queues now, so that other members get this one's messages while the session is being released.
         self.groups = None;
 
-        let Connection { framed, listener, mut requests, mailbox, retained, pending_acks, .. } = self;
+        let Connection { framed, listener, mut requests, mailbox, retained, pending_acks, batch, .. } = self;
         let (transport, output) = framed.into_parts();
+        let has_published = batch.is_some();
         pending_acks.detach();
         async move {
             let releasing = async {
-                // Commit before the release, because the next connection resends every message that is not committed as
-                // acknowledged.
-                if let Some((shard, acks)) = final_acks
-                    && timeout(FINAL_ACK_COMMIT_TIMEOUT, listener.cluster.acknowledge(shard, acks)).await.is_err()
-                {
-                    tracing::debug!("timed out committing final acknowledgements");
-                }
+                prepare_release(&listener.cluster, has_published, final_acks).await;
                 let epoch = if close.stage == CloseStage::Claiming {
                     wait_for_granted_epoch(&mut requests).await
                 } else {
@@ -162,7 +183,7 @@ impl Connection {
                     }
                     return;
                 }
-                if let Some(event) = refusal_event {
+                if let Some((peer, event)) = refusal_event {
                     let directory = &listener.access.directory;
                     Box::pin(listener.refusal_reporter.report(&listener.cluster, directory, peer, event)).await;
                 }
@@ -286,6 +307,22 @@ impl Connection {
             // The reporter looks it up, and only for the refusals within its rate limit.
             registered_name: String::new(),
         })
+    }
+}
+
+/// Completes what must precede the release of a session.
+async fn prepare_release(cluster: &Cluster, has_published: bool, final_acks: Option<(GroupId, Acknowledge)>) {
+    let committing = final_acks.map(|(shard, acks)| cluster.acknowledge(shard, acks));
+    let deadline = Instant::now() + FINAL_ACK_COMMIT_TIMEOUT;
+    // The will and the next connection's messages take other paths, and would overtake those that are still in a link.
+    if has_published {
+        Box::pin(cluster.links().wait_for_queued(LAST_MESSAGES_TIMEOUT)).await;
+    }
+    // The next connection resends every message that is not committed as acknowledged.
+    if let Some(committing) = committing
+        && timeout_at(deadline, committing).await.is_err()
+    {
+        tracing::debug!("timed out committing final acknowledgements");
     }
 }
 

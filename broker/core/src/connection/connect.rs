@@ -48,6 +48,9 @@ impl Connection {
         span::record_client_id(&request.client_id);
         if let Some(state) = &mut self.connect_state {
             state.connect_received_at = Some(Instant::now());
+            if !state.handshake_permit.protect() {
+                return self.session.give_way();
+            }
         }
         // A node that lags behind may have outdated credentials and rules.
         match self.listener.cluster.readiness() {

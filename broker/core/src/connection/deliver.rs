@@ -99,6 +99,14 @@ impl Connection {
             && !self.authorization.has_pending_deliveries()
     }
 
+    /// Returns whether nothing more can be sent until the client reads or acknowledges. Call it after a flush.
+    pub(super) fn is_waiting_for_client(&self) -> bool {
+        !self.framed.is_flushed()
+            || self.framed.is_broken()
+            || self.session.queued() > 0
+            || (self.inbox.is_some() && self.session.available_window() == 0)
+    }
+
     /// Sends the pending messages of the inbox and the groups' queues, and events, and requests the next page of
     /// retained messages, as far as the client has capacity.
     pub(super) fn send_stored_messages(&mut self) {
@@ -294,12 +302,14 @@ impl Connection {
             Ok(page) => page,
             Err(error) => {
                 tracing::debug!(%error, shard = scan.shard.0, "failed to read retained messages, retrying");
+                self.retained.release_input();
                 return self.retained.on_page_delivered();
             }
         };
         if self.retained.is_current_cancelled() {
             return self.retained.on_page_delivered();
         }
+        self.retained.use_allowance(page.messages.len());
         let read_point = scan.read_point;
         if let Some(inbox) = &mut self.inbox {
             inbox.retained_read_point = read_point.map(|read_point| (scan.shard, read_point.index));

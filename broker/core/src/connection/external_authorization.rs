@@ -51,7 +51,7 @@ impl Connection {
                     let decision = authorizer.authorize(AccessRequest::to_publish(&publish.message)).await;
                     AuthorizerResponse::Publish(publish, decision)
                 };
-                self.defer(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
+                self.publish_queue.defer(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
             }
         }
     }
@@ -74,12 +74,7 @@ impl Connection {
             let is_complete = allowed.len() == request.filters.len();
             AuthorizerResponse::Subscribe(request, is_complete.then_some(allowed))
         };
-        // Queue at the front: all input before the SUBSCRIBE has been handled, but later packets may already be
-        // deferred.
-        self.publish_queue.push_front(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
-        if self.publish_queue.blocks_reading() {
-            self.session.pause_keep_alive(boottime());
-        }
+        self.publish_queue.defer(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
     }
 
     /// Continues the publish or SUBSCRIBE for which the authorizer has responded.

@@ -58,6 +58,8 @@ pub(super) struct FramedTransport {
     /// The remaining bytes of an oversized packet that is being skipped.
     bytes_to_skip: u32,
     has_received: bool,
+    /// The socket's count of bytes at the last call of [`Self::take_received_bytes`].
+    reported_bytes: u32,
     /// Whether `input` may contain complete packets.
     has_undecoded: bool,
     next_read_bytes: u32,
@@ -79,6 +81,7 @@ impl FramedTransport {
             input: BytesMut::new(),
             bytes_to_skip: 0,
             has_received: false,
+            reported_bytes: 0,
             has_undecoded: false,
             next_read_bytes: INITIAL_READ_BYTES,
             output: BytesMut::new(),
@@ -93,6 +96,16 @@ impl FramedTransport {
     /// Returns whether the client has sent any bytes.
     pub(super) fn has_received(&self) -> bool {
         self.has_received
+    }
+
+    /// Returns how many bytes have arrived on the socket since the last call.
+    pub(super) fn take_received_bytes(&mut self) -> u32 {
+        let total = self.transport.received_bytes();
+        total.wrapping_sub(std::mem::replace(&mut self.reported_bytes, total))
+    }
+
+    pub(super) fn buffered_input_bytes(&self) -> usize {
+        self.input.len()
     }
 
     /// Returns whether the read buffer may contain complete packets.

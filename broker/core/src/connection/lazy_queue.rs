@@ -57,12 +57,6 @@ impl<T> LazyQueue<T> {
         item
     }
 
-    pub(super) fn pop_back(&mut self) -> Option<T> {
-        let item = self.0.as_mut()?.pop_back();
-        self.0.take_if(|items| items.is_empty());
-        item
-    }
-
     pub(super) fn retain(&mut self, keep: impl FnMut(&T) -> bool) {
         if let Some(items) = &mut self.0 {
             items.retain(keep);
@@ -103,9 +97,6 @@ mod tests {
         assert_eq!((queue.pop_front(), queue.pop_front()), (Some(1), Some(3)));
         assert!(queue.is_empty() && queue.0.is_none());
         assert_eq!(size_of::<LazyQueue<u64>>(), 8);
-        queue.push_back(4);
-        assert_eq!((queue.pop_back(), queue.pop_back()), (Some(4), None));
-        assert!(queue.0.is_none());
         queue.push_back(5);
         assert!(queue.into_iter().eq([5]));
     }

@@ -12,11 +12,8 @@ use rollcall_proto::packet::{PacketId, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::schema::shard::{CompleteQos2, shard_command};
 use rollcall_proto::session::PublishToken;
-use rollcall_util::clock::boottime;
 
-use super::publish_queue::{
-    CommitState, DeferredInput, InboundPublish, QuotaAction, Unblocked, ack_reason_code, error_reason_code,
-};
+use super::publish_queue::{CommitState, DeferredInput, InboundPublish, Unblocked, ack_reason_code, error_reason_code};
 use super::requests::ConnectionResponse;
 use super::{ClientHandle, Connection};
 use crate::accounting::drop_cause::DropCause;
@@ -26,17 +23,9 @@ use crate::router::{Backpressure, Qos2Receipt, RoutedPublish};
 impl Connection {
     /// Applies the rate limits and permissions to a publish, and passes it on if it is allowed.
     pub(super) fn handle_publish(&mut self, publish: InboundPublish) {
-        match self.publish_queue.charge_quotas(&publish.message, &self.listener.quotas, self.listener.rate_limit_action)
-        {
-            QuotaAction::Continue => {}
-            QuotaAction::Pause => self.session.pause_keep_alive(boottime()),
-            QuotaAction::Disconnect => {
-                return self
-                    .session
-                    .disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
-            }
-        }
-        if !self.may_publish(&publish.message) {
+        if !self.publish_queue.charge_quotas(&publish.message, &self.listener.quotas, self.listener.rate_limit_action) {
+            self.session.disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
+        } else if !self.may_publish(&publish.message) {
             self.reject_forbidden_publish(&publish);
         } else if self.authorization.has_external_authorizer() {
             self.authorize_publish_externally(publish);
@@ -60,11 +49,11 @@ impl Connection {
         if publish.message.retain {
             self.submit_retained(publish);
         } else if let Some(commit) = commit {
-            self.defer(DeferredInput::Publish(publish, commit));
+            self.publish_queue.defer(DeferredInput::Publish(publish, commit));
         } else if self.publish_queue.is_idle() {
             self.route(publish);
         } else {
-            self.defer(DeferredInput::Publish(publish, CommitState::NotNeeded));
+            self.publish_queue.defer(DeferredInput::Publish(publish, CommitState::NotNeeded));
         }
     }
 
@@ -124,32 +113,15 @@ impl Connection {
         } else {
             CommitState::NotSubmitted
         };
-        self.defer(DeferredInput::Publish(publish, commit));
-    }
-
-    /// Queues input behind the input that is already deferred. Pauses the keep alive if that stops reading.
-    pub(super) fn defer(&mut self, item: DeferredInput) {
-        if self.publish_queue.defer(item) {
-            self.session.pause_keep_alive(boottime());
-        }
+        self.publish_queue.defer(DeferredInput::Publish(publish, commit));
     }
 
     /// Continues the publish, deferred input or reading that has become unblocked.
     pub(super) fn on_unblocked(&mut self, unblocked: Unblocked) {
         match unblocked {
             Unblocked::BlockedPublish => self.retry_blocked_publish(),
-            Unblocked::PauseElapsed => {
-                self.publish_queue.end_pause();
-                self.resume_keep_alive();
-            }
+            Unblocked::PauseElapsed => self.publish_queue.end_pause(),
             Unblocked::Deferred(result) => self.handle_first_deferred(result),
-        }
-    }
-
-    /// Resumes the keep alive, unless reading is still blocked for another reason.
-    fn resume_keep_alive(&mut self) {
-        if !self.publish_queue.blocks_reading() {
-            self.session.resume_keep_alive(boottime());
         }
     }
 
@@ -178,15 +150,8 @@ impl Connection {
                     self.on_authorizer_response(response);
                 }
             }
-            (Some(DeferredInput::Packet(packet)), _) => {
-                // Return here, so that the session's actions run before the next deferred item is handled.
-                self.resume_keep_alive();
-                return self.session.handle_packet(*packet, boottime());
-            }
-            (Some(DeferredInput::EndOfStream(end)), _) => return self.close_at_end_of_stream(end),
         }
         self.route_deferred();
-        self.resume_keep_alive();
     }
 
     /// Routes the publishes at the front of the queue that were deferred only to keep their order.
@@ -201,7 +166,6 @@ impl Connection {
         if self.has_lost_session() {
             return;
         }
-        self.resume_keep_alive();
         self.route(publish);
         self.route_deferred();
     }
@@ -224,7 +188,6 @@ impl Connection {
             }
             Err(backpressure) => {
                 self.listener.router.count_backpressure(&backpressure);
-                self.session.pause_keep_alive(boottime());
                 self.publish_queue.block(publish, backpressure.wait_until_cleared());
             }
         }

@@ -12,16 +12,14 @@ use rollcall_access::quota::RateQuota;
 use rollcall_access::{Refusal, quota};
 use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, RetainFuture};
 use rollcall_config::RateLimitAction;
-use rollcall_proto::codec::encoded_len;
 use rollcall_proto::message::Message;
-use rollcall_proto::packet::{Packet, PacketId, Version};
+use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{PublishToken, Session, SubscribeRequest};
 use rollcall_util::clock::boottime;
 use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 
-use super::framed::EndOfStream;
 use super::lazy_queue::LazyQueue;
 use crate::router::RoutedPublish;
 
@@ -41,12 +39,9 @@ pub(super) struct InboundPublish {
 
 /// Client input that waits for a commit, a dialect or the authorizer, or behind other input that does.
 ///
-/// A retained message, for example, is routed only after its shard has committed it. No later publish, SUBSCRIBE or end
-/// of stream may overtake it.
+/// A retained message, for example, is routed only after its shard has committed it. No later publish may overtake it.
 pub(super) enum DeferredInput {
     Publish(InboundPublish, CommitState),
-    Packet(Box<Packet>),
-    EndOfStream(EndOfStream),
     /// A publish or SUBSCRIBE that awaits the external authorizer's decision.
     Authorization(Pin<Box<MaybeDone<BoxFuture<'static, AuthorizerResponse>>>>),
 }
@@ -56,8 +51,7 @@ impl DeferredInput {
     fn memory_bytes(&self) -> usize {
         match self {
             DeferredInput::Publish(publish, _) => publish.message.memory_bytes(),
-            DeferredInput::Packet(packet) => encoded_len(packet, Version::V5).unwrap_or_default(),
-            DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => 0,
+            DeferredInput::Authorization(_) => 0,
         }
     }
 }
@@ -83,16 +77,6 @@ pub(super) enum CommitState {
     Submitted(RetainFuture),
     /// The listener's dialect is still handling the message. The channel closes when it is done.
     Dialect(oneshot::Receiver<()>),
-}
-
-/// What the connection must do after charging a publish to the rate limits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum QuotaAction {
-    Continue,
-    /// Stop reading from the client until the quota has refilled.
-    Pause,
-    /// Disconnect the client.
-    Disconnect,
 }
 
 /// What became unblocked in [`PublishQueue::wait_until_unblocked`].
@@ -139,26 +123,16 @@ impl PublishQueue {
         self.blocked.is_none() && self.deferred.is_empty()
     }
 
-    pub(super) fn has_deferred(&self) -> bool {
-        !self.deferred.is_empty()
-    }
-
     /// Returns whether reading from the client must stop for now.
     pub(super) fn blocks_reading(&self) -> bool {
-        self.blocked.is_some() || self.rate_limit_pause.is_some() || (self.has_deferred() && self.is_full())
+        self.blocked.is_some() || self.rate_limit_pause.is_some() || (!self.deferred.is_empty() && self.is_full())
     }
 
-    /// Returns whether no more input may be deferred: a limit is reached, or the last item is a DISCONNECT, the end of
-    /// the stream or an authorizer request.
+    /// Returns whether no more input may be deferred: a limit is reached, or the last item is an authorizer request.
     fn is_full(&self) -> bool {
-        let is_last = |item: &DeferredInput| match item {
-            DeferredInput::Publish(..) => false,
-            DeferredInput::Packet(packet) => matches!(**packet, Packet::Disconnect(_)),
-            DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => true,
-        };
         self.deferred.len() >= MAX_DEFERRED_PACKETS
             || self.deferred_bytes >= MAX_DEFERRED_BYTES
-            || self.deferred.back().is_some_and(is_last)
+            || matches!(self.deferred.back(), Some(DeferredInput::Authorization(_)))
     }
 
     /// Returns whether [`Self::wait_until_unblocked`] has anything to wait for.
@@ -180,27 +154,27 @@ impl PublishQueue {
         }
     }
 
-    /// Charges a message to the client's own rate limit and to the shared ones.
+    /// Charges a message to the client's own rate limit and to the shared ones, and pauses reading while one is exceeded.
+    /// Returns `false` if the client must be disconnected instead.
     pub(super) fn charge_quotas(
         &mut self,
         message: &Message,
         shared: &quota::SharedQuotas,
         rate_limit_action: RateLimitAction,
-    ) -> QuotaAction {
+    ) -> bool {
         if self.quota.is_none() && shared.is_unlimited() {
-            return QuotaAction::Continue;
+            return true;
         }
         let now = boottime();
         let client_wait_ms = self.quota.as_mut().map_or(0, |quota| quota.charge_publish(message, now));
         if client_wait_ms > 0 && rate_limit_action == RateLimitAction::Disconnect {
-            return QuotaAction::Disconnect;
+            return false;
         }
         let wait_ms = client_wait_ms.max(shared.charge_publish(message, now));
-        if wait_ms == 0 {
-            return QuotaAction::Continue;
+        if wait_ms > 0 {
+            self.rate_limit_pause = Some(Box::pin(sleep(Duration::from_millis(wait_ms))));
         }
-        self.rate_limit_pause = Some(Box::pin(sleep(Duration::from_millis(wait_ms))));
-        QuotaAction::Pause
+        true
     }
 
     pub(super) fn end_pause(&mut self) {
@@ -221,11 +195,10 @@ impl PublishQueue {
         self.deferred.iter().any(|item| matches!(item, DeferredInput::Publish(_, CommitState::NotSubmitted)))
     }
 
-    /// Appends an item to the deferred input. Returns whether reading must stop.
-    pub(super) fn defer(&mut self, item: DeferredInput) -> bool {
+    /// Appends an item to the deferred input.
+    pub(super) fn defer(&mut self, item: DeferredInput) {
         self.deferred_bytes += item.memory_bytes();
         self.deferred.push_back(item);
-        self.is_full()
     }
 
     pub(super) fn pop_front(&mut self) -> Option<DeferredInput> {
@@ -245,20 +218,7 @@ impl PublishQueue {
         }
         match self.pop_front()? {
             DeferredInput::Publish(publish, _) => Some(publish),
-            DeferredInput::Packet(_) | DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => None,
-        }
-    }
-
-    /// Removes the last deferred item if it is a DISCONNECT, regardless of the items before it.
-    pub(super) fn take_disconnect(&mut self) -> Option<Packet> {
-        let is_disconnect =
-            matches!(self.deferred.back()?, DeferredInput::Packet(packet) if matches!(**packet, Packet::Disconnect(_)));
-        if !is_disconnect {
-            return None;
-        }
-        match self.deferred.pop_back().inspect(|item| self.deferred_bytes -= item.memory_bytes())? {
-            DeferredInput::Packet(packet) => Some(*packet),
-            DeferredInput::Publish(..) | DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => None,
+            DeferredInput::Authorization(_) => None,
         }
     }
 
@@ -283,11 +243,7 @@ async fn wait_for_first_deferred(
             cluster.leases().wait_for_route_lease().await;
             Ok(None)
         }
-        Some(
-            DeferredInput::Publish(_, CommitState::NotNeeded)
-            | DeferredInput::Packet(_)
-            | DeferredInput::EndOfStream(_),
-        ) => Ok(None),
+        Some(DeferredInput::Publish(_, CommitState::NotNeeded)) => Ok(None),
         Some(DeferredInput::Publish(_, CommitState::Dialect(handled))) => {
             let _ = handled.await;
             Ok(None)
@@ -302,22 +258,24 @@ async fn wait_for_first_deferred(
 
 /// Routed QoS 1 and 2 publishes that other nodes or shards have not confirmed yet, in arrival order.
 #[derive(Default)]
-pub(super) struct PendingAcks(VecDeque<(PublishToken, RoutedPublish)>);
+#[allow(clippy::box_collection, reason = "it keeps the task of an idle connection small")]
+pub(super) struct PendingAcks(Option<Box<VecDeque<(PublishToken, RoutedPublish)>>>);
 
 impl PendingAcks {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.as_ref().is_none_or(|queue| queue.is_empty())
     }
 
     pub(super) fn push(&mut self, token: PublishToken, routed: RoutedPublish) {
-        self.0.push_back((token, routed));
+        self.0.get_or_insert_default().push_back((token, routed));
     }
 
     /// Acknowledges all confirmed publishes at the front of the queue, so that the acknowledgements are written
     /// together. Returns `Pending` if there are none.
     pub(super) fn poll_acknowledge(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(queue) = &mut self.0 else { return Poll::Pending };
         let mut progress = Poll::Pending;
-        while let Some((token, routed)) = self.0.front_mut() {
+        while let Some((token, routed)) = queue.front_mut() {
             let Poll::Ready(result) = routed.poll_confirmed(cx) else { break };
             let code = match result {
                 Ok(()) => ack_reason_code(routed),
@@ -327,7 +285,7 @@ impl PendingAcks {
                 }
             };
             session.acknowledge_publish(*token, code);
-            self.0.pop_front();
+            queue.pop_front();
             progress = Poll::Ready(());
         }
         progress
@@ -338,7 +296,7 @@ impl PendingAcks {
     /// This goes from newest to oldest: a publish that nobody waits for may be dropped, but only together with all that
     /// follow it.
     pub(super) fn detach(self) {
-        self.0.into_iter().rev().for_each(|(_, routed)| routed.detach());
+        self.0.into_iter().flat_map(|queue| *queue).rev().for_each(|(_, routed)| routed.detach());
     }
 }
 
@@ -357,7 +315,7 @@ pub(super) fn error_reason_code(error: &ClusterError) -> ReasonCode {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_proto::packet::{Disconnect, QoS};
+    use rollcall_proto::packet::QoS;
 
     use super::*;
 
@@ -388,21 +346,14 @@ mod tests {
     fn reading_stops_at_either_limit_and_resumes_below_it() {
         for (count, payload_bytes) in [(MAX_DEFERRED_PACKETS, 1), (4, MAX_DEFERRED_BYTES / 4)] {
             let mut queue = PublishQueue::new(None);
-            let defer = |_| queue.defer(DeferredInput::Publish(publish("t", payload_bytes), CommitState::NotNeeded));
+            let defer = |_| {
+                queue.defer(DeferredInput::Publish(publish("t", payload_bytes), CommitState::NotNeeded));
+                queue.blocks_reading()
+            };
             assert_eq!((1..=count).map(defer).position(|is_full| is_full), Some(count - 1));
             assert!(queue.blocks_reading());
             queue.pop_front();
             assert!(!queue.blocks_reading());
         }
-    }
-
-    #[test]
-    fn disconnect_ends_the_input_and_can_be_taken_past_waiting_publishes() {
-        let mut queue = PublishQueue::new(None);
-        queue.defer(DeferredInput::Publish(publish("retained", 1), CommitState::NotSubmitted));
-        assert!(queue.take_disconnect().is_none());
-        let disconnect = Box::new(Disconnect { reason: ReasonCode::Success, properties: Default::default() });
-        assert!(queue.defer(DeferredInput::Packet(Box::new(Packet::Disconnect(disconnect)))));
-        assert!(queue.take_disconnect().is_some() && queue.has_unsubmitted() && !queue.blocks_reading());
     }
 }

@@ -59,7 +59,7 @@ pub async fn open(
     let roster_subscriptions =
         subscriptions.iter().map(|new| to_roster_subscription(&new.filter, new.options, None)).collect();
     let existed = session.subscribe(roster_subscriptions).await?;
-    let scans = plan_retained_scans(cluster, subscriptions.into_iter().zip(existed).collect()).await;
+    let scans = plan_retained_scans(cluster, vec![subscriptions.into_iter().zip(existed).collect()]).await.concat();
     Ok((session, RetainedReader { cluster: cluster.clone(), scans }))
 }
 

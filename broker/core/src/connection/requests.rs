@@ -30,8 +30,8 @@ pub(super) enum ConnectionResponse {
     /// The external authorizer has decided on the first pending delivery.
     DeliveryAuthorized(Result<bool, Refusal>),
     Claimed(Result<ClaimOutcome, ClusterError>),
-    /// The results of consecutive SUBSCRIBEs, and the scans for the retained messages that match their filters.
-    Subscribed(Vec<(PendingSubscribe, SubscribeResult)>, Vec<RetainedScan>),
+    /// The results of consecutive SUBSCRIBEs.
+    Subscribed(Vec<CommittedSubscribe>),
     /// The subscriptions that the client is no longer authorized for were removed.
     SubscriptionsRevoked(Result<Vec<bool>, ClusterError>),
     Unsubscribed(PacketId, Vec<ByteString>, Result<Vec<bool>, ClusterError>),
@@ -56,7 +56,13 @@ pub(super) struct PendingSubscribe {
     pub started_at: Instant,
 }
 
-pub(super) type SubscribeResult = Result<SubscribeOutcome, ClusterError>;
+/// A SUBSCRIBE that the roster has decided.
+pub(super) struct CommittedSubscribe {
+    pub pending: PendingSubscribe,
+    pub result: Result<SubscribeOutcome, ClusterError>,
+    /// The scans for the retained messages that match its filters.
+    pub retained_scans: Vec<RetainedScan>,
+}
 
 type ResponseFuture = Pin<Box<dyn Future<Output = ConnectionResponse> + Send>>;
 

@@ -20,6 +20,8 @@ const MAX_PAGE_MESSAGES: u64 = 256;
 const PAGES_PER_INBOX: u64 = 4;
 /// When more scans than this are waiting, duplicates are removed.
 const SCAN_DEDUPLICATION_THRESHOLD: usize = 1_024;
+/// Later input waits for this many retained messages of the SUBSCRIBEs before it.
+const MAX_MESSAGES_BEFORE_INPUT: u16 = 1_000;
 /// The delay before a failed request is retried.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -44,14 +46,29 @@ pub(super) struct NewSubscription {
     pub subscription_id: Option<u32>,
 }
 
-/// Returns the scans that new subscriptions need. The flag says whether a subscription to the same filter already
-/// existed [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11].
+/// Returns the scans that the new subscriptions of each request need.
 ///
 /// Call this only once every node knows the subscriptions.
 pub(super) async fn plan_retained_scans(
     cluster: &Cluster,
-    subscriptions: Vec<(NewSubscription, bool)>,
-) -> Vec<RetainedScan> {
+    requests: Vec<Vec<(NewSubscription, bool)>>,
+) -> Vec<Vec<RetainedScan>> {
+    let mut planned: Vec<_> = requests.into_iter().map(|subscriptions| list_scans(cluster, subscriptions)).collect();
+    let shards: BTreeSet<GroupId> = planned.iter().flatten().map(|scan| scan.shard).collect();
+    let read_points =
+        join_all(shards.into_iter().map(async |shard| (shard, cluster.retained_read_point(shard).await.ok()))).await;
+    let read_points: BTreeMap<GroupId, Option<RetainedReadPoint>> = read_points.into_iter().collect();
+    for scans in &mut planned {
+        scans.iter_mut().for_each(|scan| scan.read_point = read_points.get(&scan.shard).copied().flatten());
+        // Most filters match no retained message, and each scan would cost the connection a request and a turn.
+        scans.retain(|scan| scan.read_point.is_none_or(|at| cluster.may_have_retained(scan.shard, &scan.filter, at)));
+    }
+    planned
+}
+
+/// Returns a scan for each subscription and each shard that it covers. The flag says whether a subscription to the same
+/// filter already existed [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11].
+fn list_scans(cluster: &Cluster, subscriptions: Vec<(NewSubscription, bool)>) -> Vec<RetainedScan> {
     let mut scans = Vec::new();
     for (NewSubscription { filter, options, subscription_id }, existed) in subscriptions {
         let is_wanted = options.retain_handling.sends_retained(existed);
@@ -68,13 +85,6 @@ pub(super) async fn plan_retained_scans(
             after_topic: None,
         }));
     }
-    let shards: BTreeSet<GroupId> = scans.iter().map(|scan| scan.shard).collect();
-    let read_points =
-        join_all(shards.into_iter().map(async |shard| (shard, cluster.retained_read_point(shard).await.ok()))).await;
-    let read_points: BTreeMap<GroupId, Option<RetainedReadPoint>> = read_points.into_iter().collect();
-    scans.iter_mut().for_each(|scan| scan.read_point = read_points.get(&scan.shard).copied().flatten());
-    // Most filters match no retained message, and each scan would cost the connection a request and a turn.
-    scans.retain(|scan| scan.read_point.is_none_or(|point| cluster.may_have_retained(scan.shard, &scan.filter, point)));
     scans
 }
 
@@ -147,6 +157,8 @@ pub(super) struct RetainedScanQueue {
     waiting: LazyQueue<RetainedScan>,
     /// The scan whose page is being read or delivered. Once the page is read, it holds the continuation.
     current: Option<Box<RetainedScan>>,
+    /// For how many more messages the client's later input waits.
+    allowance: u16,
 }
 
 /// Identifies the inbox of a persistent session whose client has disconnected.
@@ -177,6 +189,28 @@ impl RetainedScanQueue {
         // Double the capacity, so that the cost of this function is amortized over as many pushes as there are scans.
         kept.reserve(kept.len());
         self.waiting = kept.into();
+    }
+
+    /// Returns whether the client's later input must wait, so that it neither changes a retained message that is still to
+    /// be read, nor is answered before it.
+    pub(super) fn holds_input(&self) -> bool {
+        self.allowance > 0 && (self.current.is_some() || !self.waiting.is_empty())
+    }
+
+    /// Makes input wait for the scans that are pushed next, unless earlier ones have stopped holding it.
+    pub(super) fn reset_allowance(&mut self) {
+        if self.current.is_none() && self.waiting.is_empty() {
+            self.allowance = MAX_MESSAGES_BEFORE_INPUT;
+        }
+    }
+
+    pub(super) fn use_allowance(&mut self, message_count: usize) {
+        self.allowance = usize::from(self.allowance).saturating_sub(message_count) as u16;
+    }
+
+    /// Lets input pass the scans, because they wait for the client or for an unavailable shard.
+    pub(super) fn release_input(&mut self) {
+        self.allowance = 0;
     }
 
     /// Returns whether [`Self::next`] would return a scan.

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::Connection;
 use super::events::{EVENT_QOS, EventCursor};
-use super::requests::{ConnectionResponse, PendingSubscribe, SubscribeResult};
-use super::retained::{NewSubscription, RetainedScan, plan_retained_scans};
+use super::requests::{CommittedSubscribe, ConnectionResponse, PendingSubscribe};
+use super::retained::{NewSubscription, plan_retained_scans};
 
 impl Connection {
     /// Handles a SUBSCRIBE and those that directly follow it.
@@ -51,32 +51,52 @@ impl Connection {
         self.requests.push(async move {
             let subscriptions = requests.iter().map(PendingSubscribe::roster_subscriptions).collect();
             let results = cluster.subscribe_each(&client_id, epoch, subscriptions, limits).await;
-            let results: Vec<_> = requests.into_iter().zip(results).collect();
-            let mut created = Vec::new();
-            for (pending, result) in &results {
-                if let Ok(SubscribeOutcome::Accepted { existed, .. }) = result {
-                    created.extend(pending.accepted_subscriptions(existed));
-                }
-            }
-            ConnectionResponse::Subscribed(results, plan_retained_scans(&cluster, created).await)
+            let created = requests.iter().zip(&results).map(|(pending, result)| match result {
+                Ok(SubscribeOutcome::Accepted { existed, .. }) => pending.accepted_subscriptions(existed).collect(),
+                Ok(SubscribeOutcome::LimitExceeded) | Err(_) => Vec::new(),
+            });
+            let scans = plan_retained_scans(&cluster, created.collect()).await;
+            let committed = requests.into_iter().zip(results).zip(scans);
+            let committed = committed.map(|((pending, result), retained_scans)| CommittedSubscribe {
+                pending,
+                result,
+                retained_scans,
+            });
+            ConnectionResponse::Subscribed(committed.collect())
         });
     }
 
-    /// Sends the SUBACKs, and starts the retained scans.
-    pub(super) fn on_subscribed(
-        &mut self,
-        results: Vec<(PendingSubscribe, SubscribeResult)>,
-        retained_scans: Vec<RetainedScan>,
-    ) {
-        retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
-        for (pending, result) in results {
-            self.complete_subscribe(pending, result);
+    pub(super) fn on_subscribed(&mut self, committed: Vec<CommittedSubscribe>) {
+        committed.into_iter().for_each(|subscribe| self.committed_subscribes.push_back(subscribe));
+        self.retained.reset_allowance();
+        self.acknowledge_subscribes();
+    }
+
+    pub(super) fn may_acknowledge_subscribe(&self) -> bool {
+        !self.committed_subscribes.is_empty() && !self.retained.holds_input()
+    }
+
+    /// Sends SUBACKs up to the first one that retained messages must follow.
+    pub(super) fn acknowledge_subscribes(&mut self) {
+        while !self.retained.holds_input()
+            && let Some(committed) = self.committed_subscribes.pop_front()
+        {
+            self.complete_subscribe(committed);
         }
     }
 
-    /// Sends one SUBACK, and starts the event and `$SYS` subscriptions.
-    fn complete_subscribe(&mut self, pending: PendingSubscribe, result: SubscribeResult) {
-        let PendingSubscribe { request, allowed, started_at } = pending;
+    /// Queues the retained scans of the SUBSCRIBEs that will get no SUBACK, because the connection has ended.
+    pub(super) fn queue_unacknowledged_scans(&mut self) {
+        while let Some(committed) = self.committed_subscribes.pop_front() {
+            committed.retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
+        }
+    }
+
+    /// Sends one SUBACK, and starts the retained scans and the event and `$SYS` subscriptions.
+    fn complete_subscribe(&mut self, committed: CommittedSubscribe) {
+        let CommittedSubscribe { pending: PendingSubscribe { request, allowed, started_at }, result, retained_scans } =
+            committed;
+        retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
         self.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
         // Also after an error, because the subscriptions may have been applied anyway.

@@ -17,10 +17,10 @@ impl Connection {
     /// Waits until the connection has work to do, and returns what it is.
     pub(super) async fn wait_for_wakeup(&mut self, mut timer: Pin<&mut Sleep>) -> WakeReason {
         let reading = self.may_read();
-        if reading && self.framed.has_undecoded() {
+        if self.has_ready_input() {
             // Yield, so that a client that floods cannot starve the other tasks on this thread.
             tokio::task::yield_now().await;
-            return WakeReason::UndecodedInput;
+            return WakeReason::PendingInput;
         }
         if self.may_scan_retained() || self.may_send_group_messages() {
             return WakeReason::StoredMessages;
@@ -47,6 +47,9 @@ impl Connection {
         };
         // Start after the source that was ready last, so that no source can starve the others.
         poll_fn(|cx| {
+            if self.connect_state.as_mut().is_some_and(|state| state.handshake_permit.poll_evicted(cx).is_ready()) {
+                return Poll::Ready(WakeReason::Evicted);
+            }
             let first = self.next_wake_source;
             loop {
                 let wake_reason = match self.next_wake_source {
@@ -75,7 +78,7 @@ impl Connection {
     /// Arms the timer for the earliest deadline. It is only ever moved earlier: a timer that fires too early is armed
     /// again.
     pub(super) fn set_timer(&mut self, timer: Pin<&mut Sleep>) {
-        let deadlines = [self.session.poll_timeout(), self.authorization.expires_at()];
+        let deadlines = [self.session.poll_timeout(), self.authorization.expires_at(), self.backlog.next_deadline()];
         let deadline = deadlines.into_iter().flatten().min().unwrap_or(TIMER_UNSET);
         if deadline < self.timer_deadline {
             timer.reset(Instant::now() + deadline.since(boottime()));

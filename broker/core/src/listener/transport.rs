@@ -142,6 +142,15 @@ impl Transport {
         }
     }
 
+    /// Returns how many bytes have been read from the socket, including those of incomplete TLS records and WebSocket
+    /// frames. The count wraps around.
+    pub fn received_bytes(&self) -> u32 {
+        match self {
+            Transport::Tcp(stream) => stream.received_bytes(),
+            Transport::Layered(layered) => layered.stream.socket().received_bytes(),
+        }
+    }
+
     /// Reads about `max_bytes` at most into `buffer`, without blocking. Returns 0 at the end of the stream.
     ///
     /// # Errors
@@ -235,8 +244,13 @@ impl LayeredTransport {
             return Poll::Ready(Ok(()));
         }
         self.read_ahead.reserve(READ_CHUNK_BYTES);
+        let received_before = self.stream.socket().received_bytes();
         let read = pin!(self.stream.read_buf(&mut self.read_ahead)).poll(cx);
         free_if_empty(&mut self.read_ahead);
+        if read.is_pending() && self.stream.socket().received_bytes() != received_before {
+            // Part of a record or frame has arrived, which counts for the keep alive.
+            return Poll::Ready(Ok(()));
+        }
         read.map_ok(|count| self.is_eof = count == 0)
     }
 

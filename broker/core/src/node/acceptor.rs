@@ -1,6 +1,7 @@
 //! The accept loop of an MQTT listener. It spawns one task per connection, which runs the handshakes and then serves
 //! the client.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -61,11 +62,13 @@ impl ListenerAcceptor {
             };
             accepted.increment(1);
             let settings = self.settings.load_full();
-            if sockets.open.load(Ordering::Relaxed) >= settings.max_connections {
+            if sockets.open.load(Ordering::Relaxed) >= settings.max_connections && !handshake_limiter.evict_one() {
                 refused.increment(1);
                 continue;
             }
             if open_files::is_in_reserve(&stream, SocketUser::Device) {
+                // This frees a descriptor for the client's next attempt.
+                handshake_limiter.evict_one();
                 refused.increment(1);
                 if last_warned_at.is_none_or(|at| at.elapsed() > OPEN_FILES_WARNING_INTERVAL) {
                     tracing::warn!(listener = self.name, "refusing clients: the limit of open files is almost reached");
@@ -76,7 +79,7 @@ impl ListenerAcceptor {
             // One address may use at most half of the sockets for connections without a session, so that it cannot lock
             // others out.
             let max_per_address = (settings.max_connections / 2).max(1);
-            let Some(handshake_permit) = handshake_limiter.try_acquire(peername.ip(), max_per_address) else {
+            let Some(handshake_permit) = handshake_limiter.acquire_evictable(peername.ip(), max_per_address) else {
                 refused.increment(1);
                 continue;
             };
@@ -131,11 +134,17 @@ async fn run_handshake(
     connection_number: u64,
     stream: TcpStream,
     peername: SocketAddr,
-    handshake_permit: HandshakePermit,
+    mut handshake_permit: HandshakePermit,
     refused: metrics::Counter,
 ) -> Option<Box<NewConnection>> {
     let http_handler = settings.context.dialect.as_ref().and_then(|dialect| dialect.http_handler());
-    match settings.handshake.run(stream, peername, http_handler.is_some()).await {
+    let outcome = tokio::select! {
+        biased;
+        outcome = settings.handshake.run(stream, peername, http_handler.is_some()) => outcome,
+        () = poll_fn(|cx| handshake_permit.poll_evicted(cx)) => Err(HandshakeError::TimedOut),
+    };
+    match outcome {
+        Ok(HandshakeOutcome::Http(_)) if !handshake_permit.protect() => None,
         Ok(HandshakeOutcome::Http(established)) => {
             span::record_peername(established.peername);
             let listener = settings.context.clone();

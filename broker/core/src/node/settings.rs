@@ -172,7 +172,7 @@ pub(super) fn session_config(config: &Config, listener: &ListenerSection) -> Ses
         shared_subscriptions_available: true,
         max_topic_levels: listener.max_topic_levels,
         receive_maximum: NonZeroU16::new(config.session.receive_maximum).unwrap_or(defaults.receive_maximum),
-        max_outbound_in_flight: NonZeroU16::new(config.session.max_inflight).unwrap_or(defaults.max_outbound_in_flight),
+        max_outbound_in_flight: config.session.max_inflight.and_then(NonZeroU16::new),
         topic_alias_maximum: config.session.topic_alias_maximum,
         max_outbound_topic_aliases: config.session.max_outbound_topic_aliases,
         max_queued_messages: config.inbox.max_messages,

@@ -105,6 +105,7 @@ impl<'a> JoinedNode<'a> {
         let supervisor = cluster.supervisor();
         supervisor.spawn("registry", router.clone().watch_registry());
         supervisor.spawn("activity", router.clone().run_activity_sampler(config.node.data_dir.join("activity")));
+        supervisor.spawn("route cache", router.clone().trim_route_cache());
         supervisor.spawn("traffic accounting", router.clone().run_accounting());
         for watcher in watchers {
             supervisor.spawn("access file", watcher.run(cluster.clone()));

@@ -4,7 +4,8 @@
 //! below one wildcard need one entry, and a subscription invalidates only the entries with its own filter.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicIsize, Ordering};
+use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
+use std::time::Duration;
 
 use dashmap::DashMap;
 use rollcall_cluster::Cluster;
@@ -14,10 +15,13 @@ use rollcall_state::routes::{FilterIds, MatchedFilters};
 use super::mailbox::Mailbox;
 use super::topic_routes::TopicRoutes;
 
+pub(super) const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum size of the cache. That is about 100,000 entries with one subscriber each.
 const MAX_CACHE_BYTES: isize = 64 << 20;
 /// A full cache drops one in this many entries.
 const EVICTED_FRACTION: u32 = 4;
+/// The entries of removed filters are never hit again. They may take about this much, or a quarter of a larger cache.
+const MIN_UNUSED_BYTES: isize = 256 << 10;
 /// The approximate memory that the map, the allocations and the mailbox of a closed connection add to an entry.
 const ENTRY_OVERHEAD_BYTES: usize = 384;
 
@@ -35,6 +39,8 @@ pub(super) struct RouteCache {
     entries: DashMap<FilterIds, CachedRoutes, foldhash::fast::RandomState>,
     /// The size of the entries. It is approximate, because the two are not updated atomically.
     size_bytes: AtomicIsize,
+    /// How many filters the routing table had removed when the cache was last cleared.
+    removed_at_clear: AtomicU64,
 }
 
 impl RouteCache {
@@ -51,24 +57,38 @@ impl RouteCache {
             return (cached.routes.clone(), deciding_levels);
         }
         let routes = Arc::new(TopicRoutes::new(cluster, connections, &table, topic));
+        let removed_filter_count = table.removed_filter_count();
         drop(table);
+        self.forget_removed_filters(removed_filter_count);
         self.insert(ids, version, routes.clone());
         (routes, deciding_levels)
     }
 
+    /// Clears the cache if enough filters have been removed to pay for filling it again. Finding just their entries would
+    /// need an index.
+    pub(super) fn forget_removed_filters(&self, removed_filter_count: u64) {
+        let removed = removed_filter_count.saturating_sub(self.removed_at_clear.load(Ordering::Relaxed));
+        let allowed_bytes = MIN_UNUSED_BYTES.max(self.size_bytes.load(Ordering::Relaxed) / 4);
+        if removed > (allowed_bytes as usize / ENTRY_OVERHEAD_BYTES) as u64 {
+            self.removed_at_clear.store(removed_filter_count, Ordering::Relaxed);
+            self.evict_if(|| true);
+            self.entries.shrink_to_fit();
+        }
+    }
+
     fn insert(&self, ids: FilterIds, version: u64, routes: Arc<TopicRoutes>) {
         if self.size_bytes.load(Ordering::Relaxed) >= MAX_CACHE_BYTES {
-            self.evict();
+            // Evicting by age would add a write to each hit.
+            self.evict_if(|| rand::random_ratio(1, EVICTED_FRACTION));
         }
         let size_bytes = (routes.memory_bytes() + size_of_val(ids.as_slice()) + ENTRY_OVERHEAD_BYTES) as isize;
         let replaced = self.entries.insert(ids, CachedRoutes { version, routes, size_bytes });
         self.size_bytes.fetch_add(size_bytes - replaced.map_or(0, |replaced| replaced.size_bytes), Ordering::Relaxed);
     }
 
-    /// Drops random entries. Evicting by age would add a write to each hit.
-    fn evict(&self) {
+    fn evict_if(&self, is_evicted: impl Fn() -> bool) {
         self.entries.retain(|_, cached| {
-            let is_evicted = rand::random_ratio(1, EVICTED_FRACTION);
+            let is_evicted = is_evicted();
             if is_evicted {
                 self.size_bytes.fetch_sub(cached.size_bytes, Ordering::Relaxed);
             }
@@ -80,6 +100,17 @@ impl RouteCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn entries_of_departed_clients_do_not_accumulate() {
+        let cache = RouteCache::default();
+        for id in 0..30_000 {
+            cache.forget_removed_filters(id);
+            cache.insert(FilterIds::from_elem(id, 1), 1, Arc::default());
+            assert!(cache.entries.len() < 1_000, "{id}");
+        }
+        assert!(!cache.entries.is_empty());
+    }
 
     #[test]
     fn full_cache_keeps_most_entries_and_stays_within_its_size() {

@@ -12,6 +12,9 @@ const MIN_PACKET_BYTES: u64 = 1_024;
 /// The maximum of `listeners.NAME.max_packet_size`.
 const MAX_PACKET_BYTES: u64 = 256 << 20;
 
+/// The highest value of `session.max_inflight`.
+const MAX_INFLIGHT: i64 = 10_000;
+
 /// Translates the global limits, and sets the keys whose defaults differ from Mosquitto's.
 pub fn translate(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result<(), ImportError> {
     for (mosquitto_key, key, unit, difference) in [
@@ -26,6 +29,11 @@ pub fn translate(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result<(), Imp
         let value: toml::Value = match (line.parse_integer()?, unit) {
             (0, _) if mosquitto_key == "sys_interval" => {
                 plan.set(&line, "system_topics.mosquitto", false);
+                continue;
+            }
+            (0, _) if mosquitto_key == "max_inflight_messages" => {
+                plan.note(Different, &line, "instead of no limit, session.max_inflight is at its highest value");
+                plan.set_unreported("session.max_inflight", MAX_INFLIGHT);
                 continue;
             }
             (..=0, _) => {

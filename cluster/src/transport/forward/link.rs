@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -151,6 +152,25 @@ impl NodeLink {
     /// On a silent link the message stays in the window.
     pub async fn wait_for_ack(&self, number: u64) {
         poll_fn(|cx| self.poll_ack(number, cx)).await;
+    }
+
+    /// Waits until all messages that are queued now are acknowledged, or the link has ended or is silent. The caller must
+    /// limit the time, because silence wakes nobody here.
+    pub(super) fn wait_for_queued(self: Arc<Self>) -> impl Future<Output = ()> {
+        let end = {
+            let window = self.window.lock();
+            window.first + window.unacked.len() as u64
+        };
+        async move {
+            loop {
+                let mut freed = pin!(self.freed.notified());
+                freed.as_mut().enable();
+                if self.first_unacked() >= end || self.has_ended() || self.is_silent() {
+                    return;
+                }
+                freed.await;
+            }
+        }
     }
 
     /// Polls like [`Self::wait_for_ack`]. Only one task at a time may wait for a given message.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{InboundStage, PendingAck, ProtocolViolation};
+use super::{AckKind, InboundStage, PendingAck, ProtocolViolation};
 use crate::message::Message;
 use crate::packet::{Ack, Packet, PacketId, Publish, QoS};
 use crate::properties::DisconnectProperties;
@@ -13,12 +13,11 @@ use crate::topic::is_reserved;
 
 impl Session {
     pub(in crate::session) fn on_publish(&mut self, mut publish: Publish, now: BootTime) {
-        publish.retain &= !self.config.retain_ignored;
-        let checked = self.check_publish(&publish);
-        let checked = checked.and_then(|()| self.inbound.resolve_alias(&mut publish, self.config.topic_alias_maximum));
-        if let Err(violation) = checked {
+        if let Err(violation) = self.check_publish(&publish) {
             return self.fail_protocol(violation.reason_code(), violation.detail());
         }
+        publish.retain &= !self.config.retain_ignored;
+        self.inbound.resolve_alias(&mut publish);
         let denied = is_reserved(&publish.topic);
         let packet_id = publish.packet_id;
         if denied && packet_id.is_none() && self.config.drops_forbidden {
@@ -30,12 +29,10 @@ impl Session {
         }
         let token = match packet_id {
             None => None,
-            Some(id) => {
-                match self.track_publish(id, publish.qos, publish.dup, denied.then_some(ReasonCode::NotAuthorized)) {
-                    Some(token) => Some(token),
-                    None => return,
-                }
-            }
+            Some(id) => match self.track_publish(id, publish.qos, denied.then_some(ReasonCode::NotAuthorized)) {
+                Some(token) => Some(token),
+                None => return,
+            },
         };
         let message = Arc::new(Message::from_publish(publish, self.client_id.clone(), now));
         self.actions.push_back(SessionAction::Publish { token, packet_id, message });
@@ -45,7 +42,7 @@ impl Session {
         if publish.qos > self.config.max_qos {
             return Err(ProtocolViolation::QoSNotSupported);
         }
-        if publish.retain && !self.config.retain_available {
+        if publish.retain && !self.config.retain_available && !self.config.retain_ignored {
             return Err(ProtocolViolation::RetainNotSupported);
         }
         if publish.packet_id.is_some() == (publish.qos == QoS::AtMostOnce) {
@@ -54,19 +51,34 @@ impl Session {
         if publish.properties.as_ref().is_some_and(|p| !p.subscription_ids.is_empty()) {
             return Err(ProtocolViolation::SubscriptionIdFromClient);
         }
-        Ok(())
+        self.inbound.check_alias(publish, self.config.topic_alias_maximum)
+    }
+
+    /// A publish must wait if the outcome of earlier ones decides what it means, or if it ends the connection.
+    pub(in crate::session) fn can_pipeline_publish(&self, publish: &Publish) -> bool {
+        let is_new_qos_2 = || publish.packet_id.is_some_and(|id| self.inbound.stage(id).is_none());
+        self.inbound.pending_acks.is_empty()
+            || (publish.qos != QoS::ExactlyOnce || is_new_qos_2())
+                && !self.is_receive_quota_used_up()
+                && self.check_publish(publish).is_ok()
+                && !is_reserved(&publish.topic)
+    }
+
+    /// MQTT 3 has no Receive Maximum. Those clients, and QoS 1, are throttled by `accepts_packets` instead.
+    fn is_receive_quota_used_up(&self) -> bool {
+        self.is_v5() && self.inbound.in_flight.len() >= usize::from(self.config.receive_maximum.get())
     }
 
     /// Acknowledges an oversized PUBLISH that the caller is skipping. MQTT 5 clients get an error code. MQTT 3 has
     /// none, so it gets a normal acknowledgement, because the client would otherwise resend the message forever.
-    pub fn handle_oversized(&mut self, qos: QoS, dup: bool, packet_id: Option<PacketId>, now: BootTime) {
+    pub fn handle_oversized(&mut self, qos: QoS, packet_id: Option<PacketId>, now: BootTime) {
         if self.stage != SessionStage::Online {
             return;
         }
         self.idle_timer.touch(now);
         if let Some(id) = packet_id {
             let code = if self.is_v5() { ReasonCode::QuotaExceeded } else { ReasonCode::Success };
-            self.track_publish(id, qos, dup, Some(code));
+            self.track_publish(id, qos, Some(code));
         }
     }
 
@@ -76,34 +88,25 @@ impl Session {
         &mut self,
         packet_id: PacketId,
         qos: QoS,
-        dup: bool,
         immediate_code: Option<ReasonCode>,
     ) -> Option<PublishToken> {
-        let exactly_once = qos == QoS::ExactlyOnce;
-        let index = match self.inbound.find(packet_id) {
-            Ok(index) => {
-                self.handle_duplicate_id(packet_id, self.inbound.in_flight[index].1, exactly_once, dup);
-                return None;
-            }
-            Err(index) => index,
-        };
-        // MQTT 3 has no Receive Maximum. Those clients are throttled by `accepts_packets` instead.
-        if self.is_v5() && self.inbound.in_flight.len() >= usize::from(self.config.receive_maximum.get()) {
+        let kind = if qos == QoS::ExactlyOnce { AckKind::PubRec } else { AckKind::PubAck };
+        if kind == AckKind::PubRec && self.inbound.stage(packet_id).is_some() {
+            // The client repeats it, so acknowledge it again without publishing it again [MQTT-4.3.3-10].
+            self.send(Packet::PubRec(Ack::new(packet_id, ReasonCode::Success)));
+            return None;
+        }
+        if self.is_receive_quota_used_up() {
             self.fail_protocol(ReasonCode::ReceiveMaximumExceeded, "more publishes in flight than the receive maximum");
             return None;
         }
-        if self.requests.contains(packet_id) {
-            self.fail_protocol(ReasonCode::ProtocolError, "a packet identifier in use [MQTT-2.2.1-3]");
-            return None;
+        if kind == AckKind::PubRec {
+            self.inbound.set_stage(packet_id, InboundStage::PubRecPending);
         }
-        self.inbound.in_flight.insert(
-            index,
-            (packet_id, if exactly_once { InboundStage::PubRecPending } else { InboundStage::PubAckPending }),
-        );
         let token = PublishToken(self.inbound.first_token + self.inbound.pending_acks.len() as u64);
         self.inbound.pending_acks.push_back(PendingAck {
             packet_id,
-            exactly_once,
+            kind,
             is_immediate: immediate_code.is_some(),
             code: immediate_code,
         });
@@ -112,26 +115,6 @@ impl Session {
             return None;
         }
         Some(token)
-    }
-
-    /// Handles a PUBLISH whose packet id is in use, which is either a retransmission or a protocol violation.
-    fn handle_duplicate_id(&mut self, packet_id: PacketId, stage: InboundStage, exactly_once: bool, dup: bool) {
-        match (stage, exactly_once) {
-            // The PUBREC was lost. Resend it, but do not publish the message again [MQTT-4.3.3-10].
-            (InboundStage::AwaitPubRel, true) => self.send(Packet::PubRec(Ack::new(packet_id, ReasonCode::Success))),
-            // The acknowledgement of the original is still pending.
-            (InboundStage::PubRecPending, true) => {}
-            (InboundStage::PubAckPending, false) if dup => {}
-            (
-                InboundStage::PubAckPending
-                | InboundStage::PubRecPending
-                | InboundStage::AwaitPubRel
-                | InboundStage::PubCompPending,
-                _,
-            ) => {
-                self.fail_protocol(ReasonCode::ProtocolError, "a packet identifier in use [MQTT-2.2.1-3]");
-            }
-        }
     }
 
     /// Acknowledges a publish, in response to [`SessionAction::Publish`]. A second call for the same token has no
@@ -168,51 +151,43 @@ impl Session {
 
     /// Sends the acknowledgements at the front of the queue whose reason codes are known.
     fn flush_acks(&mut self) {
-        while let Some((PendingAck { packet_id, exactly_once, is_immediate, .. }, code)) = self.inbound.pop_ready_ack()
-        {
+        while let Some((PendingAck { packet_id, kind, is_immediate, .. }, code)) = self.inbound.pop_ready_ack() {
             if code.is_error() && !self.is_v5() && !is_permanent_error(code) {
                 let detail = Some("a publish failed and MQTT 3 cannot say so");
                 let properties = DisconnectProperties::default();
                 return self.disconnect_online(DisconnectReason::ServerInternalError, code, properties, detail);
             }
             let code = if self.is_v5() { code } else { ReasonCode::Success };
-            if exactly_once && !code.is_error() {
-                if let Ok(index) = self.inbound.find(packet_id) {
-                    self.inbound.in_flight[index].1 = InboundStage::AwaitPubRel;
-                }
-            } else {
+            if kind == AckKind::PubRec && code.is_error() {
                 self.inbound.remove(packet_id);
+            } else if kind == AckKind::PubRec {
+                self.inbound.set_stage(packet_id, InboundStage::AwaitPubRel);
             }
             let properties = self
                 .quota_reason_properties(code, if is_immediate { PACKET_TOO_LARGE_REASON } else { STORAGE_FULL_REASON })
                 .map(Box::new);
             let ack = Ack { properties, ..Ack::new(packet_id, code) };
-            self.send(if exactly_once { Packet::PubRec(ack) } else { Packet::PubAck(ack) });
+            self.send(match kind {
+                AckKind::PubAck => Packet::PubAck(ack),
+                AckKind::PubRec => Packet::PubRec(ack),
+                AckKind::PubComp => Packet::PubComp(ack),
+            });
         }
     }
 
     pub(in crate::session) fn on_pubrel(&mut self, pubrel: &Ack) {
         let packet_id = pubrel.packet_id;
-        let stage = self.inbound.find(packet_id).ok().map(|index| self.inbound.in_flight[index].1);
-        let code = match stage {
-            Some(InboundStage::AwaitPubRel) if self.has_inbox => {
-                if let Ok(index) = self.inbound.find(packet_id) {
-                    self.inbound.in_flight[index].1 = InboundStage::PubCompPending;
-                }
-                return self.actions.push_back(SessionAction::CommitPubRel(packet_id));
-            }
-            Some(InboundStage::AwaitPubRel) => {
-                self.inbound.remove(packet_id);
-                ReasonCode::Success
-            }
-            // The PUBCOMP follows when the commit completes.
-            Some(InboundStage::PubCompPending) => return,
-            Some(InboundStage::PubRecPending) => {
-                return self.fail_protocol(ReasonCode::ProtocolError, "PUBREL before its PUBREC [MQTT-4.3.3-4]");
-            }
-            Some(InboundStage::PubAckPending) | None => ReasonCode::PacketIdentifierNotFound,
-        };
-        self.send(Packet::PubComp(Ack::new(packet_id, code)));
+        if !self.inbound.awaits_pubrel(packet_id) {
+            return self.send(Packet::PubComp(Ack::new(packet_id, ReasonCode::PacketIdentifierNotFound)));
+        }
+        self.inbound.set_stage(packet_id, InboundStage::PubCompPending);
+        let pubcomp = PendingAck { packet_id, kind: AckKind::PubComp, is_immediate: false, code: None };
+        self.inbound.pending_acks.push_back(pubcomp);
+        if self.has_inbox {
+            self.actions.push_back(SessionAction::CommitPubRel(packet_id));
+        } else {
+            self.send_pubcomp(packet_id);
+        }
     }
 
     /// Sends the PUBCOMP after the PUBREL has been committed, in response to [`SessionAction::CommitPubRel`].
@@ -220,11 +195,12 @@ impl Session {
         if self.stage != SessionStage::Online {
             return;
         }
-        if let Ok(index) = self.inbound.find(packet_id)
-            && self.inbound.in_flight[index].1 == InboundStage::PubCompPending
+        let is_awaited = |ack: &&mut PendingAck| ack.packet_id == packet_id && ack.kind == AckKind::PubComp;
+        if let Some(ack) = self.inbound.pending_acks.iter_mut().rev().find(is_awaited)
+            && ack.code.replace(ReasonCode::Success).is_none()
         {
-            self.inbound.in_flight.remove(index);
-            self.send(Packet::PubComp(Ack::new(packet_id, ReasonCode::Success)));
+            self.inbound.remove(packet_id);
+            self.flush_acks();
         }
     }
 }

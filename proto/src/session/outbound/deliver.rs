@@ -22,7 +22,7 @@ impl Session {
             return DeliveryOutcome::Dropped(DropReason::TooLarge);
         }
         if delivery.qos == QoS::AtMostOnce {
-            if self.outbound.congested {
+            if self.is_congested() {
                 return DeliveryOutcome::Dropped(DropReason::Congested);
             }
             self.emit_publish(delivery, None, now);
@@ -32,11 +32,20 @@ impl Session {
             debug_assert!(false, "QoS 1 or 2 message bypassed the inbox");
             return DeliveryOutcome::Dropped(DropReason::Offline);
         }
-        if self.outbound.queue.is_empty() && self.outbound.can_send() {
+        if self.outbound.queue.is_empty() && self.can_send() {
             self.send_with_new_id(delivery, now);
             return DeliveryOutcome::Sent;
         }
         self.enqueue(delivery)
+    }
+
+    /// Returns whether too much waits for the client's socket, or for a SUBACK.
+    fn is_congested(&self) -> bool {
+        self.outbound.congested || self.requests.held_bytes() > self.config.max_queued_bytes
+    }
+
+    fn can_send(&self) -> bool {
+        !self.is_congested() && self.outbound.has_room()
     }
 
     /// Returns whether the client is falling behind, so that shared subscriptions should prefer other members.
@@ -61,7 +70,7 @@ impl Session {
 
     /// Returns how many more messages [`Session::deliver_with_id`] may send now.
     pub fn available_window(&self) -> usize {
-        if self.stage != SessionStage::Online || self.outbound.congested {
+        if self.stage != SessionStage::Online || self.is_congested() {
             return 0;
         }
         self.outbound.window.size().saturating_sub(self.outbound.in_flight)
@@ -120,7 +129,8 @@ impl Session {
         codec::publish_len(&outgoing.parts(), self.version).is_ok_and(|len| len <= limit)
     }
 
-    /// Emits [`SessionAction::Deliver`] for a message, with a topic alias if one applies.
+    /// Emits [`SessionAction::Deliver`] for a message, with a topic alias if one applies. A message never precedes the
+    /// SUBACK of its subscription.
     fn emit_publish(&mut self, delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) {
         let version = self.version;
         let limit = self.outbound.max_packet_bytes().unwrap_or(usize::MAX);
@@ -130,7 +140,9 @@ impl Session {
                 codec::publish_len(&outgoing.parts(), version).is_ok_and(|len| len <= limit)
             });
         }
-        self.actions.push_back(SessionAction::Deliver(outgoing));
+        if let Some(outgoing) = self.requests.hold(outgoing) {
+            self.actions.push_back(SessionAction::Deliver(outgoing));
+        }
     }
 
     /// Allocates a packet id for a QoS 1 or 2 message and sends it.
@@ -183,11 +195,11 @@ impl Session {
     }
 
     /// Sends queued messages while the window has space, and drops the expired ones.
-    fn send_queued(&mut self, now: BootTime) {
+    pub(in crate::session) fn send_queued(&mut self, now: BootTime) {
         if self.stage != SessionStage::Online {
             return;
         }
-        while self.outbound.can_send()
+        while self.can_send()
             && let Some(delivery) = self.outbound.pop()
         {
             if delivery.message.is_expired(now) {

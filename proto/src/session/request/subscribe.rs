@@ -1,5 +1,7 @@
 //! The session's handling of SUBSCRIBE and UNSUBSCRIBE, and their acknowledgements.
 
+use std::iter::empty;
+
 use super::{ITEM_OVERHEAD_BYTES, MALFORMED_FILTER_REASON, RequestKind, SubscriptionRequest, TOO_MANY_FILTERS_REASON};
 use crate::packet::{Packet, PacketId, SubAck, Subscribe, Unsubscribe};
 use crate::reason::ReasonCode;
@@ -27,7 +29,13 @@ impl Session {
                 options.retain_as_published = true;
             }
         }
-        if self.register_request(packet_id, RequestKind::Subscribe, decided, size_bytes) {
+        let kind = RequestKind::Subscribe;
+        let request =
+            SubscriptionRequest { packet_id, kind, size_bytes, filter_count: filters.len(), reasons: decided };
+        self.requests.push(request, filters.iter().map(|(filter, _)| filter.clone()));
+        if filters.is_empty() {
+            self.flush_request_acks();
+        } else {
             let subscription_id = properties.subscription_id;
             let request = SubscribeRequest { packet_id, filters, subscription_id, user_properties: properties.user };
             self.actions.push_back(SessionAction::Subscribe(Box::new(request)));
@@ -39,30 +47,23 @@ impl Session {
         if filters.iter().any(|filter| validate_filter(filter).is_err()) {
             return self.fail_protocol(ReasonCode::MalformedPacket, MALFORMED_FILTER_REASON);
         }
-        let decided = vec![None; filters.len()];
+        let reasons = vec![None; filters.len()];
         let size_bytes = request_bytes(filters.iter().map(|filter| filter.len()));
-        if self.register_request(packet_id, RequestKind::Unsubscribe, decided, size_bytes) {
-            self.actions.push_back(SessionAction::Unsubscribe(Box::new(UnsubscribeRequest { packet_id, filters })));
-        }
+        let kind = RequestKind::Unsubscribe;
+        self.requests.push(SubscriptionRequest { packet_id, kind, size_bytes, filter_count: 0, reasons }, empty());
+        self.actions.push_back(SessionAction::Unsubscribe(Box::new(UnsubscribeRequest { packet_id, filters })));
     }
 
-    /// Adds a request to the queue. Returns whether the caller has to decide on any of its filters.
-    fn register_request(
-        &mut self,
-        packet_id: PacketId,
-        kind: RequestKind,
-        reasons: Vec<Option<ReasonCode>>,
-        size_bytes: u32,
-    ) -> bool {
-        if self.requests.contains(packet_id) || self.inbound.contains(packet_id) {
-            self.fail_protocol(ReasonCode::ProtocolError, "a packet identifier in use [MQTT-2.2.1-3]");
-            return false;
-        }
-        let request = SubscriptionRequest { packet_id, kind, size_bytes, reasons };
-        let is_pending = request.is_pending();
-        self.requests.0.push(request);
-        self.flush_request_acks();
-        is_pending
+    /// A SUBSCRIBE can join those that the caller has not polled yet.
+    pub(in crate::session) fn can_pipeline_subscribe(&self, subscribe: &Subscribe) -> bool {
+        matches!(self.actions.back(), Some(SessionAction::Subscribe(_)))
+            && self.requests.is_run_of(RequestKind::Subscribe, subscribe.packet_id)
+            && subscribe.filters.iter().all(|(filter, _)| TopicFilter::parse(filter).is_ok())
+    }
+
+    pub(in crate::session) fn can_pipeline_unsubscribe(&self, unsubscribe: &Unsubscribe) -> bool {
+        self.requests.is_run_of(RequestKind::Unsubscribe, unsubscribe.packet_id)
+            && unsubscribe.filters.iter().all(|filter| validate_filter(filter).is_ok())
     }
 
     /// Removes the next action if it is a SUBSCRIBE, so that the caller can handle consecutive ones together.
@@ -102,8 +103,8 @@ impl Session {
 
     /// Acknowledges the requests at the front of the queue that have all their reason codes.
     fn flush_request_acks(&mut self) {
-        while self.requests.0.first().is_some_and(|request| !request.is_pending()) {
-            let SubscriptionRequest { packet_id, kind, reasons: decided, .. } = self.requests.0.remove(0);
+        while let Some((request, released)) = self.requests.pop_decided() {
+            let SubscriptionRequest { packet_id, kind, reasons: decided, .. } = request;
             let reasons: Vec<ReasonCode> = decided.into_iter().flatten().collect();
             let refused = reasons.iter().copied().find(|code| *code == ReasonCode::QuotaExceeded);
             let properties = refused
@@ -114,7 +115,11 @@ impl Session {
                 RequestKind::Subscribe => Packet::SubAck(ack),
                 RequestKind::Unsubscribe => Packet::UnsubAck(ack),
             });
+            if self.is_online() {
+                self.actions.extend(released.into_iter().map(SessionAction::Deliver));
+            }
         }
+        self.send_queued(self.last_packet_at());
     }
 
     /// Returns the error code for a filter that the listener's rules reject.
@@ -131,6 +136,6 @@ impl Session {
 }
 
 /// Returns the memory that a request takes, given the lengths of its filters and properties.
-fn request_bytes(lengths: impl Iterator<Item = usize>) -> u32 {
-    u32::try_from(lengths.map(|length| length + ITEM_OVERHEAD_BYTES).sum::<usize>()).unwrap_or(u32::MAX)
+fn request_bytes(lengths: impl Iterator<Item = usize>) -> usize {
+    lengths.map(|length| length + ITEM_OVERHEAD_BYTES).sum()
 }
