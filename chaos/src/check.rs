@@ -11,6 +11,7 @@ pub mod p13_full_disks;
 pub mod p14_fault_containment;
 pub mod p15_presence;
 pub mod p16_group_loses_nothing;
+pub mod p17_packets_in_order;
 pub mod p1_one_owner;
 pub mod p2_exact_limits;
 pub mod p3_suback;
@@ -45,6 +46,7 @@ pub fn check_all(history: &RunHistory) -> Vec<Verdict> {
         p14_fault_containment::check(history),
         p15_presence::check(history),
         p16_group_loses_nothing::check(history),
+        p17_packets_in_order::check(history),
     ]
 }
 

@@ -4,6 +4,7 @@
 
 mod connection;
 mod event;
+pub mod pipeline;
 pub mod presence;
 mod revocation;
 pub mod shared_group;
@@ -21,6 +22,7 @@ pub use value::{ExpiryProbe, GracefulDisconnect, RejectedLimitChange, RetainedVa
 
 use crate::durable::check::{ReceivedMessages, SentMessages};
 use crate::durable::plan::StreamPlan;
+use crate::history::pipeline::PipelineRound;
 use crate::history::presence::PresenceHistory;
 use crate::history::shared_group::SharedGroupHistory;
 use crate::run::schedule::FaultKind;
@@ -233,6 +235,8 @@ pub struct RunHistory {
     pub presence: Option<PresenceHistory>,
     /// The shared subscriptions with a queue (P16).
     pub shared_groups: Vec<SharedGroupHistory>,
+    /// The packets that clients sent without waiting (P17).
+    pub pipelines: Vec<PipelineRound>,
     /// Descriptions of violations that clients detected on their own.
     pub findings: Vec<String>,
     /// The `seq` of each event that the file sink has written, if the run has one.

@@ -11,6 +11,7 @@ pub mod devices;
 pub mod event_sink;
 pub mod event_stream;
 pub mod filler;
+pub mod firmware;
 pub mod limited_group;
 pub mod limits;
 pub mod list;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
+use crate::history::pipeline::{self, PipelinedPacket};
 use crate::history::{ConnectionRecord, ObservedEnd, OperationKind, RunTime};
 use crate::load::LoadContext;
 use crate::mqtt::link::{ConnectionError, KEEP_ALIVE_SECS, MqttConnection};
@@ -210,6 +211,50 @@ impl RecordedConnection {
         let kind = if message.retain { OperationKind::Retain } else { OperationKind::Publish };
         self.context.recorder.record_operation(kind, started_at, response == Ok(true));
         response
+    }
+
+    /// Sends `packets` in one write, and adds what arrives to `received` until that is complete.
+    pub async fn pipeline(
+        &mut self,
+        packets: &[PipelinedPacket],
+        reuses_packet_id: bool,
+        received: &mut Vec<InboundPacket>,
+    ) -> Result<(), ConnectionError> {
+        for (position, packet) in (0..).zip(packets) {
+            let packet_id = if reuses_packet_id { 1 } else { self.next_packet_id() };
+            match packet {
+                PipelinedPacket::Subscribe(topic) => {
+                    wire::subscribe(self.link.output(), self.version, packet_id, topic, 1);
+                    self.record.subscribed.push((topic.clone(), false));
+                }
+                PipelinedPacket::Unsubscribe(topic) => {
+                    wire::unsubscribe(self.link.output(), self.version, packet_id, topic);
+                }
+                PipelinedPacket::Publish(topic) => {
+                    let message = PublishPacket { packet_id, payload: vec![position], ..self.new_message(topic, "") };
+                    wire::publish(self.link.output(), self.version, &message);
+                }
+                PipelinedPacket::Ping => wire::ping(self.link.output()),
+                PipelinedPacket::Disconnect => wire::disconnect(self.link.output()),
+            }
+        }
+        self.flush().await?;
+        if packets.last() == Some(&PipelinedPacket::Disconnect) {
+            self.record_end(ObservedEnd::ClientDisconnect);
+            let until_closed = async {
+                while let Ok(packet) = self.link.receive().await {
+                    received.push(packet);
+                }
+            };
+            // The checker sees what is missing.
+            let _ = timeout(RESPONSE_TIMEOUT, until_closed).await;
+            return Ok(());
+        }
+        while !pipeline::is_complete(packets, received) {
+            let is_disconnect = |packet: &&InboundPacket| matches!(packet, InboundPacket::Disconnect { .. });
+            received.push(self.await_response(|packet| Some(packet).filter(|any| !is_disconnect(any)).cloned()).await?);
+        }
+        Ok(())
     }
 
     /// Sends a PINGREQ and waits for the PINGRESP, which proves that the connection is still open.

@@ -6,8 +6,8 @@ use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
 use crate::load::{
-    LoadContext, absentee, appliance, barrier, collector, crowd, devices, filler, limited_group, limits, list, meter,
-    one_shot, operator, presence_reader, probe, retained, rivals, shared, sleeper, takeover, wills,
+    LoadContext, absentee, appliance, barrier, collector, crowd, devices, filler, firmware, limited_group, limits,
+    list, meter, one_shot, operator, presence_reader, probe, retained, rivals, shared, sleeper, takeover, wills,
 };
 use crate::shared_groups;
 
@@ -58,6 +58,8 @@ pub enum ClientKind {
     Streams,
     /// A file sink for the lifecycle events.
     EventSink,
+    /// Subscribe, publish and disconnect without waiting for any answer.
+    Firmware,
 }
 
 impl ClientKind {
@@ -77,6 +79,7 @@ impl ClientKind {
             Self::Sleepers => Some("P12"),
             Self::Absentees | Self::LimitedGroup | Self::PresenceReaders => Some("P15"),
             Self::Consumers => Some("P16"),
+            Self::Firmware => Some("P17"),
             // Every run checks the promises of these, or one fault can excuse all their rounds.
             Self::Devices | Self::Takeovers | Self::Crowd | Self::EventSink => None,
             Self::Shared | Self::Collectors | Self::Fillers | Self::Limits => None,
@@ -91,7 +94,7 @@ impl ClientKind {
             Self::Barriers | Self::Wills | Self::Appliances | Self::Sleepers => 6,
             Self::Retained => 3,
             Self::Meters | Self::Rivals | Self::Operators => 4,
-            Self::OneShots | Self::Shared => 2,
+            Self::OneShots | Self::Shared | Self::Firmware => 2,
             Self::Collectors | Self::Fillers => 1,
             Self::Limits => return nodes,
             Self::Crowd => 50,
@@ -109,7 +112,7 @@ impl ClientKind {
     fn connections_per_client(self) -> usize {
         match self {
             Self::Devices | Self::Takeovers | Self::Appliances | Self::Meters => 1,
-            Self::Collectors | Self::Fillers | Self::LimitedGroup => 1,
+            Self::Collectors | Self::Fillers | Self::LimitedGroup | Self::Firmware => 1,
             Self::Shared => 3,
             Self::Consumers => shared_groups::AVERAGE_CONNECTIONS,
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
@@ -149,6 +152,7 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Meters => start!(count, meter::run),
             ClientKind::Rivals => start!(count, rivals::run),
             ClientKind::OneShots => start!(count, one_shot::run),
+            ClientKind::Firmware => start!(count, firmware::run),
             ClientKind::Shared => start!(count, shared::run),
             ClientKind::Collectors => start!(count, collector::run),
             ClientKind::Fillers => start!(count, filler::run),

@@ -23,6 +23,8 @@ const FAULT_KINDS_PER_SEED: usize = 3;
 const SEEDS_PER_FILLED_DISK: u64 = 24;
 /// Shifts those seeds, so that the first is among the few that `cargo test` runs.
 const FILLED_DISK_SEED_OFFSET: u64 = 17;
+/// One in this many seeds also has firmware clients, whichever other kinds it draws.
+const SEEDS_PER_FIRMWARE: u64 = 3;
 /// No fault begins later than this.
 const FAULT_PHASE: Duration = Duration::from_secs(8);
 /// Long enough for a node to be declared down.
@@ -58,7 +60,8 @@ impl SeedPlan {
     pub fn new(seed: u64) -> Self {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let fills_disks = (seed + FILLED_DISK_SEED_OFFSET).is_multiple_of(SEEDS_PER_FILLED_DISK);
-        let scenario = pick_scenario(fills_disks, rng);
+        let mut scenario = pick_scenario(fills_disks, rng);
+        scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_FIRMWARE).then_some(ClientKind::Firmware));
         let pick_limit = |(key, values): (&str, &[&str])| format!("{key}={}", pick(values, rng));
         let limits = LIMIT_CHOICES.map(pick_limit).to_vec();
         let mut layout = scenario.layout();
@@ -128,8 +131,8 @@ fn pick<T: Copy>(values: &[T], rng: &mut SmallRng) -> T {
 
 fn pick_scenario(fills_disks: bool, rng: &mut SmallRng) -> Scenario {
     let nodes = pick(&CLUSTER_SIZES, rng);
-    let mut clients: Vec<_> =
-        ClientKind::value_variants().choose_multiple(rng, CLIENT_KINDS_PER_SEED).copied().collect();
+    let kinds: Vec<_> = ClientKind::value_variants().iter().filter(|kind| **kind != ClientKind::Firmware).collect();
+    let mut clients: Vec<_> = kinds.choose_multiple(rng, CLIENT_KINDS_PER_SEED).map(|kind| **kind).collect();
     clients.retain(|kind| *kind != ClientKind::Fillers);
     clients.extend(fills_disks.then_some(ClientKind::Fillers));
     let possible: Vec<_> =

@@ -8,7 +8,7 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "interop",
-    about: "Imports from Mosquitto and EMQX, their password files, OpenSSL, and full disks",
+    about: "Imports from Mosquitto and EMQX, their password files, scripts compared with Mosquitto, OpenSSL, and full disks",
     about_long: "against a release build",
     steps,
 };
@@ -22,5 +22,12 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         context.run_main(context.integration_test(RunAs::Root, "interop", &[])?.arg("--test-threads=2"))
     });
     let step = step.installs(&[Requirement::Debian(PACKAGES)]);
-    vec![step.builds(&[BuildTarget::Broker(form.build_profile()), BuildTarget::Test("interop")])]
+    let broker = BuildTarget::Broker(form.build_profile());
+    let differential = Step::new("differential", CpuLoad::Heavy, move |context| {
+        let mut python = context.command("python3");
+        python.arg("-B").arg(context.path("tests/differential/run.py"));
+        context.run_main(python.args(["--count", form.pick("200", "1000")]))
+    });
+    let differential = differential.installs(&[Requirement::Debian(&["mosquitto"])]);
+    vec![step.builds(&[broker, BuildTarget::Test("interop")]), differential.builds(&[broker])]
 }
