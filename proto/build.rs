@@ -6,5 +6,6 @@ fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=schema");
     let schema = ["schema/roster.proto", "schema/shard.proto", "schema/node.proto", "schema/backup.proto"];
     let files = protox::compile(schema, ["schema"]).map_err(io::Error::other)?;
-    prost_build::Config::new().bytes(["."]).compile_fds(files)
+    // A broadcast has many targets, and almost none has a note.
+    prost_build::Config::new().bytes(["."]).boxed(".rollcall.shard.v1.InboxTarget.note").compile_fds(files)
 }

@@ -1,8 +1,9 @@
-//! The shared groups of a run (P16): publishers feed two queues, whose consumers are scaled, crash and hang.
+//! The shared groups of a run (P16): publishers feed three queues, whose consumers are scaled, crash and hang.
 
 mod consumer;
 mod consumer_slot;
 mod group;
+mod mixed;
 mod publisher;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use rand::rngs::SmallRng;
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use crate::api::AdminApi;
 use crate::cluster::ChaosCluster;
 use crate::load::LoadContext;
 use crate::load::listener::PersistentSubscriber;
@@ -23,7 +25,7 @@ use crate::shared_groups::group::{ConsumerScale, GroupKind, GroupUnderTest, MAX_
 /// A setting that only brokers with group queues have.
 pub const MARKER_SETTING: &str = "max_deliveries";
 /// The connections that the clients need on average. At peaks they use the headroom of the run.
-pub const AVERAGE_CONNECTIONS: usize = PUBLISHER_COUNT + MAX_CONSUMERS;
+pub const AVERAGE_CONNECTIONS: usize = PUBLISHER_COUNT + MAX_CONSUMERS + mixed::MEMBER_ROLES.len();
 const PUBLISHER_COUNT: usize = 5;
 /// Shorter than a consumer hangs.
 const ACK_TIMEOUT: &str = "2s";
@@ -31,9 +33,9 @@ const ACK_TIMEOUT: &str = "2s";
 const MAX_DELIVERIES: u32 = 1_000_000;
 /// How long a new cluster may take to reach the feature level that group queues need.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Unprocessed messages count as lost once none of them has been processed for this long.
-const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Messages count as lost once none of them has been settled for this long. It covers the cleanup of an expired session.
+const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the node setting that gives the undeclared group its timeout.
 pub fn node_setting() -> String {
@@ -46,6 +48,7 @@ pub struct SharedGroupWorkload {
     /// The publishers and the tasks that scale the consumers. They end when the clients of the run must finish.
     drivers: JoinSet<()>,
     consumers: JoinSet<()>,
+    api: AdminApi,
 }
 
 impl SharedGroupWorkload {
@@ -60,10 +63,21 @@ impl SharedGroupWorkload {
         rng: &mut SmallRng,
     ) -> anyhow::Result<Self> {
         let mut groups = Vec::new();
+        let mut drivers = JoinSet::new();
+        let api = cluster.api.clone();
         // The declaration comes first: once it succeeds, the feature level gives the undeclared group a queue too.
         if can_declare {
             declare_group(cluster).await?;
             groups.push(GroupUnderTest::new(GroupKind::Declared, context));
+            mixed::create(&api, rng).await?;
+            let subscription = GroupKind::Mixed.subscription();
+            drop(
+                PersistentSubscriber::start(context, mixed::KEEPER_CLIENT_ID, subscription, 1, SmallRng::from_rng(rng))
+                    .await?,
+            );
+            let group = GroupUnderTest::new(GroupKind::Mixed, context);
+            drivers.spawn(mixed::change_declaration_randomly(Arc::clone(&group), api.clone(), SmallRng::from_rng(rng)));
+            groups.push(group);
         }
         // One session that never expires keeps the undeclared group in existence. It is offline until the drain.
         let subscription = GroupKind::Undeclared.subscription();
@@ -73,17 +87,17 @@ impl SharedGroupWorkload {
         consumers.spawn(consumer_slot::run_anchor(Arc::clone(&undeclared), SmallRng::from_rng(rng)));
         groups.push(undeclared);
 
-        let mut drivers = JoinSet::new();
         for group in &groups {
             drivers.spawn(Arc::clone(group).scale_randomly(SmallRng::from_rng(rng)));
-            for index in 0..MAX_CONSUMERS {
+            let slot_count = if group.kind == GroupKind::Mixed { mixed::MEMBER_ROLES.len() } else { MAX_CONSUMERS };
+            for index in 0..slot_count {
                 consumers.spawn(ConsumerSlot::new(Arc::clone(group), index, SmallRng::from_rng(rng)).run());
             }
         }
         for number in 0..PUBLISHER_COUNT.div_ceil(context.load_divisor) {
             drivers.spawn(publisher::run(context.clone(), groups.clone(), number, SmallRng::from_rng(rng)));
         }
-        Ok(Self { groups, drivers, consumers })
+        Ok(Self { groups, drivers, consumers, api })
     }
 
     /// Drains the queues and records the groups' histories. Call it once the clients of the run must finish.
@@ -107,13 +121,18 @@ impl SharedGroupWorkload {
         Ok(())
     }
 
-    /// Waits until all acknowledged messages are processed, or progress stalls.
+    /// Waits until all acknowledged messages are settled, or progress stalls.
     async fn wait_until_drained(&self) {
         let mut previous = usize::MAX;
         let mut last_progress = Instant::now();
         while previous > 0 && last_progress.elapsed() < DRAIN_STALL_TIMEOUT {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let remaining = self.groups.iter().map(|group| group.history.lock().unprocessed().len()).sum();
+            if let Some(group) = self.groups.iter().find(|group| group.kind == GroupKind::Mixed)
+                && let Some(stored) = mixed::read_stored(&self.api).await
+            {
+                group.history.lock().stored = stored;
+            }
+            let remaining = self.groups.iter().map(|group| group.history.lock().unsettled().len()).sum();
             if remaining < previous {
                 previous = remaining;
                 last_progress = Instant::now();

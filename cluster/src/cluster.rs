@@ -56,6 +56,7 @@ use crate::replica::presence_history::PresenceHistory;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::shard::ShardRouter;
 use crate::shared_group::link::GroupLinks;
+use crate::shared_group::room::BacklogEstimates;
 use crate::transport::forward::OutboundLinks;
 
 pub use claim::ClaimOutcome;
@@ -110,6 +111,7 @@ struct ClusterInner {
     groups: Arc<RaftGroups>,
     shards: Arc<ShardRouter>,
     group_links: Arc<GroupLinks>,
+    backlog_estimates: BacklogEstimates,
     /// Held by the one caller of [`Cluster::wait_until_ready`] that polls, while the others queue.
     readiness_poll: tokio::sync::Mutex<()>,
     draining: AtomicBool,

@@ -51,7 +51,7 @@ pub use node::fleet_load::FleetLoad;
 pub use node::{meters, tls};
 pub use recovery::{backup, recover, restore};
 pub use replica::feed;
-pub use replica::observer::{ClusterObserver, DeadLetterOutcome};
+pub use replica::observer::ClusterObserver;
 pub use replica::presence_history::{HistoryError, PresenceHistory};
 pub use replica::retained_watermarks::RetainedWatermarks;
 pub use replica::ticker::AdaptiveTicker;
@@ -61,7 +61,7 @@ pub use shard::{
     InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, ReadLimit, RetainFuture, RetainedMessagePage,
     RetainedReadPoint, ShardResponse, ShardResponseFuture,
 };
-pub use shared_group::{GroupMember, GroupMemberOptions, GroupMessage, Settlement};
+pub use shared_group::{GroupMember, GroupMemberOptions, GroupMessage, QueueRoom, Settlement};
 pub use transport::forward;
 pub use transport::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 pub use transport::relay::{RelayError, RelayHandler, RelayResponse};

@@ -12,6 +12,7 @@ mod ordering;
 mod queue;
 pub(crate) mod read;
 pub(crate) mod reader;
+mod removals;
 mod response;
 mod rounds;
 pub(crate) mod serve;

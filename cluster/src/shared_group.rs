@@ -6,12 +6,16 @@
 //! Only the removal of a message is replicated. After a change of leader, the links tell the new dispatcher what their
 //! members hold and have completed lately.
 
+mod dead_letters;
 pub(crate) mod dispatcher;
+pub(crate) mod inspect;
 pub(crate) mod link;
 mod member;
+pub(crate) mod room;
 mod source;
 
 pub use member::{GroupMember, GroupMemberOptions, GroupMessage, Settlement};
+pub use room::QueueRoom;
 
 /// The maximum number of frames that wait on a stream to a node. Each has at least one message, so the members' windows
 /// are the tighter limit.

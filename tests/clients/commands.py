@@ -112,7 +112,8 @@ SECTIONS = [
     ]),
     ("Shared subscriptions", [
         ctl("shared-groups set workers --filter 'jobs/#' --strategy client"), ctl("shared-groups"),
-        ctl("shared-groups show workers", most=0), ctl("shared-groups purge workers"), ctl("shared-groups delete workers"),
+        ctl("shared-groups show workers", most=0), ctl("shared-groups messages workers"), ctl("shared-groups dead-letters workers"),
+        ctl("shared-groups retry workers"), ctl("shared-groups discard workers"), ctl("shared-groups purge workers"), ctl("shared-groups delete workers"),
     ]),
     ("Users and policies", [
         ctl("users set ann", typed=("secret\r", "secret\r")), ctl("users import users.csv"), ctl("users list"),

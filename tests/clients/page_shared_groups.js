@@ -49,6 +49,26 @@ const declareAndEdit = async () => {
   await see('the edited strategy', property('Strategy', 'topic'))
 }
 
+/** Lets a worker reject the backlog, and queues it again. */
+const retryDeadLetter = async () => {
+  await button('Edit').click()
+  await dialog.getByText('Redelivery', { exact: true }).click()
+  await dialog.getByLabel('PUBACK with an error code').selectOption('dead_letter')
+  await button('Save', dialog).click()
+  await see('the edited setting', property('PUBACK with an error code', 'dead_letter'))
+  const unspecifiedError = 0x80
+  const worker = await connect('worker-2', { customHandleAcks: (_topic, _payload, _packet, done) => done(unspecifiedError) })
+  await worker.subscribeAsync('$share/billing/meters/#', { qos: 1 })
+  await see('the dead letters', page.getByText(`Dead letters ${QUEUED_MESSAGES}`))
+  await worker.endAsync()
+  await see('their reason', row('meters/1').filter({ hasText: 'rejected' }).first())
+  await audit('dead letters of a shared group')
+  await button('Retry all').click()
+  await button('Retry all', dialog).click()
+  await see('that none is left', page.getByText('No dead letters'))
+  await see('the queued messages', row('meters/1').first())
+}
+
 const readAsViewer = async () => {
   await switchUser(VIEWER_TOKEN)
   await see('that it is read-only', page.getByText('Changes need the role admin'))
@@ -87,6 +107,7 @@ await run(async () => {
   await see('the offline member', row('worker-1').filter({ hasText: 'offline' }))
   await audit('a shared group')
   await declareAndEdit()
+  await retryDeadLetter()
   await readAsViewer()
   await purgeAndDelete()
 })

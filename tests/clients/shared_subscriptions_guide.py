@@ -115,6 +115,39 @@ def exercise(pool):
         assert pool.payloads(device) == expected, f"{device}: {pool.payloads(device)}"
 
 
+# The guide's worker with a keep alive of 1 s, and a handler that has a bad day.
+TROUBLED_WORKER = """
+import functools, sys, time
+sys.dont_write_bytecode = True
+sys.path.insert(0, "docs")
+import worker
+worker.Client.connect = functools.partialmethod(worker.Client.connect, keepalive=1)
+write, outage = worker.handle, iter(range(3))
+
+def handle(message):
+    if message.payload == b"poison":
+        raise ValueError("unreadable")
+    if message.payload == b"outage" and next(outage, None) is not None:
+        raise ConnectionRefusedError("the database is down")
+    if message.payload == b"long":
+        time.sleep(4)
+    write(message)
+
+worker.handle = handle
+worker.main()
+"""
+
+
+def survive_a_bad_day(cleanup):
+    shell("rollcall ctl shared-groups set troubled --filter 'telemetry/#' --strategy client --max-deliveries 2")
+    shell("printf '%s\\n' long poison outage last | mosquitto_pub -q 1 -i device -t telemetry/device -l")
+    pool = WorkerPool(shlex.join(["python3", "-c", TROUBLED_WORKER, "$share/troubled/telemetry/#"]), cleanup)
+    worker = pool.start_worker()
+    wait_for_group("troubled", queued=0, dead_letters=1)
+    stop(worker)
+    assert pool.payloads("device") == ["long", "outage", "last"], pool.payloads("device")
+
+
 def main():
     scripts = re.findall(r"^```sh\n(.*?)^```", GUIDE, re.M | re.S)
     [worker_command] = [script for script in scripts if script.startswith("python3")]
@@ -124,6 +157,7 @@ def main():
     wait_for_group("failed", declared=True, filter="$dead-letter/workers/#")
     with ExitStack() as cleanup:
         exercise(WorkerPool(worker_command, cleanup))
+        survive_a_bad_day(cleanup)
 
 
 main()

@@ -224,6 +224,11 @@ fn shared_group_routes() -> ApiRoutes {
         .route(Admin, routes!(shared_groups::declaration::declare_shared_group))
         .route(Admin, routes!(shared_groups::declaration::delete_shared_group))
         .route(Admin, routes!(shared_groups::purge_shared_group))
+        // These two handlers leave out the content of messages for viewers.
+        .route(Viewer, routes!(shared_groups::messages::list_shared_group_messages))
+        .route(Viewer, routes!(shared_groups::messages::list_shared_group_dead_letters))
+        .route(Operator, routes!(shared_groups::messages::retry_shared_group_dead_letters))
+        .route(Admin, routes!(shared_groups::messages::discard_shared_group_dead_letters))
 }
 
 fn access_control_routes() -> ApiRoutes {

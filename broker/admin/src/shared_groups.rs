@@ -4,6 +4,7 @@
 //! group may also need its filter.
 
 pub(super) mod declaration;
+pub(super) mod messages;
 pub(super) mod metrics;
 mod view;
 
@@ -11,7 +12,8 @@ use std::slice;
 use std::sync::Arc;
 
 use axum::{Json, extract::State};
-use rollcall_cluster::{Cluster, InboxDepth};
+use rollcall_cluster::Cluster;
+use rollcall_proto::schema::node::GroupDepth;
 use rollcall_state::roster::Roster;
 use rollcall_state::shared_group::{GroupQueue, SHARED_GROUPS_SECTION, SharedGroup};
 use rollcall_util::blocking::spawn_blocking;
@@ -58,7 +60,7 @@ fn count_online_members(roster: &Roster, group: &SharedGroup) -> usize {
 }
 
 /// Returns the backlog of one queue, or `None` if its shard cannot be read.
-async fn read_queue_depth(cluster: &Cluster, queue: &Arc<GroupQueue>) -> Option<InboxDepth> {
+async fn read_queue_depth(cluster: &Cluster, queue: &Arc<GroupQueue>) -> Option<GroupDepth> {
     cluster.group_queue_depths(slice::from_ref(queue)).await.pop().flatten()
 }
 
@@ -148,7 +150,7 @@ pub(crate) async fn get_shared_group(
     Ok(Json(SharedGroupDetails::read(cluster, &roster, &group).await))
 }
 
-/// Deletes all messages in a group's queue. The group and its members stay.
+/// Deletes all messages in a group's queue. The group, its members and its dead letters stay.
 #[utoipa::path(
     post, path = "/api/v1/shared-groups/{name}/purge", tag = "shared-groups",
     params(("name" = String, Path, description = "The share name, percent-encoded"), SharedGroupQuery),

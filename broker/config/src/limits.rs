@@ -95,7 +95,12 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["shared.max_messages", "shared.max_bytes"],
-        effect: "Messages are dropped according to the group's `overflow`.",
+        effect: "Messages are dropped or rejected, according to the group's `overflow`.",
+        signals: "`dropped` in `rollcall ctl shared-groups`, `rollcall_shared_rejected_total`, the log",
+    },
+    LimitEffect {
+        keys: &["shared.max_dead_letters"],
+        effect: "Dead letters are dropped according to the group's `overflow`. With `reject`, the message stays queued.",
         signals: "`dropped` in `rollcall ctl shared-groups`, the log",
     },
     LimitEffect {

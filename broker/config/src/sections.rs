@@ -32,7 +32,7 @@ pub use listeners::{
 pub use node::{DrainSection, NodeSection, RateLimits};
 pub use secret::SecretString;
 pub use session::SessionSection;
-pub use shared::{SharedSection, SharedStrategy};
+pub use shared::{SharedOverflowAction, SharedSection, SharedStrategy};
 pub use sinks::SinksSection;
 pub use storage::{DiskSection, InboxOverflowAction, InboxSection, LowSpaceAction, RetainedSection};
 

@@ -9,8 +9,8 @@
 //!
 //! - state: `framed`, `backlog`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `inbox_progress`, `groups`,
 //!   `events`, `retained`, `requests`
-//! - handlers: `input`, `connect`, `subscribe`, `publish`, `deliver`, `group_delivery`, `external_authorization`,
-//!   `inherited`, `system`, `drops`, `close`
+//! - handlers: `input`, `connect`, `subscribe`, `publish`, `deliver`, `group_delivery`, `group_exactly_once`,
+//!   `group_timeouts`, `external_authorization`, `inherited`, `system`, `drops`, `close`
 //! - interfaces for other crates: `client_handle`, `sessionless`, `reader`
 
 mod authorization;
@@ -25,6 +25,8 @@ mod events;
 mod external_authorization;
 mod framed;
 mod group_delivery;
+mod group_exactly_once;
+mod group_timeouts;
 mod groups;
 mod inbox;
 mod inbox_progress;
@@ -53,7 +55,7 @@ use std::sync::Arc;
 use rollcall_access::quota::RateQuota;
 use rollcall_access::refusal_events::RefusalReporter;
 use rollcall_access::{ListenerAccessControl, quota};
-use rollcall_cluster::{Cluster, HandshakePermit, SubscriptionLimits};
+use rollcall_cluster::{Cluster, HandshakePermit, Settlement, SubscriptionLimits};
 use rollcall_config::{LowSpaceAction, RateLimitAction, RateLimits};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
@@ -330,6 +332,7 @@ impl Connection {
                 let now = boottime();
                 self.answer_overdue_pings(now);
                 self.session.handle_timeout(now);
+                self.handle_group_timeout(now);
                 if self.authorization.is_expired() {
                     self.session.disconnect(DisconnectReason::AuthenticationExpired, None);
                 }
@@ -355,6 +358,7 @@ impl Connection {
                     }
                 }
                 SessionAction::Settled(id) => self.on_settled(id),
+                SessionAction::Rejected(id) => self.settle_group_message(id, Settlement::Rejected),
                 SessionAction::Claim(request) => self.handle_connect(request),
                 SessionAction::Authenticate { data, is_reauthentication } => {
                     self.continue_authentication(&data, is_reauthentication)

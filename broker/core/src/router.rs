@@ -28,15 +28,17 @@ use arc_swap::ArcSwap;
 use bytestring::ByteString;
 use dashmap::DashMap;
 use rollcall_access::{AccessChanges, AccessDirectory};
-use rollcall_cluster::Cluster;
 use rollcall_cluster::forward::{LinkMessage, NodeLink};
+use rollcall_cluster::{Cluster, QueueRoom};
 use rollcall_config as config;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
+use rollcall_proto::schema::shard::{Overflow, ShardTargets};
 use rollcall_state::roster::SessionOwner;
 use rollcall_telemetry::activity::ActivityHistory;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_telemetry::probe::ArrivalPath;
+use rollcall_util::throttle::LogThrottle;
 
 use crate::accounting::TrafficAccounting;
 use crate::accounting::drop_cause::DropCause;
@@ -77,6 +79,7 @@ pub struct Router {
     directory: Arc<AccessDirectory>,
     /// Set while clients are being redirected to less loaded nodes.
     is_rebalancing: AtomicBool,
+    missing_queue_warnings: LogThrottle,
     /// This node's activity samples, for the live page.
     pub history: ActivityHistory,
     pub accounting: TrafficAccounting,
@@ -86,7 +89,7 @@ pub struct Router {
 
 rollcall_util::impl_send_and_sync!(
     Router: weak_self, cluster, connections, route_cache, meters, drain_config, directory, is_rebalancing, history,
-    accounting, recordings, group_metrics
+    accounting, recordings, group_metrics, missing_queue_warnings
 );
 
 impl Router {
@@ -106,6 +109,7 @@ impl Router {
             drain_config,
             directory,
             is_rebalancing: AtomicBool::new(false),
+            missing_queue_warnings: LogThrottle::default(),
             history,
             accounting: TrafficAccounting::default(),
             recordings: PacketRecordings::default(),
@@ -248,6 +252,7 @@ impl Router {
             Backpressure::Link { .. } => &self.meters.held_link,
             Backpressure::Shard(..) => &self.meters.held_shard,
             Backpressure::Disk(..) => &self.meters.held_disk,
+            Backpressure::UnknownBacklog(..) | Backpressure::QueueFull => return,
         };
         counter.increment(1);
     }
@@ -320,7 +325,7 @@ impl Router {
     /// Sends a message to its destinations, and returns the confirmations to wait for.
     ///
     /// # Errors
-    /// Returns [`Backpressure`], without sending anything, if a shard's queue or disk is full.
+    /// Returns [`Backpressure`], without sending anything, if a shard's queue or disk is full, or a group's queue.
     fn dispatch(
         &self,
         message: &Arc<Message>,
@@ -340,6 +345,9 @@ impl Router {
         }
         if let Some(full) = inboxes.iter().find(|inbox| self.cluster.shards().is_low_on_disk(inbox.shard())) {
             return Err(Backpressure::Disk(self.cluster.clone(), full.shard()));
+        }
+        if receipt.is_some() {
+            self.reserve_queue_room(message, &inboxes)?;
         }
         let mut confirmations = Vec::new();
         for (link, link_message) in links {
@@ -363,6 +371,24 @@ impl Router {
             self.deliver_to_mailbox(&mailbox, delivery);
         }
         Ok(confirmations)
+    }
+
+    /// Reserves room in the queues that reject publishes, for a message that is acknowledged before it reaches them.
+    fn reserve_queue_room(&self, message: &Message, inboxes: &[ShardTargets]) -> Result<(), Backpressure> {
+        for (shard, target) in inboxes.iter().flat_map(|all| all.targets.iter().map(|target| (all.shard(), target))) {
+            let Some(limits) = target.group_limits.filter(|limits| limits.overflow() == Overflow::Reject) else {
+                continue;
+            };
+            let bytes = (message.topic.len() + message.payload.len()) as u64;
+            match self.cluster.reserve_queue_room(&target.client_id, limits, bytes) {
+                QueueRoom::Available => {}
+                QueueRoom::Full => return Err(Backpressure::QueueFull),
+                QueueRoom::Unknown => {
+                    return Err(Backpressure::UnknownBacklog(self.cluster.clone(), shard, target.client_id.clone()));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Puts a delivery into a local mailbox. If that is closed, a message of a shared subscription goes to another

@@ -26,8 +26,6 @@ pub struct BrokerMeters {
     pub forwarded: Counter,
     /// Shared-subscription messages that were reassigned to another member.
     pub reassigned: Counter,
-    /// Messages that were moved from the queue of a shared subscription to its dead-letter topic.
-    pub shared_dead_letters: Counter,
     /// Samples the time from a message's arrival to its first delivery.
     pub delivery_latency: LatencyProbe,
     /// Accepted CONNECTs.
@@ -87,7 +85,6 @@ impl BrokerMeters {
             queued: table::QUEUED_MESSAGES.gauge(&[]),
             forwarded: table::MESSAGES_FORWARDED.counter(&[]),
             reassigned: table::MESSAGES_PASSED_ON.counter(&[]),
-            shared_dead_letters: table::SHARED_DEAD_LETTERS.counter(&[]),
             delivery_latency: LatencyProbe::new(
                 ["client", "node"].map(|source| table::DELIVER_SECONDS.histogram(&[source])),
             ),
@@ -141,6 +138,10 @@ pub fn cluster_meters(has_certificate: bool) -> rollcall_cluster::meters::Cluste
         fences: table::FENCES.counter(&[]),
         certificate_expiry: if has_certificate { table::CERT_EXPIRY.gauge(&["cluster"]) } else { Gauge::noop() },
         inbox_dropped: table::MESSAGES_DROPPED.counter(&["inbox_full"]),
+        inbox_expired: table::MESSAGES_DROPPED.counter(&["expired"]),
+        group_deleted: table::MESSAGES_DROPPED.counter(&["no_member"]),
+        group_dead_letters: table::SHARED_DEAD_LETTERS.counter(&[]),
+        group_rejections: table::SHARED_REJECTED.counter(&[]),
         group_redeliveries: table::MESSAGES_PASSED_ON.counter(&[]),
         spilled: table::INBOX_SPILLED.counter(&[]),
         log_sync: table::LOG_SYNC_SECONDS.histogram(&[]),

@@ -155,7 +155,8 @@ table! {
         "Messages that a subscriber will not receive. `link_full`: QoS 0, for an unresponsive node with a full \
         window. `mailbox_full`, `queue_full`: the client read too slowly. `client_slow`: the same, at QoS 0. \
         `inbox_full`: `inbox.overflow` of a persistent session. `offline`: the client had just disconnected. \
-        `expired`, `too_large`: for this client. `no_member`: a shared subscription had no member left. \
+        `expired`: before it could be sent. `too_large`: for this client. `no_member`: a shared subscription had no \
+        member left, or its queue was deleted. \
         `forbidden`: publishing or receiving was denied, or `access.http.acl_url` did not respond. `outdated`: \
         after a loss of contact, a retained message arrived later than a newer one. `disk_low`: refused by \
         `disk.low_space_action`. `retained_full`: refused by `retained.max_messages`.";
@@ -189,7 +190,13 @@ table! {
     SHARED_GROUP_ONLINE: "rollcall_shared_group_online_members", Gauge, "clients", [SHARED_GROUP_LABEL],
         "Connected members. Identical on every node.";
     SHARED_DEAD_LETTERS: "rollcall_shared_dead_letters_total", Counter, "messages", [],
-        "Messages that this node moved to `$dead-letter/…`.";
+        "Messages that became dead letters on this node.";
+    SHARED_GROUP_DEAD_LETTERS: "rollcall_shared_group_stored_dead_letters", Gauge, "messages", [SHARED_GROUP_LABEL],
+        "Dead letters that a group keeps. Identical on every node; absent if a shard cannot be read.";
+    SHARED_REJECTED: "rollcall_shared_rejected_total", Counter, "messages", [],
+        "Publishes on this node that a full queue rejected.";
+    SHARED_GROUPS_WITHOUT_QUEUE: "rollcall_shared_groups_without_queue", Gauge, "groups", [],
+        "Groups with a persistent member that a limit has left without a queue. Identical on every node.";
 }
 "Sinks and bridges" {
     SINK_LAG: "rollcall_sink_lag_events", Gauge, "events", [SINK_LABEL],

@@ -1,4 +1,5 @@
-//! Checks P16: every acknowledged message for a shared subscription with a queue is processed by some member. With a key,
+//! Checks P16: every acknowledged message for a shared subscription with a queue is processed by some member or is a dead
+//! letter, although bad messages and members remain to the end. Those that no member may receive stay queued. With a key,
 //! first deliveries are in order, and a member gets a message only after the previous one was processed or sent to it.
 //!
 //! The order checks do not depend on how the consumers' tasks are scheduled. When a correct broker sends a message, the
@@ -9,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 
 use crate::check::verdict::Verdict;
 use crate::history::RunHistory;
-use crate::history::shared_group::{ConsumerAction, JobId, SharedGroupHistory};
+use crate::history::shared_group::{ConsumerAction, JobId, JobKind, SharedGroupHistory};
 
 /// Checks each shared group of the run.
 pub fn check(history: &RunHistory) -> Verdict {
@@ -18,7 +19,8 @@ pub fn check(history: &RunHistory) -> Verdict {
         verdict.add_violations(group.acknowledged.is_empty().into(), || {
             format!("group {}: no publish was acknowledged", group.name)
         });
-        check_all_processed(group, &mut verdict);
+        check_all_settled(group, &mut verdict);
+        check_exits(group, &mut verdict);
         if group.is_keyed {
             check_key_order(group, &mut verdict);
         }
@@ -26,13 +28,18 @@ pub fn check(history: &RunHistory) -> Verdict {
     verdict
 }
 
-fn check_all_processed(group: &SharedGroupHistory, verdict: &mut Verdict) {
+fn check_all_settled(group: &SharedGroupHistory, verdict: &mut Verdict) {
     let name = group.name;
     let received = group.jobs_with(ConsumerAction::Received);
-    let lost = group.unprocessed();
+    let (stuck, lost): (Vec<JobId>, Vec<JobId>) =
+        group.unsettled().iter().partition(|job| group.stored.queued.contains(job));
     let (abandoned, undelivered): (Vec<JobId>, Vec<JobId>) = lost.iter().partition(|job| received.contains(job));
     verdict.checked += group.acknowledged.len() as u64;
-    for (jobs, outcome) in [(undelivered, "reached no consumer"), (abandoned, "were delivered but never processed")] {
+    for (jobs, outcome) in [
+        (undelivered, "reached no consumer"),
+        (abandoned, "were delivered but never processed"),
+        (stuck, "are still queued although a healthy consumer is connected"),
+    ] {
         verdict.add_violations(jobs.len() as u64, || {
             let example = jobs[0];
             let at = group.acknowledged[&example];
@@ -41,9 +48,10 @@ fn check_all_processed(group: &SharedGroupHistory, verdict: &mut Verdict) {
     }
     let deliveries = group.records.iter().filter(|record| record.action == ConsumerAction::Received).count();
     verdict.notes.push(format!(
-        "group {name}: {} acknowledged, {} lost, {} redeliveries; {} consumers, {} crashes, {} hangs, {} times scaled to 0",
+        "group {name}: {} acknowledged, {} lost, {} dead letters, {} redeliveries; {} consumers, {} crashes, {} hangs, {} times scaled to 0",
         group.acknowledged.len(),
         lost.len(),
+        group.stored.dead_letters.len(),
         deliveries - received.len(),
         group.connections.iter().collect::<HashSet<_>>().len(),
         group.crash_count,
@@ -52,12 +60,27 @@ fn check_all_processed(group: &SharedGroupHistory, verdict: &mut Verdict) {
     ));
 }
 
-/// Compares each delivery with the previous acknowledged message of its publisher. Publishes without a PUBACK are
-/// skipped, because they may be missing.
+/// Checks that no message has taken an exit that it must not take.
+fn check_exits(group: &SharedGroupHistory, verdict: &mut Verdict) {
+    let name = group.name;
+    let removed = group.stored.removed_count;
+    verdict.expect(removed == 0, || format!("group {name}: {removed} messages were dropped, expired or purged"));
+    let received = group.jobs_with(ConsumerAction::Received);
+    for job in group.acknowledged.keys().filter(|job| job.kind() == JobKind::Forbidden) {
+        verdict.expect(!received.contains(job), || format!("group {name}: the forbidden message {job} was delivered"));
+    }
+    for (job, receivers) in &group.exactly_once_receivers {
+        verdict.expect(receivers.len() == 1, || format!("group {name}: {receivers:?} all received {job} at QoS 2"));
+    }
+}
+
+/// Compares each delivery with the previous acknowledged message of its key that is no dead letter. Publishes without a
+/// PUBACK are skipped, because they may be missing. So is QoS 2, which may wait in the session of an absent member.
 fn check_key_order(group: &SharedGroupHistory, verdict: &mut Verdict) {
     let mut receivers: HashMap<JobId, Vec<usize>> = HashMap::new();
     let mut processed = HashSet::new();
-    for record in group.records.iter().filter(|record| group.acknowledged.contains_key(&record.job)) {
+    let is_ordered = |job: &JobId| group.acknowledged.contains_key(job) && job.kind() != JobKind::ExactlyOnce;
+    for record in group.records.iter().filter(|record| is_ordered(&record.job)) {
         let job = record.job;
         if record.action == ConsumerAction::Processed {
             processed.insert(job);
@@ -78,15 +101,15 @@ fn check_key_order(group: &SharedGroupHistory, verdict: &mut Verdict) {
 }
 
 fn previous_of_key(group: &SharedGroupHistory, job: JobId) -> Option<JobId> {
-    let (previous, _) = group.acknowledged.range(..job).next_back()?;
-    (previous.publisher == job.publisher).then_some(*previous)
+    let mut earlier = group.acknowledged.range(..job).rev().map(|(earlier, _)| *earlier);
+    earlier.find(|earlier| !group.stored.dead_letters.contains(earlier)).filter(|previous| previous.key == job.key)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::check::fixtures::secs;
-    use crate::history::shared_group::ConsumerRecord;
+    use crate::history::shared_group::{ConsumerRecord, StoredJobs};
 
     /// Checks a group whose consumers `a` and `b` did `actions`. `a<0.1` means that `a` received the message `0.1`, and
     /// `a>0.1` that it processed it. Returns the descriptions of the violations.
@@ -126,6 +149,26 @@ mod tests {
     fn message_left_with_a_crashed_consumer_is_a_violation() {
         let expected = "group g: 1 messages were delivered but never processed, such as 0.1, acknowledged at 1.0s";
         assert_eq!(violations(false, "0.1 0.2", "a<0.1 b<0.2 b>0.2"), [expected]);
+    }
+
+    #[test]
+    fn message_may_end_only_where_its_kind_allows() {
+        let poison = JobId { key: 102, number: 4 };
+        let forbidden = JobId { key: 104, number: 5 };
+        let violations = |queued: &[JobId], dead_letters: &[JobId], removed_count| {
+            let stored = StoredJobs {
+                queued: queued.iter().copied().collect(),
+                dead_letters: dead_letters.iter().copied().collect(),
+                removed_count,
+            };
+            let acknowledged = [(poison, secs(1)), (forbidden, secs(1))].into();
+            let group = SharedGroupHistory { acknowledged, stored, ..SharedGroupHistory::default() };
+            check(&RunHistory { shared_groups: vec![group], ..RunHistory::default() }).violations
+        };
+        assert_eq!(violations(&[forbidden], &[poison], 0), 0);
+        assert_eq!(violations(&[forbidden], &[poison], 1), 1);
+        assert_eq!(violations(&[forbidden, poison], &[], 0), 1);
+        assert_eq!(violations(&[], &[forbidden, poison], 0), 1);
     }
 
     #[test]

@@ -86,6 +86,7 @@ impl SessionDialer {
             session_expiry_secs: NEVER_EXPIRES,
             keep_alive_secs: KEEP_ALIVE_SECS,
             receive_maximum: self.receive_maximum,
+            max_packet_bytes: None,
             will: None,
             login: None,
         };

@@ -46,6 +46,7 @@ impl PersistentSubscriber {
             session_expiry_secs: NEVER_EXPIRES,
             keep_alive_secs: KEEP_ALIVE_SECS,
             receive_maximum: 100,
+            max_packet_bytes: None,
             will: None,
             login: None,
         };

@@ -30,6 +30,7 @@ pub fn clean_connect(client_id: String, version: MqttVersion) -> ConnectPacket {
         session_expiry_secs,
         keep_alive_secs: KEEP_ALIVE_SECS,
         receive_maximum: 100,
+        max_packet_bytes: None,
         will,
         login,
     }

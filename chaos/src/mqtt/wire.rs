@@ -27,6 +27,8 @@ pub struct ConnectPacket {
     pub keep_alive_secs: u16,
     /// How many QoS 1 and 2 messages the broker may have in flight (MQTT 5.0 only).
     pub receive_maximum: u16,
+    /// The Maximum Packet Size (MQTT 5.0 only).
+    pub max_packet_bytes: Option<u32>,
     pub will: Option<WillMessage>,
     pub login: Option<Login>,
 }
@@ -117,10 +119,14 @@ pub fn connect(output: &mut Vec<u8>, connect: &ConnectPacket) {
     body.push(u8::from(connect.clean_start) << 1 | will | login);
     body.extend(connect.keep_alive_secs.to_be_bytes());
     if is_v5 {
-        body.extend([8, 0x11]);
+        body.extend([if connect.max_packet_bytes.is_some() { 13 } else { 8 }, 0x11]);
         body.extend(connect.session_expiry_secs.to_be_bytes());
         body.push(0x21);
         body.extend(connect.receive_maximum.to_be_bytes());
+        if let Some(bytes) = connect.max_packet_bytes {
+            body.push(0x27);
+            body.extend(bytes.to_be_bytes());
+        }
     }
     write_string(&mut body, &connect.client_id);
     if let Some(will) = &connect.will {

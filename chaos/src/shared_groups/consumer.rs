@@ -13,9 +13,12 @@ use crate::load::listener::dial_any_node;
 use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, AckReply, ConnectPacket, InboundPacket};
 use crate::shared_groups::group::GroupUnderTest;
+use crate::shared_groups::mixed::MemberRole;
 
 /// The range of the time that a consumer needs for each message.
 const PROCESSING_TIME_MS: Range<u64> = 1..15;
+/// The same for a slow one. It may exceed the mixed group's `ack_timeout`.
+const SLOW_PROCESSING_TIME_MS: Range<u64> = 100..900;
 /// Short enough that a consumer pings while it hangs.
 const CONSUMER_PING_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -26,20 +29,28 @@ pub struct GroupConsumer<'a> {
     /// The index of this connection in the group's history.
     connection: usize,
     processing_time: Duration,
-    /// The received messages with their packet ids, oldest first.
-    unacknowledged: VecDeque<(u16, JobId)>,
+    role: Option<MemberRole>,
+    /// The received messages, oldest first, each with the reply that acknowledges it.
+    unacknowledged: VecDeque<(AckReply, JobId)>,
 }
 
 impl<'a> GroupConsumer<'a> {
     /// Connects to any node and buffers the SUBSCRIBE. The caller must set a timeout.
-    pub async fn connect(group: &'a GroupUnderTest, connect: &ConnectPacket, rng: &mut SmallRng) -> Self {
+    pub async fn connect(
+        group: &'a GroupUnderTest,
+        connect: &ConnectPacket,
+        role: Option<MemberRole>,
+        rng: &mut SmallRng,
+    ) -> Self {
         let (mut link, _) = dial_any_node(&group.context, connect, rng).await;
-        wire::subscribe(link.output(), connect.version, 1, group.kind.subscription(), 1);
+        let is_exactly_once = matches!(role, Some(MemberRole::CleanExactlyOnce | MemberRole::PersistentExactlyOnce));
+        wire::subscribe(link.output(), connect.version, 1, group.kind.subscription(), 1 + u8::from(is_exactly_once));
         let mut history = group.history.lock();
         let connection = history.connections.len();
         history.connections.push(connect.client_id.clone());
-        let processing_time = Duration::from_millis(rng.random_range(PROCESSING_TIME_MS));
-        Self { group, link, connection, processing_time, unacknowledged: VecDeque::new() }
+        let range = if role == Some(MemberRole::Slow) { SLOW_PROCESSING_TIME_MS } else { PROCESSING_TIME_MS };
+        let processing_time = Duration::from_millis(rng.random_range(range));
+        Self { group, link, connection, processing_time, role, unacknowledged: VecDeque::new() }
     }
 
     /// Receives and acknowledges messages until `end` completes.
@@ -70,7 +81,7 @@ impl<'a> GroupConsumer<'a> {
             let can_process = acknowledges && self.has_unacknowledged();
             tokio::select! {
                 packet = self.link.receive() => self.handle_packet(packet?)?,
-                _ = processing.tick(), if can_process => self.process_oldest(),
+                _ = processing.tick(), if can_process => self.process_oldest()?,
                 _ = pings.tick() => wire::ping(self.link.output()),
                 () = &mut end => return Ok(()),
             }
@@ -79,28 +90,42 @@ impl<'a> GroupConsumer<'a> {
 
     fn handle_packet(&mut self, packet: InboundPacket) -> Result<(), ConnectionError> {
         if let InboundPacket::Publish(message) = &packet
-            && message.qos == 1
+            && message.qos > 0
             && message.topic.starts_with(self.group.kind.name())
             && let Some(job) = JobId::from_payload(&message.payload)
         {
             self.record(ConsumerAction::Received, job);
-            self.unacknowledged.push_back((message.packet_id, job));
+            let reply = if message.qos == 1 { AckReply::PubAck } else { AckReply::PubRec };
+            self.unacknowledged.push_back((reply(message.packet_id), job));
+            if message.qos == 2 {
+                let mut history = self.group.history.lock();
+                let client_id = history.connections[self.connection].clone();
+                history.exactly_once_receivers.entry(job).or_default().insert(client_id);
+            }
             return Ok(());
         }
         match packet {
             InboundPacket::PingResp => Ok(()),
-            InboundPacket::SubAck { codes } if codes == [1] => Ok(()),
+            InboundPacket::SubAck { codes } if codes == [1] || codes == [2] => Ok(()),
+            InboundPacket::PubRel(release) => {
+                wire::reply(self.link.output(), AckReply::PubComp(release.packet_id));
+                Ok(())
+            }
             InboundPacket::SubAck { .. } => Err(ConnectionError::Rejected("SUBSCRIBE")),
             InboundPacket::Disconnect { code, .. } => Err(ConnectionError::Disconnected(code)),
-            other => Err(ConnectionError::unexpected(other, "a message of its group at QoS 1")),
+            other => Err(ConnectionError::unexpected(other, "a message of its group at QoS 1 or 2")),
         }
     }
 
-    fn process_oldest(&mut self) {
-        let Some((packet_id, job)) = self.unacknowledged.pop_front() else { return };
-        // The checker relies on the record preceding the PUBACK.
+    fn process_oldest(&mut self) -> Result<(), ConnectionError> {
+        let Some((reply, job)) = self.unacknowledged.pop_front() else { return Ok(()) };
+        if job.is_poison() {
+            return if self.role == Some(MemberRole::Crashing) { Err(ConnectionError::Closed) } else { Ok(()) };
+        }
+        // The checker relies on the record preceding the acknowledgement.
         self.record(ConsumerAction::Processed, job);
-        wire::reply(self.link.output(), AckReply::PubAck(packet_id));
+        wire::reply(self.link.output(), reply);
+        Ok(())
     }
 
     fn record(&self, action: ConsumerAction, job: JobId) {

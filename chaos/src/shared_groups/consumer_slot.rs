@@ -12,6 +12,7 @@ use crate::mqtt::link::ConnectionError;
 use crate::mqtt::wire::{ConnectPacket, MqttVersion, NEVER_EXPIRES};
 use crate::shared_groups::consumer::GroupConsumer;
 use crate::shared_groups::group::{ConsumerScale, GroupKind, GroupUnderTest};
+use crate::shared_groups::mixed::{MEMBER_ROLES, MemberRole, SMALL_PACKET_BYTES};
 
 /// The member of the undeclared group whose session never expires.
 pub const ANCHOR_CLIENT_ID: &str = "consumer-anchor";
@@ -57,14 +58,19 @@ impl ConsumerSlot {
                 return;
             }
             let connect = self.next_connect();
+            let role = self.role();
             let consumer = tokio::select! {
-                consumer = GroupConsumer::connect(&group, &connect, &mut self.rng) => consumer,
+                consumer = GroupConsumer::connect(&group, &connect, role, &mut self.rng) => consumer,
                 () = group.wait_for_scale(|scale| !scale.includes(index)) => continue,
             };
             // Faults close connections. The next consumer replaces this one however it ended.
             let _ = self.run_consumer(consumer).await;
             tokio::time::sleep(self.random_duration(RESTART_DELAY_MS)).await;
         }
+    }
+
+    fn role(&self) -> Option<MemberRole> {
+        (self.group.kind == GroupKind::Mixed).then(|| MEMBER_ROLES[self.index])
     }
 
     fn next_connect(&mut self) -> ConnectPacket {
@@ -74,10 +80,14 @@ impl ConsumerSlot {
         let client_id = format!("consumer-{}-{}-{}", self.group.kind.name(), self.index, self.generation);
         let connect = match self.group.kind {
             GroupKind::Declared if self.generation.is_multiple_of(4) => clean_connect(client_id, MqttVersion::V311),
-            GroupKind::Declared => clean_connect(client_id, MqttVersion::V5),
+            GroupKind::Mixed if self.role() == Some(MemberRole::PersistentExactlyOnce) => {
+                persistent_connect(client_id, SESSION_EXPIRY_SECS)
+            }
+            GroupKind::Declared | GroupKind::Mixed => clean_connect(client_id, MqttVersion::V5),
             GroupKind::Undeclared => persistent_connect(client_id, SESSION_EXPIRY_SECS),
         };
-        ConnectPacket { receive_maximum: self.rng.random_range(RECEIVE_MAXIMUM), ..connect }
+        let max_packet_bytes = (self.role() == Some(MemberRole::SmallPackets)).then_some(SMALL_PACKET_BYTES);
+        ConnectPacket { receive_maximum: self.rng.random_range(RECEIVE_MAXIMUM), max_packet_bytes, ..connect }
     }
 
     async fn run_consumer(&mut self, mut consumer: GroupConsumer<'_>) -> Result<(), ConnectionError> {
@@ -138,7 +148,7 @@ pub async fn run_anchor(group: Arc<GroupUnderTest>, mut rng: SmallRng) {
     let connect = persistent_connect(ANCHOR_CLIENT_ID.to_owned(), NEVER_EXPIRES);
     loop {
         let mut consumer = tokio::select! {
-            consumer = GroupConsumer::connect(&group, &connect, &mut rng) => consumer,
+            consumer = GroupConsumer::connect(&group, &connect, None, &mut rng) => consumer,
             () = group.wait_until_stopped() => return,
         };
         if consumer.work_until(group.wait_until_stopped()).await.is_ok() {

@@ -17,13 +17,15 @@ const DRAIN_CONSUMERS: usize = 3;
 const SCALE_INTERVAL_MS: Range<u64> = 1_500..6_000;
 const SCALE_TO_ZERO_PROBABILITY: f64 = 0.2;
 
-/// The two ways in which a group gets a queue.
+/// The groups of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupKind {
     /// It is declared with the strategy `client`, and its members have clean sessions.
     Declared,
     /// Its members have persistent sessions. This needs no route or setting, so it also runs against older releases.
     Undeclared,
+    /// It has bad messages and members of every kind, and its declaration keeps changing. Its strategy is `topic`.
+    Mixed,
 }
 
 impl GroupKind {
@@ -32,6 +34,7 @@ impl GroupKind {
         match self {
             Self::Declared => "declared",
             Self::Undeclared => "undeclared",
+            Self::Mixed => "mixed",
         }
     }
 
@@ -39,6 +42,7 @@ impl GroupKind {
         match self {
             Self::Declared => "$share/declared/declared/#",
             Self::Undeclared => "$share/undeclared/undeclared/#",
+            Self::Mixed => "$share/mixed/mixed/#",
         }
     }
 }
@@ -78,7 +82,7 @@ pub struct GroupUnderTest {
 
 impl GroupUnderTest {
     pub fn new(kind: GroupKind, context: &LoadContext) -> Arc<Self> {
-        let is_keyed = kind == GroupKind::Declared;
+        let is_keyed = kind != GroupKind::Undeclared;
         let history = Mutex::new(SharedGroupHistory { name: kind.name(), is_keyed, ..SharedGroupHistory::default() });
         let scale = watch::Sender::new(ConsumerScale::Running(0));
         Arc::new(Self { kind, context: context.clone(), history, scale })

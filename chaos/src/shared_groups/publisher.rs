@@ -8,16 +8,17 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::time::timeout;
 
-use crate::history::shared_group::JobId;
+use crate::history::shared_group::{FIRST_MIXED_KEY, JobId, JobKind};
 use crate::load::LoadContext;
 use crate::load::listener::dial_any_node;
 use crate::load::recorded::{RESPONSE_TIMEOUT, clean_connect};
 use crate::mqtt::link::{ConnectionError, MqttConnection};
-use crate::mqtt::wire::{self, InboundPacket, MqttVersion, PublishPacket};
-use crate::shared_groups::group::GroupUnderTest;
+use crate::mqtt::wire::{self, AckReply, InboundPacket, MqttVersion, PublishPacket};
+use crate::shared_groups::group::{GroupKind, GroupUnderTest};
+use crate::shared_groups::mixed::LARGE_PAYLOAD_BYTES;
 
 /// The range of the number of messages that are in flight together.
-const BURST_SIZE: Range<u16> = 1..8;
+const BURST_SIZE: Range<u16> = 1..12;
 const BURST_PAUSE_MS: Range<u64> = 100..400;
 const BURSTS_PER_CONNECTION: Range<u32> = 1..20;
 /// A publisher uses several topics, because the strategy `client` keeps the order across them.
@@ -33,7 +34,7 @@ pub async fn run(context: LoadContext, groups: Vec<Arc<GroupUnderTest>>, number:
     let version = if number.is_multiple_of(2) { MqttVersion::V5 } else { MqttVersion::V311 };
     let connect = clean_connect(format!("producer-{number}"), version);
     let mut stop = context.stop.clone();
-    let last_job = JobId { publisher: number, number: 0 };
+    let last_job = JobId { key: number, number: 0 };
     let mut publisher = JobPublisher { context: &context, groups, last_job, rng };
     while context.is_running() {
         let (link, _) = tokio::select! {
@@ -78,13 +79,12 @@ impl JobPublisher<'_> {
         let version = link.version();
         let mut in_flight = InFlightJobs::new();
         for packet_id in 1..=self.rng.random_range(BURST_SIZE) {
-            self.last_job.number += 1;
-            let job = self.last_job;
             let group = self.rng.random_range(0..self.groups.len());
-            let name = self.groups[group].kind.name();
-            let topic = format!("{name}/{}/{}", job.publisher, self.rng.random_range(0..TOPICS_PER_PUBLISHER));
-            let payload = job.to_string().into_bytes();
-            let message = PublishPacket { qos: 1, duplicate: false, retain: false, packet_id, topic, payload };
+            let (job, topic) = self.next_job(self.groups[group].kind);
+            let padded_len = if job.kind() == JobKind::Large { LARGE_PAYLOAD_BYTES } else { 0 };
+            let payload = format!("{:padded_len$}", job.to_string()).into_bytes();
+            let qos = if job.kind() == JobKind::ExactlyOnce { 2 } else { 1 };
+            let message = PublishPacket { qos, duplicate: false, retain: false, packet_id, topic, payload };
             wire::publish(link.output(), version, &message);
             in_flight.insert(packet_id, (group, job));
         }
@@ -92,7 +92,23 @@ impl JobPublisher<'_> {
         Ok(in_flight)
     }
 
-    /// Waits for the PUBACKs of a burst, and records each one that reports success.
+    /// Returns the next message for a group, with its topic.
+    fn next_job(&mut self, group: GroupKind) -> (JobId, String) {
+        self.last_job.number += 1;
+        let publisher = self.last_job.key;
+        if group != GroupKind::Mixed {
+            return (
+                self.last_job,
+                format!("{}/{publisher}/{}", group.name(), self.rng.random_range(0..TOPICS_PER_PUBLISHER)),
+            );
+        }
+        let topic_count = JobKind::TOPICS.len();
+        let key = FIRST_MIXED_KEY + publisher * topic_count + self.rng.random_range(0..topic_count);
+        let job = JobId { key, ..self.last_job };
+        (job, format!("{}/{:?}/{key}", group.name(), job.kind()))
+    }
+
+    /// Waits for the PUBACKs and PUBCOMPs of a burst, and records each one that reports success.
     async fn record_pubacks(
         &self,
         link: &mut MqttConnection,
@@ -100,7 +116,12 @@ impl JobPublisher<'_> {
     ) -> Result<(), ConnectionError> {
         while !in_flight.is_empty() {
             let ack = match link.receive().await? {
-                InboundPacket::PubAck(ack) => ack,
+                InboundPacket::PubRec(ack) if ack.code < wire::MIN_FAILURE_CODE => {
+                    wire::reply(link.output(), AckReply::PubRel(ack.packet_id));
+                    link.flush().await?;
+                    continue;
+                }
+                InboundPacket::PubAck(ack) | InboundPacket::PubRec(ack) | InboundPacket::PubComp(ack) => ack,
                 InboundPacket::Disconnect { code, .. } => return Err(ConnectionError::Disconnected(code)),
                 other => return Err(ConnectionError::unexpected(other, "a PUBACK")),
             };

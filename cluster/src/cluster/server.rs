@@ -39,9 +39,10 @@ use crate::recovery::backup::part::serve_backup;
 use crate::recovery::{state_check, survey};
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
-use crate::shard::serve::{serve_group_depths, serve_inbox, serve_retained};
+use crate::shard::serve::{serve_inbox, serve_retained};
 use crate::shard::{ShardReplica, ShardRouter};
 use crate::shared_group::dispatcher::GroupDispatchers;
+use crate::shared_group::inspect::{serve_group_depths, serve_group_messages};
 use crate::transport::call_stream::serve_calls;
 use crate::transport::forward::InboundLinks;
 use crate::transport::log_once::LogOnce;
@@ -488,6 +489,14 @@ impl Node for NodeService {
     ) -> Result<Response<wire::GroupDepthsReply>, Status> {
         let request = request.into_inner();
         serve_group_depths(&*self.shard(request.shard())?, &request).await.map(Response::new)
+    }
+
+    async fn group_messages(
+        &self,
+        request: Request<wire::GroupMessagesRequest>,
+    ) -> Result<Response<wire::GroupMessagesReply>, Status> {
+        let request = request.into_inner();
+        serve_group_messages(&*self.shard(request.shard())?, &request).await.map(Response::new)
     }
 }
 

@@ -6,19 +6,23 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_proto::ids::GroupId;
-use rollcall_proto::schema::node::{GroupDepth, GroupDepthsRequest};
-use rollcall_proto::schema::shard::{PurgeGroup, ShardTargets, TakeFromGroup, shard_command, shard_outcome};
-use rollcall_state::shared_group::GroupQueue;
-use tokio::time::timeout;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::schema::node::{GroupDepth, GroupDepthsRequest, GroupMessagesReply, GroupMessagesRequest};
+use rollcall_proto::schema::shard::{
+    CloseInbox, InboxLimits, PurgeGroup, ReleaseClaim, RetryDeadLetters, TakeFromGroup, shard_command,
+};
+use rollcall_state::shared_group::{GroupQueue, dead_letter_inbox_id};
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::consensus::error::ClusterError;
-use crate::shard::serve::serve_group_depths;
-use crate::shard::{InboxDepth, ShardResponse};
-use crate::shared_group::{GroupMember, GroupMemberOptions};
+use crate::shared_group::inspect::{serve_group_depths, serve_group_messages};
+use crate::shared_group::{GroupMember, GroupMemberOptions, QueueRoom};
 
 /// How long a read of backlogs waits for the shard's leader. Then it accepts figures that may be outdated.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a failed read of a backlog waits before it returns, so that callers can retry in a loop.
+const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Cluster {
     /// Makes a local connection a member of a group's queue.
@@ -26,19 +30,32 @@ impl Cluster {
         self.inner.group_links.join(queue, options)
     }
 
-    /// Removes a message from a group's queue for one member's QoS 2 delivery, and moves it to the member's inbox if it
-    /// has one. The result is `false` if the message was no longer queued.
+    /// Reserves a queued message for one member's QoS 2 delivery. The result is `false` if the message is no longer
+    /// queued, or another member has it.
     ///
     /// The command is submitted by this call, so the order of calls is kept.
     pub fn take_from_group(
         &self,
-        queue: &GroupQueue,
-        position: u64,
-        member: Option<ShardTargets>,
+        shard: GroupId,
+        take: TakeFromGroup,
     ) -> impl Future<Output = Result<bool, ClusterError>> + use<> {
-        let take = TakeFromGroup { inbox_id: queue.inbox_id.to_string(), position, member };
-        let response = self.shards().submit(queue.shard, shard_command::Kind::TakeFromGroup(take));
-        async move { Ok(removed_count(&response.await?)? > 0) }
+        let response = self.shards().submit(shard, shard_command::Kind::TakeFromGroup(take));
+        async move { Ok(response.await?.count()? > 0) }
+    }
+
+    /// Undoes the claim on a message that was never sent, in the background.
+    pub fn release_group_claim(&self, queue: &GroupQueue, position: u64) {
+        let release = ReleaseClaim { inbox_id: queue.inbox_id.to_string(), position };
+        drop(self.shards().submit(queue.shard, shard_command::Kind::ReleaseClaim(release)));
+    }
+
+    /// Deletes the messages and dead letters of a queue that has ended, in the background. If that fails, the shard's
+    /// cleanup does it later.
+    pub fn delete_ended_queue(&self, queue: &GroupQueue) {
+        for client_id in [queue.inbox_id.to_string(), dead_letter_inbox_id(&queue.inbox_id)] {
+            let close = CloseInbox { client_id, incarnation: queue.incarnation.0, roster_index: 0 };
+            drop(self.shards().submit(queue.shard, shard_command::Kind::Close(close)));
+        }
     }
 
     /// Removes all messages from a group's queue, and returns their number.
@@ -46,13 +63,54 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`] if the shard did not confirm it.
     pub async fn purge_group_queue(&self, queue: &GroupQueue) -> Result<u64, ClusterError> {
-        let purge = PurgeGroup { inbox_id: queue.inbox_id.to_string() };
-        let response = self.shards().submit(queue.shard, shard_command::Kind::PurgeGroup(purge));
-        removed_count(&timeout(self.config().claim_timeout, response).await.map_err(|_| ClusterError::Timeout)??)
+        let purge = PurgeGroup { inbox_id: queue.inbox_id.to_string(), position: None };
+        self.change_queue(queue, shard_command::Kind::PurgeGroup(purge)).await
+    }
+
+    /// Deletes a group's dead letters, or the one at `position`, and returns their number.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if the shard did not confirm it.
+    pub async fn discard_dead_letters(&self, queue: &GroupQueue, position: Option<u64>) -> Result<u64, ClusterError> {
+        let purge = PurgeGroup { inbox_id: dead_letter_inbox_id(&queue.inbox_id), position };
+        self.change_queue(queue, shard_command::Kind::PurgeGroup(purge)).await
+    }
+
+    /// Queues a group's dead letters again, or the one at `position`, as far as they fit. Returns their number.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if the shard did not confirm it.
+    pub async fn retry_dead_letters(&self, queue: &GroupQueue, position: Option<u64>) -> Result<u64, ClusterError> {
+        let limits = self.config().shared.settings_of(Some(queue)).inbox_limits();
+        let target = queue.inbox_target(QoS::AtLeastOnce, limits);
+        let retry = RetryDeadLetters { inbox_id: dead_letter_inbox_id(&queue.inbox_id), position, queue: Some(target) };
+        self.change_queue(queue, shard_command::Kind::RetryDeadLetters(retry)).await
+    }
+
+    async fn change_queue(&self, queue: &GroupQueue, command: shard_command::Kind) -> Result<u64, ClusterError> {
+        let response = self.shards().submit(queue.shard, command);
+        timeout(self.config().claim_timeout, response).await.map_err(|_| ClusterError::Timeout)??.count()
+    }
+
+    /// Reserves room for a message of `bytes` in a queue, by this node's estimate of its backlog. If that is
+    /// [`QueueRoom::Unknown`], call [`Self::estimate_backlog`] and try again.
+    pub fn reserve_queue_room(&self, inbox_id: &str, limits: InboxLimits, bytes: u64) -> QueueRoom {
+        let room = self.inner.backlog_estimates.reserve(inbox_id, limits, bytes);
+        self.config().meters.group_rejections.increment((room == QueueRoom::Full).into());
+        room
+    }
+
+    /// Reads the backlog of a queue for [`Self::reserve_queue_room`].
+    pub async fn estimate_backlog(&self, shard: GroupId, inbox_id: String) {
+        let read = timeout(self.config().rpc_timeout, self.read_group_depths(shard, vec![inbox_id.clone()])).await;
+        match read.ok().flatten().and_then(|mut depths| depths.pop()) {
+            Some(depth) => self.inner.backlog_estimates.update(inbox_id, depth),
+            None => sleep(READ_RETRY_DELAY).await,
+        }
     }
 
     /// Returns the backlog of each queue, or `None` if no replica of its shard responds within `cluster.rpc_timeout`.
-    pub async fn group_queue_depths(&self, queues: &[Arc<GroupQueue>]) -> Vec<Option<InboxDepth>> {
+    pub async fn group_queue_depths(&self, queues: &[Arc<GroupQueue>]) -> Vec<Option<GroupDepth>> {
         let mut indexes_by_shard: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         for (index, queue) in queues.iter().enumerate() {
             indexes_by_shard.entry(queue.shard).or_default().push(index);
@@ -64,8 +122,7 @@ impl Cluster {
         let mut depths = vec![None; queues.len()];
         for (indexes, read) in indexes_by_shard.values().zip(join_all(reads).await) {
             for (index, depth) in indexes.iter().zip(read.ok().flatten().unwrap_or_default()) {
-                let GroupDepth { messages, bytes, dropped, oldest_queued_at_ms } = depth;
-                depths[*index] = Some(InboxDepth { messages, bytes, dropped, oldest_queued_at_ms });
+                depths[*index] = Some(depth);
             }
         }
         depths
@@ -89,9 +146,36 @@ impl Cluster {
         }
         None
     }
-}
 
-fn removed_count(response: &ShardResponse) -> Result<u64, ClusterError> {
-    let shard_outcome::Kind::Done(done) = response.outcome else { return Err(ClusterError::NodeNotUp) };
-    Ok(done.count)
+    /// Returns up to `limit` messages after the position `after`, from a queue's inbox or that of its dead letters.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if the shard's leader or its replicas do not respond.
+    pub async fn read_group_messages(
+        &self,
+        shard: GroupId,
+        inbox_id: String,
+        after: u64,
+        limit: u32,
+    ) -> Result<GroupMessagesReply, ClusterError> {
+        let reading = async {
+            let index = self.shards().read_index(shard).await?.0;
+            let request = GroupMessagesRequest { shard: shard.0, inbox_id, index, after, limit };
+            if let Some(replica) = self.shards().replica(shard)
+                && let Ok(reply) = serve_group_messages(&replica, &request).await
+            {
+                return Ok(reply);
+            }
+            let (peers, replicas) = self.shards().replica_addresses(shard);
+            for replica in replicas {
+                let Ok(mut client) = peers.client(&replica) else { continue };
+                match client.group_messages(request.clone()).await {
+                    Ok(reply) => return Ok(reply.into_inner()),
+                    Err(error) => tracing::debug!(%error, %replica, "failed to read a group's messages from replica"),
+                }
+            }
+            Err(ClusterError::Unreachable)
+        };
+        timeout(self.config().claim_timeout, reading).await.unwrap_or(Err(ClusterError::Timeout))
+    }
 }

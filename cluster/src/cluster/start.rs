@@ -230,6 +230,7 @@ impl Cluster {
             barrier: barrier.subscribe(),
             groups: groups.clone(),
             shards: shards.clone(),
+            backlog_estimates: Default::default(),
             group_links: GroupLinks::new(context.clone(), group_dispatchers.clone()),
             readiness_poll: tokio::sync::Mutex::default(),
             draining: AtomicBool::new(false),

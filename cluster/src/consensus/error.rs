@@ -36,4 +36,6 @@ pub enum ClusterError {
         "there are as many retained messages as there may be: remove some, or raise retained.max_messages or retained.max_bytes"
     )]
     TooManyRetained,
+    #[error("the queue of a shared group on this topic is full: try again when its members have caught up")]
+    QueueFull,
 }

@@ -11,6 +11,14 @@ pub struct ClusterMetrics {
     pub certificate_expiry: Gauge,
     /// The messages of local publishers that overflow policies have dropped from inboxes.
     pub inbox_dropped: Counter,
+    /// The queued messages that have expired in the shards that this node leads.
+    pub inbox_expired: Counter,
+    /// The messages that were deleted with the queue of an ended group.
+    pub group_deleted: Counter,
+    /// The messages that groups have given up on.
+    pub group_dead_letters: Counter,
+    /// The publishes of local clients that a full queue has rejected.
+    pub group_rejections: Counter,
     /// The message bodies that were spilled from memory to disk.
     pub spilled: Counter,
     /// The messages from groups' queues that were assigned to a member again.
@@ -39,6 +47,10 @@ impl Default for ClusterMetrics {
             fences: Counter::noop(),
             certificate_expiry: Gauge::noop(),
             inbox_dropped: Counter::noop(),
+            inbox_expired: Counter::noop(),
+            group_deleted: Counter::noop(),
+            group_dead_letters: Counter::noop(),
+            group_rejections: Counter::noop(),
             spilled: Counter::noop(),
             group_redeliveries: Counter::noop(),
             log_sync: Histogram::noop(),

@@ -7,9 +7,9 @@ use rollcall_proto::ids::{GroupId, NodeEpoch};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::node::ActivitySample;
 use rollcall_proto::schema::roster::Release;
+use rollcall_proto::schema::shard::DeadLetterReason;
 use rollcall_state::roster::RosterEffects;
 use rollcall_state::shared_group::GroupQueue;
-use rollcall_state::shared_group::scheduler::DeadLetterReason;
 use tokio::sync::oneshot;
 
 use crate::replica::link_message::LinkMessage;
@@ -49,14 +49,15 @@ pub trait ClusterObserver: Send + Sync + 'static {
     fn take_over(&self, _connection: u64) -> Option<oneshot::Receiver<Release>> {
         None
     }
-    /// Publishes a message that a group could not deliver on the group's dead-letter topic.
+    /// Publishes a message that a group could not deliver on the group's dead-letter topic. The result is true if a
+    /// declared group or a sink has stored it.
     fn publish_dead_letter(
         &self,
         _queue: &GroupQueue,
         _message: Message,
         _reason: DeadLetterReason,
-    ) -> BoxFuture<'static, DeadLetterOutcome> {
-        Box::pin(std::future::ready(DeadLetterOutcome::Kept))
+    ) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(false))
     }
     /// Returns this node's activity samples after a Unix time, oldest first and at most one step apart.
     fn activity(&self, _after_ms: u64, _step_ms: u64) -> Vec<ActivitySample> {
@@ -68,16 +69,3 @@ pub trait ClusterObserver: Send + Sync + 'static {
 pub(crate) struct NoBroker;
 
 impl ClusterObserver for NoBroker {}
-
-/// What has become of a message that a shared subscription could not deliver.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeadLetterOutcome {
-    /// The subscribers of the dead-letter topic have it.
-    Published,
-    /// It was not published, and stays in the queue.
-    Kept,
-    /// Nobody is subscribed to the dead-letter topic, and no member may ever receive it.
-    Dropped,
-    /// It has left the queue in the meantime.
-    NotQueued,
-}

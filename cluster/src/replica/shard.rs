@@ -37,12 +37,11 @@ pub(crate) trait BatchListener: Send + Sync + 'static {
         predecessors: &[RetainPredecessor],
     );
 
-    /// Called when a batch of any node has dropped messages from full inboxes, with the id of each inbox and its number
-    /// of dropped messages.
+    /// Called when a batch of any node has removed messages that were not delivered.
     ///
     /// It is also called when the log is replayed after a restart, with an old `epoch`. Those messages were counted
     /// before.
-    fn on_messages_dropped(&self, proposer: NodeId, epoch: NodeEpoch, full_inboxes: &[(Arc<str>, u64)]);
+    fn on_undelivered(&self, proposer: NodeId, epoch: NodeEpoch, effects: &ShardEffects);
 }
 
 /// The local copy of one shard's inboxes and retained messages.
@@ -285,8 +284,8 @@ impl ReplicatedState for ShardReplica {
         };
         self.spill_bodies(self.namespace(), &excess, |ids| self.shard.write().mark_spilled(ids));
         self.apply_effects(&effects);
-        if !effects.full_inboxes.is_empty() {
-            self.listener.on_messages_dropped(batch.node(), batch.node_epoch(), &effects.full_inboxes);
+        if effects.has_undelivered() {
+            self.listener.on_undelivered(batch.node(), batch.node_epoch(), &effects);
         }
         let mut retained_writers = self.retained_writers.lock();
         if !effects.retained_changes.is_empty() {

@@ -61,6 +61,7 @@ impl ShardCleanupTask {
     /// the local roster are skipped.
     async fn close_ended_inboxes(&self, pages: Range<usize>) {
         let roster_index = *self.roster.applied().borrow();
+        let now = self.replica.log_time_now();
         let ended: Vec<CloseInbox> = {
             let shard = self.replica.shard();
             let roster = self.roster.roster();
@@ -68,7 +69,7 @@ impl ShardCleanupTask {
                 roster.session(client_id).is_some_and(|session| session.durable && session.incarnation == incarnation)
             };
             let ended = shard.inboxes(pages).filter(|(client_id, inbox)| match subscription_of_inbox(client_id) {
-                Some(_) => roster.has_queue_ended(client_id, inbox.incarnation()),
+                Some(_) => roster.has_queue_ended(client_id, inbox.incarnation(), now),
                 None => inbox.roster_index() <= roster_index.0 && !is_alive(client_id, inbox.incarnation()),
             });
             let close = |(client_id, inbox): (&str, &rollcall_state::inbox::Inbox)| CloseInbox {

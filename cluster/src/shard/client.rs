@@ -10,19 +10,17 @@ use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_proto::schema::node::RetainPredecessor;
 use rollcall_proto::schema::shard::{ShardBatch, ShardCommand, ShardOutcome, shard_command, shard_outcome};
-use rollcall_proto::time::BootTime;
-use rollcall_state::inbox::is_client_publish;
+use rollcall_state::inbox::{ShardEffects, is_client_publish};
 use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
-use rollcall_state::roster::level::{ORDERED_TAKEOVER, RETAINED_ORDER};
-use rollcall_state::shared_group::subscription_of_inbox;
-use rollcall_util::clock::boottime;
+use rollcall_state::roster::level::{GROUP_ACCOUNTING, ORDERED_TAKEOVER, RETAINED_ORDER};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
 use super::ordering::OrderingPermits;
 use super::queue::{ReplySlot, ShardProposal, ShardQueue};
+use super::removals::RemovalReporter;
 use super::response::ShardResponse;
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
@@ -48,14 +46,11 @@ pub(crate) struct ShardClient {
     /// The callers that wait for the next ReadIndex request.
     read_index_waiters: Mutex<Vec<oneshot::Sender<LogIndex>>>,
     read_index_requested: Notify,
-    /// When a warning about the full queue of a shared subscription was last logged.
-    last_overflow_warning: Mutex<Option<BootTime>>,
+    removals: RemovalReporter,
 }
 
 /// How long lazy commands wait for others.
 const MAX_LAZY_DELAY: Duration = Duration::from_millis(50);
-/// The minimum time between two warnings about full queues of shared subscriptions.
-const OVERFLOW_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl ShardClient {
     /// Creates the client and spawns its background tasks.
@@ -71,7 +66,7 @@ impl ShardClient {
             ordering_permits: Arc::default(),
             read_index_waiters: Mutex::default(),
             read_index_requested: Notify::new(),
-            last_overflow_warning: Mutex::default(),
+            removals: RemovalReporter::default(),
         });
         let leader_client = LeaderClient::with_streams(context.clone(), shard_id);
         let source = ShardProposalSource { client: client.clone(), lapse_count: context.leases.lapse_count() };
@@ -171,6 +166,9 @@ impl BatchListener for ShardClient {
                     self.late_commands.lock().push((at, reply));
                     continue;
                 }
+                if let shard_outcome::Kind::QueueFull(_) = outcome {
+                    self.context.config.meters.group_rejections.increment(1);
+                }
                 let ordering_permit = reply
                     .retained_by
                     .map(|connection| self.ordering_permits.issue((number, at as u32), index, connection));
@@ -185,28 +183,16 @@ impl BatchListener for ShardClient {
         });
     }
 
-    fn on_messages_dropped(&self, proposer: NodeId, epoch: NodeEpoch, full_inboxes: &[(Arc<str>, u64)]) {
+    fn on_undelivered(&self, proposer: NodeId, epoch: NodeEpoch, effects: &ShardEffects) {
         let replica = &self.context.replica;
         if replica.is_up() && replica.roster().is_current(proposer, epoch) {
-            replica.observer().on_inboxes_full(self.shard_id, full_inboxes);
+            replica.observer().on_inboxes_full(self.shard_id, &effects.full_inboxes);
+            if self.context.groups.get(self.shard_id).is_some_and(|group| group.leader_term().is_some()) {
+                self.removals.report_removals(effects, &self.context.config.meters);
+            }
         }
-        if proposer != replica.node_id() || *replica.epoch().borrow() != epoch {
-            return;
-        }
-        let messages: u64 = full_inboxes.iter().map(|(_, messages)| *messages).sum();
-        self.context.config.meters.inbox_dropped.increment(messages);
-        // The observer logs the drops of sessions.
-        let Some(subscription) = full_inboxes.iter().find_map(|(inbox_id, _)| subscription_of_inbox(inbox_id)) else {
-            return;
-        };
-        let now = boottime();
-        let mut last_warning = self.last_overflow_warning.lock();
-        if last_warning.is_none_or(|last_warning| now >= last_warning + OVERFLOW_WARNING_INTERVAL) {
-            *last_warning = Some(now);
-            tracing::warn!(
-                subscription,
-                "dropped messages for a shared subscription, and possibly others: its queue is full. To keep more, declare the group with a higher max_messages or max_bytes"
-            );
+        if proposer == replica.node_id() && *replica.epoch().borrow() == epoch {
+            self.removals.report_overflow(effects, &self.context.config.meters);
         }
     }
 }
@@ -268,8 +254,16 @@ impl ProposalSource for ShardProposalSource {
             let number = sequencer.next_number();
             self.client.context.config.meters.shards.batch_size.record(commands.len() as f64);
             let node = self.client.context.replica.node_id().0;
-            let orders_retained = self.client.context.replica.roster().level() >= RETAINED_ORDER;
-            let batch = ShardBatch { node, node_epoch: epoch.0, number, commands, deadline_ms, orders_retained };
+            let level = self.client.context.replica.roster().level();
+            let batch = ShardBatch {
+                node,
+                node_epoch: epoch.0,
+                number,
+                commands,
+                deadline_ms,
+                orders_retained: level >= RETAINED_ORDER,
+                accounts_for_groups: level >= GROUP_ACCOUNTING,
+            };
             let encoded = Bytes::from(batch.encode_to_vec());
             drop(batch);
             self.client.in_flight.start(epoch, number, replies);

@@ -24,12 +24,20 @@ pub struct ShardResponse {
     pub(super) predecessor: Option<OrderingPermitId>,
 }
 
+impl ShardResponse {
+    /// Returns the count of a command that is done.
+    pub(crate) fn count(&self) -> Result<u64, ClusterError> {
+        let shard_outcome::Kind::Done(done) = self.outcome else { return Err(ClusterError::UnexpectedOutcome) };
+        Ok(done.count)
+    }
+}
+
 /// The pending response to a shard command. Dropping it does not cancel the command, except for a retained message that
 /// is still queued.
 ///
 /// It fails with [`ClusterError::Superseded`] if the command was rejected because its node epoch or session epoch had
 /// ended. It fails with [`ClusterError::NodeNotUp`] if this node's epoch ends before the response, and then the command
-/// may have been applied.
+/// may have been applied. It fails with [`ClusterError::QueueFull`] if the queue of a group has rejected the message.
 #[derive(Debug)]
 pub struct ShardResponseFuture(pub(super) Option<oneshot::Receiver<ShardResponse>>);
 
@@ -40,6 +48,7 @@ impl Future for ShardResponseFuture {
         let Some(receiver) = &mut self.0 else { return Poll::Ready(Err(ClusterError::NodeNotUp)) };
         Poll::Ready(match ready!(Pin::new(receiver).poll(cx)) {
             Ok(ShardResponse { outcome: shard_outcome::Kind::Stale(_), .. }) => Err(ClusterError::Superseded),
+            Ok(ShardResponse { outcome: shard_outcome::Kind::QueueFull(_), .. }) => Err(ClusterError::QueueFull),
             Ok(response) => Ok(response),
             Err(_) => Err(ClusterError::NodeNotUp),
         })

@@ -9,7 +9,7 @@ use rollcall_util::clock::boottime;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::read::{InboxDepth, ReadLimit};
+use super::read::ReadLimit;
 use super::reader::{InboxLocator, InboxReader, encode_inbox_message};
 use crate::replica::shard::ShardReplica;
 
@@ -79,11 +79,11 @@ pub(crate) async fn serve_inbox(
 }
 
 /// Returns the error that makes the reader try another replica.
-fn shard_moved() -> Status {
+pub(crate) fn shard_moved() -> Status {
     Status::unavailable("the shard has moved off this node")
 }
 
-fn data_loss(error: &io::Error) -> Status {
+pub(crate) fn data_loss(error: &io::Error) -> Status {
     Status::data_loss(error.to_string())
 }
 
@@ -111,27 +111,4 @@ pub(crate) async fn serve_retained(
         expires_in_ms: message::expires_in_ms(message, now),
     });
     Ok(wire::RetainedChunk { messages: messages.collect(), next_cursor: page.next, mark })
-}
-
-/// Returns the backlogs of queues of shared subscriptions, once the replica has applied the requested index.
-///
-/// # Errors
-/// If the shard has moved away, or a spilled message cannot be read back.
-pub(crate) async fn serve_group_depths(
-    replica: &ShardReplica,
-    request: &wire::GroupDepthsRequest,
-) -> Result<wire::GroupDepthsReply, Status> {
-    if !replica.wait_applied(request.index()).await {
-        return Err(shard_moved());
-    }
-    let mut depths = Vec::with_capacity(request.inbox_ids.len());
-    for inbox_id in &request.inbox_ids {
-        // A queue has no inbox before its first message.
-        let has_inbox = replica.shard().inbox(inbox_id).is_some();
-        let depth = if has_inbox { replica.inbox_depth(inbox_id, 0) } else { Some(InboxDepth::default()) };
-        let InboxDepth { messages, bytes, dropped, oldest_queued_at_ms } =
-            depth.ok_or_else(|| Status::data_loss("failed to read the oldest message"))?;
-        depths.push(wire::GroupDepth { messages, bytes, dropped, oldest_queued_at_ms });
-    }
-    Ok(wire::GroupDepthsReply { depths })
 }

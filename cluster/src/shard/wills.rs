@@ -198,7 +198,7 @@ impl WillPublisher {
         }
         for queue in queues {
             let limits = self.config.shared.settings_of(Some(&queue)).inbox_limits();
-            add_target(&mut targets, queue.shard, queue.inbox_target(message, limits));
+            add_target(&mut targets, queue.shard, queue.inbox_target(message.qos, limits));
         }
         targets
     }

@@ -6,19 +6,19 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, OptionFuture};
-use futures_util::stream::{self, BoxStream, FuturesUnordered};
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::StreamExt as _;
+use futures_util::future::OptionFuture;
+use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use rollcall_proto::ids::{LogTime, NodeId};
 use rollcall_proto::schema::node::{GroupAssignment, GroupAssignments, GroupReport};
 use rollcall_proto::schema::shard::{Acknowledge, shard_command};
-use rollcall_proto::time::BootTime;
-use rollcall_proto::topic::DEAD_LETTER_PREFIX;
 use rollcall_state::message::from_body;
-use rollcall_state::shared_group::scheduler::{Assignment, DeadLetter, GroupScheduler, QueueSource as _, RoundEnd};
-use rollcall_state::shared_group::{GroupQueue, SharedGroup};
-use rollcall_util::clock::boottime;
+use rollcall_state::shared_group::scheduler::{
+    Assignment, FinishedMessages, GroupScheduler, QueueSource as _, RoundEnd,
+};
+use rollcall_state::shared_group::{ErrorAckAction, GroupQueue, ShareStrategy, SharedGroup};
+use rollcall_util::throttle::LogThrottle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tokio_stream::StreamMap;
@@ -26,12 +26,12 @@ use tonic::Status;
 use tracing::Instrument as _;
 
 use super::MAX_QUEUED_ASSIGNMENT_FRAMES;
+use super::dead_letters::DeadLetterWriter;
 use super::source::{ReplicaQueueSource, StoredMessage};
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_client::batch_delay;
 use crate::consensus::peer_monitor::PeerMonitor;
-use crate::replica::observer::DeadLetterOutcome;
 use crate::shard::{ShardResponseFuture, ShardRouter};
 use crate::transport::peers::MAX_BATCH_BYTES;
 
@@ -48,10 +48,8 @@ const MAX_DISPATCH_INTERVAL_FOR_FLEET: Duration = Duration::from_millis(30);
 const MIN_TIMEOUT_FOR_DELAYED_REPORTS: Duration = Duration::from_secs(2);
 /// How many new streams may wait for the dispatcher. Further nodes try again.
 const MAX_PENDING_STREAMS: usize = 64;
-/// The maximum number of dead letters that are being published at once.
-const MAX_CONCURRENT_DEAD_LETTERS: usize = 64;
-/// The minimum time between two warnings about one group's dead letters.
-const DEAD_LETTER_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The minimum time between two warnings that a group's members cannot take some of its messages.
+const PARKED_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// A node's stream to a dispatcher, before the dispatcher has accepted it.
 struct NodeStream {
@@ -109,12 +107,14 @@ impl GroupDispatchers {
         let mut leader_term = self.shards.watch_leader_term(queue.shard)?;
         let is_leader = *leader_term.borrow_and_update() != 0;
         let replica = self.shards.replica(queue.shard).filter(|_| is_leader)?;
-        let strategy = self.context.config.shared.settings_of(Some(queue)).strategy;
+        let mut scheduler = GroupScheduler::default();
+        scheduler.settings = self.context.config.shared.settings_of(Some(queue));
+        let strategy = scheduler.settings.strategy;
         let source = ReplicaQueueSource { replica, inbox_id: queue.inbox_id.clone(), strategy, error: None };
         let dispatcher = GroupDispatcher {
             dispatchers: self.clone(),
             queue: queue.clone(),
-            scheduler: GroupScheduler::default(),
+            scheduler,
             awaits_members: !source.is_empty(),
             source,
             started_at: Instant::now(),
@@ -122,8 +122,8 @@ impl GroupDispatchers {
             reports: StreamMap::new(),
             senders: BTreeMap::new(),
             commit: None,
-            dead_letters: FuturesUnordered::new(),
-            last_dead_letter_warning: None,
+            dead_letters: DeadLetterWriter::new(self.context.clone(), self.shards.clone()),
+            parked_warnings: LogThrottle::default(),
         };
         let (streams, new_streams) = mpsc::channel(MAX_PENDING_STREAMS);
         let span = tracing::info_span!("shared_group", subscription = &*queue.subscription);
@@ -164,8 +164,8 @@ struct GroupDispatcher {
     senders: BTreeMap<NodeId, mpsc::Sender<GroupAssignments>>,
     /// The removal of completed messages that is in flight.
     commit: Option<ShardResponseFuture>,
-    dead_letters: FuturesUnordered<BoxFuture<'static, (DeadLetter, DeadLetterOutcome)>>,
-    last_dead_letter_warning: Option<BootTime>,
+    dead_letters: DeadLetterWriter,
+    parked_warnings: LogThrottle,
 }
 
 impl GroupDispatcher {
@@ -199,7 +199,9 @@ impl GroupDispatcher {
                 () = inbox.changed(), if pause.is_none() => {}
                 Some(()) = OptionFuture::from(pause.as_mut()) => pause = None,
                 () = tokio::task::yield_now(), if is_interrupted => {}
-                Some((letter, outcome)) = self.dead_letters.next() => self.finish_dead_letter(letter, outcome),
+                Some((letter, is_stored)) = self.dead_letters.next() => {
+                    self.scheduler.finish_dead_letter(letter, is_stored, self.now_ms());
+                }
                 Some(committed) = OptionFuture::from(self.commit.as_mut()) => {
                     self.commit = None;
                     committed?;
@@ -271,6 +273,13 @@ impl GroupDispatcher {
         }
         self.scheduler.handle_timeouts(self.now_ms(), lease.as_millis() as u64);
         self.commit_completed();
+        let keys = self.scheduler.parked_lane_count();
+        if keys > 0 && self.parked_warnings.allows(PARKED_WARNING_INTERVAL) {
+            tracing::warn!(
+                keys,
+                "messages of a shared subscription wait for another member: the connected ones lack a permission, have a small Maximum Packet Size, or have not acknowledged them"
+            );
+        }
         // A new dispatcher may not have accepted its first stream yet.
         let is_new = self.started_at.elapsed() < IDLE_TICK_INTERVAL;
         let is_unused = !is_new && self.senders.is_empty() && self.commit.is_none() && self.source.is_empty();
@@ -282,7 +291,7 @@ impl GroupDispatcher {
         if self.commit.is_some() {
             return;
         }
-        let completed = self.scheduler.take_completed();
+        let FinishedMessages { positions: completed, expired } = self.scheduler.take_finished();
         if completed.is_empty() {
             return;
         }
@@ -291,6 +300,7 @@ impl GroupDispatcher {
             client_id: inbox_id.to_string(),
             incarnation: incarnation.0,
             completed,
+            expired: expired.into_iter().collect(),
             ..Acknowledge::default()
         };
         self.commit = Some(self.dispatchers.shards.submit(*shard, shard_command::Kind::Acknowledge(acknowledge)));
@@ -313,26 +323,33 @@ impl GroupDispatcher {
         let has_short_timeout = self.scheduler.settings.ack_timeout < MIN_TIMEOUT_FOR_DELAYED_REPORTS;
         self.send(assignments, is_filling_up || has_short_timeout || end != RoundEnd::CaughtUp);
         self.dispatchers.context.config.meters.group_redeliveries.increment(self.scheduler.take_redelivery_count());
-        self.publish_dead_letters();
+        self.start_dead_letters();
         self.source.error.take().map_or(Ok((end, assigned)), |error| Err(StopReason::Read(error)))
     }
 
-    /// Passes the group's current settings and member count to the scheduler.
+    /// Passes the group's current settings to the scheduler and the nodes.
     fn refresh_group(&mut self) -> Result<(), StopReason> {
         let context = &self.dispatchers.context;
         let roster = context.replica.roster();
         let group = roster.shared_group(&self.queue.subscription);
         let queue = group.and_then(SharedGroup::queue).filter(|queue| queue.incarnation == self.queue.incarnation);
         let (group, queue) = group.zip(queue).ok_or(StopReason::QueueChanged)?;
-        self.scheduler.settings = context.config.shared.settings_of(Some(queue));
-        if self.scheduler.settings.strategy != self.source.strategy {
+        let settings = context.config.shared.settings_of(Some(queue));
+        if settings.strategy != self.source.strategy {
             return Err(StopReason::QueueChanged);
         }
-        self.scheduler.expected_members = queue.declaration.is_none().then(|| group.member_count());
         if self.awaits_members {
             let connected = group.member_ids().filter_map(|client_id| roster.session(client_id)?.owner).count();
             self.awaits_members = self.scheduler.active_member_count() < connected
                 && self.started_at.elapsed() < context.config.route_lease;
+        }
+        if settings != self.scheduler.settings {
+            self.queue = queue.clone();
+            drop(roster);
+            self.scheduler.settings = settings;
+            for node in self.senders.keys().copied().collect::<Vec<_>>() {
+                self.send_frame(node, GroupAssignments::default());
+            }
         }
         Ok(())
     }
@@ -344,12 +361,11 @@ impl GroupDispatcher {
         if std::mem::replace(&mut self.is_urgent, is_urgent) != is_urgent {
             frames.extend(self.senders.keys().map(|node| (*node, Default::default())));
         }
-        for Assignment { member, position, dup, message: StoredMessage { body, expires_at } } in assignments {
+        for assignment in assignments {
+            let member = assignment.member;
             let (frame, bytes) = frames.entry(member.node).or_default();
-            *bytes += body.len();
-            let expires_in_ms =
-                (expires_at != LogTime::NEVER).then(|| expires_at.since(self.source.replica.log_time_now()));
-            frame.messages.push(GroupAssignment { member: member.number, position, message: body, expires_in_ms, dup });
+            *bytes += assignment.message.body.len();
+            frame.messages.push(self.encode(assignment));
             if *bytes >= MAX_BATCH_BYTES
                 && let Some((frame, _)) = frames.remove(&member.node)
             {
@@ -361,47 +377,46 @@ impl GroupDispatcher {
         }
     }
 
+    fn encode(&self, assignment: Assignment<StoredMessage>) -> GroupAssignment {
+        let Assignment { member, position, key, continues_key, dup, earlier_deliveries, message } = assignment;
+        let expires = message.expires_at != LogTime::NEVER;
+        GroupAssignment {
+            member: member.number,
+            position,
+            message: message.body,
+            expires_in_ms: expires.then(|| message.expires_at.since(self.source.replica.log_time_now())),
+            dup,
+            key: if self.source.strategy == ShareStrategy::RoundRobin { 0 } else { key },
+            continues_key,
+            earlier_deliveries,
+        }
+    }
+
     /// Sends a frame or drops the stream, so that a member never gets a message without the ones before it.
     fn send_frame(&mut self, node: NodeId, frame: GroupAssignments) {
-        let frame = GroupAssignments { is_urgent: self.is_urgent, ..frame };
+        let settings = &self.scheduler.settings;
+        let frame = GroupAssignments {
+            is_urgent: self.is_urgent,
+            ack_timeout_ms: settings.ack_timeout.as_millis() as u64,
+            reports_rejections: settings.on_error_ack != ErrorAckAction::Remove,
+            ..frame
+        };
         if self.senders.get(&node).is_some_and(|sender| sender.try_send(frame).is_err()) {
             self.drop_stream(node);
         }
     }
 
-    fn publish_dead_letters(&mut self) {
-        while self.dead_letters.len() < MAX_CONCURRENT_DEAD_LETTERS
+    fn start_dead_letters(&mut self) {
+        while self.dead_letters.has_capacity()
             && let Some(letter) = self.scheduler.next_dead_letter()
         {
-            let message = self.source.get(letter.position).and_then(|item| from_body(item.message.body, None));
-            let outcome = match message {
-                Some(message) => {
-                    self.dispatchers.context.replica.observer().publish_dead_letter(&self.queue, message, letter.reason)
+            match self.source.get(letter.position).and_then(|item| from_body(item.message.body, None)) {
+                Some(message) => self.dead_letters.start(&self.queue, letter, message),
+                None => {
+                    let has_left_queue = !self.source.contains(letter.position);
+                    self.scheduler.finish_dead_letter(letter, has_left_queue, self.now_ms());
                 }
-                None => std::future::ready(DeadLetterOutcome::NotQueued).boxed(),
-            };
-            self.dead_letters.push(outcome.map(move |outcome| (letter, outcome)).boxed());
-        }
-    }
-
-    fn finish_dead_letter(&mut self, letter: DeadLetter, outcome: DeadLetterOutcome) {
-        self.scheduler.finish_dead_letter(letter, outcome != DeadLetterOutcome::Kept, self.now_ms());
-        let action = match outcome {
-            DeadLetterOutcome::NotQueued => return,
-            DeadLetterOutcome::Published => "published it as a dead letter",
-            DeadLetterOutcome::Dropped => "dropped it, as nobody is subscribed to the dead letters",
-            DeadLetterOutcome::Kept => "kept it, as no subscriber has accepted the dead letter",
-        };
-        let now = boottime();
-        if self.last_dead_letter_warning.is_none_or(|at| now >= at + DEAD_LETTER_WARNING_INTERVAL) {
-            self.last_dead_letter_warning = Some(now);
-            let filter = format!("{DEAD_LETTER_PREFIX}{}/#", self.queue.name());
-            let reason = letter.reason.as_str();
-            tracing::warn!(
-                reason,
-                dead_letters = filter,
-                "failed to deliver a message of a shared subscription; {action}"
-            );
+            }
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_proto::ids::NodeId;
@@ -27,14 +29,28 @@ pub struct GroupMessage {
     pub message: Arc<Message>,
     /// An earlier connection of the same session was given this message.
     pub dup: bool,
+    /// The hash of its ordering key, or 0 if it has none.
+    pub key: u64,
+    /// It may only be sent if the previous message of its key was.
+    pub continues_key: bool,
+    /// How often it was sent to a member before.
+    pub earlier_deliveries: u32,
+    /// The size with which it counts towards the member's limit.
+    pub bytes: usize,
 }
 
 /// What has become of a [`GroupMessage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Settlement {
-    /// The client has acknowledged it, or it has expired.
+    /// The client has acknowledged it.
     Completed,
-    /// The client may not receive it, or cannot because of its size.
+    /// The client has acknowledged it with an error code.
+    Rejected,
+    /// It has expired before it could be sent.
+    Expired,
+    /// The client may not receive it.
+    Forbidden,
+    /// The client cannot receive it, because of its size.
     Refused,
     /// It was not sent, and any member may get it.
     Returned,
@@ -49,7 +65,8 @@ pub struct GroupMemberOptions {
     pub is_exactly_once: bool,
     /// How many unacknowledged messages the client accepts.
     pub window: usize,
-    /// Woken when the member has new messages.
+    pub max_packet_bytes: Option<usize>,
+    /// Woken when the member has new messages, or the timeout has changed.
     pub waker: Waker,
 }
 
@@ -63,6 +80,8 @@ pub struct GroupMember {
 pub(super) struct LocalMembers {
     pub queue: Arc<GroupQueue>,
     state: Mutex<MembersState>,
+    /// As the dispatcher has announced it, or 0.
+    ack_timeout_ms: AtomicU64,
     /// Notified when there is something to report.
     pub report_pending: Notify,
     /// Notified as well if that report should not be delayed.
@@ -77,6 +96,8 @@ struct MembersState {
     recent_completions: VecDeque<u64>,
     /// Whether the dispatcher has asked for reports without delay.
     is_urgent: bool,
+    /// Whether it distinguishes [`Settlement::Rejected`] from [`Settlement::Completed`].
+    reports_rejections: bool,
 }
 
 struct MemberState {
@@ -85,6 +106,8 @@ struct MemberState {
     waiting: VecDeque<GroupMessage>,
     /// The positions of all messages that are not settled, in the order of their arrival.
     held: VecDeque<u64>,
+    /// Those of them that have timed out.
+    timed_out: Vec<u64>,
 }
 
 impl MemberState {
@@ -93,9 +116,12 @@ impl MemberState {
             session: self.options.session.unwrap_or(0),
             exactly_once: self.options.is_exactly_once,
             held: self.held.iter().copied().collect(),
+            max_packet_bytes: self.options.max_packet_bytes.unwrap_or(0) as u32,
+            reports_failures: true,
         };
         let window = self.options.window as u32;
-        GroupMemberReport { member: number, joined: Some(joined), window, ..GroupMemberReport::default() }
+        let timed_out = self.timed_out.clone();
+        GroupMemberReport { member: number, joined: Some(joined), window, timed_out, ..GroupMemberReport::default() }
     }
 }
 
@@ -114,6 +140,12 @@ impl MembersState {
         let Some(member) = self.members.get_mut(&number) else { return false };
         let Some(index) = member.held.iter().position(|held| *held == position) else { return false };
         member.held.remove(index);
+        member.timed_out.retain(|timed_out| *timed_out != position);
+        let settlement = if settlement == Settlement::Rejected && !self.reports_rejections {
+            Settlement::Completed
+        } else {
+            settlement
+        };
         if settlement == Settlement::Completed {
             if self.recent_completions.len() == MAX_RECENT_COMPLETIONS {
                 self.recent_completions.pop_front();
@@ -124,6 +156,15 @@ impl MembersState {
         let change = self.change_of(number);
         match settlement {
             Settlement::Completed => change.completed.push(position),
+            Settlement::Rejected => change.rejected.push(position),
+            Settlement::Expired => {
+                change.completed.push(position);
+                change.expired.push(position);
+            }
+            Settlement::Forbidden => {
+                change.refused.push(position);
+                change.forbidden.push(position);
+            }
             Settlement::Refused => change.refused.push(position),
             Settlement::Returned => change.returned.push(position),
         }
@@ -138,6 +179,7 @@ impl LocalMembers {
         Arc::new(LocalMembers {
             queue,
             state: Mutex::default(),
+            ack_timeout_ms: AtomicU64::new(0),
             report_pending: Notify::new(),
             report_urgent: Notify::new(),
         })
@@ -161,7 +203,8 @@ impl LocalMembers {
     /// Adds a member. Its number must be new on this node.
     pub fn join(self: &Arc<Self>, number: u64, options: GroupMemberOptions) -> GroupMember {
         self.update(|state| {
-            let member = MemberState { options, waiting: VecDeque::new(), held: VecDeque::new() };
+            let member =
+                MemberState { options, waiting: VecDeque::new(), held: VecDeque::new(), timed_out: Vec::new() };
             state.changes.insert(number, member.joined_report(number));
             state.members.insert(number, member);
             true
@@ -195,11 +238,18 @@ impl LocalMembers {
         let mut wakers = Vec::new();
         self.update(|state| {
             state.is_urgent = assignments.is_urgent;
+            state.reports_rejections = assignments.reports_rejections;
+            if self.ack_timeout_ms.swap(assignments.ack_timeout_ms, Ordering::Relaxed) != assignments.ack_timeout_ms {
+                wakers.extend(state.members.values().map(|member| member.options.waker.clone()));
+            }
             let mut is_urgent = state.is_urgent && !state.changes.is_empty();
-            for GroupAssignment { member: number, position, message, expires_in_ms, dup } in assignments.messages {
+            for assignment in assignments.messages {
+                let GroupAssignment { member: number, position, dup, key, continues_key, earlier_deliveries, .. } =
+                    assignment;
+                let bytes = assignment.message.len();
                 let Some(member) = state.members.get_mut(&number) else { continue };
                 member.held.push_back(position);
-                match from_body(message, message::expires_at(expires_in_ms, now)) {
+                match from_body(assignment.message, message::expires_at(assignment.expires_in_ms, now)) {
                     Some(_) if member.options.window == 0 => {
                         is_urgent |= state.settle(number, position, Settlement::Returned)
                     }
@@ -207,7 +257,16 @@ impl LocalMembers {
                         if member.waiting.is_empty() {
                             wakers.push(member.options.waker.clone());
                         }
-                        member.waiting.push_back(GroupMessage { position, message: Arc::new(message), dup });
+                        let message = Arc::new(message);
+                        member.waiting.push_back(GroupMessage {
+                            position,
+                            message,
+                            dup,
+                            key,
+                            continues_key,
+                            earlier_deliveries,
+                            bytes,
+                        });
                     }
                     None => is_urgent |= state.settle(number, position, Settlement::Refused),
                 }
@@ -239,6 +298,46 @@ impl GroupMember {
         self.members.update(|state| state.settle(self.number, position, settlement));
     }
 
+    /// Returns how long the client may take to acknowledge its oldest message. `None` if the dispatcher measures that.
+    pub fn ack_timeout(&self) -> Option<Duration> {
+        Some(self.members.ack_timeout_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0).map(Duration::from_millis)
+    }
+
+    /// Returns whether a [`Settlement::Rejected`] message stays with its group.
+    pub fn keeps_rejected(&self) -> bool {
+        self.members.state.lock().reports_rejections
+    }
+
+    /// Frees an unacknowledged message for the other members. It must still be settled if the client responds.
+    ///
+    /// With `is_failure`, this counts as a failed delivery.
+    pub fn time_out(&self, position: u64, is_failure: bool) {
+        self.members.update(|state| {
+            let Some(member) = state.members.get_mut(&self.number) else { return false };
+            member.timed_out.push(position);
+            let change = state.change_of(self.number);
+            if is_failure { &mut change.failed } else { &mut change.timed_out }.push(position);
+            true
+        });
+    }
+
+    /// Reports that the client has acknowledged nothing for a whole timeout.
+    pub fn report_stalled(&self) {
+        self.report(|change| change.is_stalled = true);
+    }
+
+    /// Reports that the client may now be allowed to receive what it has refused.
+    pub fn report_permissions_changed(&self) {
+        self.report(|change| change.permissions_changed = true);
+    }
+
+    fn report(&self, add: impl FnOnce(&mut GroupMemberReport)) {
+        self.members.update(|state| {
+            add(state.change_of(self.number));
+            true
+        });
+    }
+
     /// Changes how many unacknowledged messages the member accepts.
     ///
     /// 0 is final: it returns the messages that were not taken. A member that resumed could get later ones before them.
@@ -258,7 +357,7 @@ impl GroupMember {
 
 impl Drop for GroupMember {
     fn drop(&mut self) {
-        // Return the unsent messages first, so that none of them counts as a failed delivery.
+        // Return the unsent messages first, so that none of them counts as delivered.
         self.set_window(0);
         self.members.update(|state| {
             state.members.remove(&self.number);

@@ -1,5 +1,6 @@
 //! Reads the queue of a shared subscription from the local shard replica, for its scheduler.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -9,8 +10,9 @@ use prost::Message as _;
 use rollcall_proto::ids::LogTime;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::message::WireMessage;
+use rollcall_proto::schema::shard::entry_note;
 use rollcall_state::shared_group::ShareStrategy;
-use rollcall_state::shared_group::scheduler::{QueueItem, QueueSource};
+use rollcall_state::shared_group::scheduler::{MessageRequirements, QueueItem, QueueSource};
 
 use crate::shard::ShardReplica;
 use crate::shard::read::retry_if_body_removed;
@@ -48,12 +50,13 @@ impl ReplicaQueueSource {
 
     fn read(&self, positions: &RangeInclusive<u64>) -> io::Result<Option<QueueItem<StoredMessage>>> {
         let queued = self.replica.shard().first_message_in(&self.inbox_id, positions);
-        let Some(queued) = queued else { return Ok(None) };
+        let Some((queued, note)) = queued else { return Ok(None) };
         let body = self.replica.load_body(queued.body.ok_or(io::ErrorKind::InvalidData)?)?;
         Ok(Some(QueueItem {
             position: queued.position,
             key: self.key_hash(&body)?.unwrap_or(queued.position),
             is_exactly_once: queued.entry.qos == QoS::ExactlyOnce,
+            is_claimed: matches!(note, Some(entry_note::Kind::Claimed(_))),
             bytes: body.len(),
             message: StoredMessage { body, expires_at: queued.expires_at },
         }))
@@ -79,5 +82,18 @@ impl QueueSource for ReplicaQueueSource {
             self.error = Some(error);
             None
         })
+    }
+
+    fn contains(&self, position: u64) -> bool {
+        self.replica.shard().inbox(&self.inbox_id).is_some_and(|inbox| inbox.contains(position))
+    }
+
+    fn requirements(&self, message: &StoredMessage) -> MessageRequirements {
+        let WireMessage { topic, payload, qos, retain, .. } =
+            WireMessage::decode(message.body.clone()).unwrap_or_default();
+        MessageRequirements {
+            permission: BuildHasherDefault::<DefaultHasher>::new().hash_one((&topic, qos, retain)),
+            min_packet_bytes: topic.len() + payload.len(),
+        }
     }
 }

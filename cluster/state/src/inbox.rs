@@ -10,7 +10,7 @@
 //! 4. `SweepExpired` removes expired messages, and `CloseInbox` removes the inbox once its session has ended.
 //!
 //! `SetRetained` sets or removes the retained message of a topic. The queue of a [shared
-//! subscription](crate::shared_group) is an inbox too.
+//! subscription](crate::shared_group) is an inbox too, and so are its dead letters.
 //!
 //! [`Shard::apply`] is a pure function of the log: the same entries give the same state on every replica. It uses no
 //! clock (time comes with the entry), no random numbers and no hash order. Whether a message body is in memory or
@@ -21,9 +21,11 @@
 mod bodies;
 mod effects;
 mod entries;
+mod extras;
 mod group_queue;
 mod invariants;
 mod origins;
+mod overflow;
 mod qos2;
 mod queue;
 mod read;
@@ -83,6 +85,8 @@ pub struct Shard {
     origins: HandoffDeduplicator,
     /// Detects outdated copies of retained messages.
     retained_order: OutdatedRetainedDetector,
+    /// The flag of this name in the batch that is being applied. It is not part of the replicated state.
+    accounts_for_groups: bool,
 }
 
 impl Shard {
@@ -99,6 +103,7 @@ impl Shard {
             next_handoff_number: 1,
             origins: HandoffDeduplicator::default(),
             retained_order: OutdatedRetainedDetector::default(),
+            accounts_for_groups: false,
         }
     }
 
@@ -129,6 +134,7 @@ impl Shard {
         }
         effects.outcomes.reserve_exact(batch.commands.len());
         let is_late = batch.deadline_ms != 0 && self.time > LogTime(batch.deadline_ms);
+        self.accounts_for_groups = batch.accounts_for_groups;
         if batch.orders_retained {
             self.retained_order.rotate_if_due(self.time);
         }
@@ -178,6 +184,9 @@ impl Shard {
             Some(Kind::ForgetOrigins(forget)) => done(self.origins.forget(forget)),
             Some(Kind::TakeFromGroup(take)) => self.take_from_group(take, effects),
             Some(Kind::PurgeGroup(purge)) => self.purge_group(purge, effects),
+            Some(Kind::ReleaseClaim(release)) => self.release_claim(release),
+            Some(Kind::MoveDeadLetter(letter)) => self.move_dead_letter(letter, effects),
+            Some(Kind::RetryDeadLetters(retry)) => self.retry_dead_letters(retry, effects),
             // A command that is unknown to this version changes nothing.
             None => stale(),
         }

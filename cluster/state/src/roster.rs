@@ -34,6 +34,7 @@ mod snapshot;
 mod sorted_list;
 mod subscription;
 mod subscription_map;
+mod suspended_queues;
 #[cfg(test)]
 mod tests;
 mod will;
@@ -129,7 +130,7 @@ impl Roster {
         let mut effects = RosterEffects::default();
         if batch.node_epoch == 0 {
             self.apply_batch_without_epoch(batch, &mut effects);
-            self.update_shared_groups(0, &mut effects);
+            self.update_shared_groups(None, 0, &mut effects);
             return effects;
         }
         let Some(node) = self.nodes.get(&batch.node()).filter(|_| self.is_current(batch.node(), batch.node_epoch()))
@@ -168,7 +169,7 @@ impl Roster {
                 true => self.apply_command(&proposer, command, &mut effects),
                 false => stale(),
             };
-            self.update_shared_groups(first_route_change, &mut effects);
+            self.update_shared_groups(Some(command), first_route_change, &mut effects);
             effects.outcomes.push(wrap_outcome(kind));
         }
         if let Some(node) = self.nodes.get_mut(&batch.node()) {

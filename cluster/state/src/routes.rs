@@ -80,7 +80,7 @@ impl ShareMember {
             qos: qos as u32,
             retain: self.retain_flag(message),
             subscription_ids: (id > 0).then_some(id).into_iter().collect(),
-            group_limits: None,
+            ..InboxTarget::default()
         })
     }
 }

@@ -3,20 +3,26 @@
 //! A *group* is one subscription `$share/NAME/FILTER`. It gets a queue when an operator declares it, or when a persistent
 //! session joins it above QoS 0. It keeps the queue until it has neither a declaration nor a member.
 //!
-//! The roster decides which queues exist. Their messages are in inboxes that no connection opens, and a
-//! [`scheduler::GroupScheduler`] assigns them to the members.
+//! The roster decides which queues exist. Their messages and dead letters are in inboxes that no connection opens, and
+//! a [`scheduler::GroupScheduler`] assigns the messages to the members.
 
 pub mod scheduler;
 mod settings;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rollcall_proto::ids::{Epoch, GroupId};
-use rollcall_proto::message::Message;
-use rollcall_proto::schema::shard::{InboxLimits, InboxTarget};
+use rollcall_proto::packet::QoS;
+use rollcall_proto::schema::roster::GroupQueueRecord;
+use rollcall_proto::schema::shard::{DeadLetterNote, EntryNote, InboxLimits, InboxTarget, entry_note};
 use rollcall_proto::topic::{self, SHARE_PREFIX};
 
-pub use settings::{QueueOverflow, ShareStrategy, SharedGroupDefaults, SharedGroupEntry, SharedGroupSettings};
+use serde::Serialize;
+
+pub use settings::{
+    ErrorAckAction, QueueOverflow, ShareStrategy, SharedGroupDefaults, SharedGroupEntry, SharedGroupSettings,
+};
 
 use crate::sorted_map::SortedMap;
 
@@ -24,6 +30,8 @@ use crate::sorted_map::SortedMap;
 pub const SHARED_GROUPS_SECTION: &str = "shared-groups";
 /// Separates the subscription from the incarnation in the id of a queue's inbox. No client id can contain it.
 const INBOX_ID_SEPARATOR: char = '\0';
+/// Turns the id of a queue's inbox into that of its dead letters.
+const DEAD_LETTER_INBOX_SUFFIX: &str = "\0dead";
 
 /// One shared subscription, with its members and its queue.
 #[derive(Debug, Clone, PartialEq)]
@@ -60,6 +68,20 @@ pub struct GroupQueue {
     /// The most persistent members that it has had at once. The limits of an undeclared queue grow with it.
     pub peak_members: u64,
     pub declaration: Option<SharedGroupEntry>,
+    /// The client whose subscription created it, while it is undeclared.
+    pub(crate) creator: Option<Arc<str>>,
+    /// The declaration that it has outlived, as stored and parsed. Its settings stay in effect.
+    pub(crate) former_declaration: Option<(Bytes, SharedGroupEntry)>,
+}
+
+/// Why a group has no queue although it has a persistent member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NoQueueReason {
+    /// The cluster or the member had as many queues as it may have.
+    Limit,
+    /// A member is a sink, which cannot read a queue.
+    Sink,
 }
 
 impl SharedGroup {
@@ -124,16 +146,40 @@ impl GroupQueue {
     }
 
     /// Returns the target that adds a QoS 1 or 2 message to this queue.
-    pub fn inbox_target(&self, message: &Message, limits: InboxLimits) -> InboxTarget {
+    pub fn inbox_target(&self, qos: QoS, limits: InboxLimits) -> InboxTarget {
         InboxTarget {
             client_id: (*self.inbox_id).to_owned(),
             incarnation: self.incarnation.0,
-            qos: message.qos as u32,
-            retain: false,
-            subscription_ids: Vec::new(),
+            qos: qos as u32,
             group_limits: Some(limits),
+            ..InboxTarget::default()
         }
     }
+
+    /// Returns the target that adds a message to this queue's dead letters.
+    pub fn dead_letter_target(&self, qos: QoS, settings: &SharedGroupSettings, note: DeadLetterNote) -> InboxTarget {
+        let limits = InboxLimits { max_messages: settings.max_dead_letters, ..settings.inbox_limits() };
+        InboxTarget {
+            client_id: dead_letter_inbox_id(&self.inbox_id),
+            note: Some(Box::new(EntryNote { kind: Some(entry_note::Kind::DeadLetter(note)) })),
+            ..self.inbox_target(qos, limits)
+        }
+    }
+
+    pub(crate) fn to_record(&self) -> GroupQueueRecord {
+        GroupQueueRecord {
+            subscription: self.subscription.to_string(),
+            incarnation: self.incarnation.0,
+            peak_members: self.peak_members,
+            creator: self.creator.as_deref().map(Into::into),
+            former_declaration: self.former_declaration.as_ref().map(|(encoded, _)| encoded.clone()),
+        }
+    }
+}
+
+/// Returns the id of the inbox that keeps the dead letters of the queue with this inbox.
+pub fn dead_letter_inbox_id(queue_inbox_id: &str) -> String {
+    format!("{queue_inbox_id}{DEAD_LETTER_INBOX_SUFFIX}")
 }
 
 /// Returns the id of a queue's inbox. Each incarnation has its own, so a late message never reaches a newer queue.

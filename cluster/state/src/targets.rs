@@ -101,7 +101,7 @@ impl DurableSubscriber {
             qos: qos as u32,
             retain: message.retain && merged.retain_as_published,
             subscription_ids: merged.subscription_ids.as_slice().to_vec(),
-            group_limits: None,
+            ..InboxTarget::default()
         })
     }
 }

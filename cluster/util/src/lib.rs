@@ -16,5 +16,6 @@ pub mod supervisor;
 pub mod template;
 pub mod text;
 mod thread_safe;
+pub mod throttle;
 
 pub use rollcall_proto::glob;

@@ -332,6 +332,6 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Shared groups of {{ $labels.job }} produce dead letters
-          description: Messages that no member acknowledged were moved to `$dead-letter/NAME/TOPIC`.
+          description: Groups gave up on messages that no member acknowledged.
           runbook: docs/runbooks.md#rollcallshareddeadletters
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallshareddeadletters

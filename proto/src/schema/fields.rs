@@ -49,6 +49,7 @@ fields! {
     node::ForwardOpen { node: NodeId }
     node::GroupStreamOpen { node: NodeId }
     node::GroupDepthsRequest { shard: GroupId, index: LogIndex }
+    node::GroupMessagesRequest { shard: GroupId, index: LogIndex }
     roster::RosterBatch { node: NodeId, node_epoch: NodeEpoch }
     roster::ShardPlacement { shard: GroupId }
     roster::NodeDown { node: NodeId, epoch: NodeEpoch }
@@ -128,7 +129,18 @@ impl shard::InboxTarget {
             qos: delivery.qos as u32,
             retain: delivery.retain,
             subscription_ids: delivery.subscription_ids.as_slice().to_vec(),
-            group_limits: None,
+            ..shard::InboxTarget::default()
+        }
+    }
+}
+
+impl shard::DeadLetterReason {
+    /// Returns the name that logs, the API and dead letters show.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            shard::DeadLetterReason::MaxDeliveries => "max_deliveries",
+            shard::DeadLetterReason::Rejected => "rejected",
+            shard::DeadLetterReason::SessionEnded => "session_ended",
         }
     }
 }

@@ -32,6 +32,8 @@ pub enum SessionAction {
     CommitPubRec(PacketId),
     /// The client has finished acknowledging an inbox message, which can now be removed.
     Settled(PacketId),
+    /// Like `Settled`, for a message from a group's queue whose PUBACK has an error code.
+    Rejected(PacketId),
     /// Subscribe, and then call `Session::acknowledge_subscribe`.
     Subscribe(Box<SubscribeRequest>),
     /// Unsubscribe, and then call `Session::acknowledge_unsubscribe`.

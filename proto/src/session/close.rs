@@ -89,6 +89,13 @@ impl Session {
         self.disconnect_online(reason, reason.disconnect_code(), with_reason_string(limit), Some(limit));
     }
 
+    /// Disconnects a client whose window is full of messages that it has not acknowledged in time. MQTT has no other way
+    /// to free it.
+    pub fn disconnect_for_ack_timeout(&mut self) {
+        const DETAIL: &str = "its window is full of messages that it has not acknowledged within ack_timeout";
+        self.fail_protocol(ReasonCode::QuotaExceeded, DETAIL);
+    }
+
     /// Refuses the connection with a CONNACK, in response to [`SessionAction::Claim`]. MQTT 3 clients get the nearest
     /// return code. A `code` that is not an error becomes 0x80.
     pub fn refuse_connection(

@@ -228,6 +228,7 @@ impl SessionModel {
                 | SessionAction::Unsubscribe(_)
                 | SessionAction::CommitPubRel(_)
                 | SessionAction::CommitPubRec(_)
+                | SessionAction::Rejected(_)
                 | SessionAction::Settled(_) => panic!("unexpected action: {action:?}"),
             }
         }

@@ -628,7 +628,7 @@ tests:
           - exp_labels: { job: r, severity: warning }
             exp_annotations:
               summary: Shared groups of r produce dead letters
-              description: Messages that no member acknowledged were moved to `$dead-letter/NAME/TOPIC`.
+              description: Groups gave up on messages that no member acknowledged.
               runbook: docs/runbooks.md#rollcallshareddeadletters
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallshareddeadletters
       - { alertname: RollcallSharedDeadLetters, eval_time: 18m, exp_alerts: [] }

@@ -16,7 +16,7 @@ async fn add_policy(cluster: &TestCluster, name: &str, policy: Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_letter_needs_permission_for_its_original_topic() {
-    let cluster = PROFILE.start(1).await;
+    let cluster = PROFILE.start_with(1, &["shared.max_deliveries=1"]).await;
     let address = cluster.nodes[0].mqtt();
     let deny = |action, client_id| json!({ "effect": "deny", "actions": [action], "resources": ["payroll/#"], "client_id": client_id });
     add_policy(&cluster, "no-receive", deny("receive", "billing*")).await;
@@ -29,11 +29,13 @@ async fn dead_letter_needs_permission_for_its_original_topic() {
         assert!(!reader.subscribe("end", qos).await.is_error());
         readers.push(reader);
     }
-    // The only member may receive nothing, so the message becomes a dead letter.
-    assert!(!readers[0].subscribe("$share/billing/payroll/#", QoS::AtLeastOnce).await.is_error());
+    let mut worker = RawClient::connect(address, &ClientOptions::v5("worker").persistent()).await;
+    assert!(!worker.subscribe("$share/billing/payroll/#", QoS::AtLeastOnce).await.is_error());
     let mut auditor = RawClient::connect(address, &ClientOptions::v5("auditor")).await;
     auditor.subscribe("$dead-letter/billing/#", QoS::AtLeastOnce).await;
     auditor.publish("payroll/alice", b"salary", QoS::AtLeastOnce).await;
+    worker.next_message_without_ack().await;
+    drop(worker);
     assert_eq!(auditor.next_message(HANG_TIMEOUT).await.topic, "$dead-letter/billing/payroll/alice");
     auditor.publish("end", b"end", QoS::AtLeastOnce).await;
     for mut reader in readers {

@@ -44,6 +44,9 @@ const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("put", "/api/v1/shared-groups/{name}"),
     ("delete", "/api/v1/shared-groups/{name}"),
     ("post", "/api/v1/shared-groups/{name}/purge"),
+    ("get", "/api/v1/shared-groups/{name}/messages"),
+    ("get", "/api/v1/shared-groups/{name}/dead-letters"),
+    ("post", "/api/v1/shared-groups/{name}/dead-letters/retry"),
     ("get", "/api/v1/messages"),
     ("post", "/api/v1/publish"),
     ("get", "/api/v1/limits"),
@@ -162,7 +165,7 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     let concrete = concrete.replace("{version}", "1").replace("node-0/{change}", "node-0/pause");
     let concrete =
         concrete.replace("changes/{change}", "changes/7").replace("/retained", "/retained?filter=documented");
-    let concrete = concrete.replace("/messages", "/messages?filter=documented");
+    let concrete = concrete.replace("v1/messages", "v1/messages?filter=documented");
     let concrete = concrete.replace("/packets", "/packets?seconds=1");
     let concrete = concrete.replace("access/check", "access/check?clientid=documented&action=connect");
     let concrete = concrete.replace("access/dry-run", "access/dry-run?section=users&name=documented");

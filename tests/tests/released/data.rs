@@ -89,6 +89,16 @@ async fn assert_inboxes_of_group_members_are_delivered(node: SocketAddr) {
     assert_eq!(jobs.iter().collect::<BTreeSet<_>>().len(), 40, "{jobs:?}");
 }
 
+async fn assert_declared_queue_is_delivered(node: SocketAddr) {
+    let mut worker = RawClient::connect(node, &ClientOptions::v5("billing-worker")).await;
+    worker.subscribe("$share/billing/invoices/#", QoS::AtLeastOnce).await;
+    let mut invoices = BTreeSet::new();
+    for _ in 0..30 {
+        assert!(invoices.insert(worker.next_message(HANG_TIMEOUT).await.payload));
+    }
+    worker.disconnect().await;
+}
+
 async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
     let node = cluster.nodes[1].mqtt();
     let retained = cluster.nodes[1].api().get("retained?limit=1000").await.expect("failed to list retained messages");
@@ -102,6 +112,9 @@ async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
     }
     if lists["sessions?limit=100"].to_string().contains("member-0") {
         assert_inboxes_of_group_members_are_delivered(node).await;
+    }
+    if lists["shared-groups"].to_string().contains("billing") {
+        assert_declared_queue_is_delivered(node).await;
     }
 
     let mut writer = resume_session(node, "writer").await;

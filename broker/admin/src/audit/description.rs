@@ -27,7 +27,7 @@ const COLLECTION_NOUNS: [(&str, &str); 15] = [
 
 /// The method, route and description of requests that do not follow the generic save/remove pattern. `{}` stands for a
 /// name in the path.
-const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 27] = [
+const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 29] = [
     ("GET", "backup", "take a backup"),
     ("POST", "signin", "sign in with a token"),
     ("DELETE", "signin", "sign out"),
@@ -50,6 +50,8 @@ const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 27] = [
     ("POST", "sinks/{}/replay", "replay the sink {}"),
     ("POST", "sinks/{}/test", "test the sink {}"),
     ("DELETE", "sinks/{}/dead-letters", "delete the dead letters of the sink {}"),
+    ("POST", "shared-groups/{}/dead-letters/retry", "queue the dead letters of the shared group {} again"),
+    ("DELETE", "shared-groups/{}/dead-letters", "delete the dead letters of the shared group {}"),
     ("PUT", "products/{}/devices/{}", "save the device {}/{}"),
     ("DELETE", "products/{}/devices/{}", "remove the device {}/{}"),
     ("POST", "products/{}/devices/import", "import devices of the product {}"),

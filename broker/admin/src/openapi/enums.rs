@@ -33,7 +33,10 @@ string_enum_schemas! {
     EventName = ("The name of a lifecycle event.", event_names());
     LogLevelName = ("The severity of a log line.", ["error", "warn", "info", "debug", "trace"]);
     PacketDirectionName = ("Whether a packet was received from the client, or sent to it.", ["received", "sent"]);
-    QueueOverflowName = ("Which message a full queue drops.", ["drop_oldest", "drop_newest"]);
+    QueueOverflowName = ("What a full queue does.", ["drop_oldest", "drop_newest", "reject"]);
+    ErrorAckActionName = ("What a PUBACK with an error code does to its message.", ["remove", "retry", "dead_letter"]);
+    NoQueueReasonName = ("Why a group with a persistent member has no queue.", ["limit", "sink"]);
+    DeadLetterReasonName = ("Why a group gave up on a message.", ["max_deliveries", "rejected", "session_ended"]);
     ShareStrategyName = (
         "How a shared subscription assigns messages: in turn, or keeping those of one publisher or topic in order.",
         ["round_robin", "client", "topic"]

@@ -9,16 +9,16 @@ use rollcall_cluster::Cluster;
 use rollcall_config::{format_duration, parse_duration, parse_size};
 use rollcall_proto::topic::{self, SHARE_PREFIX};
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::SHARED_QUEUES;
+use rollcall_state::roster::level::{GROUP_ACCOUNTING, SHARED_QUEUES};
 use rollcall_state::shared_group::{
-    QueueOverflow, SHARED_GROUPS_SECTION, ShareStrategy, SharedGroup, SharedGroupEntry, can_have_queue,
+    ErrorAckAction, QueueOverflow, SHARED_GROUPS_SECTION, ShareStrategy, SharedGroup, SharedGroupEntry, can_have_queue,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{MAX_GROUP_NAME_CHARS, SharedGroupQuery, is_declared, read_queue_depth, select_group};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
-use crate::openapi::enums::{QueueOverflowName, ShareStrategyName};
+use crate::openapi::enums::{ErrorAckActionName, QueueOverflowName, ShareStrategyName};
 use crate::problem::Problem;
 use crate::registry::{encode_entry, remove_entry, validate_entry_name, write_entry};
 use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NotFound};
@@ -29,6 +29,8 @@ const MAX_MESSAGES_RANGE: RangeInclusive<u64> = 1..=1_000_000_000;
 const MAX_BYTES_RANGE: RangeInclusive<u64> = 1..=1 << 40;
 const MAX_DELIVERIES_RANGE: RangeInclusive<u32> = 1..=1_000_000;
 const ACK_TIMEOUT_RANGE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(24 * 60 * 60);
+const RETRY_BACKOFF_RANGE: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(60 * 60);
+const MAX_DEAD_LETTERS_RANGE: RangeInclusive<u64> = 1..=1_000_000;
 
 /// The declaration of a shared subscription's group. Settings that are left out follow the configuration.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -46,7 +48,7 @@ pub struct SharedGroupDeclaration {
     /// How many bytes the queue holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     max_bytes: Option<QueueSizeLimit>,
-    /// What a full queue does: `drop_oldest` or `drop_newest`.
+    /// What a full queue does: `drop_oldest`, `drop_newest`, or `reject` to refuse the publisher.
     #[schema(value_type = Option<QueueOverflowName>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     overflow: Option<QueueOverflow>,
@@ -56,6 +58,16 @@ pub struct SharedGroupDeclaration {
     /// After how many failed deliveries a message becomes a dead letter.
     #[serde(skip_serializing_if = "Option::is_none")]
     max_deliveries: Option<u32>,
+    /// The delay after a message's first failed delivery, such as `1s`. It doubles with each, up to 60 times this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retry_backoff: Option<String>,
+    /// How many dead letters the group keeps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_dead_letters: Option<u64>,
+    /// What a PUBACK with an error code does to its message: `remove` (the default), `retry` or `dead_letter`.
+    #[schema(value_type = Option<ErrorAckActionName>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_error_ack: Option<ErrorAckAction>,
 }
 
 /// A number of bytes, or a size such as `512MiB`.
@@ -80,17 +92,19 @@ impl QueueSizeLimit {
 impl SharedGroupDeclaration {
     /// Validates the declaration of the group `name`, and converts it to its stored form.
     fn into_entry(self, name: &str) -> Result<SharedGroupEntry, Problem> {
-        let Self { filter, strategy, max_messages, max_bytes, overflow, ack_timeout, max_deliveries } = self;
-        validate_group_filter(name, &filter)?;
-        let max_bytes = max_bytes.map(QueueSizeLimit::into_bytes).transpose()?;
+        validate_group_filter(name, &self.filter)?;
+        let max_bytes = self.max_bytes.map(QueueSizeLimit::into_bytes).transpose()?;
         Ok(SharedGroupEntry {
-            filter,
-            strategy,
-            max_messages: check_range("max_messages", max_messages, &MAX_MESSAGES_RANGE)?,
+            filter: self.filter,
+            strategy: self.strategy,
+            max_messages: check_range("max_messages", self.max_messages, &MAX_MESSAGES_RANGE)?,
             max_bytes: check_range("max_bytes", max_bytes, &MAX_BYTES_RANGE)?,
-            overflow,
-            ack_timeout_ms: ack_timeout.as_deref().map(parse_ack_timeout_ms).transpose()?,
-            max_deliveries: check_range("max_deliveries", max_deliveries, &MAX_DELIVERIES_RANGE)?,
+            overflow: self.overflow,
+            ack_timeout_ms: parse_millis("ack_timeout", self.ack_timeout.as_deref(), &ACK_TIMEOUT_RANGE)?,
+            max_deliveries: check_range("max_deliveries", self.max_deliveries, &MAX_DELIVERIES_RANGE)?,
+            retry_backoff_ms: parse_millis("retry_backoff", self.retry_backoff.as_deref(), &RETRY_BACKOFF_RANGE)?,
+            max_dead_letters: check_range("max_dead_letters", self.max_dead_letters, &MAX_DEAD_LETTERS_RANGE)?,
+            on_error_ack: self.on_error_ack,
         })
     }
 }
@@ -105,6 +119,9 @@ impl From<&SharedGroupEntry> for SharedGroupDeclaration {
             overflow: entry.overflow,
             ack_timeout: entry.ack_timeout_ms.map(Duration::from_millis).map(format_duration),
             max_deliveries: entry.max_deliveries,
+            retry_backoff: entry.retry_backoff_ms.map(Duration::from_millis).map(format_duration),
+            max_dead_letters: entry.max_dead_letters,
+            on_error_ack: entry.on_error_ack,
         }
     }
 }
@@ -144,12 +161,14 @@ fn check_range<T: PartialOrd + Display>(
     }
 }
 
-fn parse_ack_timeout_ms(text: &str) -> Result<u64, Problem> {
-    let timeout = parse_duration(text.trim()).filter(|timeout| ACK_TIMEOUT_RANGE.contains(timeout));
-    timeout.and_then(|timeout| timeout.as_millis().try_into().ok()).ok_or_else(|| {
-        let min = format_duration(*ACK_TIMEOUT_RANGE.start());
-        let max = format_duration(*ACK_TIMEOUT_RANGE.end());
-        Problem::invalid(format!("ack_timeout: {text:?}: give a duration from {min} to {max}, such as 30s"))
+/// Returns the optional duration of `field` in milliseconds, or a 422 error if it is invalid or outside `range`.
+fn parse_millis(field: &str, text: Option<&str>, range: &RangeInclusive<Duration>) -> Result<Option<u64>, Problem> {
+    let Some(text) = text else { return Ok(None) };
+    let duration = parse_duration(text.trim()).filter(|duration| range.contains(duration));
+    duration.map(|duration| Some(duration.as_millis() as u64)).ok_or_else(|| {
+        let min = format_duration(*range.start());
+        let max = format_duration(*range.end());
+        Problem::invalid(format!("{field}: {text:?}: give a duration from {min} to {max}, such as 30s"))
     })
 }
 
@@ -179,6 +198,12 @@ async fn check_filter_may_change(cluster: &Cluster, group: &SharedGroup) -> Resu
             depth.messages
         )));
     }
+    if depth.dead_letters > 0 {
+        return Err(Problem::conflict(format!(
+            "the filter cannot change while the group keeps dead letters ({}): retry or discard them first",
+            depth.dead_letters
+        )));
+    }
     Ok(())
 }
 
@@ -204,9 +229,10 @@ pub(crate) async fn declare_shared_group(
     validate_group_name(&name)?;
     let entry = declaration.into_entry(&name)?;
     let cluster = state.cluster()?;
-    if !cluster.wait_for_feature_level(SHARED_QUEUES).await {
+    let level = if entry.needs_accounting() { GROUP_ACCOUNTING } else { SHARED_QUEUES };
+    if !cluster.wait_for_feature_level(level).await {
         return Err(Problem::conflict(
-            "not every node's version supports declared groups: upgrade them all (GET /api/v1/cluster, `level`)",
+            "not every node's version supports this declaration: upgrade them all (GET /api/v1/cluster, `level`)",
         ));
     }
     let previous = find_declared_group(&cluster.roster(), &name);
@@ -221,8 +247,8 @@ pub(crate) async fn declare_shared_group(
 
 /// Removes a group's declaration.
 ///
-/// Its queue and messages are deleted, unless it has members. In that case it continues as an undeclared group, with
-/// the limits of one, and ends with its last member.
+/// Its messages and dead letters are deleted, unless it has members. In that case it keeps them and its settings, and
+/// ends with its last member.
 #[utoipa::path(
     delete, path = "/api/v1/shared-groups/{name}", tag = "shared-groups",
     params(("name" = String, Path, description = "The share name, percent-encoded"), SharedGroupQuery),

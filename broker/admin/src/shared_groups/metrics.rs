@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use futures_util::future::join_all;
-use rollcall_cluster::{Cluster, InboxDepth};
+use rollcall_cluster::Cluster;
+use rollcall_proto::schema::node::GroupDepth;
 use rollcall_state::roster::Roster;
-use rollcall_state::shared_group::SharedGroup;
+use rollcall_state::shared_group::{NoQueueReason, SharedGroup};
 use rollcall_telemetry::exposition::MetricsText;
 use rollcall_telemetry::{MetricSpec, table};
 use tokio::time::timeout;
@@ -27,6 +28,7 @@ const SCRAPE_TIMEOUT_HEADER: &str = "x-prometheus-scrape-timeout-seconds";
 #[derive(Default)]
 struct ShareNameTotals {
     queued: u64,
+    dead_letters: u64,
     oldest_age_seconds: u64,
     online_members: usize,
     has_unreadable_queue: bool,
@@ -50,6 +52,7 @@ pub(crate) async fn render_shared_group_metrics(state: &AdminState, headers: &He
         total.has_unreadable_queue |= depth.is_none();
         let depth = depth.unwrap_or_default();
         total.queued += depth.messages;
+        total.dead_letters += depth.dead_letters;
         total.oldest_age_seconds = total.oldest_age_seconds.max(oldest_age_seconds(&depth).unwrap_or_default());
     }
     let mut page = MetricsText::default();
@@ -59,6 +62,9 @@ pub(crate) async fn render_shared_group_metrics(state: &AdminState, headers: &He
     add_gauge(&table::SHARED_GROUP_QUEUED, |total| total.if_complete(total.queued));
     add_gauge(&table::SHARED_GROUP_OLDEST_AGE, |total| total.if_complete(total.oldest_age_seconds));
     add_gauge(&table::SHARED_GROUP_ONLINE, |total| Some(total.online_members as f64));
+    add_gauge(&table::SHARED_GROUP_DEAD_LETTERS, |total| total.if_complete(total.dead_letters));
+    let limited = roster.shared_groups().filter(|group| roster.no_queue_reason(group) == Some(NoQueueReason::Limit));
+    page.add(&table::SHARED_GROUPS_WITHOUT_QUEUE, limited.count() as f64);
     page.into_text()
 }
 
@@ -84,7 +90,7 @@ async fn read_depths<'a>(
     cluster: &Cluster,
     groups: Vec<&'a SharedGroup>,
     shard_timeout: Duration,
-) -> Vec<(&'a SharedGroup, Option<InboxDepth>)> {
+) -> Vec<(&'a SharedGroup, Option<GroupDepth>)> {
     let mut by_shard: BTreeMap<_, Vec<&SharedGroup>> = BTreeMap::new();
     for group in groups {
         by_shard.entry(group.queue().map(|queue| queue.shard)).or_default().push(group);

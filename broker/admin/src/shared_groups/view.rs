@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::{Cluster, InboxDepth};
+use rollcall_cluster::Cluster;
 use rollcall_config::format_duration;
+use rollcall_proto::schema::node::GroupDepth;
 use rollcall_state::roster::Roster;
-use rollcall_state::shared_group::{QueueOverflow, ShareStrategy, SharedGroup};
+use rollcall_state::shared_group::{ErrorAckAction, NoQueueReason, QueueOverflow, ShareStrategy, SharedGroup};
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -13,7 +14,7 @@ use utoipa::ToSchema;
 use super::declaration::SharedGroupDeclaration;
 use super::{count_online_members, is_declared, read_queue_depth};
 use crate::cluster::nodes::node_name;
-use crate::openapi::enums::{QueueOverflowName, ShareStrategyName};
+use crate::openapi::enums::{ErrorAckActionName, NoQueueReasonName, QueueOverflowName, ShareStrategyName};
 
 /// How many members [`SharedGroupDetails`] lists.
 const MAX_LISTED_MEMBERS: usize = 1_000;
@@ -29,6 +30,10 @@ pub struct SharedGroupView {
     declared: bool,
     /// Whether the group has a queue.
     durable: bool,
+    /// Why it has none although it has a persistent member: `limit` if that client or the cluster had too many queues,
+    /// and `sink` if a sink is a member. Otherwise null.
+    #[schema(value_type = Option<NoQueueReasonName>)]
+    no_queue_reason: Option<NoQueueReason>,
     /// `round_robin`, `client` or `topic`.
     #[schema(value_type = ShareStrategyName)]
     strategy: ShareStrategy,
@@ -42,19 +47,32 @@ pub struct SharedGroupView {
     queued_bytes: Option<u64>,
     /// The age of the oldest message. Null if there is none, or if the queue's shard cannot be read.
     oldest_age_seconds: Option<u64>,
-    /// How many messages were dropped because the queue was full. Null if the queue's shard cannot be read.
+    /// The number of dead letters that the group keeps. Null if the queue's shard cannot be read.
+    dead_letters: Option<u64>,
+    /// How many messages and dead letters were dropped for lack of room. Null if the queue's shard cannot be read.
     dropped: Option<u64>,
+    /// How many messages have expired in the queue. Null if the queue's shard cannot be read.
+    expired: Option<u64>,
+    /// How many messages and dead letters operators have deleted. Null if the queue's shard cannot be read.
+    purged: Option<u64>,
     /// How many messages the queue holds. Null without a queue.
     max_messages: Option<u64>,
     /// How many bytes the queue holds. Null without a queue.
     max_bytes: Option<u64>,
-    /// What a full queue does: `drop_oldest` or `drop_newest`.
+    /// What a full queue does: `drop_oldest`, `drop_newest` or `reject`.
     #[schema(value_type = QueueOverflowName)]
     overflow: QueueOverflow,
     /// How long a member may take to acknowledge its oldest message, such as `30s`.
     ack_timeout: String,
     /// After how many failed deliveries a message becomes a dead letter.
     max_deliveries: u32,
+    /// The delay after a message's first failed delivery, such as `1s`.
+    retry_backoff: String,
+    /// How many dead letters the group keeps.
+    max_dead_letters: u64,
+    /// What a PUBACK with an error code does to its message: `remove`, `retry` or `dead_letter`.
+    #[schema(value_type = ErrorAckActionName)]
+    on_error_ack: ErrorAckAction,
 }
 
 /// The group of a shared subscription with its members.
@@ -83,7 +101,7 @@ pub struct SharedGroupMemberView {
 }
 
 /// Returns the age of a queue's oldest message in whole seconds, or `None` if it is empty.
-pub(super) fn oldest_age_seconds(depth: &InboxDepth) -> Option<u64> {
+pub(super) fn oldest_age_seconds(depth: &GroupDepth) -> Option<u64> {
     (depth.oldest_queued_at_ms != 0).then(|| wall_ms().saturating_sub(depth.oldest_queued_at_ms) / 1_000)
 }
 
@@ -100,27 +118,34 @@ impl SharedGroupView {
     }
 
     /// `depth` is `None` if the group has no queue, or if that cannot be read.
-    fn new(cluster: &Cluster, roster: &Roster, group: &SharedGroup, depth: Option<InboxDepth>) -> Self {
+    fn new(cluster: &Cluster, roster: &Roster, group: &SharedGroup, depth: Option<GroupDepth>) -> Self {
         let settings = cluster.config().shared.settings_of(group.queue().map(Arc::as_ref));
         let durable = group.queue().is_some();
-        let depth = if durable { depth } else { Some(InboxDepth::default()) };
+        let depth = if durable { depth } else { Some(GroupDepth::default()) };
         SharedGroupView {
             name: group.name().to_owned(),
             filter: group.filter().to_owned(),
             declared: is_declared(group),
             durable,
+            no_queue_reason: roster.no_queue_reason(group),
             strategy: settings.strategy,
             members: group.member_count(),
             online: count_online_members(roster, group),
             queued: depth.as_ref().map(|depth| depth.messages),
             queued_bytes: depth.as_ref().map(|depth| depth.bytes),
             oldest_age_seconds: depth.as_ref().and_then(oldest_age_seconds),
+            dead_letters: depth.as_ref().map(|depth| depth.dead_letters),
             dropped: depth.as_ref().map(|depth| depth.dropped),
+            expired: depth.as_ref().map(|depth| depth.expired),
+            purged: depth.as_ref().map(|depth| depth.purged),
             max_messages: durable.then_some(settings.max_messages),
             max_bytes: durable.then_some(settings.max_bytes),
             overflow: settings.overflow,
             ack_timeout: format_duration(settings.ack_timeout),
             max_deliveries: settings.max_deliveries,
+            retry_backoff: format_duration(settings.retry_backoff),
+            max_dead_letters: settings.max_dead_letters,
+            on_error_ack: settings.on_error_ack,
         }
     }
 }

@@ -159,7 +159,9 @@ impl Connection {
         self.queue_unacknowledged_scans();
         let undelivered = self.take_undelivered_shared();
         // Leave the queues now, so that other members get this one's messages while the session is being released.
-        self.groups = None;
+        if let Some(groups) = self.groups.take() {
+            groups.leave(close.reason, &self.session);
+        }
 
         let Connection { framed, listener, mut requests, mailbox, retained, pending_acks, batch, .. } = self;
         let (transport, output) = framed.into_parts();

@@ -362,6 +362,7 @@ impl Connection {
     pub(super) fn reauthorize(&mut self) {
         // The attributes of a registered client also select its presence groups.
         self.group_membership = None;
+        self.groups.iter().for_each(|groups| groups.report_permissions_changed());
         if let Some(dialect) = self.listener.dialect.clone() {
             dialect.on_registry_changed(ClientHandle(self));
         }

@@ -121,6 +121,9 @@ impl Connection {
                     self.send_inbox_messages();
                     self.send_group_messages();
                 }
+                if let Some(groups) = &mut self.groups {
+                    groups.exactly_once.awaits_inbox &= self.inbox.as_ref().is_some_and(|inbox| inbox.has_unsent());
+                }
             }
         }
         self.send_events();
@@ -157,7 +160,7 @@ impl Connection {
             if qos == QoS::ExactlyOnce
                 && let Some(groups) = &mut self.groups
             {
-                groups.on_inbox_message(id, &body);
+                groups.exactly_once.on_inbox_message(id, &body);
             }
             let retain = message.retain;
             let subscription_ids = message.subscription_ids;

@@ -176,7 +176,7 @@ impl Connection {
         match (is_allowed, id) {
             (true, Some(id)) => self.send_with_packet_id(id, delivery, now),
             (true, None) => self.send_delivery(delivery, now),
-            (false, Some(id)) if is_group_packet_id(id) => self.settle_group_message(id, Settlement::Refused),
+            (false, Some(id)) if is_group_packet_id(id) => self.settle_group_message(id, Settlement::Forbidden),
             (false, Some(id)) => {
                 self.count_drop(DropCause::ReceiveForbidden);
                 self.on_settled(id);

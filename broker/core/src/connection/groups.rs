@@ -2,24 +2,23 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use rollcall_cluster::{GroupMember, GroupMessage, Settlement};
-use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
+use rollcall_proto::message::{Delivery, SubscriptionIds};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::schema::roster::SubscriptionOptions;
 use rollcall_proto::session::FIRST_GROUP_PACKET_ID;
 use rollcall_proto::time::BootTime;
 use rollcall_state::routes::ShareMember;
 use rollcall_state::shared_group::GroupQueue;
-use rollcall_util::clock::boottime;
 
-use crate::router::Router;
+use super::group_exactly_once::ExactlyOnceDeliveries;
+use super::group_timeouts::AckTimer;
 
 /// The number of packet ids for messages from queues. It is above the largest `session.max_inflight`.
 const GROUP_PACKET_ID_COUNT: u64 = (u16::MAX - FIRST_GROUP_PACKET_ID) as u64 + 1;
-/// How long a QoS 2 message may take to reach the session's inbox. If the inbox drops it, it never arrives.
-const INBOX_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How many windows of interrupted keys a membership remembers. The dispatcher learns of one within a window.
+const INTERRUPTED_KEY_WINDOWS: usize = 2;
 
 /// One subscription to a group with a queue.
 pub(super) struct Membership {
@@ -28,31 +27,28 @@ pub(super) struct Membership {
     /// The client has unsubscribed, and only completes the messages that it has.
     pub is_leaving: bool,
     in_flight_count: usize,
+    /// The keys of which a message has gone back to the group, newest last. Their later messages must follow it, until
+    /// the dispatcher starts the key anew.
+    interrupted_keys: VecDeque<u64>,
 }
 
-/// A QoS 2 message that has left its queue for a clean session. If it is dropped unsent, it goes back to its group.
-pub(super) struct TakenMessage {
-    pub router: Arc<Router>,
-    /// `None` once it has been sent.
-    pub delivery: Option<Delivery>,
-}
-
-impl Drop for TakenMessage {
-    fn drop(&mut self) {
-        self.router.redeliver(self.delivery.take().into_iter().collect());
-    }
-}
-
-/// A QoS 2 message on its way from a queue to the session's inbox.
-struct MovingMessage {
-    id: PacketId,
-    message: Arc<Message>,
-    started_at: BootTime,
+/// A message from the moment it is taken from its membership until it is settled.
+#[derive(Clone, Copy)]
+pub(super) struct InFlightMessage {
+    /// The number of its membership.
+    pub membership: u64,
+    pub position: u64,
+    pub key: u64,
+    pub bytes: usize,
+    pub earlier_deliveries: u32,
+    pub taken_at: BootTime,
+    continues_key: bool,
+    /// The session has sent it with this packet id.
+    pub is_sent: bool,
+    pub is_timed_out: bool,
 }
 
 /// The state of all of a connection's [`Membership`]s.
-///
-/// Each message has a packet id from the moment it is taken until it is settled, even if it is not sent with it.
 #[derive(Default)]
 pub(super) struct GroupMemberships {
     /// By a number that is new for each membership.
@@ -62,15 +58,10 @@ pub(super) struct GroupMemberships {
     last_served: u64,
     /// The window that the dispatchers know.
     window: usize,
-    /// The membership and the queue position of each unsettled message.
-    in_flight: HashMap<PacketId, (u64, u64)>,
-    /// The number of QoS 2 messages of a clean session that are being removed from their queues.
-    pub taking_count: usize,
-    /// Those that have been removed, and wait for the window.
-    pub taken: VecDeque<(PacketId, TakenMessage)>,
-    moving: VecDeque<MovingMessage>,
-    /// For each moved message that the inbox has sent: its packet id here, by the one that it was sent with.
-    sent_from_inbox: HashMap<PacketId, PacketId>,
+    /// Each unsettled message has a packet id, even if it is not sent with it.
+    pub in_flight: HashMap<PacketId, InFlightMessage>,
+    pub timer: AckTimer,
+    pub exactly_once: ExactlyOnceDeliveries,
     /// Whether the queues get the window before the inbox does in this turn. They alternate.
     pub goes_first: bool,
 }
@@ -80,11 +71,26 @@ pub(super) fn is_group_packet_id(id: PacketId) -> bool {
     id.get() >= FIRST_GROUP_PACKET_ID
 }
 
+impl Membership {
+    /// Records that a message of this key has gone back to the group.
+    pub(super) fn interrupt_key(&mut self, key: u64, window: usize) {
+        if key == 0 {
+            return;
+        }
+        self.interrupted_keys.retain(|interrupted| *interrupted != key);
+        if self.interrupted_keys.len() > INTERRUPTED_KEY_WINDOWS * window {
+            self.interrupted_keys.pop_front();
+        }
+        self.interrupted_keys.push_back(key);
+    }
+}
+
 impl GroupMemberships {
     pub(super) fn add(&mut self, member: GroupMember, options: SubscriptionOptions) {
         self.last_number += 1;
-        self.memberships
-            .insert(self.last_number, Membership { member, options, is_leaving: false, in_flight_count: 0 });
+        let membership =
+            Membership { member, options, is_leaving: false, in_flight_count: 0, interrupted_keys: VecDeque::new() };
+        self.memberships.insert(self.last_number, membership);
     }
 
     /// Ends the memberships that `is_wanted` rejects, once their messages are settled.
@@ -98,6 +104,10 @@ impl GroupMemberships {
         });
     }
 
+    pub(super) fn window(&self) -> usize {
+        self.window
+    }
+
     pub(super) fn set_window(&mut self, window: usize) {
         if std::mem::replace(&mut self.window, window) != window {
             let active = self.memberships.values().filter(|membership| !membership.is_leaving);
@@ -105,26 +115,31 @@ impl GroupMemberships {
         }
     }
 
+    pub(super) fn report_permissions_changed(&self) {
+        self.memberships.values().for_each(|membership| membership.member.report_permissions_changed());
+    }
+
     /// Returns how many new messages fit into `available_window`, beside those that are about to be sent.
     pub(super) fn capacity(&self, available_window: usize) -> usize {
         let free_ids = GROUP_PACKET_ID_COUNT as usize - self.in_flight.len();
-        available_window.saturating_sub(self.taking_count + self.taken.len() + self.moving.len()).min(free_ids)
+        self.exactly_once.remaining_window(available_window).min(free_ids)
     }
 
     /// Returns whether a message can be sent within `available_window`.
     pub(super) fn can_send(&self, available_window: usize) -> bool {
-        (available_window > 0 && !self.taken.is_empty())
+        (available_window > 0 && self.exactly_once.has_taken())
             || (self.capacity(available_window) > 0 && self.next_with_messages().is_some())
     }
 
-    fn next_with_messages(&self) -> Option<u64> {
+    /// Returns the number of the next membership that has messages to take.
+    pub(super) fn next_with_messages(&self) -> Option<u64> {
         let mut in_turn =
             self.memberships.range(self.last_served + 1..).chain(self.memberships.range(..=self.last_served));
         in_turn.find(|(_, membership)| membership.member.has_messages()).map(|(number, _)| *number)
     }
 
     /// Takes up to `limit` messages of the next membership that has any, and gives them packet ids.
-    pub(super) fn next_messages(&mut self, limit: usize) -> Vec<(PacketId, Delivery)> {
+    pub(super) fn next_messages(&mut self, limit: usize, now: BootTime) -> Vec<(PacketId, Delivery)> {
         let Some(number) = self.next_with_messages() else { return Vec::new() };
         self.last_served = number;
         let Some(membership) = self.memberships.get_mut(&number) else { return Vec::new() };
@@ -134,9 +149,21 @@ impl GroupMemberships {
         let subscription_id = Some(subscriber.options.subscription_id).filter(|id| *id > 0);
         let incarnation = membership.member.queue().incarnation;
         let mut deliveries = Vec::with_capacity(messages.len());
-        for GroupMessage { position, message, dup } in messages {
+        for GroupMessage { position, message, dup, key, continues_key, earlier_deliveries, bytes } in messages {
             let id = self.free_packet_id(incarnation.0.wrapping_add(position));
-            self.in_flight.insert(id, (number, position));
+            let in_flight = InFlightMessage {
+                membership: number,
+                position,
+                key,
+                bytes,
+                earlier_deliveries,
+                taken_at: now,
+                continues_key,
+                is_sent: false,
+                is_timed_out: false,
+            };
+            self.in_flight.insert(id, in_flight);
+            self.timer.on_taken(id, number, now);
             let qos = subscriber.qos(&message);
             let retain = subscriber.retain_flag(&message);
             let subscription_ids = subscription_id.map_or(SubscriptionIds::None, SubscriptionIds::One);
@@ -159,52 +186,38 @@ impl GroupMemberships {
 
     /// Returns the queue of an unsettled message, and its position there.
     pub(super) fn origin_of(&self, id: PacketId) -> Option<(Arc<GroupQueue>, u64)> {
-        let (number, position) = self.in_flight.get(&id)?;
-        Some((self.memberships.get(number)?.member.queue().clone(), *position))
+        let message = self.in_flight.get(&id)?;
+        Some((self.memberships.get(&message.membership)?.member.queue().clone(), message.position))
+    }
+
+    /// Returns a message that is about to be sent, or `None` if it would overtake an earlier one of its key.
+    pub(super) fn next_in_order(&mut self, id: PacketId) -> Option<&mut InFlightMessage> {
+        let message = self.in_flight.get_mut(&id).filter(|message| !message.is_timed_out)?;
+        let interrupted_keys = &mut self.memberships.get_mut(&message.membership)?.interrupted_keys;
+        if !message.continues_key {
+            interrupted_keys.retain(|key| *key != message.key);
+        }
+        (!interrupted_keys.contains(&message.key)).then_some(message)
     }
 
     /// Reports what has become of a message, and frees its packet id.
     pub(super) fn settle(&mut self, id: PacketId, settlement: Settlement) {
-        let Some((number, position)) = self.in_flight.remove(&id) else { return };
-        self.moving.retain(|moving| moving.id != id);
-        let Some(membership) = self.memberships.get_mut(&number) else { return };
-        membership.member.settle(position, settlement);
+        let Some(message) = self.in_flight.remove(&id) else { return };
+        self.timer.on_settled(id, &message, matches!(settlement, Settlement::Completed | Settlement::Rejected));
+        self.exactly_once.on_settled(id);
+        let Some(membership) = self.memberships.get_mut(&message.membership) else { return };
+        let stays_queued = match settlement {
+            Settlement::Completed | Settlement::Expired => false,
+            Settlement::Rejected => membership.member.keeps_rejected(),
+            Settlement::Forbidden | Settlement::Refused | Settlement::Returned => true,
+        };
+        if stays_queued {
+            membership.interrupt_key(message.key, self.window);
+        }
+        membership.member.settle(message.position, settlement);
         membership.in_flight_count -= 1;
         if membership.is_leaving && membership.in_flight_count == 0 {
-            self.memberships.remove(&number);
-        }
-    }
-
-    /// Notes that a QoS 2 message is moving to the inbox. It stays unsettled, and so keeps its key with this member,
-    /// until the client has completed it from there.
-    pub(super) fn begin_move(&mut self, id: PacketId, message: Arc<Message>, now: BootTime) {
-        self.moving.push_back(MovingMessage { id, message, started_at: now });
-    }
-
-    /// Notes that the inbox sends a QoS 2 message with `inbox_id`, in case it has come from a queue.
-    pub(super) fn on_inbox_message(&mut self, inbox_id: PacketId, message: &Message) {
-        // An inbox does not record where its messages come from. An identical one only frees the key a little early.
-        let is_same = |moving: &MovingMessage| {
-            let Message { topic, publisher, payload, .. } = &*moving.message;
-            *topic == message.topic && *publisher == message.publisher && *payload == message.payload
-        };
-        if let Some(moving) = self.moving.iter().position(is_same).and_then(|index| self.moving.remove(index)) {
-            self.sent_from_inbox.insert(inbox_id, moving.id);
-        }
-    }
-
-    /// Completes the message that the inbox has sent with `inbox_id`, if it has come from a queue.
-    pub(super) fn on_inbox_message_settled(&mut self, inbox_id: PacketId) {
-        if let Some(id) = self.sent_from_inbox.remove(&inbox_id) {
-            self.settle(id, Settlement::Completed);
-        }
-    }
-
-    /// Stops waiting for the messages that have not arrived in the inbox in time.
-    pub(super) fn expire_moves(&mut self) {
-        while let Some(oldest) = self.moving.pop_front_if(|oldest| boottime() >= oldest.started_at + INBOX_MOVE_TIMEOUT)
-        {
-            self.settle(oldest.id, Settlement::Returned);
+            self.memberships.remove(&message.membership);
         }
     }
 }

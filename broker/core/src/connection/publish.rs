@@ -186,6 +186,7 @@ impl Connection {
             Err(Backpressure::Disk(..)) if self.refuses_when_disk_low() => {
                 self.refuse_publish(publish.token, &ClusterError::DiskFull);
             }
+            Err(Backpressure::QueueFull) => self.refuse_publish(publish.token, &ClusterError::QueueFull),
             Err(backpressure) => {
                 self.listener.router.count_backpressure(&backpressure);
                 self.publish_queue.block(publish, backpressure.wait_until_cleared());

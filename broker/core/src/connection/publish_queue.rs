@@ -308,7 +308,7 @@ pub(super) fn ack_reason_code(routed: &RoutedPublish) -> ReasonCode {
 /// Returns the reason code for the PUBACK or PUBREC of a publish that the cluster could not store.
 pub(super) fn error_reason_code(error: &ClusterError) -> ReasonCode {
     match error {
-        ClusterError::DiskFull | ClusterError::TooManyRetained => ReasonCode::QuotaExceeded,
+        ClusterError::DiskFull | ClusterError::TooManyRetained | ClusterError::QueueFull => ReasonCode::QuotaExceeded,
         _ => ReasonCode::UnspecifiedError,
     }
 }

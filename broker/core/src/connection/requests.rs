@@ -15,7 +15,7 @@ use rollcall_proto::session::{ConnectRequest, SubscribeRequest};
 use tokio::time::Instant;
 
 use super::authorization::EnhancedAuthentication;
-use super::group_delivery::TakeOutcome;
+use super::group_exactly_once::TakeOutcome;
 use super::retained::RetainedScan;
 
 /// The result of an asynchronous request of a connection.

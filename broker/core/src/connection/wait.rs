@@ -78,7 +78,9 @@ impl Connection {
     /// Arms the timer for the earliest deadline. It is only ever moved earlier: a timer that fires too early is armed
     /// again.
     pub(super) fn set_timer(&mut self, timer: Pin<&mut Sleep>) {
-        let deadlines = [self.session.poll_timeout(), self.authorization.expires_at(), self.backlog.next_deadline()];
+        let ack_deadline = self.groups.as_ref().and_then(|groups| groups.ack_deadline());
+        let deadlines =
+            [self.session.poll_timeout(), self.authorization.expires_at(), self.backlog.next_deadline(), ack_deadline];
         let deadline = deadlines.into_iter().flatten().min().unwrap_or(TIMER_UNSET);
         if deadline < self.timer_deadline {
             timer.reset(Instant::now() + deadline.since(boottime()));

@@ -12,7 +12,9 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
 use rollcall_proto::schema::shard::{self, InboxLimits, RetainedLimits};
 use rollcall_proto::session::{ClientIdPolicy, KeepAliveGrace, OverflowPolicy, SessionConfig};
-use rollcall_state::shared_group::{QueueOverflow, ShareStrategy, SharedGroupDefaults, SharedGroupSettings};
+use rollcall_state::shared_group::{
+    ErrorAckAction, QueueOverflow, ShareStrategy, SharedGroupDefaults, SharedGroupSettings,
+};
 use rollcall_telemetry::meters;
 
 use crate::listener::socket::reachable_address;
@@ -100,13 +102,20 @@ fn shared_group_defaults(config: &Config, limits_per_member: InboxLimits) -> Sha
         },
         max_messages: shared.max_messages.max(limits_per_member.max_messages),
         max_bytes: shared.max_bytes.max(limits_per_member.max_bytes),
-        overflow: match config.inbox.overflow {
-            config::InboxOverflowAction::DropOldest => QueueOverflow::DropOldest,
+        overflow: match (shared.overflow, config.inbox.overflow) {
+            (config::SharedOverflowAction::DropOldest, _)
+            | (config::SharedOverflowAction::Auto, config::InboxOverflowAction::DropOldest) => {
+                QueueOverflow::DropOldest
+            }
             // A group has no session to end.
-            config::InboxOverflowAction::DropNewest | config::InboxOverflowAction::EndSession => {
+            (config::SharedOverflowAction::DropNewest | config::SharedOverflowAction::Auto, _) => {
                 QueueOverflow::DropNewest
             }
+            (config::SharedOverflowAction::Reject, _) => QueueOverflow::Reject,
         },
+        retry_backoff: shared.retry_backoff,
+        max_dead_letters: shared.max_dead_letters,
+        on_error_ack: ErrorAckAction::Remove,
         ack_timeout: shared.ack_timeout,
         max_deliveries: shared.max_deliveries,
     };

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::{ClusterError, DeadLetterOutcome};
 use rollcall_proto::message::Message;
+use rollcall_proto::schema::shard::DeadLetterReason;
 use rollcall_proto::topic::{DEAD_LETTER_PREFIX, MAX_TOPIC_LEN};
-use rollcall_state::shared_group::scheduler::DeadLetterReason;
+use rollcall_state::roster::RosterSession;
 
 use super::Router;
-use crate::accounting::drop_cause::DropCause;
-use crate::accounting::drops::NO_CLIENT;
+use super::shared::SharedSubscriptionGroup;
 
 /// The user property that says why a message became a dead letter.
 const REASON_PROPERTY: &str = "dead-letter-reason";
@@ -26,38 +25,24 @@ pub(super) fn to_dead_letter(group: &str, message: Message, reason: DeadLetterRe
 }
 
 impl Router {
-    /// Publishes a dead letter. The original may leave its queue only if a subscriber has the letter, or if no member
-    /// will ever be allowed to receive it.
-    pub(super) async fn send_dead_letter(
-        &self,
-        letter: Option<Message>,
-        reason: DeadLetterReason,
-    ) -> DeadLetterOutcome {
-        let is_matched = match letter {
-            Some(letter) => self.publish_and_confirm(Arc::new(letter)).await,
-            None => Ok(false),
-        };
-        match (is_matched, reason) {
-            (Ok(true), _) => {
-                self.meters.shared_dead_letters.increment(1);
-                DeadLetterOutcome::Published
-            }
-            (Ok(false), DeadLetterReason::Refused) => {
-                self.count_drop(NO_CLIENT, DropCause::ReceiveForbidden);
-                DeadLetterOutcome::Dropped
-            }
-            (Ok(false), DeadLetterReason::MaxDeliveries) => DeadLetterOutcome::Kept,
-            (Err(error), _) => {
-                tracing::debug!(%error, "failed to publish dead letter");
-                DeadLetterOutcome::Kept
-            }
-        }
+    /// Publishes a dead letter, and returns whether a declared group or a sink has stored it.
+    ///
+    /// No other subscriber counts: it may lack the permission to read the letter, or end its session without doing so.
+    pub(super) async fn send_dead_letter(&self, letter: Arc<Message>) -> bool {
+        let had_store = self.has_store_for(&letter);
+        let publishing = async { self.publish(None, &letter).await?.unwrap_or_default().wait_for_confirmation().await };
+        let published = publishing.await.inspect_err(|error| tracing::debug!(%error, "failed to publish dead letter"));
+        // The routes may have changed while the publish was waiting.
+        published.is_ok() && had_store && self.has_store_for(&letter)
     }
 
-    /// Publishes a message and waits for its confirmations. Returns whether any subscription matched.
-    async fn publish_and_confirm(&self, message: Arc<Message>) -> Result<bool, ClusterError> {
-        let mut routed = self.publish(None, &message).await?.unwrap_or_default();
-        routed.wait_for_confirmation().await?;
-        Ok(routed.matched)
+    fn has_store_for(&self, letter: &Message) -> bool {
+        let routes = self.topic_routes(&letter.topic);
+        let inboxes = routes.inbox_targets.for_message(letter);
+        let roster = self.cluster.roster();
+        let mut sessions =
+            inboxes.iter().flat_map(|shard| &shard.targets).filter_map(|to| roster.session(&to.client_id));
+        routes.shared_groups.iter().any(SharedSubscriptionGroup::is_declared)
+            || sessions.any(RosterSession::is_internal)
     }
 }

@@ -83,6 +83,7 @@ impl Router {
                     return Ok(routed);
                 }
                 Err(Backpressure::Disk(..)) => return Err(ClusterError::DiskFull),
+                Err(Backpressure::QueueFull) => return Err(ClusterError::QueueFull),
                 Err(backpressure) => {
                     self.count_backpressure(&backpressure);
                     backpressure.wait_until_cleared().await;

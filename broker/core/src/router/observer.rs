@@ -4,18 +4,19 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytestring::ByteString;
 use futures_util::future::BoxFuture;
+use rollcall_cluster::ClusterObserver;
 use rollcall_cluster::forward::LinkMessage;
-use rollcall_cluster::{ClusterObserver, DeadLetterOutcome};
 use rollcall_proto::ids::{GroupId, NodeEpoch};
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::node::ActivitySample;
 use rollcall_proto::schema::roster::Release;
+use rollcall_proto::schema::shard::DeadLetterReason;
 use rollcall_state::roster::{Roster, RosterEffects, SessionOwner};
-use rollcall_state::shared_group::scheduler::DeadLetterReason;
 use rollcall_state::shared_group::{GroupQueue, SharedGroup};
 use tokio::sync::oneshot;
 
@@ -23,6 +24,9 @@ use super::dead_letter::to_dead_letter;
 use super::{PublishBatch, Router, shared};
 use crate::router::drain::redirect_clients;
 use crate::router::mailbox::CloseRequest;
+
+/// The minimum time between two warnings about groups that got no queue.
+const MISSING_QUEUE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl ClusterObserver for Router {
     fn on_roster_changed(&self, effects: &RosterEffects, epoch: NodeEpoch, is_own: bool) {
@@ -50,6 +54,9 @@ impl ClusterObserver for Router {
         // The directory takes its own locks before the roster's.
         drop(roster);
         effects.registry_changes.iter().for_each(|change| self.directory.on_entry_changed(change));
+        if is_own {
+            self.on_own_queue_changes(effects);
+        }
     }
 
     fn on_roster_replaced(&self, is_up: bool) {
@@ -140,12 +147,12 @@ impl ClusterObserver for Router {
         queue: &GroupQueue,
         message: Message,
         reason: DeadLetterReason,
-    ) -> BoxFuture<'static, DeadLetterOutcome> {
+    ) -> BoxFuture<'static, bool> {
         let letter = to_dead_letter(queue.name(), message, reason);
         let router = self.weak_self.upgrade();
         Box::pin(async move {
-            let Some(router) = router else { return DeadLetterOutcome::Kept };
-            router.send_dead_letter(letter, reason).await
+            let Some((router, letter)) = router.zip(letter) else { return false };
+            router.send_dead_letter(Arc::new(letter)).await
         })
     }
 
@@ -162,6 +169,21 @@ impl ClusterObserver for Router {
 }
 
 impl Router {
+    /// Deletes the queues that a batch of this node has ended, and reports the groups that it has left without one.
+    fn on_own_queue_changes(&self, effects: &RosterEffects) {
+        for queue in effects.queue_changes.iter().filter_map(|change| change.deleted.as_ref()) {
+            self.cluster.delete_ended_queue(queue);
+        }
+        if let Some(subscription) = effects.groups_without_queue.first()
+            && self.missing_queue_warnings.allows(MISSING_QUEUE_WARNING_INTERVAL)
+        {
+            tracing::warn!(
+                %subscription,
+                "a shared subscription got no queue, and possibly others: its client or the cluster has too many. Declare the group to give it one"
+            );
+        }
+    }
+
     /// Has a group's members on this node join its queue.
     fn notify_local_members(&self, roster: &Roster, group: &SharedGroup) {
         let owners = group.member_ids().filter_map(|client_id| roster.session(client_id)?.owner);

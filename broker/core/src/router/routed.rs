@@ -93,6 +93,10 @@ pub enum Backpressure {
     Shard(Cluster, GroupId),
     /// One of the shard's replicas has an almost full disk.
     Disk(Cluster, GroupId),
+    /// The backlog of the group's queue with this inbox must be read first.
+    UnknownBacklog(Cluster, GroupId, String),
+    /// The queue of a group is full, and rejects publishes. The publish must be refused instead of retried.
+    QueueFull,
 }
 
 impl Backpressure {
@@ -103,6 +107,10 @@ impl Backpressure {
             Backpressure::Link { link, may_be_dropped } => link.wait_for_capacity(may_be_dropped).await,
             Backpressure::Shard(cluster, shard) => cluster.shards().wait_for_capacity(shard).await,
             Backpressure::Disk(cluster, shard) => cluster.shards().wait_for_disk_space(shard).await,
+            Backpressure::UnknownBacklog(cluster, shard, inbox_id) => {
+                Box::pin(cluster.estimate_backlog(shard, inbox_id)).await
+            }
+            Backpressure::QueueFull => {}
         }
     }
 }

@@ -157,10 +157,14 @@ impl SharedSubscriptionGroup {
         *self.share == *share
     }
 
+    pub(super) fn is_declared(&self) -> bool {
+        self.members.queue().is_some_and(|queue| queue.declaration.is_some())
+    }
+
     /// Returns the group's queue as the destination, if the message goes there.
     fn queue_destination(&self, message: &Message) -> Option<ClientDestination> {
         let queue = self.members.queue_for(message)?;
-        Some(ClientDestination::Inbox(queue.shard, queue.inbox_target(message, self.settings.inbox_limits())))
+        Some(ClientDestination::Inbox(queue.shard, queue.inbox_target(message.qos, self.settings.inbox_limits())))
     }
 
     /// Returns the connected member for the message's key, by rendezvous hashing: every node picks the same one, and few

@@ -25,6 +25,7 @@ fn persistent_connect(version: MqttVersion) -> ConnectPacket {
         session_expiry_secs,
         keep_alive_secs: 60,
         receive_maximum: 9,
+        max_packet_bytes: None,
         will,
         login,
     }

@@ -32,6 +32,7 @@ fn connect_packet(client_id: String, is_persistent: bool) -> ConnectPacket {
         session_expiry_secs: if is_persistent { wire::NEVER_EXPIRES } else { 0 },
         keep_alive_secs: 0,
         receive_maximum: u16::MAX,
+        max_packet_bytes: None,
         will: None,
         login: None,
     }

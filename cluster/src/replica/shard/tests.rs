@@ -12,7 +12,7 @@ struct NoListener;
 impl BatchListener for NoListener {
     fn on_batch_applied(&self, _: NodeEpoch, _: u64, _: LogIndex, _: &[ShardOutcome], _: &[RetainPredecessor]) {}
 
-    fn on_messages_dropped(&self, _: NodeId, _: NodeEpoch, _: &[(Arc<str>, u64)]) {}
+    fn on_undelivered(&self, _: NodeId, _: NodeEpoch, _: &ShardEffects) {}
 }
 
 fn replica_with_budget(dir: &TempDir, budget_bytes: u64) -> Arc<ShardReplica> {

@@ -25,9 +25,20 @@ pub struct ShardEffects {
     pub full_inboxes: Vec<(Arc<str>, u64)>,
     /// The client id and incarnation of each session that must end because its inbox overflowed.
     pub overflowed_sessions: Vec<(Arc<str>, Epoch)>,
+    /// The number of queued messages that have expired.
+    pub expired_messages: u64,
+    /// The number of dead letters that the groups have stored.
+    pub stored_dead_letters: u64,
+    /// The inboxes of ended groups that were deleted with messages, each with the number of those.
+    pub deleted_queues: Vec<(Arc<str>, u64)>,
 }
 
 impl ShardEffects {
+    /// Returns whether any message has left an inbox undelivered.
+    pub fn has_undelivered(&self) -> bool {
+        self.dropped_messages + self.expired_messages + self.stored_dead_letters > 0 || !self.deleted_queues.is_empty()
+    }
+
     /// Records that the client's inbox has a new message.
     pub(super) fn wake_inbox(&mut self, client_id: &Arc<str>) {
         // A burst of messages for one client needs only one wake-up.

@@ -52,10 +52,13 @@ impl Shard {
         assert_eq!(inbox.len(), inbox.queue.iter().count(), "{client_id}");
         assert_eq!(inbox.bytes, bytes, "{client_id}");
         assert!(
-            inbox.sent_up_to < inbox.next_position && inbox.inbound_qos2_ids.is_sorted_by(|a, b| a < b),
+            inbox.sent_up_to < inbox.next_position && inbox.inbound_qos2_ids().is_sorted_by(|a, b| a < b),
             "{client_id}"
         );
-        assert!(!inbox.overflowed || inbox.is_empty(), "{client_id}");
+        assert!(!inbox.overflowed || inbox.len() == inbox.notes().count(), "{client_id}");
+        for (position, _) in inbox.notes() {
+            assert!(inbox.queue.get(position).is_some_and(|queued| queued.body_id != 0), "{client_id} {position}");
+        }
     }
 
     fn check_memory_accounting(&self) {

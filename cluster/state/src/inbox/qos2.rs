@@ -12,6 +12,7 @@ use rollcall_proto::schema::shard::{
 use super::Shard;
 use super::bodies::LazyBody;
 use super::effects::{ShardEffects, done, stale};
+use super::overflow::MessageOrigin;
 
 impl Shard {
     /// Applies a QoS 2 PUBLISH. The outcome counts 1 if it is new, and 0 if it is a retransmission.
@@ -25,8 +26,8 @@ impl Shard {
             return stale();
         }
         let Some(inbox) = self.inboxes.get_mut(&receive_qos2.client_id) else { return stale() };
-        let Err(index) = inbox.inbound_qos2_ids.binary_search(&packet_id) else { return done(0) };
-        inbox.inbound_qos2_ids.insert(index, packet_id);
+        let Err(index) = inbox.inbound_qos2_ids().binary_search(&packet_id) else { return done(0) };
+        inbox.extras_mut().inbound_qos2_ids.insert(index, packet_id);
         inbox.inbound_qos2_count += 1;
         let origin = HandoffOrigin {
             kind: OriginKind::ExactlyOnce.into(),
@@ -50,7 +51,7 @@ impl Shard {
     ) {
         let this_shard = self.group_id;
         for targets in targets.iter().filter(|targets| targets.shard() == this_shard) {
-            self.enqueue_for_targets(lazy_body, &targets.targets, effects);
+            self.enqueue_for_targets(lazy_body, &targets.targets, MessageOrigin::Accepted, effects);
         }
         let others: Vec<_> = targets.iter().filter(|targets| targets.shard() != this_shard).cloned().collect();
         if others.is_empty() {
@@ -71,8 +72,8 @@ impl Shard {
         }
         let Ok(packet_id) = u16::try_from(complete_qos2.packet_id) else { return stale() };
         let Some(inbox) = self.inboxes.get_mut(&complete_qos2.client_id) else { return stale() };
-        if let Ok(index) = inbox.inbound_qos2_ids.binary_search(&packet_id) {
-            inbox.inbound_qos2_ids.remove(index);
+        if let Ok(index) = inbox.inbound_qos2_ids().binary_search(&packet_id) {
+            inbox.extras_mut().inbound_qos2_ids.remove(index);
         }
         done(0)
     }

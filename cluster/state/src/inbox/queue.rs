@@ -1,15 +1,14 @@
-//! A single inbox: its queue, its delivery progress and its overflow policy.
-
-use std::sync::Arc;
+//! A single inbox: its queue and its delivery progress.
 
 use rollcall_proto::ids::{Epoch, LogIndex, LogTime};
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::shard::{InboxLimits, InboxTarget, Overflow};
+use rollcall_proto::schema::shard::{DeadLetterNote, InboxLimits, InboxTarget, entry_note};
 
 use super::bodies::{BodyStore, StoredBody};
 use super::effects::ShardEffects;
 use super::entries::PackedQueue;
+use super::extras::InboxExtras;
 
 /// The highest packet id for messages from an inbox. Higher ids are reserved for messages that bypass the inbox.
 pub const MAX_INBOX_PACKET_ID: u64 = 32_767;
@@ -50,8 +49,7 @@ pub struct Inbox {
     pub(super) queue: PackedQueue,
     /// The total size of the queued bodies.
     pub(super) bytes: u64,
-    /// The packet ids of the client's QoS 2 publishes that await PUBREL. Sorted, for binary search.
-    pub(super) inbound_qos2_ids: Vec<u16>,
+    pub(super) extras: Option<Box<InboxExtras>>,
     pub(super) inbound_qos2_count: u64,
     pub(super) events_acked_up_to: Option<u64>,
     pub(super) events_sent_up_to: u64,
@@ -85,26 +83,25 @@ impl Inbox {
         Inbox { incarnation, next_position: 1, ..Inbox::default() }
     }
 
-    /// Appends a message if the limits and the overflow policy allow it, and adds a reference to its body. Returns
-    /// whether it was accepted.
+    /// Appends a message that was admitted, and adds a reference to its body.
     pub(super) fn push(
         &mut self,
-        client_id: &Arc<str>,
         queued: InboxEntry,
+        note: Option<&entry_note::Kind>,
         now: LogTime,
         bodies: &mut BodyStore,
-        effects: &mut ShardEffects,
-    ) -> bool {
-        let Some(len) = bodies.get(queued.body_id).map(|body| body.len) else { return false };
-        if self.overflowed || !self.apply_overflow_policy(client_id, u64::from(len), now, bodies, effects) {
-            self.count_dropped(1, effects);
-            return false;
-        }
+    ) {
         let position = self.next_position;
         self.next_position += 1;
         bodies.add_ref(queued.body_id);
         self.append(position, queued, bodies);
-        true
+        let Some(mut note) = note.cloned() else { return };
+        if let entry_note::Kind::DeadLetter(DeadLetterNote { stored_at_ms, .. }) = &mut note {
+            *stored_at_ms = now.0;
+            // This keeps the dead letter from expiring.
+            self.mark_sent(position);
+        }
+        self.extras_mut().notes.insert(position, note);
     }
 
     /// Appends an entry without checking the limits or adding a reference. Its body must be stored, unless its PUBREC
@@ -115,73 +112,10 @@ impl Inbox {
         self.queue.push(position, queued, body.and_then(StoredBody::expiry), bodies.entry_memory());
     }
 
-    /// Makes room for a message of `len` bytes: first by dropping expired messages, then by the overflow policy.
-    /// Returns false if the new message must be dropped.
-    fn apply_overflow_policy(
-        &mut self,
-        client_id: &Arc<str>,
-        len: u64,
-        now: LogTime,
-        bodies: &mut BodyStore,
-        effects: &mut ShardEffects,
-    ) -> bool {
-        if self.has_room_for(len) {
-            return true;
-        }
-        self.drop_expired(now, bodies, &mut effects.freed_spilled_bodies);
-        if self.has_room_for(len) {
-            return true;
-        }
-        match Overflow::try_from(self.limits.overflow).unwrap_or(Overflow::DropNewest) {
-            Overflow::DropNewest => false,
-            Overflow::DropOldest => self.drop_oldest_until_fits(len, bodies, effects),
-            Overflow::EndSession => {
-                let queued_count = self.queue.len() as u64;
-                self.mark_overflowed(bodies, &mut effects.freed_spilled_bodies);
-                self.count_dropped(queued_count, effects);
-                effects.overflowed_sessions.push((client_id.clone(), self.incarnation));
-                false
-            }
-        }
-    }
-
-    /// Returns whether one more message of `len` bytes stays within the limits.
-    fn has_room_for(&self, len: u64) -> bool {
-        let InboxLimits { max_messages, max_bytes, .. } = self.limits;
-        (max_messages == 0 || (self.queue.len() as u64) < max_messages)
-            && (max_bytes == 0 || self.bytes + len <= max_bytes)
-    }
-
-    /// Drops old messages until one of `len` bytes fits. Returns false if it cannot fit.
-    fn drop_oldest_until_fits(&mut self, len: u64, bodies: &mut BodyStore, effects: &mut ShardEffects) -> bool {
-        if self.limits.max_bytes != 0 && len > self.limits.max_bytes {
-            return false;
-        }
-        while !self.has_room_for(len) {
-            let Some(position) = self.oldest_to_drop() else { return false };
-            self.remove_entry(position, bodies, &mut effects.freed_spilled_bodies);
-            self.count_dropped(1, effects);
-        }
-        true
-    }
-
-    /// Returns the position to drop next: the oldest unsent message, or else the oldest sent one.
-    ///
-    /// Entries after PUBREC are never dropped: the client already has the message, and only the handshake remains.
-    fn oldest_to_drop(&self) -> Option<u64> {
-        let mut unsent = self.queue.iter_from(self.sent_up_to + 1).filter(|(_, queued)| !queued.pubrec_received);
-        let mut any = self.queue.iter().filter(|(_, queued)| !queued.pubrec_received);
-        unsent.next().or_else(|| any.next()).map(|(position, _)| position)
-    }
-
-    fn count_dropped(&mut self, messages: u64, effects: &mut ShardEffects) {
-        self.dropped += messages;
-        effects.dropped_messages += messages;
-    }
-
     /// Removes the entry at `position` and releases its body. Returns whether it existed.
     pub(super) fn remove_entry(&mut self, position: u64, bodies: &mut BodyStore, freed: &mut Vec<u64>) -> bool {
         let Some(queued) = self.queue.remove(position) else { return false };
+        self.remove_note(position);
         self.release_body(queued.body_id, bodies, freed);
         true
     }
@@ -192,6 +126,7 @@ impl Inbox {
             self.queue.get(position).filter(|queued| queued.qos == QoS::ExactlyOnce && !queued.pubrec_received);
         let Some(queued) = queued else { return };
         self.queue.mark_pubrec_received(position);
+        self.remove_note(position);
         self.release_body(queued.body_id, bodies, freed);
     }
 
@@ -207,13 +142,16 @@ impl Inbox {
     }
 
     /// Removes the expired messages, and returns how many there were.
-    pub(super) fn drop_expired(&mut self, now: LogTime, bodies: &mut BodyStore, freed: &mut Vec<u64>) -> u64 {
+    pub(super) fn drop_expired(&mut self, now: LogTime, bodies: &mut BodyStore, effects: &mut ShardEffects) -> u64 {
         let expired: Vec<u64> = self.expired_positions(now, bodies).collect();
         for position in &expired {
-            self.remove_entry(*position, bodies, freed);
+            self.remove_entry(*position, bodies, &mut effects.freed_spilled_bodies);
         }
         self.queue.update_next_expiry(now, expiry_of(self.sent_up_to, bodies));
-        expired.len() as u64
+        let count = expired.len() as u64;
+        self.count_removals(|counts| counts.expired += count);
+        effects.expired_messages += count;
+        count
     }
 
     /// Returns the positions of the messages that have expired at `now`.
@@ -228,17 +166,14 @@ impl Inbox {
         }
     }
 
-    /// Empties the inbox and makes it refuse all further messages.
-    fn mark_overflowed(&mut self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
-        self.clear(bodies, freed);
-        self.overflowed = true;
-    }
-
     /// Removes all messages. Positions are not reused.
     pub(super) fn clear(&mut self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
         self.release_all(bodies, freed);
         self.queue = PackedQueue::default();
         self.bytes = 0;
+        if let Some(extras) = &mut self.extras {
+            extras.notes.clear();
+        }
     }
 
     /// Returns the epoch at which the session began.
@@ -280,14 +215,13 @@ impl Inbox {
         self.queue.is_empty()
     }
 
+    pub fn contains(&self, position: u64) -> bool {
+        self.queue.get(position).is_some()
+    }
+
     /// Returns the total size of the queued messages, not counting those whose PUBREC has arrived.
     pub fn bytes(&self) -> u64 {
         self.bytes
-    }
-
-    /// Returns the sorted packet ids of the client's QoS 2 publishes whose PUBREL has not arrived.
-    pub fn inbound_qos2_ids(&self) -> &[u16] {
-        &self.inbound_qos2_ids
     }
 
     /// Returns the number of QoS 2 publishes received from the client. It numbers their handoffs.

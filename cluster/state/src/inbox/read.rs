@@ -4,7 +4,7 @@ use std::ops::{Bound, Range, RangeInclusive};
 use std::sync::Arc;
 
 use rollcall_proto::ids::{Epoch, GroupId, LogTime};
-use rollcall_proto::schema::shard::{Handoff, ShardOutcome};
+use rollcall_proto::schema::shard::{Handoff, ShardOutcome, entry_note};
 
 use super::Shard;
 use super::bodies::BodyRef;
@@ -72,10 +72,15 @@ impl Shard {
         rest.map(|(position, entry)| self.queued_message(position, entry)).collect()
     }
 
-    /// Returns the first message of an inbox in a range of positions.
-    pub fn first_message_in(&self, inbox_id: &str, positions: &RangeInclusive<u64>) -> Option<QueuedMessage> {
-        let (position, entry) = self.inboxes.get(inbox_id)?.queue.iter_from(*positions.start()).next()?;
-        positions.contains(&position).then(|| self.queued_message(position, entry))
+    /// Returns the first message of an inbox in a range of positions, with its note.
+    pub fn first_message_in(
+        &self,
+        inbox_id: &str,
+        positions: &RangeInclusive<u64>,
+    ) -> Option<(QueuedMessage, Option<entry_note::Kind>)> {
+        let inbox = self.inboxes.get(inbox_id)?;
+        let (position, entry) = inbox.queue.iter_from(*positions.start()).next()?;
+        positions.contains(&position).then(|| (self.queued_message(position, entry), inbox.note(position).cloned()))
     }
 
     fn queued_message(&self, position: u64, entry: InboxEntry) -> QueuedMessage {

@@ -2,7 +2,8 @@
 
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::shard::{
-    Acknowledge, CloseInbox, Enqueue, InboxOpened, InboxTarget, OpenInbox, SweepExpired, shard_outcome,
+    Acknowledge, CloseInbox, Enqueue, InboxOpened, InboxTarget, OpenInbox, QueueFull, SweepExpired, entry_note,
+    shard_outcome,
 };
 
 use super::Shard;
@@ -10,8 +11,10 @@ use super::bodies::LazyBody;
 use super::effects::{ShardEffects, done, stale};
 use super::entries::BlockInterner;
 use super::origins::HandoffCommandKind;
+use super::overflow::{Admission, MessageOrigin};
 use super::queue::{Inbox, InboxEntry};
 use crate::page_map::PageEntry;
+use crate::shared_group::subscription_of_inbox;
 
 impl Shard {
     /// Opens an inbox for a connection, which fences all older ones. A new incarnation starts with an empty inbox.
@@ -46,51 +49,81 @@ impl Shard {
             return done(0);
         }
         let mut lazy_body = LazyBody::new(&enqueue.message, self.expiry_time(enqueue.expires_in_ms));
-        let accepted = self.enqueue_for_targets(&mut lazy_body, &enqueue.targets, effects);
+        let origin = if enqueue.origin.is_none() { MessageOrigin::Refusable } else { MessageOrigin::Accepted };
+        let outcome = self.enqueue_for_targets(&mut lazy_body, &enqueue.targets, origin, effects);
         lazy_body.release(&mut self.bodies, effects);
-        done(accepted)
+        outcome
     }
 
-    /// Adds a message to the inbox of each target whose incarnation matches. Returns how many accepted it.
+    /// Adds a message to the inbox of each target whose incarnation matches. The outcome counts those that accepted it,
+    /// unless one has rejected it.
     pub(super) fn enqueue_for_targets(
         &mut self,
         lazy_body: &mut LazyBody<'_>,
         targets: &[InboxTarget],
+        origin: MessageOrigin,
         effects: &mut ShardEffects,
-    ) -> u64 {
+    ) -> shard_outcome::Kind {
         let mut accepted = 0;
-        let mut pool = BlockInterner::default();
+        let mut is_rejected = false;
+        let mut pool = (targets.len() > 1).then(BlockInterner::default);
         for target in targets {
-            if let Some(limits) = target.group_limits {
-                self.prepare_group_inbox(target, limits);
-            }
-            let Some(PageEntry { key: client_id, value: inbox }) = self.inboxes.entry_mut(&target.client_id) else {
-                continue;
-            };
-            if inbox.incarnation != target.incarnation() {
-                continue;
-            }
-            let queued = InboxEntry::new(target, lazy_body.get_or_store(&mut self.bodies));
-            let dropped = effects.dropped_messages;
-            if inbox.push(client_id, queued, self.time, &mut self.bodies, effects) {
-                if targets.len() > 1 {
-                    inbox.queue.share_last_block(&mut pool);
-                }
-                effects.wake_inbox(client_id);
-                accepted += 1;
-            }
-            if effects.dropped_messages > dropped {
-                let messages = effects.dropped_messages - dropped;
-                effects.add_full_inbox(client_id, messages);
+            let note = target.note.as_ref().and_then(|note| note.kind.as_ref());
+            let return_to = if let Some(entry_note::Kind::ReturnTo(targets)) = note { Some(targets) } else { None };
+            let origin = if return_to.is_some() { MessageOrigin::GroupQueue } else { origin };
+            match (self.enqueue_for_target(lazy_body, target, origin, pool.as_mut(), effects), return_to) {
+                (Some(Admission::Accepted), _) => accepted += 1,
+                (_, Some(return_to)) => self.return_to_group(lazy_body, return_to, effects),
+                (Some(Admission::Rejected), None) => is_rejected = true,
+                (Some(Admission::Dropped) | None, None) => {}
             }
         }
-        accepted
+        if is_rejected { shard_outcome::Kind::QueueFull(QueueFull {}) } else { done(accepted) }
+    }
+
+    /// Offers a message to one inbox. Returns `None` if that does not exist in the target's incarnation.
+    pub(super) fn enqueue_for_target(
+        &mut self,
+        lazy_body: &mut LazyBody<'_>,
+        target: &InboxTarget,
+        origin: MessageOrigin,
+        pool: Option<&mut BlockInterner>,
+        effects: &mut ShardEffects,
+    ) -> Option<Admission> {
+        if let Some(limits) = target.group_limits {
+            self.prepare_group_inbox(target, limits);
+        }
+        let PageEntry { key: client_id, value: inbox } = self.inboxes.entry_mut(&target.client_id)?;
+        if inbox.incarnation != target.incarnation() {
+            return None;
+        }
+        let body_id = lazy_body.get_or_store(&mut self.bodies);
+        let len = self.bodies.get(body_id)?.len.into();
+        let dropped_before = effects.dropped_messages;
+        let admission = inbox.admit(client_id, len, origin, self.time, &mut self.bodies, effects);
+        if effects.dropped_messages > dropped_before {
+            let messages = effects.dropped_messages - dropped_before;
+            effects.add_full_inbox(client_id, messages);
+        }
+        if admission == Admission::Accepted {
+            let note = target.note.as_ref().and_then(|note| note.kind.as_ref());
+            inbox.push(InboxEntry::new(target, body_id), note, self.time, &mut self.bodies);
+            if let Some(pool) = pool {
+                inbox.queue.share_last_block(pool);
+            }
+            effects.stored_dead_letters += u64::from(matches!(note, Some(entry_note::Kind::DeadLetter(_))));
+            effects.wake_inbox(client_id);
+        }
+        Some(admission)
     }
 
     /// Records a connection's delivery progress, and removes the messages that its client has acknowledged.
     pub(super) fn acknowledge(&mut self, acknowledge: &Acknowledge, effects: &mut ShardEffects) -> shard_outcome::Kind {
         if !self.is_opened_by(&acknowledge.client_id, acknowledge.incarnation(), acknowledge.epoch()) {
             return stale();
+        }
+        if !acknowledge.expired.is_empty() {
+            self.count_expired_in_group(acknowledge, effects);
         }
         let Some(inbox) = self.inboxes.get_mut(&acknowledge.client_id) else { return stale() };
         for position in &acknowledge.completed {
@@ -122,8 +155,9 @@ impl Shard {
             if !self.inboxes.get(client_id).is_some_and(|inbox| self.has_expired_messages(inbox, now)) {
                 continue;
             }
+            self.start_counting_removals(client_id);
             if let Some(inbox) = self.inboxes.get_mut(client_id) {
-                expired += inbox.drop_expired(now, &mut self.bodies, &mut effects.freed_spilled_bodies);
+                expired += inbox.drop_expired(now, &mut self.bodies, effects);
             }
         }
         for topic in &sweep.topics {
@@ -143,10 +177,21 @@ impl Shard {
         done(ended.into())
     }
 
-    /// Removes an inbox with its queued messages. Handoffs of its client's publishes are kept.
+    /// Removes an inbox with its queued messages, and returns those from a group's queue. Handoffs of its client's
+    /// publishes are kept.
     fn remove_inbox(&mut self, client_id: &str, effects: &mut ShardEffects) {
-        if let Some(entry) = self.inboxes.remove(client_id) {
-            entry.value.release_all(&mut self.bodies, &mut effects.freed_spilled_bodies);
+        let Some(entry) = self.inboxes.remove(client_id) else { return };
+        let PageEntry { key, value: inbox } = &*entry;
+        for (position, _) in inbox.notes() {
+            if let Some((queued, return_to)) = inbox.queue.get(position).zip(inbox.return_target(position)) {
+                let mut body = LazyBody::of_stored(queued.body_id, &mut self.bodies);
+                self.return_to_group(&mut body, return_to, effects);
+                body.release(&mut self.bodies, effects);
+            }
+        }
+        inbox.release_all(&mut self.bodies, &mut effects.freed_spilled_bodies);
+        if !inbox.is_empty() && subscription_of_inbox(key).is_some() {
+            effects.deleted_queues.push((key.clone(), inbox.len() as u64));
         }
     }
 }

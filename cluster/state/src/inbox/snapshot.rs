@@ -13,6 +13,7 @@ use rollcall_proto::schema::shard::{self as wire, ShardSnapshotHeader};
 use super::Shard;
 use super::bodies::{BodyRef, BodyStore, StoredBody};
 use super::entries::BlockInterner;
+use super::extras::InboxExtras;
 use super::origins::HandoffDeduplicator;
 use super::queue::{Inbox, InboxEntry, to_qos};
 use super::topics::RetainedTopics;
@@ -140,7 +141,10 @@ impl Shard {
             self.inboxes.insert(&client_id, Inbox::from_wire(record));
         }
         let Some(inbox) = self.inboxes.get_mut(&client_id) else { return Ok(()) };
-        for record in queue {
+        for mut record in queue {
+            if let Some(note) = record.note.take().and_then(|note| note.kind) {
+                inbox.extras_mut().notes.insert(record.position, note);
+            }
             if record.body_id != 0 {
                 add_body_ref(&mut self.bodies, record.body_id)?;
             }
@@ -218,7 +222,7 @@ impl Inbox {
     /// Returns snapshot record number `part`. Only the first one has the fields other than the queue.
     fn to_wire(&self, client_id: &str, part: usize) -> wire::InboxRecord {
         let queue = self.queue.iter().skip(part * MAX_ENTRIES_PER_RECORD).take(MAX_ENTRIES_PER_RECORD);
-        let queue = queue.map(|(position, queued)| queued.to_wire(position)).collect();
+        let queue = queue.map(|(position, queued)| queued.to_wire(position, self.note(position))).collect();
         if part > 0 {
             return wire::InboxRecord { client_id: client_id.into(), queue, ..wire::InboxRecord::default() };
         }
@@ -231,7 +235,7 @@ impl Inbox {
             next_position: self.next_position,
             sent_up_to: self.sent_up_to,
             queue,
-            inbound_qos2_ids: self.inbound_qos2_ids.iter().copied().map(u32::from).collect(),
+            inbound_qos2_ids: self.inbound_qos2_ids().iter().copied().map(u32::from).collect(),
             inbound_qos2_count: self.inbound_qos2_count,
             events_acked_up_to: self.events_acked_up_to,
             dropped: self.dropped,
@@ -239,18 +243,25 @@ impl Inbox {
             events_sent_up_to: self.events_sent_up_to,
             in_use: self.in_use,
             unclean: self.unclean,
+            removal_counts: self.removal_counts(),
         }
     }
 
     /// Restores an inbox from its first record, except for the queue.
     fn from_wire(record: wire::InboxRecord) -> Inbox {
+        let has_extras = !record.inbound_qos2_ids.is_empty() || record.removal_counts.is_some();
+        let extras = InboxExtras {
+            inbound_qos2_ids: record.inbound_qos2_ids.iter().map(|packet_id| *packet_id as u16).collect(),
+            removal_counts: record.removal_counts,
+            ..InboxExtras::default()
+        };
         Inbox {
             epoch: record.epoch(),
             roster_index: record.roster_index(),
             limits: record.limits.unwrap_or_default(),
             next_position: record.next_position,
             sent_up_to: record.sent_up_to,
-            inbound_qos2_ids: record.inbound_qos2_ids.iter().map(|packet_id| *packet_id as u16).collect(),
+            extras: has_extras.then(|| Box::new(extras)),
             inbound_qos2_count: record.inbound_qos2_count,
             events_acked_up_to: record.events_acked_up_to,
             dropped: record.dropped,
@@ -264,7 +275,7 @@ impl Inbox {
 }
 
 impl InboxEntry {
-    fn to_wire(&self, position: u64) -> wire::InboxEntryRecord {
+    fn to_wire(&self, position: u64, note: Option<&wire::entry_note::Kind>) -> wire::InboxEntryRecord {
         wire::InboxEntryRecord {
             position,
             body_id: self.body_id,
@@ -272,6 +283,7 @@ impl InboxEntry {
             retain: self.retain,
             pubrec_received: self.pubrec_received,
             subscription_ids: self.subscription_ids.as_slice().to_vec(),
+            note: note.map(|note| wire::EntryNote { kind: Some(note.clone()) }),
         }
     }
 

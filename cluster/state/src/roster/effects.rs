@@ -79,6 +79,8 @@ pub struct QueueChange {
     pub queue: Option<Arc<GroupQueue>>,
     /// Whether the group had no queue before.
     pub is_new: bool,
+    /// The queue that has ended, unless it is suspended and may resume.
+    pub deleted: Option<Arc<GroupQueue>>,
 }
 
 /// The outcomes and side effects of applying one batch to the roster. The state machine does no I/O, so the caller acts
@@ -89,6 +91,8 @@ pub struct RosterEffects {
     pub events: Vec<LifecycleEvent>,
     pub route_changes: Vec<RouteChange>,
     pub queue_changes: Vec<QueueChange>,
+    /// The shared subscriptions that a persistent member has joined, but that a limit has left without a queue.
+    pub groups_without_queue: Vec<Arc<str>>,
     pub lost_connections: Vec<LostConnection>,
     /// Node epochs that this batch ended other than by a graceful stop.
     pub fenced_nodes: Vec<(NodeId, NodeEpoch)>,

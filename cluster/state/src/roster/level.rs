@@ -54,8 +54,11 @@ pub const LISTENER_POLICIES: u32 = SUBSCRIPTION_BUDGET;
 pub const PRESENCE: u32 = 9;
 /// The feature level from which shared subscriptions have their own queues.
 pub const SHARED_QUEUES: u32 = 10;
+/// The feature level from which shared subscriptions keep dead letters, can reject publishes, and count every message
+/// that they remove.
+pub const GROUP_ACCOUNTING: u32 = 11;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
-pub const MAX_SUPPORTED_LEVEL: u32 = SHARED_QUEUES;
+pub const MAX_SUPPORTED_LEVEL: u32 = GROUP_ACCOUNTING;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";

@@ -49,6 +49,7 @@ impl Roster {
             absence_count: self.presence.absences.len() as u64,
             group_queue_count: self.shared_groups.queue_count,
             last_group_incarnation: self.shared_groups.last_incarnation.0,
+            suspended_queue_count: self.shared_groups.suspended.records().count() as u64,
         };
         let mut buffer = Vec::new();
         write_record(&header, &mut buffer, out)?;
@@ -66,6 +67,9 @@ impl Roster {
         }
         for queue in self.shared_groups.records() {
             write_record(&queue, &mut buffer, out)?;
+        }
+        for suspended in self.shared_groups.suspended.records() {
+            write_record(suspended, &mut buffer, out)?;
         }
         Ok(())
     }
@@ -126,6 +130,9 @@ impl Roster {
         };
         for _ in 0..header.group_queue_count {
             roster.restore_queue(&read_record(input)?);
+        }
+        for _ in 0..header.suspended_queue_count {
+            roster.shared_groups.suspended.restore(read_record(input)?);
         }
         roster.rebuild_presence_groups();
         Ok(roster)

@@ -206,8 +206,7 @@ impl Session {
 }
 
 const PACKET_TOO_LARGE_REASON: &str = "larger than the listener's max_packet_size";
-const STORAGE_FULL_REASON: &str =
-    "no room to store it: disk.reserve, retained.max_messages or retained.max_bytes is reached";
+const STORAGE_FULL_REASON: &str = "no room to store it: a shared group is full, or disk.reserve, retained.max_messages or retained.max_bytes is reached";
 
 /// Returns whether resending the publish would fail with the same error.
 fn is_permanent_error(code: ReasonCode) -> bool {

@@ -121,6 +121,11 @@ impl Session {
         }
     }
 
+    /// Returns the client's Maximum Packet Size, if it has set one.
+    pub fn max_outbound_packet_bytes(&self) -> Option<usize> {
+        self.outbound.max_packet_bytes()
+    }
+
     /// Returns whether the encoded message is within the client's maximum packet size [MQTT-3.1.2-24].
     pub fn accepts_size_of(&self, delivery: &Delivery, now: BootTime) -> bool {
         let Some(limit) = self.outbound.max_packet_bytes() else { return true };
@@ -224,7 +229,13 @@ impl Session {
         match self.outbound.slot(puback.packet_id) {
             Some(OutboundSlot::AwaitPubAck) => {
                 self.outbound.window.count_puback(now);
-                self.settle(puback.packet_id, now);
+                if puback.reason.is_error() && puback.packet_id.get() >= FIRST_GROUP_PACKET_ID {
+                    self.outbound.free_id(puback.packet_id);
+                    self.actions.push_back(SessionAction::Rejected(puback.packet_id));
+                    self.send_queued(now);
+                } else {
+                    self.settle(puback.packet_id, now);
+                }
             }
             Some(OutboundSlot::AwaitPubRec | OutboundSlot::AwaitCommit | OutboundSlot::AwaitPubComp) => {
                 self.fail_protocol(ReasonCode::ProtocolError, "PUBACK for a QoS 2 message");
@@ -258,6 +269,11 @@ impl Session {
                 self.send(Packet::PubRel(Ack::new(id, ReasonCode::PacketIdentifierNotFound)))
             }
         }
+    }
+
+    /// Returns whether the client has sent PUBREC, but not yet PUBCOMP, for a packet id that the caller has assigned.
+    pub fn awaits_pubcomp(&self, id: PacketId) -> bool {
+        self.outbound.external_slots.get(&id) == Some(&OutboundSlot::AwaitPubComp)
     }
 
     pub(in crate::session) fn on_pubcomp(&mut self, pubcomp: &Ack, now: BootTime) {

@@ -1,47 +1,41 @@
-//! A message that fails too often, or that no member may receive, moves to `$dead-letter/NAME/TOPIC`.
+//! A message that fails too often is published on `$dead-letter/NAME/TOPIC`, and kept unless something else stores it.
 
-use std::ops::Range;
-
-use reqwest::StatusCode;
+use reqwest::Method;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::access::put;
 use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::cluster::TestCluster;
 use serde_json::json;
 
-use super::NO_ACK_TIMEOUT;
-use super::group::{TestGroup, expect_and_ack, expect_without_ack, number_of};
+use super::group::{TestGroup, expect_and_ack, expect_without_ack, number_of, reject, user_property};
+use super::{NO_ACK_TIMEOUT, SHORT_BACKOFF};
 use crate::PROFILE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undeliverable_messages_become_dead_letters_and_are_not_lost() {
-    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT, "shared.max_deliveries=2"]).await;
+    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT, SHORT_BACKOFF, "shared.max_deliveries=2"]).await;
     tokio::join!(
         only_oldest_message_of_crashing_members_is_dead_lettered(&cluster),
         timeouts_count_as_failed_deliveries(&cluster),
-        message_stays_queued_until_dead_letters_have_a_subscriber(&cluster),
+        group_keeps_what_only_a_session_has_subscribed_to(&cluster),
         dead_letter_is_not_dead_lettered_again(&cluster),
-        message_that_all_members_refuse_is_dead_lettered(&cluster),
+        error_code_does_what_the_group_has_chosen(&cluster),
+        dead_letters_overflow_like_their_queue(&cluster),
     );
 }
 
-/// Lets `count` members, one after the other, receive these messages and close the connection.
-async fn crash_members(group: &TestGroup, count: usize, numbers: Range<usize>) {
+/// Lets `count` members, one after the other, receive a message and close the connection.
+async fn crash_members(group: &TestGroup, count: usize, number: usize) {
     for index in 0..count {
         let mut member = group.join(index, &group.options(&format!("crashing-{index}"))).await;
-        expect_without_ack(&mut member, numbers.clone()).await;
+        expect_without_ack(&mut member, number..number + 1).await;
         drop(member);
         group.wait_for_status(json!({ "members": 0 })).await;
     }
 }
 
-fn user_property<'a>(message: &'a Publish, name: &str) -> Option<&'a str> {
-    message.properties.as_ref()?.user.get(name)
-}
-
 async fn only_oldest_message_of_crashing_members_is_dead_lettered(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "crash", json!({})).await;
+    let group = TestGroup::declared(cluster, "crash", json!({ "strategy": "client" })).await;
     let mut observer = group.connect(1, &group.options("observer")).await;
     observer.subscribe("$dead-letter/crash/#", QoS::ExactlyOnce).await;
     let properties = PublishProperties {
@@ -53,7 +47,7 @@ async fn only_oldest_message_of_crashing_members_is_dead_lettered(cluster: &Test
     let message = group.message("poison", 0, QoS::AtLeastOnce);
     group.publish_message(Publish { properties: Some(properties.into()), ..message }).await;
     group.publish(1..2).await;
-    crash_members(&group, 2, 0..2).await;
+    crash_members(&group, 2, 0).await;
 
     let letter = observer.next_message(HANG_TIMEOUT).await;
     assert_eq!(
@@ -76,20 +70,28 @@ async fn timeouts_count_as_failed_deliveries(cluster: &TestCluster) {
     let _hung = group.join(0, &group.options("hung")).await;
     group.publish(0..1).await;
     dead_letters.wait_for_status(json!({ "queued": 1 })).await;
-    group.wait_for_status(json!({ "queued": 0 })).await;
+    group.wait_for_status(json!({ "queued": 0, "dead_letters": 0 })).await;
     expect_and_ack(&mut dead_letters.join(1, &dead_letters.options("reader")).await, [0]).await;
 }
 
-async fn message_stays_queued_until_dead_letters_have_a_subscriber(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "unwatched", json!({})).await;
-    group.publish(0..1).await;
-    crash_members(&group, 4, 0..1).await;
-    group.wait_for_status(json!({ "queued": 1, "dropped": 0 })).await;
+async fn group_keeps_what_only_a_session_has_subscribed_to(cluster: &TestCluster) {
+    let group = TestGroup::declared(cluster, "kept", json!({})).await;
+    let mut stranger = group.connect(0, &group.options("stranger").persistent()).await;
+    stranger.subscribe("$dead-letter/kept/#", QoS::AtLeastOnce).await;
+    for number in 0..3 {
+        group.publish(number..number + 1).await;
+        crash_members(&group, 2, number).await;
+        group.wait_for_status(json!({ "queued": 0, "dead_letters": number + 1 })).await;
+    }
+    let (number, letter) = group.list("dead-letters").await.remove(1);
+    assert_eq!((number, &letter["reason"], &letter["delivery_count"]), (1, &json!("max_deliveries"), &json!(2)));
 
-    let dead_letters = group.declare_dead_letter_group().await;
-    group.declare(json!({ "ack_timeout": "200ms" })).await;
-    let _hung = group.join(0, &group.options("hung")).await;
-    expect_and_ack(&mut dead_letters.join(1, &dead_letters.options("reader")).await, [0]).await;
+    let discarded = group.call(Method::DELETE, &format!("dead-letters?seq={}", letter["seq"])).await;
+    assert_eq!(discarded, json!({ "messages": 1, "remaining": 2 }));
+    assert_eq!(group.call(Method::POST, "dead-letters/retry").await, json!({ "messages": 2, "remaining": 0 }));
+    assert_eq!(group.list("messages").await.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 2]);
+    expect_and_ack(&mut group.join(1, &group.options("repaired")).await, [0, 2]).await;
+    group.wait_for_status(json!({ "queued": 0, "purged": 1, "dropped": 0 })).await;
 }
 
 async fn dead_letter_is_not_dead_lettered_again(cluster: &TestCluster) {
@@ -97,25 +99,45 @@ async fn dead_letter_is_not_dead_lettered_again(cluster: &TestCluster) {
     let dead_letters = group.declare_dead_letter_group().await;
     let second_level = dead_letters.declare_dead_letter_group().await;
     group.publish(0..1).await;
-    crash_members(&group, 2, 0..1).await;
-    crash_members(&dead_letters, 4, 0..1).await;
-    dead_letters.wait_for_status(json!({ "queued": 1 })).await;
+    crash_members(&group, 2, 0).await;
+    crash_members(&dead_letters, 2, 0).await;
+    dead_letters.wait_for_status(json!({ "queued": 0, "dead_letters": 1 })).await;
     second_level.wait_for_status(json!({ "queued": 0 })).await;
 }
 
-async fn message_that_all_members_refuse_is_dead_lettered(cluster: &TestCluster) {
-    let policy =
-        json!({ "effect": "deny", "actions": ["receive"], "client_id": "acl-guest", "resources": ["acl/secret"] });
-    assert_eq!(put(cluster, "policies/secret", policy).await, StatusCode::CREATED);
-    let group = TestGroup::new(cluster, "acl");
-    let dead_letters = group.declare_dead_letter_group().await;
-    let mut guest = group.join(0, &group.options("guest").persistent()).await;
-    // The dead letter's topic no longer matches the policy, so the guest must not be able to subscribe to it.
-    assert!(guest.subscribe("$dead-letter/acl/#", QoS::AtLeastOnce).await.is_error());
-    group.publish_on("secret", 0..1).await;
+async fn error_code_does_what_the_group_has_chosen(cluster: &TestCluster) {
+    for (action, deliveries, reason) in
+        [("remove", 1, None), ("retry", 2, Some("max_deliveries")), ("dead_letter", 1, Some("rejected"))]
+    {
+        let group = TestGroup::declared(cluster, action, json!({ "on_error_ack": action })).await;
+        let mut member = group.join(1, &group.options("member")).await;
+        group.publish(0..1).await;
+        for count in [None, Some("2")].into_iter().take(deliveries) {
+            let message = member.next_message_without_ack().await;
+            assert_eq!(user_property(&message, "delivery-count"), count);
+            reject(&mut member, &message).await;
+        }
+        group.assert_drained_by(&mut member).await;
+        let letters = group.list("dead-letters").await;
+        assert_eq!(letters.first().and_then(|(_, letter)| letter["reason"].as_str()), reason, "{action}");
+    }
+}
 
-    let letter = dead_letters.join(1, &dead_letters.options("reader")).await.next_message(HANG_TIMEOUT).await;
-    assert_eq!(letter.topic, "$dead-letter/acl/acl/secret");
-    assert_eq!(user_property(&letter, "dead-letter-reason"), Some("refused"));
-    group.assert_drained_by(&mut guest).await;
+async fn dead_letters_overflow_like_their_queue(cluster: &TestCluster) {
+    for (overflow, kept, queued) in [("drop_oldest", 1, 0), ("drop_newest", 0, 0), ("reject", 0, 1)] {
+        let settings = json!({ "on_error_ack": "dead_letter", "max_dead_letters": 1, "overflow": overflow });
+        let group = TestGroup::declared(cluster, overflow, settings).await;
+        let mut member = group.join(1, &group.options("member")).await;
+        for number in 0..2 {
+            group.publish(number..number + 1).await;
+            let message = member.next_message_without_ack().await;
+            reject(&mut member, &message).await;
+            group.wait_for_status(json!({ "dead_letters": 1 })).await;
+        }
+        if queued > 0 {
+            expect_without_ack(&mut member, 1..2).await;
+        }
+        group.wait_for_status(json!({ "queued": queued, "dropped": 1 - queued })).await;
+        assert_eq!(group.list("dead-letters").await[0].0, kept, "{overflow}");
+    }
 }

@@ -81,7 +81,7 @@ async fn clean_member_reads_queue_that_is_created_later(cluster: &TestCluster) {
         expect_without_ack(&mut clean, 3..6).await;
         drop(clean);
         group.wait_for_status(json!({ "online": 0, "queued": 3 })).await;
-        expect_and_ack(&mut group.join(2, &group.options("next")).await, 3..6).await;
+        assert_eq!(ack_until_received(&mut group.join(2, &group.options("next")).await, 3..6).await.len(), 3);
     }
 }
 
@@ -147,6 +147,7 @@ async fn expired_message_is_not_delivered(cluster: &TestCluster) {
     assert!(number_of(&first) == 0 && matches!(remaining, Some(1..3_600)), "{first:?}");
     expect_and_ack(&mut member, [2]).await;
     group.assert_drained_by(&mut member).await;
+    group.wait_for_status(json!({ "expired": 1 })).await;
 }
 
 async fn message_has_subscription_id_of_its_member(cluster: &TestCluster) {

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use reqwest::{Method, StatusCode};
-use rollcall_proto::packet::{Connect, Publish, QoS};
+use rollcall_proto::packet::{Ack, Connect, Packet, Publish, QoS};
+use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::http::{ApiClient, ApiError};
@@ -122,6 +123,22 @@ impl TestGroup {
         self.api.get(&format!("shared-groups/{}", self.name)).await
     }
 
+    /// Returns the numbers in the list `messages` or `dead-letters`, each with its whole item.
+    pub async fn list(&self, list: &str) -> Vec<(usize, Value)> {
+        let page = self.api.get(&format!("shared-groups/{}/{list}", self.name)).await.expect("GET failed");
+        let number = |item: &Value| item["message"]["payload"].as_str()?.trim_end().parse().ok();
+        let items = page["items"].as_array().expect("the page has no items");
+        items.iter().map(|item| (number(item).expect("expected a number"), item.clone())).collect()
+    }
+
+    /// Sends a request to a path below the group's, and returns the JSON body of the response.
+    pub async fn call(&self, method: Method, path: &str) -> Value {
+        let path = format!("/api/v1/shared-groups/{}/{path}", self.name);
+        let response = self.api.request(method, &path, None).await.expect("the request failed");
+        assert_eq!(response.status(), StatusCode::OK, "{path}");
+        response.json().await.expect("invalid JSON")
+    }
+
     /// Waits until the API reports these fields for the group.
     pub async fn wait_for_status(&self, expected: Value) {
         let fields = expected.as_object().expect("expected a JSON object");
@@ -152,7 +169,20 @@ pub fn with_window(options: &ClientOptions, receive_maximum: u16) -> Connect {
 
 /// Returns the number that is the message's payload.
 pub fn number_of(message: &Publish) -> usize {
-    String::from_utf8_lossy(&message.payload).parse().unwrap_or_else(|_| panic!("expected a number in {message:?}"))
+    String::from_utf8_lossy(&message.payload)
+        .trim_end()
+        .parse()
+        .unwrap_or_else(|_| panic!("expected a number in {message:?}"))
+}
+
+pub fn user_property<'a>(message: &'a Publish, name: &str) -> Option<&'a str> {
+    message.properties.as_ref()?.user.get(name)
+}
+
+/// Acknowledges a QoS 1 message with an error code.
+pub async fn reject(member: &mut RawClient, message: &Publish) {
+    let puback = Ack::new(message.packet_id.expect("QoS 0"), ReasonCode::UnspecifiedError);
+    member.send(&Packet::PubAck(puback)).await.expect("failed to send PUBACK");
 }
 
 /// Asserts that the member's next messages are these numbers, and acknowledges them.

@@ -8,7 +8,9 @@ use rollcall_tests::cluster::TestCluster;
 use serde_json::json;
 
 use super::NO_ACK_TIMEOUT;
-use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without_ack, number_of, with_window};
+use super::group::{
+    TestGroup, ack_until_received, expect_and_ack, expect_without_ack, number_of, user_property, with_window,
+};
 use crate::PROFILE;
 
 /// Message number `n` has the key `n % KEY_COUNT`.
@@ -54,8 +56,10 @@ impl CheckedPool {
         while self.acknowledged.iter().sum::<usize>() + self.held.iter().flatten().count() < total {
             let (member, message) = next_message_of_any(&mut self.members).await;
             self.check_delivery(member, number_of(&message));
+            // The key of a retried message waits for its acknowledgement.
+            let kept = if user_property(&message, "delivery-count").is_some() { 0 } else { HELD_MESSAGES };
             self.held[member].push_back(message);
-            if self.held[member].len() > HELD_MESSAGES {
+            while self.held[member].len() > kept {
                 let oldest = self.held[member].pop_front().expect("the member holds messages");
                 self.acknowledged[number_of(&oldest) % KEY_COUNT] += 1;
                 self.members[member].acknowledge(oldest).await;

@@ -57,7 +57,7 @@ async fn backlog_outlives_expired_session_of_a_member(cluster: &TestCluster) {
 }
 
 async fn declared_group_scales_to_zero(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "zero", json!({})).await;
+    let group = TestGroup::declared(cluster, "zero", json!({ "strategy": "client" })).await;
     group.publish(0..6).await;
     for round in 0..3 {
         let mut member = group.join(0, &group.options(&format!("pod-{round}"))).await;

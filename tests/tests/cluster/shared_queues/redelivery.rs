@@ -32,7 +32,8 @@ async fn messages_of_disconnected_persistent_member_go_to_another(cluster: &Test
     first.acknowledge(held[2].clone()).await;
     first.disconnect().await;
 
-    for number in [0, 1, 3, 4] {
+    // The oldest message counts as failed, and waits for its backoff.
+    for number in [1, 3, 4, 0] {
         let message = expect_without_ack(&mut second, number..number + 1).await.remove(0);
         assert!(!message.dup, "this session has not seen {message:?}");
         second.acknowledge(message).await;
@@ -49,7 +50,8 @@ async fn same_session_gets_message_again_with_dup(cluster: &TestCluster) {
     expect_without_ack(&mut member, 0..2).await;
     // The second connection takes over the session, and does not subscribe again.
     let mut resumed = group.connect(1, &options).await;
-    for message in expect_without_ack(&mut resumed, 0..2).await {
+    for _ in 0..2 {
+        let message = resumed.next_message_without_ack().await;
         assert!(message.dup, "{message:?}");
         resumed.acknowledge(message).await;
     }
@@ -72,7 +74,7 @@ async fn unsubscribed_member_completes_or_returns_its_messages(cluster: &TestClu
     leaving.ping().await;
     assert_eq!(leaving.buffered_messages().count(), 0);
     leaving.disconnect().await;
-    expect_and_ack(&mut staying, 1..3).await;
+    assert_eq!(ack_until_received(&mut staying, 1..3).await.len(), 2);
     group.assert_drained_by(&mut staying).await;
 }
 
@@ -128,6 +130,8 @@ async fn qos_2_delivery_to_clean_member_is_at_most_once(cluster: &TestCluster) {
     let mut second = group.join_at(1, &group.options("second"), QoS::ExactlyOnce).await;
     expect_and_ack(&mut second, 1..3).await;
     group.assert_drained_by(&mut second).await;
+    let (number, letter) = group.list("dead-letters").await.remove(0);
+    assert_eq!((number, letter["reason"].as_str()), (0, Some("session_ended")));
 }
 
 async fn qos_2_message_is_redelivered_if_it_was_sent_at_qos_1(cluster: &TestCluster) {

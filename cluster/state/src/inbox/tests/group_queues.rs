@@ -15,7 +15,14 @@ fn enqueue_for_group(harness: &mut ShardHarness, payload: &str, max_messages: u6
 
 fn take(harness: &mut ShardHarness, position: u64, member_shard: Option<GroupId>) -> shard_outcome::Kind {
     let member = member_shard.map(|shard| ShardTargets { shard: shard.0, targets: vec![target("member")] });
-    harness.run(shard_command::Kind::TakeFromGroup(TakeFromGroup { inbox_id: QUEUE_ID.into(), position, member })).0
+    harness
+        .run(shard_command::Kind::TakeFromGroup(TakeFromGroup {
+            inbox_id: QUEUE_ID.into(),
+            position,
+            member,
+            claims: false,
+        }))
+        .0
 }
 
 #[test]
@@ -50,7 +57,10 @@ fn purge_frees_all_messages_and_reuses_no_position() {
     let mut harness = ShardHarness::new();
     enqueue_for_group(&mut harness, "a", 0);
     enqueue_for_group(&mut harness, "b", 0);
-    assert_eq!(harness.run(shard_command::Kind::PurgeGroup(PurgeGroup { inbox_id: QUEUE_ID.into() })).0, done(2));
+    assert_eq!(
+        harness.run(shard_command::Kind::PurgeGroup(PurgeGroup { inbox_id: QUEUE_ID.into(), position: None })).0,
+        done(2)
+    );
     assert_eq!(harness.shard.body_count(), 0);
     enqueue_for_group(&mut harness, "c", 0);
     assert_eq!(harness.describe_inbox(QUEUE_ID), ["3:c"]);

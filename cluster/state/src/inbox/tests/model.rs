@@ -172,6 +172,9 @@ impl ShardEffects {
             dropped_messages: self.dropped_messages,
             full_inboxes: self.full_inboxes.clone(),
             overflowed_sessions: self.overflowed_sessions.clone(),
+            expired_messages: self.expired_messages,
+            stored_dead_letters: self.stored_dead_letters,
+            deleted_queues: self.deleted_queues.clone(),
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{KickSession, SetRegistryEntry};
+use rollcall_proto::schema::roster::{KickSession, SetRegistryEntry, UnsubscribeCommand};
 
 use super::*;
 use crate::roster::INTERNAL_USERNAME;
-use crate::roster::level::SHARED_QUEUES;
-use crate::roster::shared_groups::MAX_GROUP_QUEUES;
-use crate::shared_group::{GroupQueue, SHARED_GROUPS_SECTION};
+use crate::roster::level::{GROUP_ACCOUNTING, SHARED_QUEUES};
+use crate::roster::shared_groups::{MAX_GROUP_QUEUES, MAX_QUEUES_PER_CLIENT};
+use crate::shared_group::{GroupQueue, NoQueueReason, SHARED_GROUPS_SECTION, SharedGroupDefaults};
 
 const SUBSCRIPTION: &str = "$share/workers/jobs/#";
 
@@ -47,10 +47,10 @@ fn queue_begins_with_a_persistent_member_and_ends_with_the_last_session() {
     let queue = queue_of(&harness).unwrap();
     end_session(&mut harness, "first");
     assert_eq!(queue_of(&harness), Some(queue.clone()), "the clean member still works off the backlog");
-    assert!(!harness.roster.has_queue_ended(&queue.inbox_id, queue.incarnation));
+    assert!(!harness.roster.has_queue_ended(&queue.inbox_id, queue.incarnation, harness.roster.time()));
     harness.release(A, "clean", clean);
     assert_eq!(harness.roster.shared_groups().count(), 0);
-    assert!(harness.roster.has_queue_ended(&queue.inbox_id, queue.incarnation));
+    assert!(harness.roster.has_queue_ended(&queue.inbox_id, queue.incarnation, harness.roster.time()));
     join(&mut harness, persistent_claim("second"));
     assert_ne!(queue_of(&harness).unwrap().inbox_id, queue.inbox_id);
 }
@@ -123,4 +123,58 @@ fn existing_group_gets_its_queue_with_the_feature_level() {
     assert_eq!(queue_of(&harness), None);
     let (_, effects) = harness.run(A, roster_command::Kind::RaiseLevel(RaiseLevel { level: SHARED_QUEUES }));
     assert!(matches!(&effects.queue_changes[..], [change] if change.is_new && change.queue == queue_of(&harness)));
+}
+
+#[test]
+fn one_client_cannot_take_all_queues() {
+    let mut harness = RosterHarness::at_level(GROUP_ACCOUNTING);
+    let epoch = harness.claim_granted(A, persistent_claim("greedy"));
+    let filters: Vec<String> = (0..MAX_QUEUES_PER_CLIENT).map(|number| format!("$share/g/{number}")).collect();
+    harness.subscribe(A, "greedy", epoch, &filters.iter().map(String::as_str).collect::<Vec<_>>());
+    harness.subscribe(A, "greedy", epoch, &[SUBSCRIPTION]);
+    assert_eq!(queue_of(&harness), None);
+    let group = harness.roster.shared_group(SUBSCRIPTION).unwrap();
+    assert_eq!(harness.roster.no_queue_reason(group), Some(NoQueueReason::Limit));
+    join(&mut harness, persistent_claim("worker"));
+    assert!(queue_of(&harness).is_some());
+}
+
+#[test]
+fn queue_that_outlives_its_declaration_keeps_its_settings_from_the_feature_level_on() {
+    for (level, max_messages) in [(SHARED_QUEUES, 0), (GROUP_ACCOUNTING, 77)] {
+        let mut harness = RosterHarness::at_level(level);
+        declare(&mut harness, Some(r#"{"filter":"jobs/#","max_messages":77}"#));
+        join(&mut harness, clean_claim("worker"));
+        declare(&mut harness, None);
+        let queue = queue_of(&harness).unwrap();
+        assert_eq!(queue.declaration, None);
+        assert_eq!(SharedGroupDefaults::default().settings_of(Some(&queue)).max_messages, max_messages);
+    }
+}
+
+#[test]
+fn only_the_session_that_has_unsubscribed_resumes_its_queue() {
+    for (level, client_id, resumes) in
+        [(GROUP_ACCOUNTING, "worker", true), (GROUP_ACCOUNTING, "other", false), (SHARED_QUEUES, "worker", false)]
+    {
+        let mut harness = RosterHarness::at_level(level);
+        let other_epoch = harness.claim_granted(A, persistent_claim("other"));
+        let epoch = join(&mut harness, persistent_claim("worker"));
+        let queue = queue_of(&harness).unwrap();
+        let unsubscribe =
+            UnsubscribeCommand { client_id: "worker".into(), epoch: epoch.0, filters: vec![SUBSCRIPTION.into()] };
+        harness.run(A, roster_command::Kind::Unsubscribe(unsubscribe));
+        assert_eq!(queue_of(&harness), None);
+        harness.roster = snapshot_round_trip(&harness.roster);
+        let has_ended = |roster: &Roster, millis| {
+            roster.has_queue_ended(&queue.inbox_id, queue.incarnation, roster.time().after(millis))
+        };
+        assert_eq!(
+            (has_ended(&harness.roster, 60_000), has_ended(&harness.roster, 600_000)),
+            (level == SHARED_QUEUES, true)
+        );
+        harness.subscribe(A, client_id, if client_id == "worker" { epoch } else { other_epoch }, &[SUBSCRIPTION]);
+        assert_eq!(queue_of(&harness).unwrap().inbox_id == queue.inbox_id, resumes);
+        assert_eq!(has_ended(&harness.roster, 0), !resumes);
+    }
 }

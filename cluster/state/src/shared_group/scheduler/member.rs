@@ -1,9 +1,15 @@
-//! What a scheduler knows about one member: its window, its unacknowledged messages and its timer.
+//! What a scheduler knows about one member: its window, its unacknowledged messages and what it cannot take.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
+
+use super::MessageRequirements;
 
 /// A member gets no further message while its unacknowledged ones have this size. Its node may have to buffer them all.
-const MAX_UNACKNOWLEDGED_BYTES: usize = 8 << 20;
+pub const MAX_UNACKNOWLEDGED_BYTES: usize = 8 << 20;
+/// How many missing permissions are remembered per member.
+const MAX_MISSING_PERMISSIONS: usize = 50_000;
+/// A member that has refused this many messages in a row counts as refusing all.
+const MAX_REFUSALS_IN_A_ROW: usize = 16;
 
 /// A message that a member was given.
 #[derive(Debug, Clone, Copy)]
@@ -11,13 +17,13 @@ pub(super) struct HeldMessage {
     pub position: u64,
     pub key: u64,
     pub bytes: usize,
+    pub is_retry: bool,
 }
 
 /// A message that was taken back from a member. It still occupies the window, and may still be acknowledged.
 #[derive(Debug, Clone, Copy)]
 struct RevokedMessage {
-    position: u64,
-    bytes: usize,
+    message: HeldMessage,
     /// Another member has acknowledged it, or it has left the queue in another way.
     is_finished: bool,
 }
@@ -31,22 +37,31 @@ pub(super) struct Member {
     pub session: Option<u64>,
     /// Whether it has subscribed with QoS 2.
     pub is_exactly_once: bool,
+    pub max_packet_bytes: Option<usize>,
+    /// Whether its connection reports timeouts and failures. Those on nodes of older versions do not.
+    pub reports_failures: bool,
     /// The number of lanes that it holds.
     pub lane_count: usize,
     /// It has acknowledged nothing for a whole timeout. Until it does, it gets one message at a time, as the last choice.
     pub is_unresponsive: bool,
+    /// The number of messages that it has refused since its last acknowledgement.
+    pub refusals_in_a_row: usize,
+    /// It gets nothing until the timers are checked next.
+    pub is_paused: bool,
     /// When the stream to its node broke.
     pub detached_at_ms: Option<u64>,
+    /// When it last settled a message, or got one while it had none.
+    pub progress_at_ms: u64,
+    /// When it was last charged for a revoked message, or settled one.
+    pub stuck_since_ms: u64,
+    /// The [`MessageRequirements::permission`] of the messages that it was not allowed to receive.
+    missing_permissions: HashSet<u64>,
     /// In the order in which they were assigned.
     held: VecDeque<HeldMessage>,
     revoked: VecDeque<RevokedMessage>,
     /// The size of the held and revoked messages.
     bytes: usize,
-    /// When the oldest held message became the oldest. Time behind others does not count, or a slow member with a large
-    /// window would time out.
-    timer_started_at_ms: u64,
-    /// Whether it has acknowledged a later message since then.
-    has_acknowledged_later: bool,
+    held_retry_count: usize,
 }
 
 impl Member {
@@ -55,16 +70,51 @@ impl Member {
         self.window > 0 && self.detached_at_ms.is_none()
     }
 
+    /// Returns whether it is likely to process the next message that it is given.
+    pub fn is_reliable(&self) -> bool {
+        self.is_active() && !self.is_unresponsive && !self.refuses_all()
+    }
+
+    pub fn refuses_all(&self) -> bool {
+        self.refusals_in_a_row >= MAX_REFUSALS_IN_A_ROW
+    }
+
     pub fn has_capacity(&self) -> bool {
         self.is_active()
+            && !self.is_paused
             && self.held.len() + self.revoked.len() < self.window
             && self.bytes < MAX_UNACKNOWLEDGED_BYTES
             && (!self.is_unresponsive || self.held.is_empty())
     }
 
+    /// Like [`Self::has_capacity`], but retries get only half of the window.
+    pub fn has_capacity_for(&self, is_retry: bool) -> bool {
+        self.has_capacity() && (!is_retry || self.held_retry_count < (self.window / 2).max(1))
+    }
+
+    /// Returns false if it is known to refuse a message with these requirements.
+    pub fn can_take(&self, requirements: impl FnOnce() -> MessageRequirements) -> bool {
+        if self.max_packet_bytes.is_none() && self.missing_permissions.is_empty() {
+            return true;
+        }
+        let MessageRequirements { permission, min_packet_bytes } = requirements();
+        self.max_packet_bytes.is_none_or(|limit| min_packet_bytes <= limit)
+            && !self.missing_permissions.contains(&permission)
+    }
+
+    pub fn add_missing_permission(&mut self, permission: u64) {
+        if self.missing_permissions.len() < MAX_MISSING_PERMISSIONS {
+            self.missing_permissions.insert(permission);
+        }
+    }
+
+    pub fn forget_missing_permissions(&mut self) {
+        self.missing_permissions = HashSet::new();
+    }
+
     /// Returns whether no timer runs for it.
     pub fn is_idle(&self) -> bool {
-        self.held.is_empty() && self.detached_at_ms.is_none()
+        self.held.is_empty() && self.detached_at_ms.is_none() && !self.is_paused && self.oldest_revoked().is_none()
     }
 
     pub fn held(&self) -> impl Iterator<Item = &HeldMessage> {
@@ -73,65 +123,56 @@ impl Member {
 
     pub fn hold(&mut self, message: HeldMessage, now_ms: u64) {
         if self.held.is_empty() {
-            self.restart_timer(now_ms);
+            self.progress_at_ms = now_ms;
         }
         self.bytes += message.bytes;
+        self.held_retry_count += usize::from(message.is_retry);
         self.held.push_back(message);
     }
 
     /// Removes a held message and returns it.
     pub fn release(&mut self, position: u64, now_ms: u64) -> Option<HeldMessage> {
         let index = self.held.iter().position(|message| message.position == position)?;
-        if index == 0 {
-            self.restart_timer(now_ms);
-        } else {
-            self.has_acknowledged_later = true;
-        }
         let message = self.held.remove(index)?;
+        self.progress_at_ms = now_ms;
         self.bytes -= message.bytes;
+        self.held_retry_count -= usize::from(message.is_retry);
         Some(message)
     }
 
-    pub fn add_revoked(&mut self, position: u64, bytes: usize) {
-        self.bytes += bytes;
-        self.revoked.push_back(RevokedMessage { position, bytes, is_finished: false });
+    pub fn add_revoked(&mut self, message: HeldMessage, now_ms: u64) {
+        if self.oldest_revoked().is_none() {
+            self.stuck_since_ms = now_ms;
+        }
+        self.bytes += message.bytes;
+        self.revoked.push_back(RevokedMessage { message, is_finished: false });
     }
 
-    /// Removes a revoked message that the member has settled after all. That is progress, so its timer restarts.
+    /// Removes a revoked message that the member has settled after all. That is progress, so its timers restart.
     pub fn release_revoked(&mut self, position: u64, now_ms: u64) {
-        let index = self.revoked.iter().position(|message| message.position == position);
-        if let Some(message) = index.and_then(|index| self.revoked.remove(index)) {
-            self.bytes -= message.bytes;
-            self.restart_timer(now_ms);
+        let index = self.revoked.iter().position(|revoked| revoked.message.position == position);
+        if let Some(revoked) = index.and_then(|index| self.revoked.remove(index)) {
+            self.bytes -= revoked.message.bytes;
+            self.progress_at_ms = now_ms;
+            self.stuck_since_ms = now_ms;
         }
     }
 
     pub fn clear_revoked(&mut self) {
-        self.bytes -= self.revoked.drain(..).map(|message| message.bytes).sum::<usize>();
+        self.bytes -= self.revoked.drain(..).map(|revoked| revoked.message.bytes).sum::<usize>();
     }
 
     pub fn has_revoked(&self, position: u64) -> bool {
-        self.revoked.iter().any(|message| message.position == position)
+        self.revoked.iter().any(|revoked| revoked.message.position == position)
     }
 
     pub fn mark_finished(&mut self, position: u64) {
-        let copies = self.revoked.iter_mut().filter(|message| message.position == position);
-        copies.for_each(|message| message.is_finished = true);
+        let copies = self.revoked.iter_mut().filter(|revoked| revoked.message.position == position);
+        copies.for_each(|revoked| revoked.is_finished = true);
     }
 
-    /// Returns the position of the oldest revoked message that is still in the queue.
-    pub fn oldest_revoked(&self) -> Option<u64> {
-        self.revoked.iter().find(|message| !message.is_finished).map(|message| message.position)
-    }
-
-    /// Returns the oldest held message if it has timed out, and whether the member has acknowledged others meanwhile.
-    pub fn timed_out(&self, now_ms: u64, timeout_ms: u64) -> Option<(HeldMessage, bool)> {
-        let oldest = self.held.front().filter(|_| now_ms >= self.timer_started_at_ms + timeout_ms)?;
-        Some((*oldest, self.has_acknowledged_later))
-    }
-
-    fn restart_timer(&mut self, now_ms: u64) {
-        self.timer_started_at_ms = now_ms;
-        self.has_acknowledged_later = false;
+    /// Returns the oldest revoked message that is still in the queue.
+    pub fn oldest_revoked(&self) -> Option<HeldMessage> {
+        self.revoked.iter().find(|revoked| !revoked.is_finished).map(|revoked| revoked.message)
     }
 }

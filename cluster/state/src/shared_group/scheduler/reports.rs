@@ -4,9 +4,11 @@ use std::collections::HashSet;
 
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::node::{GroupMemberJoined, GroupMemberReport, GroupReport};
+use rollcall_proto::schema::shard::DeadLetterReason;
 
-use super::member::HeldMessage;
+use super::member::{HeldMessage, Member};
 use super::{GroupScheduler, MemberId, QueueSource};
+use crate::shared_group::ErrorAckAction;
 
 impl GroupScheduler {
     /// Applies a report of a node. The first one on a stream replaces what is known about the node's members.
@@ -40,68 +42,94 @@ impl GroupScheduler {
         now_ms: u64,
     ) {
         if let Some(joined) = &report.joined {
-            self.attach(id, joined, source, now_ms);
+            self.attach(id, joined, &report.timed_out, source, now_ms);
         }
-        let Some(member) = self.members.get_mut(&id) else { return };
-        member.window = report.window as usize;
-        member.is_unresponsive &= report.completed.is_empty();
+        self.update_member(id, report);
+        // A report may also have the late acknowledgement of a message that has timed out, so timeouts come first.
+        for (positions, is_failure) in [(&report.failed, true), (&report.timed_out, false)] {
+            positions.iter().for_each(|position| self.time_out(id, *position, is_failure, now_ms));
+        }
         for position in &report.completed {
-            match self.settle(id, *position, now_ms) {
-                Some(message) if self.attempts.contains_key(position) => self.complete(*position, message.key),
-                Some(_) => self.completed.push(*position),
-                None => self.complete_unheld(*position, source),
-            }
+            self.complete(id, *position, source, now_ms);
         }
-        for position in &report.refused {
-            if let Some(message) = self.settle(id, *position, now_ms) {
-                self.requeue(message).refused_by.push(id);
-            }
+        self.finished.expired.extend(report.expired.iter().filter(|position| source.contains(**position)));
+        for position in &report.rejected {
+            self.reject(id, *position, source, now_ms);
         }
+        self.apply_refusals(id, report, source, now_ms);
         for position in &report.returned {
             if let Some(message) = self.settle(id, *position, now_ms) {
-                self.requeue(message);
+                self.requeue(message, now_ms);
             }
         }
         if report.left {
-            let oldest = self.members.get(&id).and_then(|member| member.held().next().copied());
-            self.remove_member(id, now_ms);
-            if let Some(HeldMessage { position, key, .. }) = oldest {
-                self.count_failure(position, key);
+            let older_member = self.members.get(&id).filter(|member| !member.reports_failures);
+            if let Some(oldest) = older_member.and_then(|member| member.held().next().copied()) {
+                self.time_out(id, oldest.position, true, now_ms);
             }
+            self.remove_member(id, now_ms);
+        }
+    }
+
+    /// Applies what a report says about the member itself.
+    fn update_member(&mut self, id: MemberId, report: &GroupMemberReport) {
+        let Some(member) = self.members.get_mut(&id) else { return };
+        let has_acknowledged = report.completed.len() > report.expired.len() || !report.rejected.is_empty();
+        let has_recovered = member.is_unresponsive && has_acknowledged;
+        member.window = report.window as usize;
+        member.is_unresponsive = (member.is_unresponsive || report.is_stalled) && !has_acknowledged;
+        member.refusals_in_a_row = if has_acknowledged { 0 } else { member.refusals_in_a_row + report.refused.len() };
+        if report.permissions_changed {
+            member.forget_missing_permissions();
+        }
+        if has_recovered || report.permissions_changed {
+            self.lanes.recheck_parked();
         }
     }
 
     /// Adds a member or takes it back after its stream broke, with the messages that it says it has.
-    fn attach(&mut self, id: MemberId, joined: &GroupMemberJoined, source: &mut impl QueueSource, now_ms: u64) {
+    fn attach(
+        &mut self,
+        id: MemberId,
+        joined: &GroupMemberJoined,
+        timed_out: &[u64],
+        source: &mut impl QueueSource,
+        now_ms: u64,
+    ) {
         let member = self.members.entry(id).or_default();
         member.session = Some(joined.session).filter(|session| *session != 0);
         member.is_exactly_once = joined.exactly_once;
+        member.max_packet_bytes = Some(joined.max_packet_bytes as usize).filter(|bytes| *bytes != 0);
+        member.reports_failures = joined.reports_failures;
         member.detached_at_ms = None;
         member.clear_revoked();
-        let assigned: HashSet<u64> = member.held().map(|message| message.position).collect();
+        let assigned: Vec<u64> = member.held().map(|message| message.position).collect();
         let arrived: HashSet<u64> = joined.held.iter().copied().collect();
-        for position in assigned.difference(&arrived) {
+        for position in assigned.iter().filter(|position| !arrived.contains(position)) {
             if let Some(message) = self.release(id, *position, now_ms) {
-                self.requeue(message);
+                self.requeue(message, now_ms);
             }
         }
+        let assigned: HashSet<u64> = assigned.into_iter().collect();
         for position in joined.held.iter().filter(|position| !assigned.contains(position)) {
-            self.adopt(id, *position, source, now_ms);
+            self.adopt(id, *position, timed_out.contains(position), source, now_ms);
         }
-        self.lanes.unpark_all();
+        self.lanes.recheck_parked();
     }
 
     /// Lets a member keep a message from an earlier scheduler, unless this one has other plans for it or its lane.
-    fn adopt(&mut self, id: MemberId, position: u64, source: &mut impl QueueSource, now_ms: u64) {
+    fn adopt(&mut self, id: MemberId, position: u64, is_timed_out: bool, source: &mut impl QueueSource, now_ms: u64) {
         let item = source.get(position);
         if let Some(item) = &item
+            && !is_timed_out
             && position > self.scanned_up_to
             && self.lanes.get(item.key).is_none_or(|lane| lane.holder == Some(id) && lane.first_waiting().is_none())
             && self.known_ahead.insert(position)
         {
             self.hold(id, item, now_ms);
         } else if let Some(member) = self.members.get_mut(&id) {
-            member.add_revoked(position, item.as_ref().map_or(0, |item| item.bytes));
+            let (key, bytes) = item.as_ref().map_or((0, 0), |item| (item.key, item.bytes));
+            member.add_revoked(HeldMessage { position, key, bytes, is_retry: false }, now_ms);
             if item.is_none() {
                 member.mark_finished(position);
             }
@@ -113,27 +141,18 @@ impl GroupScheduler {
         let message = self.release(id, position, now_ms);
         if message.is_none() {
             self.members.get_mut(&id)?.release_revoked(position, now_ms);
+            // This member can get the message again.
+            self.lanes.recheck_parked();
         }
         message
     }
 
-    /// Removes a held message from its member and its lane.
-    pub(super) fn release(&mut self, id: MemberId, position: u64, now_ms: u64) -> Option<HeldMessage> {
-        let member = self.members.get_mut(&id)?;
-        let message = member.release(position, now_ms)?;
-        member.lane_count -= usize::from(self.lanes.update(message.key, |lane| lane.release()));
-        Some(message)
-    }
-
-    /// Removes a member, and makes its messages wait for the others.
-    pub(super) fn remove_member(&mut self, id: MemberId, now_ms: u64) {
-        self.revoke(id, |_| true, now_ms);
-        self.members.remove(&id);
-    }
-
-    pub(super) fn complete(&mut self, position: u64, key: u64) {
-        self.forget(position, key);
-        self.completed.push(position);
+    fn complete(&mut self, id: MemberId, position: u64, source: &mut impl QueueSource, now_ms: u64) {
+        match self.settle(id, position, now_ms) {
+            Some(message) if self.records.contains_key(&position) => self.finish(position, message.key),
+            Some(_) => self.finished.positions.push(position),
+            None => self.complete_unheld(position, source),
+        }
     }
 
     /// Completes a message that was acknowledged late, or to an earlier scheduler.
@@ -142,6 +161,55 @@ impl GroupScheduler {
         if position > self.scanned_up_to {
             self.known_ahead.insert(position);
         }
-        self.complete(position, item.key);
+        self.finish(position, item.key);
+    }
+
+    /// Applies a PUBACK with an error code. If the message has timed out before, that was already counted.
+    fn reject(&mut self, id: MemberId, position: u64, source: &mut impl QueueSource, now_ms: u64) {
+        let action = self.settings.on_error_ack;
+        if action == ErrorAckAction::Remove {
+            return self.complete(id, position, source, now_ms);
+        }
+        let Some(message) = self.settle(id, position, now_ms) else { return };
+        let record = self.requeue(message, now_ms);
+        record.delivery_count += 1;
+        record.last_session = None;
+        if action == ErrorAckAction::Retry {
+            self.count_failure(message, now_ms);
+        } else {
+            self.begin_dead_letter(position, message.key, DeadLetterReason::Rejected, now_ms);
+        }
+    }
+
+    /// Makes refused messages wait for other members, and remembers what this one cannot take.
+    fn apply_refusals(&mut self, id: MemberId, report: &GroupMemberReport, source: &mut impl QueueSource, now_ms: u64) {
+        if report.refused.is_empty() {
+            return;
+        }
+        for position in &report.refused {
+            if let Some(message) = self.settle(id, *position, now_ms) {
+                self.requeue(message, now_ms).refused_by.push(id);
+            }
+        }
+        let has_reliable_member = self.members.values().any(Member::is_reliable);
+        let Some(member) = self.members.get_mut(&id) else { return };
+        // Each message may have a new topic, and offering them all to this member first would slow the others down.
+        member.is_paused = member.refuses_all() && has_reliable_member;
+        for position in &report.forbidden {
+            if let Some(item) = source.get(*position) {
+                member.add_missing_permission(source.requirements(&item.message).permission);
+            }
+        }
+    }
+
+    /// Removes a member, and makes its messages wait for the others.
+    pub(super) fn remove_member(&mut self, id: MemberId, now_ms: u64) {
+        let held = self.members.get(&id).into_iter().flat_map(Member::held);
+        for position in held.map(|message| message.position).collect::<Vec<_>>() {
+            self.revoke(id, position, now_ms);
+        }
+        self.members.remove(&id);
+        // A lane may be parked for a message that this member had claimed.
+        self.lanes.recheck_parked();
     }
 }

@@ -1,160 +1,222 @@
-//! What a scheduler does with messages that are not acknowledged: timeouts, retries and dead letters.
+//! What a scheduler does with messages that are not acknowledged: retries with backoff, parking, dead letters and timers.
+
+use rollcall_proto::schema::shard::DeadLetterReason;
 
 use super::lanes::LaneState;
-use super::member::HeldMessage;
+use super::member::{HeldMessage, Member};
 use super::{GroupScheduler, MemberId};
 
-/// The failed deliveries of one message.
+/// How often the parked lanes are offered again, since an authorization server may change its decisions at any time.
+const RECHECK_INTERVAL_MS: u64 = 10_000;
+/// The interval grows by this much for each parked lane, so that rechecks take a small share of the time.
+const RECHECK_INTERVAL_PER_LANE_MS: u64 = 1;
+/// How long a claim may outlast its member. The member's node releases it in that time if it has not sent the message.
+const CLAIM_RELEASE_TIMEOUT_MS: u64 = 2_000;
+/// How soon such a claim is checked again.
+const CLAIM_POLL_INTERVAL_MS: u64 = 100;
+/// The shortest delay for a message that found no room among the dead letters.
+const MIN_DEAD_LETTER_RETRY_MS: u64 = 1_000;
+
+/// The history of a message that has come back from a member, or was refused.
 #[derive(Debug, Default)]
-pub(super) struct FailedAttempts {
-    count: u32,
-    /// The members that may not receive it.
+pub(super) struct DeliveryRecord {
+    /// How many of its assignments may have reached a client.
+    pub delivery_count: u32,
+    failure_count: u32,
+    /// It has failed or timed out, and may do so again.
+    pub is_retry: bool,
+    delayed_until_ms: u64,
+    is_dead_letter: bool,
+    /// When it was first found claimed without a member.
+    orphaned_at_ms: Option<u64>,
+    /// The members that cannot take it.
     pub refused_by: Vec<MemberId>,
     /// The persistent session that held it last.
     pub last_session: Option<u64>,
 }
 
-/// Why a message becomes a dead letter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeadLetterReason {
-    /// Too many of its deliveries have failed.
-    MaxDeliveries,
-    /// No member may receive it, and no other member is expected.
-    Refused,
-}
-
-impl DeadLetterReason {
-    /// Returns the name that logs and dead letters show.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            DeadLetterReason::MaxDeliveries => "max_deliveries",
-            DeadLetterReason::Refused => "refused",
-        }
-    }
-}
-
-/// A message to publish as a dead letter. Its lane waits for [`GroupScheduler::finish_dead_letter`].
+/// A message that must become a dead letter. Its lane waits for [`GroupScheduler::finish_dead_letter`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeadLetter {
     pub position: u64,
     pub reason: DeadLetterReason,
+    pub delivery_count: u32,
     key: u64,
 }
 
 impl GroupScheduler {
-    /// Takes messages back from members that hang, or whose node has been unreachable for `detach_timeout_ms`, and
-    /// retries parked lanes.
+    /// Ends delays, and takes the messages back from members whose node has been unreachable for `detach_timeout_ms`.
     pub fn handle_timeouts(&mut self, now_ms: u64, detach_timeout_ms: u64) {
         let ids: Vec<MemberId> = self.members.keys().copied().collect();
         for id in ids {
-            match self.members.get(&id).and_then(|member| member.detached_at_ms) {
+            let Some(member) = self.members.get_mut(&id) else { continue };
+            member.is_paused = false;
+            match member.detached_at_ms {
                 Some(detached_at_ms) if now_ms >= detached_at_ms + detach_timeout_ms => self.remove_member(id, now_ms),
                 Some(_) => {}
-                None => self.check_ack_timeout(id, now_ms),
+                None => {
+                    self.time_out_older_member(id, now_ms);
+                    self.charge_stuck_message(id, now_ms);
+                }
             }
         }
         while let Some(key) = self.lanes.next_due(now_ms) {
-            self.retry_parked(key);
+            self.refresh_lane(key, now_ms);
+        }
+        if now_ms >= self.recheck_at_ms {
+            self.members.values_mut().for_each(Member::forget_missing_permissions);
+            self.lanes.recheck_parked();
+            let parked_count = self.lanes.parked_count() as u64;
+            self.recheck_at_ms = now_ms + RECHECK_INTERVAL_MS + parked_count * RECHECK_INTERVAL_PER_LANE_MS;
         }
     }
 
-    fn check_ack_timeout(&mut self, id: MemberId, now_ms: u64) {
+    /// Applies `ack_timeout` to a member on a node of an older version, whose connection does not measure it.
+    fn time_out_older_member(&mut self, id: MemberId, now_ms: u64) {
+        let timeout_ms = self.ack_timeout_ms();
+        let Some(member) = self.members.get_mut(&id).filter(|member| !member.reports_failures) else { return };
+        if now_ms < member.progress_at_ms + timeout_ms {
+            return;
+        }
+        let held: Vec<u64> = member.held().map(|message| message.position).collect();
+        member.is_unresponsive |= !held.is_empty();
+        for (index, position) in held.into_iter().enumerate() {
+            self.time_out(id, position, index == 0, now_ms);
+        }
+    }
+
+    /// Counts another failure for each `ack_timeout` that a member keeps a message that no other member can get.
+    fn charge_stuck_message(&mut self, id: MemberId, now_ms: u64) {
         let timeout_ms = self.ack_timeout_ms();
         let Some(member) = self.members.get_mut(&id) else { return };
-        let Some((oldest, is_responsive)) = member.timed_out(now_ms, timeout_ms) else { return };
-        member.is_unresponsive = !is_responsive;
-        self.revoke(id, |message| !is_responsive || message.key == oldest.key, now_ms);
-        self.count_failure(oldest.position, oldest.key);
+        let Some(message) = member.oldest_revoked().filter(|_| now_ms >= member.stuck_since_ms + timeout_ms) else {
+            return;
+        };
+        let lane = self.lanes.get(message.key);
+        if lane.is_some_and(|lane| lane.state == LaneState::Parked && lane.first_waiting() == Some(message.position)) {
+            member.stuck_since_ms = now_ms;
+            self.count_failure(message, now_ms);
+        }
     }
 
     fn ack_timeout_ms(&self) -> u64 {
         self.settings.ack_timeout.as_millis() as u64
     }
 
-    /// Takes the selected messages back from a member, and makes them wait in their lanes.
-    pub(super) fn revoke(&mut self, id: MemberId, is_selected: impl Fn(&HeldMessage) -> bool, now_ms: u64) {
-        let Some(member) = self.members.get(&id) else { return };
-        let session = member.session;
-        let selected: Vec<HeldMessage> = member.held().copied().filter(is_selected).collect();
-        for message in selected {
-            self.release(id, message.position, now_ms);
-            self.requeue(message).last_session = session;
-            if let Some(member) = self.members.get_mut(&id) {
-                member.add_revoked(message.position, message.bytes);
-            }
-        }
-    }
-
-    /// Makes a released message wait in its lane again, and returns its attempts.
-    pub(super) fn requeue(&mut self, message: HeldMessage) -> &mut FailedAttempts {
-        self.lanes.update(message.key, |lane| lane.add_waiting(message.position));
-        self.attempts.entry(message.position).or_default()
-    }
-
-    /// Counts a failed delivery of a waiting message, and makes it a dead letter after too many.
+    /// Takes a message back from a member that has not acknowledged it in time.
     ///
-    /// Only a member's oldest message is charged. The others may just have been queued behind the one that it failed on.
-    pub(super) fn count_failure(&mut self, position: u64, key: u64) {
-        let attempts = self.attempts.entry(position).or_default();
-        attempts.count += 1;
-        if attempts.count >= self.settings.max_deliveries {
-            self.begin_dead_letter(DeadLetter { position, reason: DeadLetterReason::MaxDeliveries, key });
+    /// `is_failure` is set only for the oldest message of a connection. The others may just have been queued behind it.
+    pub(super) fn time_out(&mut self, id: MemberId, position: u64, is_failure: bool, now_ms: u64) {
+        let Some(message) = self.revoke(id, position, now_ms) else { return };
+        self.records.entry(position).or_default().is_retry = true;
+        if is_failure { self.count_failure(message, now_ms) } else { self.refresh_lane(message.key, now_ms) }
+    }
+
+    /// Takes a message back from a member whose client may have it, and makes it wait in its lane.
+    pub(super) fn revoke(&mut self, id: MemberId, position: u64, now_ms: u64) -> Option<HeldMessage> {
+        let message = self.release(id, position, now_ms)?;
+        let member = self.members.get_mut(&id)?;
+        member.add_revoked(message, now_ms);
+        let session = member.session;
+        let record = self.requeue(message, now_ms);
+        record.delivery_count += 1;
+        record.last_session = session;
+        Some(message)
+    }
+
+    /// Makes a released message wait in its lane again, and returns its record.
+    pub(super) fn requeue(&mut self, message: HeldMessage, now_ms: u64) -> &mut DeliveryRecord {
+        self.lanes.update(message.key, |lane| lane.add_waiting(message.position));
+        self.refresh_lane(message.key, now_ms);
+        let record = self.records.entry(message.position).or_default();
+        record.orphaned_at_ms = None;
+        record
+    }
+
+    /// Counts a failed delivery of a waiting message. It is delayed, or becomes a dead letter after too many.
+    pub(super) fn count_failure(&mut self, message: HeldMessage, now_ms: u64) {
+        let record = self.records.entry(message.position).or_default();
+        record.failure_count += 1;
+        record.is_retry = true;
+        if record.failure_count >= self.settings.max_deliveries {
+            return self.begin_dead_letter(message.position, message.key, DeadLetterReason::MaxDeliveries, now_ms);
         }
+        record.delayed_until_ms = now_ms + self.settings.retry_delay(record.failure_count).as_millis() as u64;
+        self.refresh_lane(message.key, now_ms);
     }
 
-    /// Handles the first waiting message of a free lane, if no connected member can get it.
-    pub(super) fn handle_no_recipient(&mut self, position: u64, key: u64, now_ms: u64) {
-        let refused_by = self.attempts.get(&position).map_or(&[][..], |attempts| &attempts.refused_by);
-        let is_refusing = |id: &&MemberId| self.members.get(id).is_some_and(|member| member.is_active());
-        let refusals = refused_by.iter().filter(is_refusing).count();
-        if refusals > 0 && self.expected_members.is_some_and(|expected| refusals >= expected) {
-            self.begin_dead_letter(DeadLetter { position, reason: DeadLetterReason::Refused, key });
-        } else {
-            let retry_at_ms = now_ms + self.ack_timeout_ms();
-            self.lanes.update(key, |lane| lane.state = LaneState::Parked { retry_at_ms });
-        }
+    pub(super) fn is_retry(&self, position: u64) -> bool {
+        self.records.get(&position).is_some_and(|record| record.is_retry)
     }
 
-    /// Offers a parked message again, as permissions may have changed. The wait counts as a failed delivery if the
-    /// message was refused, or is the one that a member is stuck on.
-    fn retry_parked(&mut self, key: u64) {
-        let first = self.lanes.update(key, |lane| {
-            lane.state = LaneState::Active;
-            lane.first_waiting()
-        });
-        let Some(position) = first else { return };
-        let refused_by = self.attempts.get_mut(&position).map(|attempts| std::mem::take(&mut attempts.refused_by));
-        let was_refused = refused_by.is_some_and(|members| !members.is_empty());
-        if was_refused || self.members.values().any(|member| member.oldest_revoked() == Some(position)) {
-            self.count_failure(position, key);
-        }
-    }
-
-    fn begin_dead_letter(&mut self, letter: DeadLetter) {
-        self.lanes.update(letter.key, |lane| lane.state = LaneState::DeadLettering);
-        self.dead_letters.push_back(letter);
-    }
-
-    /// Takes the next message that must be published as a dead letter.
-    pub fn next_dead_letter(&mut self) -> Option<DeadLetter> {
-        self.dead_letters.pop_front()
-    }
-
-    /// Removes a dead letter from the queue or, unless `is_removed`, starts its deliveries over.
-    pub fn finish_dead_letter(&mut self, letter: DeadLetter, is_removed: bool, now_ms: u64) {
-        let DeadLetter { position, reason, key } = letter;
-        if is_removed {
-            self.complete(position, key);
-        } else if let Some(attempts) = self.attempts.get_mut(&position) {
-            attempts.count = 0;
-        }
-        // A refused message would become a dead letter again at once.
-        let must_wait = !is_removed && reason == DeadLetterReason::Refused;
-        let retry_at_ms = now_ms + self.ack_timeout_ms();
-        self.lanes.update(key, |lane| {
-            if lane.state == LaneState::DeadLettering {
-                lane.state = if must_wait { LaneState::Parked { retry_at_ms } } else { LaneState::Active };
+    /// Returns the state of a lane that starts with this message, unless it is parked.
+    pub(super) fn state_for(&self, position: u64, now_ms: u64) -> LaneState {
+        match self.records.get(&position) {
+            Some(record) if record.is_dead_letter => LaneState::DeadLettering,
+            Some(record) if now_ms < record.delayed_until_ms => {
+                LaneState::Delayed { until_ms: record.delayed_until_ms }
             }
-        });
+            Some(record) if record.is_retry => LaneState::Retry,
+            Some(_) | None => LaneState::Ready,
+        }
+    }
+
+    /// Sets the state of a lane according to its first waiting message.
+    pub(super) fn refresh_lane(&mut self, key: u64, now_ms: u64) {
+        if let Some(position) = self.lanes.first_waiting(key) {
+            let state = self.state_for(position, now_ms);
+            self.lanes.update(key, |lane| lane.state = state);
+        }
+    }
+
+    /// Sets a lane aside because no connected member can take its first message. That is no failed delivery.
+    pub(super) fn park(&mut self, position: u64, key: u64) {
+        self.lanes.update(key, |lane| lane.state = LaneState::Parked);
+        let Some(record) = self.records.get_mut(&position) else { return };
+        record.refused_by = Vec::new();
+        if record.delivery_count == 0 && !record.is_retry {
+            self.records.remove(&position);
+        }
+    }
+
+    /// Handles a waiting message that a clean session has claimed. No other member may get it [MQTT-4.8.2-5], so it
+    /// becomes a dead letter once that session is gone.
+    pub(super) fn handle_claimed(&mut self, position: u64, key: u64, now_ms: u64) {
+        if self.members.values().any(|member| member.has_revoked(position)) {
+            return self.park(position, key);
+        }
+        let record = self.records.entry(position).or_default();
+        if now_ms >= *record.orphaned_at_ms.get_or_insert(now_ms) + CLAIM_RELEASE_TIMEOUT_MS {
+            return self.begin_dead_letter(position, key, DeadLetterReason::SessionEnded, now_ms);
+        }
+        record.delayed_until_ms = now_ms + CLAIM_POLL_INTERVAL_MS;
+        self.refresh_lane(key, now_ms);
+    }
+
+    pub(super) fn begin_dead_letter(&mut self, position: u64, key: u64, reason: DeadLetterReason, now_ms: u64) {
+        let record = self.records.entry(position).or_default();
+        record.is_dead_letter = true;
+        self.dead_letters.push_back(DeadLetter { position, reason, delivery_count: record.delivery_count.max(1), key });
+        self.refresh_lane(key, now_ms);
+    }
+
+    /// Takes the next message that must become a dead letter.
+    pub fn next_dead_letter(&mut self) -> Option<DeadLetter> {
+        // One that was acknowledged in the meantime has no record.
+        std::iter::from_fn(|| self.dead_letters.pop_front()).find(|letter| self.records.contains_key(&letter.position))
+    }
+
+    /// Finishes a dead letter or, unless `is_stored`, retries the message after the longest delay.
+    pub fn finish_dead_letter(&mut self, letter: DeadLetter, is_stored: bool, now_ms: u64) {
+        if is_stored {
+            return self.finish(letter.position, letter.key);
+        }
+        if let Some(record) = self.records.get_mut(&letter.position) {
+            record.is_dead_letter = false;
+            record.is_retry = true;
+            let delay_ms = self.settings.retry_delay(u32::MAX).as_millis() as u64;
+            record.delayed_until_ms = now_ms + delay_ms.max(MIN_DEAD_LETTER_RETRY_MS);
+        }
+        self.refresh_lane(letter.key, now_ms);
     }
 }

@@ -1,6 +1,8 @@
 //! Tests of the scheduler, and their helpers. `model` checks its promises under random faults.
 
+mod failures;
 mod model;
+mod refusals;
 
 use std::time::Duration;
 
@@ -11,13 +13,16 @@ use super::*;
 const ACK_TIMEOUT_MS: u64 = 1_000;
 const DETACH_TIMEOUT_MS: u64 = 300;
 const MAX_DELIVERIES: u32 = 3;
+const BACKOFF_MS: u64 = 100;
 
-/// A queue in memory: the key of each position.
+/// A queue in memory: the key of each position. A message's key is also its topic and its size.
 #[derive(Default)]
 struct TestQueue {
     keys: BTreeMap<u64, u64>,
     last_position: u64,
     is_exactly_once: bool,
+    claimed: BTreeSet<u64>,
+    read_count: usize,
 }
 
 impl QueueSource for TestQueue {
@@ -25,13 +30,23 @@ impl QueueSource for TestQueue {
 
     fn first_in(&mut self, positions: RangeInclusive<u64>) -> Option<QueueItem<u64>> {
         let (position, key) = self.keys.range(positions).next()?;
+        self.read_count += 1;
         Some(QueueItem {
             position: *position,
             key: *key,
             is_exactly_once: self.is_exactly_once,
+            is_claimed: self.claimed.contains(position),
             bytes: 1,
             message: *key,
         })
+    }
+
+    fn contains(&self, position: u64) -> bool {
+        self.keys.contains_key(&position)
+    }
+
+    fn requirements(&self, key: &u64) -> MessageRequirements {
+        MessageRequirements { permission: *key, min_packet_bytes: *key as usize }
     }
 }
 
@@ -44,7 +59,12 @@ struct SchedulerHarness {
 
 fn new_scheduler() -> GroupScheduler {
     let ack_timeout = Duration::from_millis(ACK_TIMEOUT_MS);
-    let settings = SharedGroupSettings { ack_timeout, max_deliveries: MAX_DELIVERIES, ..Default::default() };
+    let settings = SharedGroupSettings {
+        ack_timeout,
+        retry_backoff: Duration::from_millis(BACKOFF_MS),
+        max_deliveries: MAX_DELIVERIES,
+        ..Default::default()
+    };
     GroupScheduler { settings, ..GroupScheduler::default() }
 }
 
@@ -63,7 +83,13 @@ impl SchedulerHarness {
 
     /// Opens a stream for a member that has `held` from an earlier one, and has lately completed `completed`.
     fn rejoin(&mut self, member: u64, window: u32, held: &[u64], completed: &[u64]) {
-        let joined = GroupMemberJoined { session: 0, exactly_once: self.queue.is_exactly_once, held: held.to_vec() };
+        let joined = GroupMemberJoined {
+            session: 0,
+            exactly_once: self.queue.is_exactly_once,
+            held: held.to_vec(),
+            max_packet_bytes: 0,
+            reports_failures: true,
+        };
         let members = vec![GroupMemberReport { member, joined: Some(joined), window, ..Default::default() }];
         let open = Some(GroupStreamOpen { completed: completed.to_vec(), ..Default::default() });
         self.scheduler.apply_report(NodeId(member), &GroupReport { open, members }, &mut self.queue, self.now_ms);
@@ -89,6 +115,29 @@ impl SchedulerHarness {
         self.report(member, GroupMemberReport { refused: vec![position], ..Default::default() });
     }
 
+    /// Reports that a member's connection has ended while it was processing this message.
+    fn crash(&mut self, member: u64, position: u64) {
+        self.report(member, GroupMemberReport { failed: vec![position], left: true, ..Default::default() });
+    }
+
+    /// Reports that a member has acknowledged none of these messages for a whole timeout.
+    fn stall(&mut self, member: u64, positions: &[u64]) {
+        let (failed, timed_out) = positions.split_at(1);
+        self.report(
+            member,
+            GroupMemberReport {
+                failed: failed.into(),
+                timed_out: timed_out.into(),
+                is_stalled: true,
+                ..Default::default()
+            },
+        );
+    }
+
+    fn member_mut(&mut self, member: u64) -> &mut Member {
+        self.scheduler.members.get_mut(&MemberId { node: NodeId(member), number: member }).unwrap()
+    }
+
     fn leave(&mut self, member: u64) {
         self.report(member, GroupMemberReport { left: true, ..Default::default() });
     }
@@ -99,7 +148,7 @@ impl SchedulerHarness {
     }
 
     fn commit(&mut self) {
-        for position in self.scheduler.take_completed() {
+        for position in self.scheduler.take_finished().positions {
             self.queue.keys.remove(&position);
         }
     }
@@ -121,7 +170,7 @@ fn members_get_messages_in_turn_as_their_windows_allow() {
     harness.join(3, 1);
     harness.acknowledge(2, &[2]);
     assert_eq!(harness.assign(), [(3, 5), (2, 6)]);
-    assert_eq!(harness.scheduler.take_completed(), [2]);
+    assert_eq!(harness.scheduler.take_finished().positions, [2]);
 }
 
 #[test]
@@ -160,99 +209,13 @@ fn busy_keys_move_to_a_member_that_joins_later() {
 }
 
 #[test]
-fn time_behind_other_messages_does_not_count_towards_the_timeout() {
-    let mut harness = SchedulerHarness::new(&[1, 2, 3]);
-    harness.join(1, 10);
-    harness.assign();
-    harness.join(2, 10);
-    for position in 1..=3 {
-        harness.advance(ACK_TIMEOUT_MS - 1);
-        assert_eq!(harness.assign(), []);
-        harness.acknowledge(1, &[position]);
-    }
-}
-
-#[test]
-fn member_that_hangs_loses_all_messages_and_becomes_the_last_choice() {
-    let mut harness = SchedulerHarness::new(&[1, 2]);
-    harness.join(1, 10);
-    harness.assign();
-    harness.join(2, 3);
-    harness.advance(ACK_TIMEOUT_MS);
-    (3..=5).for_each(|key| harness.publish(key));
-    assert_eq!(harness.assign(), [(2, 1), (2, 2), (2, 3), (1, 4)]);
-    harness.acknowledge(1, &[1]);
-    assert_eq!(harness.assign(), [(1, 5)], "a late acknowledgement shows that it works again");
-    assert_eq!(harness.scheduler.take_completed(), [1]);
-}
-
-#[test]
-fn member_that_is_stuck_on_one_message_loses_only_its_key() {
-    let mut harness = SchedulerHarness::new(&[1, 2, 1, 3]);
-    harness.join(1, 10);
-    harness.assign();
-    harness.join(2, 10);
-    harness.acknowledge(1, &[2]);
-    harness.advance(ACK_TIMEOUT_MS);
-    assert_eq!(harness.assign(), [(2, 1), (2, 3)]);
-}
-
-#[test]
-fn only_the_message_that_crashes_its_members_becomes_a_dead_letter() {
-    let mut harness = SchedulerHarness::new(&[1, 1]);
-    for member in 1..=u64::from(MAX_DELIVERIES) {
-        harness.join(member, 10);
-        assert_eq!(harness.assign(), [(member, 1), (member, 2)]);
-        harness.leave(member);
-    }
-    harness.join(9, 10);
-    assert_eq!(harness.assign(), [], "the key waits for the dead letter");
-    let letter = harness.scheduler.next_dead_letter().unwrap();
-    assert_eq!((letter.position, harness.scheduler.next_dead_letter()), (1, None));
-    harness.scheduler.finish_dead_letter(letter, true, 0);
-    assert_eq!((harness.assign(), harness.scheduler.take_completed()), (vec![(9, 2)], vec![1]));
-}
-
-#[test]
-fn only_member_gets_no_second_copy_of_what_it_does_not_acknowledge() {
-    let mut harness = SchedulerHarness::new(&[1, 2]);
-    harness.join(1, 10);
-    harness.assign();
-    for _ in 0..MAX_DELIVERIES {
-        assert_eq!(harness.scheduler.next_dead_letter(), None);
-        harness.advance(ACK_TIMEOUT_MS);
-        assert_eq!(harness.assign(), []);
-    }
-    let letter = harness.scheduler.next_dead_letter().unwrap();
-    assert_eq!((letter.position, harness.scheduler.next_dead_letter()), (1, None));
-    harness.scheduler.finish_dead_letter(letter, false, harness.now_ms);
-    harness.join(2, 10);
-    assert_eq!(harness.assign(), [(2, 1), (2, 2)], "nobody took the dead letter, so it is still queued");
-}
-
-#[test]
-fn refused_message_goes_to_another_member_or_waits_for_one() {
-    let mut harness = SchedulerHarness::new(&[1]);
-    harness.scheduler.expected_members = Some(2);
-    harness.join(1, 10);
-    harness.assign();
-    harness.refuse(1, 1);
-    assert_eq!((harness.assign(), harness.scheduler.next_dead_letter()), (vec![], None));
-    harness.join(2, 10);
-    assert_eq!(harness.assign(), [(2, 1)]);
-    harness.refuse(2, 1);
-    harness.assign();
-    assert_eq!(harness.scheduler.next_dead_letter().map(|letter| letter.reason), Some(DeadLetterReason::Refused));
-}
-
-#[test]
 fn new_scheduler_repeats_nothing_that_members_hold_or_have_completed() {
     let mut harness = SchedulerHarness::new(&[1, 1, 1, 2]);
     harness.rejoin(1, 1, &[2], &[1]);
     harness.join(2, 10);
     assert_eq!(harness.assign(), [(2, 4)]);
     harness.acknowledge(1, &[2]);
-    assert_eq!((harness.assign(), harness.scheduler.take_completed()), (vec![(1, 3)], vec![1, 2]));
+    assert_eq!((harness.assign(), harness.scheduler.take_finished().positions), (vec![(1, 3)], vec![1, 2]));
 }
 
 #[test]

@@ -49,11 +49,19 @@ const SHARED_GROUP_FORM: FormSection[] = [
         name: 'overflow',
         label: 'Overflow',
         kind: 'select',
-        placeholder: 'Default (inbox.overflow)',
+        placeholder: 'Default (shared.overflow)',
         options: [
           ['drop_oldest', 'Drop the oldest messages'],
           ['drop_newest', 'Drop new messages'],
+          ['reject', 'Refuse the publisher'],
         ],
+      },
+      {
+        name: 'max_dead_letters',
+        label: 'Dead letter limit',
+        kind: 'number',
+        min: 1,
+        help: 'Default: `shared.max_dead_letters`.',
       },
     ],
   },
@@ -72,7 +80,24 @@ const SHARED_GROUP_FORM: FormSection[] = [
         label: 'Delivery limit',
         kind: 'number',
         min: 1,
-        help: 'After this many failed deliveries, a message goes to `$dead-letter/NAME/TOPIC`. Default: `shared.max_deliveries`.',
+        help: 'After this many failed deliveries, a message becomes a dead letter. Default: `shared.max_deliveries`.',
+      },
+      {
+        name: 'retry_backoff',
+        label: 'Retry backoff',
+        kind: 'text',
+        help: 'Such as `1s`. It doubles with each failed delivery. Default: `shared.retry_backoff`.',
+      },
+      {
+        name: 'on_error_ack',
+        label: 'PUBACK with an error code',
+        kind: 'select',
+        placeholder: 'Default (remove the message)',
+        options: [
+          ['remove', 'Remove the message'],
+          ['retry', 'Retry the message'],
+          ['dead_letter', 'Make it a dead letter'],
+        ],
       },
     ],
   },
@@ -135,8 +160,8 @@ export const PurgeButton = ({ group, onDone }: { group: SharedGroup; onDone: (pu
       question={`Purge ${sharedSubscription(group)}?`}
       action={purge}
     >
-      Permanently deletes <strong>{queuedMessages(group)}</strong>, including unacknowledged ones. The group and its
-      members stay.
+      Permanently deletes <strong>{queuedMessages(group)}</strong>, including unacknowledged ones. The group, its
+      members and its dead letters stay.
     </ConfirmButton>
   )
 }
@@ -144,11 +169,11 @@ export const PurgeButton = ({ group, onDone }: { group: SharedGroup; onDone: (pu
 const DeleteConsequence = ({ group }: { group: SharedGroup }) => {
   const messages = <strong>{queuedMessages(group)}</strong>
   if (group.members === 0)
-    return <>Permanently deletes the group and {messages}. New messages are no longer queued for it.</>
+    return <>Permanently deletes the group, {messages} and its dead letters. New messages are no longer queued for it.</>
   return (
     <>
-      Removes the declaration and its settings. Members stay subscribed, but the queue with {messages} is deleted when
-      the last member's session ends. Until then it has the limits of an undeclared group, which can drop messages.
+      Removes the declaration. Members stay subscribed, but the queue with {messages} is deleted when the last member's
+      session ends. Until then it keeps its settings.
     </>
   )
 }

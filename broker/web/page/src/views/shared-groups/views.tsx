@@ -12,6 +12,7 @@ import { type Column, Pagination, Table, usePagination } from '../../ui/table'
 import { ClientLink, NodeLink } from '../../ui/text'
 import { DeclareButton, DeleteButton, PurgeButton } from './actions'
 import { SHARED_GROUPS_LINK, sharedGroupLink, sharedSubscription } from './links'
+import { DeadLettersCard, MessagesCard } from './messages'
 
 const POLL_INTERVAL_MS = 2_000
 
@@ -56,6 +57,12 @@ const GROUP_COLUMNS: Column<SharedGroup>[] = [
   { header: 'Online', alignRight: true, cell: formatMembers },
   { header: 'Queued', alignRight: true, cell: (group) => formatQueueValue(group, group.queued) },
   { header: 'Oldest', alignRight: true, cell: formatOldestAge },
+  {
+    header: 'Dead letters',
+    desktopOnly: true,
+    alignRight: true,
+    cell: (group) => formatQueueValue(group, group.dead_letters),
+  },
   { header: 'Dropped', desktopOnly: true, alignRight: true, cell: (group) => formatQueueValue(group, group.dropped) },
 ]
 
@@ -102,6 +109,13 @@ const QueueFigures = ({ group }: { group: SharedGroup }) => (
     <Stat label="Queued" value={formatQueueValue(group, group.queued)} />
     <Stat label="Queue size" value={formatQueueValue(group, group.queued_bytes, formatBytes)} />
     <Stat label="Oldest message" value={formatOldestAge(group)} />
+    <Stat
+      label="Dead letters"
+      value={formatQueueValue(group, group.dead_letters)}
+      tone={group.dead_letters ? 'warning' : undefined}
+    />
+    <Stat label="Expired" value={formatQueueValue(group, group.expired)} />
+    <Stat label="Purged" value={formatQueueValue(group, group.purged)} />
     <Stat label="Dropped" value={formatQueueValue(group, group.dropped)} tone={group.dropped ? 'bad' : undefined} />
   </div>
 )
@@ -119,6 +133,9 @@ const settingProperties = (group: SharedGroup): Property[] => {
     ['Overflow', group.overflow],
     ['Acknowledgement timeout', group.ack_timeout],
     ['Delivery limit', formatNumber(group.max_deliveries)],
+    ['Retry backoff', group.retry_backoff],
+    ['PUBACK with an error code', group.on_error_ack],
+    ['Dead letter limit', formatNumber(group.max_dead_letters)],
   ]
 }
 
@@ -191,11 +208,18 @@ export const SharedGroupView = ({ name, filter }: { name: string; filter: string
       {group && (
         <>
           <ReadOnlyNotice requires="admin" />
+          {group.no_queue_reason === 'limit' && (
+            <Alert tone="warning">
+              This group got no queue, because its client or the cluster had too many. Declare it to give it one.
+            </Alert>
+          )}
           <QueueFigures group={group} />
           <Card title="Settings">
             <PropertyList properties={settingProperties(group)} />
           </Card>
           <MembersCard group={group} />
+          {group.durable && <DeadLettersCard group={group} onDone={refresh} />}
+          {group.durable && <MessagesCard group={group} />}
         </>
       )}
     </>

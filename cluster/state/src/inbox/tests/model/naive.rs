@@ -276,7 +276,11 @@ impl NaiveShard {
             Kind::ForgetOrigins(ForgetOrigins { origins }) => {
                 done(origins.iter().map(|origin| self.forget_origin(origin)).sum())
             }
-            Kind::TakeFromGroup(_) | Kind::PurgeGroup(_) => unreachable!("the model has no groups"),
+            Kind::TakeFromGroup(_)
+            | Kind::PurgeGroup(_)
+            | Kind::ReleaseClaim(_)
+            | Kind::MoveDeadLetter(_)
+            | Kind::RetryDeadLetters(_) => unreachable!("the model has no groups"),
         }
     }
 
@@ -365,6 +369,7 @@ impl NaiveShard {
             events_acked_up_to,
             events_sent_up_to,
             closed,
+            expired: _,
         } = acknowledge;
         let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
         inbox.items.retain(|item| !completed.contains(&item.position));

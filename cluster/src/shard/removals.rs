@@ -1,0 +1,44 @@
+//! Counts and logs the messages that leave a shard's inboxes undelivered.
+
+use std::time::Duration;
+
+use rollcall_state::inbox::ShardEffects;
+use rollcall_state::shared_group::subscription_of_inbox;
+use rollcall_util::throttle::LogThrottle;
+
+use crate::node::meters::ClusterMetrics;
+
+/// The minimum time between two warnings about full queues of shared subscriptions.
+const OVERFLOW_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Reports the removals of one shard. Every replica makes them, so each method must be called on one node only.
+#[derive(Default)]
+pub(super) struct RemovalReporter {
+    overflow_warnings: LogThrottle,
+}
+
+impl RemovalReporter {
+    /// Reports the messages that overflow policies have dropped.
+    pub(super) fn report_overflow(&self, effects: &ShardEffects, meters: &ClusterMetrics) {
+        meters.inbox_dropped.increment(effects.dropped_messages);
+        // The observer logs the drops of sessions.
+        let subscription = effects.full_inboxes.iter().find_map(|(inbox_id, _)| subscription_of_inbox(inbox_id));
+        if subscription.is_some() && self.overflow_warnings.allows(OVERFLOW_WARNING_INTERVAL) {
+            tracing::warn!(
+                subscription,
+                "dropped messages or dead letters of a shared subscription, and possibly of others: it is full. To keep more, declare the group with a higher max_messages, max_bytes or max_dead_letters"
+            );
+        }
+    }
+
+    /// Reports the messages that have expired, have become dead letters, or were deleted with their group.
+    pub(super) fn report_removals(&self, effects: &ShardEffects, meters: &ClusterMetrics) {
+        meters.inbox_expired.increment(effects.expired_messages);
+        meters.group_dead_letters.increment(effects.stored_dead_letters);
+        for (inbox_id, messages) in &effects.deleted_queues {
+            meters.group_deleted.increment(*messages);
+            let subscription = subscription_of_inbox(inbox_id);
+            tracing::warn!(subscription, messages, "deleted the messages of a shared subscription that has ended");
+        }
+    }
+}

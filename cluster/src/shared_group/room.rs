@@ -1,0 +1,59 @@
+//! Estimates whether a queue that rejects publishes has room, for the messages that cannot be rejected by its shard.
+//!
+//! A QoS 2 message of a persistent session is acknowledged once the publisher's own shard has it. So it is checked
+//! before, against a recent backlog plus what this node has admitted since.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rollcall_proto::schema::node::GroupDepth;
+use rollcall_proto::schema::shard::InboxLimits;
+use tokio::time::Instant;
+
+/// How long an estimate is used before the backlog is read again.
+const ESTIMATE_TTL: Duration = Duration::from_millis(250);
+
+/// Whether a queue can take a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum QueueRoom {
+    Available,
+    Full,
+    /// Its backlog must be read first.
+    Unknown,
+}
+
+struct BacklogEstimate {
+    messages: u64,
+    bytes: u64,
+    read_at: Instant,
+}
+
+/// The estimates of this node, by inbox id.
+#[derive(Default)]
+pub(crate) struct BacklogEstimates(Mutex<HashMap<String, BacklogEstimate>>);
+
+impl BacklogEstimates {
+    /// Adds a message of `bytes` to the estimate, if it fits.
+    pub(crate) fn reserve(&self, inbox_id: &str, limits: InboxLimits, bytes: u64) -> QueueRoom {
+        let mut estimates = self.0.lock();
+        let Some(estimate) = estimates.get_mut(inbox_id).filter(|estimate| estimate.read_at.elapsed() < ESTIMATE_TTL)
+        else {
+            return QueueRoom::Unknown;
+        };
+        if estimate.messages >= limits.max_messages || estimate.bytes + bytes > limits.max_bytes {
+            return QueueRoom::Full;
+        }
+        estimate.messages += 1;
+        estimate.bytes += bytes;
+        QueueRoom::Available
+    }
+
+    /// Stores a backlog that was just read, unless another publisher has done so meanwhile.
+    pub(crate) fn update(&self, inbox_id: String, depth: GroupDepth) {
+        let mut estimates = self.0.lock();
+        estimates.retain(|_, estimate| estimate.read_at.elapsed() < ESTIMATE_TTL);
+        let estimate = BacklogEstimate { messages: depth.messages, bytes: depth.bytes, read_at: Instant::now() };
+        estimates.entry(inbox_id).or_insert(estimate);
+    }
+}

@@ -1,0 +1,137 @@
+//! Admits a message to an inbox within its limits, and applies its overflow policy.
+
+use std::sync::Arc;
+
+use rollcall_proto::ids::LogTime;
+use rollcall_proto::schema::shard::{InboxLimits, Overflow};
+
+use super::bodies::BodyStore;
+use super::effects::ShardEffects;
+use super::queue::Inbox;
+
+/// How many messages an inbox takes beyond its limit, if they may be neither dropped nor refused.
+const HEADROOM_MESSAGES: u64 = 10_000;
+/// The same in bytes.
+const HEADROOM_BYTES: u64 = 64 << 20;
+
+/// Where a new message comes from, which decides what a full inbox may do with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MessageOrigin {
+    /// Its sender waits for the outcome, and keeps the message if it is rejected.
+    Refusable,
+    /// It was accepted elsewhere, like a will or a QoS 2 message in its publisher's shard.
+    Accepted,
+    /// It moves from a group's queue to a member. It is never dropped, and displaces no other message.
+    GroupQueue,
+}
+
+/// What an inbox has decided about a new message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Admission {
+    Accepted,
+    /// It is counted as dropped.
+    Dropped,
+    /// It stays with its sender.
+    Rejected,
+}
+
+impl Inbox {
+    /// Decides about a message of `len` bytes. To make room, it first drops expired messages, and then applies the
+    /// overflow policy.
+    pub(super) fn admit(
+        &mut self,
+        client_id: &Arc<str>,
+        len: u64,
+        origin: MessageOrigin,
+        now: LogTime,
+        bodies: &mut BodyStore,
+        effects: &mut ShardEffects,
+    ) -> Admission {
+        if origin == MessageOrigin::GroupQueue {
+            return if !self.overflowed && self.has_headroom() { Admission::Accepted } else { Admission::Rejected };
+        }
+        if !self.overflowed && !self.has_room_for(len) {
+            self.drop_expired(now, bodies, effects);
+        }
+        let is_accepted = match self.overflow_policy() {
+            _ if self.overflowed => false,
+            _ if self.has_room_for(len) => true,
+            Overflow::Reject if origin == MessageOrigin::Refusable => return Admission::Rejected,
+            Overflow::Reject => self.has_headroom(),
+            Overflow::DropNewest => false,
+            Overflow::DropOldest => self.drop_oldest_until_fits(len, bodies, effects),
+            Overflow::EndSession => {
+                self.mark_overflowed(bodies, effects);
+                effects.overflowed_sessions.push((client_id.clone(), self.incarnation));
+                false
+            }
+        };
+        if is_accepted {
+            return Admission::Accepted;
+        }
+        self.count_dropped(1, effects);
+        Admission::Dropped
+    }
+
+    fn overflow_policy(&self) -> Overflow {
+        match Overflow::try_from(self.limits.overflow) {
+            // Versions that count no removals do not know this policy.
+            Ok(Overflow::Reject) if self.removal_counts().is_none() => Overflow::DropNewest,
+            Ok(policy) => policy,
+            Err(_) => Overflow::DropNewest,
+        }
+    }
+
+    /// Returns whether one more message of `len` bytes stays within the limits.
+    pub(super) fn has_room_for(&self, len: u64) -> bool {
+        let InboxLimits { max_messages, max_bytes, .. } = self.limits;
+        (max_messages == 0 || (self.queue.len() as u64) < max_messages)
+            && (max_bytes == 0 || self.bytes + len <= max_bytes)
+    }
+
+    fn has_headroom(&self) -> bool {
+        let is_below = |used: u64, limit: u64, headroom| limit == 0 || used < limit.saturating_add(headroom);
+        is_below(self.queue.len() as u64, self.limits.max_messages, HEADROOM_MESSAGES)
+            && is_below(self.bytes, self.limits.max_bytes, HEADROOM_BYTES)
+    }
+
+    /// Drops old messages until one of `len` bytes fits. Returns false if it cannot fit.
+    fn drop_oldest_until_fits(&mut self, len: u64, bodies: &mut BodyStore, effects: &mut ShardEffects) -> bool {
+        if self.limits.max_bytes != 0 && len > self.limits.max_bytes {
+            return false;
+        }
+        while !self.has_room_for(len) {
+            let Some(position) = self.oldest_to_drop() else { return false };
+            self.remove_entry(position, bodies, &mut effects.freed_spilled_bodies);
+            self.count_dropped(1, effects);
+        }
+        true
+    }
+
+    /// Returns the position to drop next: the oldest unsent message, or else the oldest sent one.
+    ///
+    /// Entries after PUBREC are never dropped: the client already has the message, and only the handshake remains.
+    /// Neither are those from a group's queue.
+    fn oldest_to_drop(&self) -> Option<u64> {
+        let unsent_first = self.queue.iter_from(self.sent_up_to + 1).chain(self.queue.iter());
+        let mut positions = unsent_first.filter(|(_, queued)| !queued.pubrec_received).map(|(position, _)| position);
+        positions.find(|position| self.return_target(*position).is_none())
+    }
+
+    /// Empties the inbox and makes it refuse all further messages. Those from a group's queue stay until the session's
+    /// end returns them.
+    fn mark_overflowed(&mut self, bodies: &mut BodyStore, effects: &mut ShardEffects) {
+        let positions = self.queue.iter().map(|(position, _)| position);
+        let dropped: Vec<u64> = positions.filter(|position| self.return_target(*position).is_none()).collect();
+        for position in &dropped {
+            self.remove_entry(*position, bodies, &mut effects.freed_spilled_bodies);
+        }
+        self.count_dropped(dropped.len() as u64, effects);
+        self.overflowed = true;
+    }
+
+    fn count_dropped(&mut self, messages: u64, effects: &mut ShardEffects) {
+        self.dropped += messages;
+        effects.dropped_messages += messages;
+    }
+}
