@@ -68,7 +68,10 @@ class Connection:
         self.closed = Event()
         self.has_received = False
         self.client = Client(
-            CallbackAPIVersion.VERSION2, protocol=MQTTProtocolVersion.MQTTv5, manual_ack=True, reconnect_on_failure=False
+            CallbackAPIVersion.VERSION2,
+            protocol=MQTTProtocolVersion.MQTTv5,
+            manual_ack=True,
+            reconnect_on_failure=False,
         )
         self.client.on_connect = self.on_connect
         self.client.on_subscribe = self.on_subscribe

@@ -1,12 +1,13 @@
 //! [`Cluster`], the handle through which the broker uses the roster, the shards and the links to other nodes.
 //!
 //! This file has the roster commands for subscriptions, the registry and draining. The submodules add claims, inboxes,
-//! the queues of shared subscriptions, membership operations, readiness and status, and start the node.
+//! the queues of shared subscriptions, membership operations, presence, readiness and status, and start the node.
 
 mod claim;
 pub(crate) mod durable;
 pub(crate) mod files;
 mod members;
+mod presence;
 mod readiness;
 pub(crate) mod server;
 mod shared_groups;
@@ -52,7 +53,6 @@ use crate::recovery::stored_data::DiskError;
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 use crate::replica::pending::RosterResponse;
-use crate::replica::presence_history::PresenceHistory;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::shard::ShardRouter;
 use crate::shared_group::link::GroupLinks;
@@ -166,11 +166,6 @@ impl Cluster {
     /// Returns the log of lifecycle events.
     pub fn events(&self) -> &EventFeed {
         self.inner.replica.feed()
-    }
-
-    /// Returns the history of which clients were online.
-    pub fn presence(&self) -> &Arc<PresenceHistory> {
-        &self.inner.context.presence
     }
 
     /// Returns the route lease and the node lease of the local node.

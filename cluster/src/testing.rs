@@ -69,6 +69,8 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
                 flapping_window_ms: 300_000,
             },
             max_bytes: 1 << 30,
+            heartbeat_interval: Duration::from_secs(3_600),
+            simulated_history: None,
         },
         shared: Default::default(),
         internal_inbox_limits: InboxLimits::default(),

@@ -69,6 +69,12 @@ const pickTime = async (ms) => {
 const showPastFleet = async (allOnlineAt) => {
   await openView('Presence')
   await see('the whole fleet', page.getByText('3 clients now'))
+  await see('the counts by reason', button('tcp_closed (1)'))
+  assert.match(await downloadCsv(), /^"north-1",false,.*tcp_closed/m)
+  await page.getByLabel('Shared ID').check()
+  await see('the shared id', page.getByText('1 client now'))
+  await page.getByLabel('Shared ID').uncheck()
+  await select('Sort by').selectOption('Since')
   await select('Status').selectOption('Online')
   await pickTime(allOnlineAt)
   await page.waitForURL(`**/*at=${allOnlineAt}`)

@@ -116,29 +116,32 @@ def normalize(line):
     return re.sub(r"[\d.]{7,}:\d+", "ADDRESS", line).rstrip()
 
 
-def run_guide():
+def run_guide(webhook_url):
     """Runs each `sh` block. A `text` block after it has lines of its output, and an ellipsis for omitted ones."""
     blocks = re.findall(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", GUIDE, re.M | re.S)
     assert sum(1 for _, expected in blocks if expected) >= 3, "the guide's examples were not found"
     for script, expected in blocks:
         # The grace is counted in log time, which the clock does not affect.
-        output = shell(script.replace("--grace 5m", "--grace 1s"))
+        output = shell(script.replace("--grace 5m", "--grace 1s").replace("http://127.0.0.1:9000/", webhook_url))
         lines = iter(normalize(line) for line in output.splitlines())
         for line in expected.splitlines():
             assert line.strip() == "…" or normalize(line) in lines, f"{script}\ndoes not print\n{line}\nbut\n{output}"
+
+
+def read_uptimes(report):
+    return {row["clientid"]: round(float(row["uptime"]), 2) for row in csv.DictReader(report.splitlines())}
 
 
 def main():
     (FOLDER / "rollcall").symlink_to(PROGRAM)
     webhook = http.server.HTTPServer(("127.0.0.1", 0), WebhookHandler)
     threading.Thread(target=webhook.serve_forever, daemon=True).start()
-    ENVIRONMENT["WEBHOOK_URL"] = f"http://127.0.0.1:{webhook.server_port}/"
     north_8 = create_history()
-    run_guide()
-
-    rows = csv.DictReader((FOLDER / "north.csv").read_text().splitlines())
-    uptimes = {row["clientid"]: round(float(row["uptime"]), 2) for row in rows}
-    assert uptimes == {"north-7": 1, "north-8": 0.5}, uptimes
+    shell("rollcall ctl presence groups set north --client-id 'north-*'")
+    last_month = shell("rollcall ctl presence uptime north --since 'last month' --until 'this month' --csv")
+    assert read_uptimes(last_month) == {"north-7": 1, "north-8": 0.5}, last_month
+    run_guide(f"http://127.0.0.1:{webhook.server_port}/")
+    assert read_uptimes((FOLDER / "north.csv").read_text()) == {"north-7": 0.6, "north-8": 0}
 
     event = webhook_events.get(timeout=TIMEOUT_SECS)
     assert (event["type"], event["data"]["clientid"]) == ("Rollcall.MQTTClientOnline", "north-8"), event

@@ -124,6 +124,8 @@ fn summary_text_for_warning_kind(about: WarningKind, count: usize) -> String {
         (WarningKind::ClientDropping, 1) => "Serving, but a client loses messages".into(),
         (WarningKind::ClientDropping, _) => "Serving, but several clients lose messages".into(),
         (WarningKind::ClientIdShared, _) => "Serving, but clients share a client id".into(),
+        (WarningKind::PresenceCut, _) => "Serving, but presence history was dropped early".into(),
+        (WarningKind::PresenceRetention, _) => "Serving, but the nodes differ in presence.retention".into(),
         (WarningKind::OpenListener, _) => "Serving, and open to everybody".into(),
     }
 }

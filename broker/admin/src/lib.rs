@@ -104,6 +104,7 @@ fn node_to_node_routes() -> Router<AdminState> {
         .route(top::NODE_TOP_CLIENTS_PATH, get(top::get_node_top_clients))
         .route(top::NODE_TOP_TOPICS_PATH, get(top::get_node_top_topics))
         .route(drops::NODE_DROPS_PATH, get(drops::get_node_drops))
+        .route(presence::last_seen::NODE_SILENCES_PATH, get(presence::last_seen::get_node_silences))
         .route(NODE_CLIENT_PROBLEMS_PATH, get(get_node_client_problems))
 }
 
@@ -208,8 +209,10 @@ fn traffic_routes() -> ApiRoutes {
 
 fn presence_routes() -> ApiRoutes {
     ApiRoutes::new()
-        .route(Viewer, routes!(presence::records::list_presence))
+        .route(Viewer, routes!(presence::list::list_presence))
         .route(Viewer, routes!(presence::records::get_presence))
+        .route(Admin, routes!(presence::retire::retire_client))
+        .route(Viewer, routes!(presence::outages::list_outages))
         .route(Viewer, routes!(presence::history::get_presence_history))
         .route(Viewer, routes!(presence::groups::list_presence_groups))
         .route(Viewer, routes!(presence::groups::get_presence_group))

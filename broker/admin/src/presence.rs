@@ -2,8 +2,12 @@
 
 pub(super) mod groups;
 pub(super) mod history;
+pub(super) mod last_seen;
+pub(super) mod list;
 pub(super) mod metrics;
+pub(super) mod outages;
 pub(super) mod records;
+pub(super) mod retire;
 pub(super) mod uptime;
 
 use std::sync::Arc;
@@ -75,8 +79,18 @@ impl From<PresenceError> for QueryError {
     }
 }
 
-/// Runs a query on this node's history, on a blocking thread.
+/// Runs a query on a history that includes everything which was committed before the call.
 async fn run_query<T: Send + 'static>(
+    state: &AdminState,
+    scope: QueryScope,
+    query: impl FnOnce(&PresenceView, &dyn RegisteredClients) -> Result<T, QueryError> + Send + 'static,
+) -> Result<T, Problem> {
+    state.cluster()?.confirm_presence_is_current().await?;
+    run_local_query(state, scope, query).await
+}
+
+/// Runs a query on this node's history as it is, on a blocking thread.
+async fn run_local_query<T: Send + 'static>(
     state: &AdminState,
     scope: QueryScope,
     query: impl FnOnce(&PresenceView, &dyn RegisteredClients) -> Result<T, QueryError> + Send + 'static,

@@ -4,6 +4,7 @@
 
 use axum::Json;
 use rollcall_proto::reason::DisconnectReason;
+use rollcall_state::roster::presence::{NODE_UNREACHABLE_DETAIL, STALE_CONNECTION_DETAIL};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -21,6 +22,8 @@ pub struct DisconnectReasonExplanation {
     /// Whether this item applies to events with a `detail`. Another item with the same reason then applies to those
     /// without.
     with_detail: bool,
+    /// The only `detail` that this item applies to. Null if it applies to any.
+    detail: Option<&'static str>,
     /// What the client observes, with MQTT 5.0 and with earlier versions.
     seen: &'static str,
     /// Why the connection ended.
@@ -40,7 +43,22 @@ const fn explanation_without_detail(
     cause: &'static str,
     remedy: &'static str,
 ) -> DisconnectReasonExplanation {
-    DisconnectReasonExplanation { reason, with_detail: false, seen, cause, remedy }
+    DisconnectReasonExplanation { reason, with_detail: false, detail: None, seen, cause, remedy }
+}
+
+const fn takeover_explanation(
+    detail: &'static str,
+    cause: &'static str,
+    remedy: &'static str,
+) -> DisconnectReasonExplanation {
+    DisconnectReasonExplanation {
+        reason: R::TakenOver,
+        with_detail: true,
+        detail: Some(detail),
+        seen: "–",
+        cause,
+        remedy,
+    }
 }
 
 use DisconnectReason as R;
@@ -53,6 +71,16 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         "a newer connection uses the same client id, on this node or another; or the device of a product has connected again \
          with another client id",
         "if two devices disconnect each other again and again, their `peername`s differ: give each an id of its own",
+    ),
+    takeover_explanation(
+        NODE_UNREACHABLE_DETAIL,
+        "the client's node died or was cut off, and the client connected to another one",
+        "nothing for the client; see `rollcall ctl nodes`",
+    ),
+    takeover_explanation(
+        STALE_CONNECTION_DETAIL,
+        "the connection had fallen silent, and the device replaced it before the keep alive ran out",
+        "check the device's power and network",
     ),
     explanation_without_detail(
         R::Kicked,
@@ -206,8 +234,11 @@ rollcall ctl events --client-id pump-7 --last 100
     /// Renders `docs/reasons.md`.
     fn render_reasons_markdown() -> String {
         let mut out = String::from(REASONS_DOC_HEADER);
-        for DisconnectReasonExplanation { reason, with_detail, seen, cause, remedy } in DISCONNECT_REASON_EXPLANATIONS {
-            let detail = if *with_detail { " with `detail`" } else { "" };
+        for DisconnectReasonExplanation { reason, with_detail, detail, seen, cause, remedy } in
+            DISCONNECT_REASON_EXPLANATIONS
+        {
+            let any_detail = if *with_detail { " with `detail`" } else { "" };
+            let detail = detail.map_or_else(|| any_detail.to_owned(), |detail| format!(" with `{detail}`"));
             writeln!(out, "| `{}`{detail} | {seen} | {cause} | {remedy} |", reason.as_str()).unwrap();
         }
         out + REASONS_DOC_FOOTER

@@ -35,6 +35,6 @@ error_responses! {
     InvalidBody = (422, "A field in the request body is missing, unknown or invalid");
     InternalError = (500, "An unexpected failure, such as stored data that cannot be read");
     NodeStarting = (503, "The node is still starting");
-    HistoryUnavailable = (503, "The node is still starting or loading its presence history, or has too many queries");
+    HistoryUnavailable = (503, "The node is not up to date, is loading its presence history, or has too many queries");
     ClusterUnavailable = (503, "The node is still starting, or the cluster did not complete the request in time");
 }

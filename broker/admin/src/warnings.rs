@@ -1,6 +1,7 @@
 //! Detects problems that need an operator's attention. `GET /api/v1/cluster` reports them.
 
 pub(super) mod clients;
+mod presence;
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,6 +38,8 @@ pub enum WarningKind {
     AuthenticationUnavailable,
     ClientDropping,
     ClientIdShared,
+    PresenceCut,
+    PresenceRetention,
 }
 
 /// A problem in the cluster that needs an operator's attention, with its description and runbook.
@@ -119,6 +122,7 @@ pub fn collect_warnings(
         runbook,
         clientid: None,
     }));
+    warnings.extend(presence::collect_presence_warnings(cluster, roster));
     warnings.extend(client_warnings);
     warnings.extend(zone_loss_majority_warnings(cluster, roster));
     warnings.extend_from_slice(config_warnings);

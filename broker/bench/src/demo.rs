@@ -2,6 +2,7 @@
 
 mod catalog;
 mod client;
+mod history;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 pub use catalog::demo_resources;
+pub use history::simulate_history;
 
 use crate::error::BenchError;
 

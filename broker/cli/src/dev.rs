@@ -40,6 +40,9 @@ pub fn run(options: DevOptions) -> Result<(), DevError> {
     plan::check_ports(&plans)?;
     std::fs::create_dir_all(&options.data_dir)
         .map_err(|cause| DevError::CreateDir { path: options.data_dir.clone(), cause })?;
+    if options.demo {
+        demo::write_history(&options.simulated_history_path())?;
+    }
     let output = if io::stdout().is_terminal() { OutputMode::Prefixed } else { OutputMode::File };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -225,6 +228,7 @@ impl DevCluster {
         if let Some(fleet) = fleet {
             let page = child::connectable_address(self.plans[0].http);
             println!("\ndemo: {} simulated clients are connecting; open http://{page}/", fleet.client_count());
+            println!("their first two days of presence history are simulated too, on a node named \"simulated\"");
         }
         println!("\nready: {} nodes", self.plans.len());
     }

@@ -8,7 +8,7 @@ pub mod drop_cause;
 pub mod drops;
 mod log_limiter;
 
-use rollcall_proto::schema::roster::{LifecycleEvent, Reason, lifecycle_event};
+use rollcall_proto::schema::roster::{LifecycleEvent, Reason, TakeoverKind, lifecycle_event};
 use rollcall_state::roster::presence::GroupCandidate;
 use rollcall_telemetry::sketch::{SLOT_DURATION, TopSketch};
 use rollcall_util::clock::boottime;
@@ -51,11 +51,12 @@ impl TrafficAccounting {
         }
     }
 
-    /// Counts the takeovers among `events`, and logs client ids that seem to be shared.
+    /// Counts the takeovers of connections in use among `events`, and logs client ids that seem to be shared.
     pub(crate) fn count_takeovers(&self, events: &[LifecycleEvent]) {
         for event in events {
             if let Some(lifecycle_event::Body::Disconnected(disconnected)) = &event.body
                 && disconnected.reason() == Reason::Takeovered
+                && disconnected.takeover() == TakeoverKind::Unspecified
                 && let Some(GroupCandidate { client_id, .. }) = GroupCandidate::of_event(event)
             {
                 self.takeovers.add(client_id, 1, 0);

@@ -51,6 +51,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rollcall_access::quota::RateQuota;
 use rollcall_access::refusal_events::RefusalReporter;
@@ -118,6 +119,8 @@ pub struct ListenerContext {
     pub low_space_action: LowSpaceAction,
     /// Whether an oversized PUBLISH is dropped. If not, it closes the connection.
     pub drops_oversized: bool,
+    /// After how much silence TCP probes a client without an MQTT keep alive. Zero for never.
+    pub tcp_keepalive: Duration,
     /// The cloud-specific behaviour of the listener, or `None` for standard MQTT.
     pub dialect: Option<Arc<dyn Dialect>>,
     pub loop_detector: Option<Arc<dyn LoopDetector>>,

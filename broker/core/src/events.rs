@@ -1,6 +1,6 @@
 //! The JSON format of lifecycle events, as published on `$events/…` and returned by the HTTP API.
 
-mod settled;
+mod presence;
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use rollcall_util::blocking::spawn_blocking;
 use serde::Serialize;
 use serde_json::Value;
 
-pub use settled::{OfflineEventJson, OnlineEventJson};
+pub use presence::{ErasedEventJson, OfflineEventJson, OnlineEventJson};
 
 /// The `detail` of a disconnect whose cause is a block rule for the client's address.
 pub const ADDRESS_BLOCKED: &str = "address blocked";
@@ -40,6 +40,7 @@ pub fn topic(event: &LifecycleEvent) -> &'static str {
         Some(lifecycle_event::Body::Client(_)) => "$events/client_updated",
         Some(lifecycle_event::Body::Online(_)) => "$events/client_online",
         Some(lifecycle_event::Body::Offline(_)) => "$events/client_offline",
+        Some(lifecycle_event::Body::Erased(_)) => "$events/presence_erased",
         None => "$events/unknown",
     }
 }
@@ -61,6 +62,7 @@ pub fn name(event: &LifecycleEvent) -> &'static str {
         Some(lifecycle_event::Body::Client(_)) => "client.updated",
         Some(lifecycle_event::Body::Online(_)) => "client.online",
         Some(lifecycle_event::Body::Offline(_)) => "client.offline",
+        Some(lifecycle_event::Body::Erased(_)) => "presence.erased",
         None => "unknown",
     }
 }
@@ -107,6 +109,7 @@ pub enum EventJson<'a> {
     Client(ClientRegistryEventJson<'a>),
     Online(OnlineEventJson<'a>),
     Offline(OfflineEventJson<'a>),
+    Erased(ErasedEventJson<'a>),
     Unknown(UnknownEventJson<'a>),
 }
 
@@ -144,6 +147,7 @@ pub struct ConnectedEventJson<'a> {
 pub struct DisconnectedEventJson<'a> {
     clientid: &'a str,
     event: &'static str,
+    /// When the cluster recorded the disconnect.
     disconnected_at: u64,
     node: &'a str,
     reason: &'static str,
@@ -155,6 +159,12 @@ pub struct DisconnectedEventJson<'a> {
     epoch: u64,
     #[serde(skip_serializing_if = "str::is_empty")]
     detail: &'a str,
+    /// When the connection ended. If its node has died, that is when it was last known to be alive. Absent for a refusal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ended_at: Option<u64>,
+    /// When the client last sent a packet. Absent if its node could not report that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_seen: Option<u64>,
 }
 
 /// A client has subscribed or unsubscribed.
@@ -253,6 +263,7 @@ impl<'a> EventJson<'a> {
             Some(lifecycle_event::Body::Client(body)) => EventJson::Client(client_json(event, node, body)),
             Some(lifecycle_event::Body::Online(body)) => EventJson::Online(OnlineEventJson::new(event, node, body)),
             Some(lifecycle_event::Body::Offline(body)) => EventJson::Offline(OfflineEventJson::new(event, node, body)),
+            Some(lifecycle_event::Body::Erased(body)) => EventJson::Erased(ErasedEventJson::new(event, node, body)),
             None => EventJson::Unknown(UnknownEventJson {
                 clientid: &event.client_id,
                 event: name(event),
@@ -300,6 +311,8 @@ fn disconnected_json<'a>(
         seq: event.seq,
         epoch: event.epoch,
         detail: &body.detail,
+        ended_at: (event.epoch > 0).then(|| body.ended_at_ms.unwrap_or(event.time_ms)),
+        last_seen: body.last_seen_ms,
     }
 }
 
@@ -439,14 +452,17 @@ mod tests {
         assert_eq!(topic(&event), "$events/client_disconnected");
         assert_eq!(
             render_to_string(&event, EventNodeFormat::Address),
-            r#"{"clientid":"plant/7 \"a\"","event":"client.disconnected","disconnected_at":1700000000123,"node":"10.0.0.1:1883","reason":"takeovered","username":"ann","peername":"10.0.0.9:40000","sockname":"10.0.0.1:1883","seq":7,"epoch":3}"#
+            r#"{"clientid":"plant/7 \"a\"","event":"client.disconnected","disconnected_at":1700000000123,"node":"10.0.0.1:1883","reason":"takeovered","username":"ann","peername":"10.0.0.9:40000","sockname":"10.0.0.1:1883","seq":7,"epoch":3,"ended_at":1700000000123}"#
         );
         event.body = Some(lifecycle_event::Body::Disconnected(DisconnectedEvent {
             reason: Reason::TcpClosed.into(),
             detail: "QoS 3".into(),
             ..DisconnectedEvent::default()
         }));
-        assert!(render_to_string(&event, EventNodeFormat::Address).ends_with(r#","epoch":3,"detail":"QoS 3"}"#));
+        assert!(
+            render_to_string(&event, EventNodeFormat::Address)
+                .ends_with(r#","epoch":3,"detail":"QoS 3","ended_at":1700000000123}"#)
+        );
     }
 
     #[test]

@@ -109,6 +109,7 @@ impl BrokerNode {
             },
             low_space_action: config.disk.low_space_action,
             drops_oversized: listener.oversize_action == config::OversizeAction::Drop,
+            tcp_keepalive: listener.tcp_keepalive,
             dialect: dialect.cloned(),
             loop_detector: self.plugins.loop_detector.clone(),
             status_format: self.plugins.status_format.clone(),

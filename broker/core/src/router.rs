@@ -134,7 +134,12 @@ impl Router {
     pub fn mailbox_of(&self, client_id: &str) -> Option<Arc<Mailbox>> {
         let owner =
             self.cluster.roster().session(client_id)?.owner.filter(|owner| owner.node == self.cluster.node_id())?;
-        Some(self.connections.get(&owner.connection)?.value().clone())
+        self.mailbox_of_connection(owner.connection)
+    }
+
+    /// Returns the mailbox of the local connection with this number.
+    pub fn mailbox_of_connection(&self, number: u64) -> Option<Arc<Mailbox>> {
+        Some(self.connections.get(&number)?.value().clone())
     }
 
     /// Returns a snapshot of the mailboxes of all local connections.

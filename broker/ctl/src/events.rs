@@ -12,7 +12,7 @@ use super::error::CtlError;
 use super::time_arg::{TIME_HELP, TimeArg};
 
 /// The values of an event's field `event`, as in `docs/events.schema.json`.
-const EVENT_NAMES: [&str; 11] = [
+const EVENT_NAMES: [&str; 12] = [
     "client.connected",
     "client.disconnected",
     "client.subscribed",
@@ -24,6 +24,7 @@ const EVENT_NAMES: [&str; 11] = [
     "certificate.registered",
     "certificate.changed",
     "certificate.rejected",
+    "presence.erased",
 ];
 
 #[derive(Debug, Args)]

@@ -54,6 +54,14 @@ enum PresenceCommand {
     /// Show a group's uptime, and how many of its clients were online over time
     #[command(after_help = TIME_HELP)]
     Uptime(history::UptimeArgs),
+    /// List the times in which the whole cluster served no clients
+    #[command(after_help = TIME_HELP)]
+    Outages(history::OutagesArgs),
+    /// Erase the record and history of an offline client on all nodes, so that it counts in no group
+    Retire {
+        /// A client id, or the name of a registered client or device
+        client_id: String,
+    },
     /// Manage presence groups, which select the clients for uptime, metrics, settled events and connection limits
     Groups {
         #[command(subcommand)]
@@ -79,6 +87,8 @@ impl AdminClient<'_> {
             PresenceCommand::Show { client_id, at } => self.show_presence(client_id, at.as_ref()),
             PresenceCommand::History(args) => self.show_presence_history(args),
             PresenceCommand::Uptime(args) => self.show_group_uptime(args),
+            PresenceCommand::Outages(args) => self.list_outages(args),
+            PresenceCommand::Retire { client_id } => self.retire_client(client_id),
             PresenceCommand::Groups { command } => self.run_presence_groups(command),
         }
     }

@@ -16,7 +16,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 /// The CloudEvents `type` of every kind of event. [`type_of`] relies on their order.
-pub const EVENT_TYPES: [&str; 12] = [
+pub const EVENT_TYPES: [&str; 13] = [
     "Microsoft.EventGrid.MQTTClientSessionConnected",
     "Microsoft.EventGrid.MQTTClientSessionDisconnected",
     "Microsoft.EventGrid.MQTTClientCreatedOrUpdated",
@@ -29,6 +29,7 @@ pub const EVENT_TYPES: [&str; 12] = [
     "Rollcall.CertificateRejected",
     "Rollcall.MQTTClientOnline",
     "Rollcall.MQTTClientOffline",
+    "Rollcall.PresenceErased",
 ];
 
 /// Returns the CloudEvents `type` of an event, or `None` if only a newer version knows this kind of event.
@@ -49,6 +50,7 @@ pub fn type_of(event: &LifecycleEvent) -> Option<&'static str> {
         },
         lifecycle_event::Body::Online(_) => 10,
         lifecycle_event::Body::Offline(_) => 11,
+        lifecycle_event::Body::Erased(_) => 12,
     };
     Some(EVENT_TYPES[index])
 }

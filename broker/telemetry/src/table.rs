@@ -259,6 +259,8 @@ table! {
     GROUP_MESSAGES_SENT: "rollcall_group_messages_sent_total", Counter, "messages", [PRESENCE_GROUP_LABEL],
         "Messages sent to a presence group's members.";
     PRESENCE_DISK: "rollcall_presence_disk_bytes", Gauge, "bytes", [], "Size of the presence history on disk.";
+    PRESENCE_CUT: "rollcall_presence_cut_timestamp_seconds", Gauge, "seconds", [],
+        "When presence history was last dropped before its retention, since the Unix epoch. 0 if none was.";
     PRESENCE_LAG: "rollcall_presence_lag_events", Gauge, "events", [],
         "Events that are not in the presence history yet. They are written every five seconds, and in a burst every minute.";
 }

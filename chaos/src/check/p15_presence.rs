@@ -2,10 +2,11 @@
 //! events alternate and follow the grace, and no group exceeds its limit.
 //!
 //! The answers must equal what the log implies, and the log must match the clients' records. Together, that compares
-//! each answer with the clients.
+//! each answer with what the clients' sockets did.
 
 mod answers;
 mod clients;
+mod ends;
 mod positions;
 mod settled;
 #[cfg(test)]
@@ -30,6 +31,7 @@ pub fn check(history: &RunHistory) -> Verdict {
     let matched = clients::match_connections(history, &timelines, &mut verdict);
     let positions = positions::LogPositions::new(&matched);
     clients::check_times(history, presence, &matched, &positions, &mut verdict);
+    ends::check(history, presence, &matched, &mut verdict);
     settled::check(history, presence, &positions, &mut verdict);
     check_group_limits(presence, &mut verdict);
     verdict

@@ -76,6 +76,8 @@ pub struct PresenceEvent {
     pub logged: LoggedEvent,
     /// The `connected_at` or `disconnected_at`. Settled events repeat that of the connection.
     pub time_ms: u64,
+    /// The `ended_at` of a disconnect, if it is earlier.
+    pub ended_at_ms: Option<u64>,
     pub username: String,
     /// The MQTT port that the client connected to, or 0 if the event does not have it.
     pub listener_port: u16,
@@ -103,11 +105,17 @@ impl PresenceEvent {
         Ok(Some(Self {
             logged: logged.clone(),
             time_ms,
+            ended_at_ms: value["ended_at"].as_u64().filter(|ended_at_ms| *ended_at_ms != time_ms),
             username: value["username"].as_str().unwrap_or_default().to_owned(),
             listener_port: port.unwrap_or_default(),
             offline_reason: offline_reason.unwrap_or_default().to_owned(),
             groups: sorted_strings(&value["groups"]),
         }))
+    }
+
+    /// Returns the time that the history has for this event.
+    pub fn history_time_ms(&self) -> u64 {
+        self.ended_at_ms.unwrap_or(self.time_ms)
     }
 
     /// Returns whether this is a connect, or the end of a connection that was accepted.

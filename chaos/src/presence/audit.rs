@@ -104,7 +104,7 @@ fn plan_queries(presence: &PresenceHistory, rng: &mut SmallRng) -> Vec<PresenceQ
     }
     let mut times_by_client: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for event in transitions {
-        times_by_client.entry(&event.logged.client).or_default().push(event.time_ms);
+        times_by_client.entry(&event.logged.client).or_default().push(event.history_time_ms());
     }
     for (client, times) in times_by_client {
         planner.plan_client(client, &times);

@@ -6,6 +6,7 @@
 mod check;
 mod clients;
 mod files;
+mod presence;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::logs;
 use check::NodeComparison;
 use clients::{AcknowledgedNumbers, SESSION_COUNT};
 use files::{DataCondition, FileAccident};
+use presence::WatchedSockets;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a cluster with an intact majority may take to repair all nodes. It replaces empty ones one at a time.
@@ -92,6 +94,7 @@ impl<'a> AccidentRun<'a> {
             acknowledged: AcknowledgedNumbers::default(),
             compared_states: 0,
         };
+        let sockets = WatchedSockets::connect(&ports).await?;
         let publisher = tokio::spawn(clients::keep_publishing(ports, run.acknowledged.clone()));
         run.take_volume_snapshots().await?;
         let voters = check::fetch_voters(&run.cluster.api).await?;
@@ -111,30 +114,16 @@ impl<'a> AccidentRun<'a> {
 
         let lost = run.find_lost_messages().await?;
         let is_reported = logs::count(DIVERGENCE_REPORT) > 0;
-        match &lost {
-            None => {
-                ensure!(!has_intact_majority, "P14: the sessions cannot be resumed");
-                let is_explained = !run.exit_errors.is_empty() || EXPLANATIONS.iter().any(|text| logs::count(text) > 0);
-                ensure!(is_explained, "the cluster has stopped without saying why");
-            }
-            Some(lost) if lost.is_empty() => {}
-            Some(lost) => {
-                ensure!(!has_intact_majority, "P4: messages are lost although a majority is intact: {lost:?}");
-                ensure!(is_reported || may_lose_silently, "messages are lost without a report: {lost:?}");
-                let is_new_cluster = logs::count("formed a cluster") > 1;
-                // One more PUBACK may have been on its way during the last accident.
-                let is_recent = |number: &u32| {
-                    run.acknowledged.lock().iter().skip(acknowledged_before + 1).any(|later| later == number)
-                };
-                ensure!(is_new_cluster || !lost.iter().any(is_recent), "P4: later messages are lost too: {lost:?}");
-            }
-        }
+        run.check_loss(lost.as_deref(), has_intact_majority, is_reported || may_lose_silently, acknowledged_before)?;
         let compared_events = run.compare_idle_nodes(has_intact_majority).await?;
+        let ready_nodes = run.poll().await?.ready_nodes;
+        let compared_sockets = sockets.compare_with_history(&run.cluster.api, &ready_nodes).await?;
         let has_lost = lost.as_ref().is_some_and(|lost| !lost.is_empty());
         let acknowledged = run.acknowledged.lock().len() * SESSION_COUNT;
         let counts = [
             ("states compared", run.compared_states),
             ("events compared", compared_events),
+            ("sockets compared", compared_sockets),
             ("messages checked", if lost.is_some() { acknowledged as u64 } else { 0 }),
             ("intact majority: repaired", has_intact_majority.into()),
             ("no intact majority: lost nothing", (!has_intact_majority && lost.is_some() && !has_lost).into()),
@@ -144,6 +133,37 @@ impl<'a> AccidentRun<'a> {
             ("times files were set aside", logs::count("set files aside")),
         ];
         Ok(counts.map(|(name, count)| (name.to_owned(), count)).to_vec())
+    }
+
+    /// Checks that the cluster has lost messages, or has stopped, only as far as the accidents excuse. `lost` is `None` if it
+    /// has stopped.
+    fn check_loss(
+        &self,
+        lost: Option<&[u32]>,
+        has_intact_majority: bool,
+        is_excused: bool,
+        acknowledged_before: usize,
+    ) -> anyhow::Result<()> {
+        match lost {
+            None => {
+                ensure!(!has_intact_majority, "P14: the sessions cannot be resumed");
+                let is_explained =
+                    !self.exit_errors.is_empty() || EXPLANATIONS.iter().any(|text| logs::count(text) > 0);
+                ensure!(is_explained, "the cluster has stopped without saying why");
+            }
+            Some([]) => {}
+            Some(lost) => {
+                ensure!(!has_intact_majority, "P4: messages are lost although a majority is intact: {lost:?}");
+                ensure!(is_excused, "messages are lost without a report: {lost:?}");
+                let is_new_cluster = logs::count("formed a cluster") > 1;
+                // One more PUBACK may have been on its way during the last accident.
+                let is_recent = |number: &u32| {
+                    self.acknowledged.lock().iter().skip(acknowledged_before + 1).any(|later| later == number)
+                };
+                ensure!(is_new_cluster || !lost.iter().any(is_recent), "P4: later messages are lost too: {lost:?}");
+            }
+        }
+        Ok(())
     }
 
     fn volume_snapshot(&self, node: usize) -> PathBuf {

@@ -3,18 +3,26 @@
 //! Writing a page of the database costs far more than changing a row in it, so a large fleet is only cheap to index in
 //! batches of many events. A batch takes about a quarter of the memory of the events themselves.
 
-use rollcall_proto::schema::roster::{CertificateEvent, CertificateStep, LifecycleEvent, Reason, lifecycle_event};
+use rollcall_proto::schema::roster::{
+    CertificateEvent, CertificateStep, ConnectedEvent, ErasePresence, LifecycleEvent, Reason, lifecycle_event,
+};
 use rollcall_state::roster::presence::GroupCandidate;
+
+use crate::rows::StoredReason;
 
 /// A batch counts as full at this size, which is about half a million connects.
 const MAX_BATCH_BYTES: usize = 64 << 20;
 /// The length to which the names of a refused connection are cut. Anyone can send very long ones.
 const MAX_REFUSED_NAME_BYTES: usize = 256;
+/// The length to which the usernames of other connections are cut.
+const MAX_USERNAME_BYTES: usize = 1_024;
 
 /// Consecutive events that are indexed in one transaction.
 #[derive(Default)]
 pub struct EventBatch {
     pub(crate) changes: Vec<ClientChange>,
+    /// Each with the number of changes that precede it.
+    pub(crate) erasures: Vec<(usize, ErasePresence)>,
     /// The texts of all changes, concatenated.
     text: String,
     /// `None` while the batch is empty.
@@ -43,9 +51,13 @@ pub(crate) enum ChangeKind {
 /// One connect, disconnect or refusal. [`EventBatch::texts`] returns its texts.
 pub(crate) struct ClientChange {
     pub seq: u64,
+    /// For a disconnect: when the connection really ended.
     pub time_ms: u64,
+    /// For a disconnect: how long before that the client sent its last packet, if that is known.
+    pub silence_ms: Option<u32>,
     pub kind: ChangeKind,
-    pub reason: u8,
+    pub reason: StoredReason,
+    pub is_visitor: bool,
     pub registered: bool,
     pub device: bool,
     has_username: bool,
@@ -75,26 +87,31 @@ impl EventBatch {
             seq,
             time_ms,
             kind: ChangeKind::Refused,
-            reason: 0,
+            silence_ms: None,
+            reason: StoredReason::default(),
+            is_visitor: false,
             registered: false,
             device: false,
             has_username: event.username.is_some(),
             text_offsets: [0; 7],
         };
-        let mut texts = [&event.client_id, event.username(), &event.peername, &event.node_name, "", ""];
+        let mut texts =
+            [&event.client_id, cut(event.username(), MAX_USERNAME_BYTES), &event.peername, &event.node_name, "", ""];
         match &event.body {
             // Such a client is refused before its CONNECT, so it is known only by the name in its certificate.
             Some(lifecycle_event::Body::Certificate(body)) if body.step() == CertificateStep::Rejected => {
                 let detail = describe_rejection(body);
-                let name = cut_name(&body.common_name);
-                let change = ClientChange { reason: Reason::NotAuthenticated as u8, has_username: true, ..change };
+                let name = cut(&body.common_name, MAX_REFUSED_NAME_BYTES);
+                let change =
+                    ClientChange { reason: StoredReason(Reason::NotAuthenticated as u8), has_username: true, ..change };
                 self.add_change(change, [name, name, &event.peername, &event.node_name, "", &detail]);
             }
+            Some(lifecycle_event::Body::Erased(erase)) => self.erasures.push((self.changes.len(), erase.clone())),
             _ if GroupCandidate::of_event(event).is_none() => {}
             Some(lifecycle_event::Body::Connected(body)) => {
-                let kind = ChangeKind::Connected;
+                let ConnectedEvent { registered, device, visitor: is_visitor, .. } = *body;
                 self.add_change(
-                    ClientChange { kind, registered: body.registered, device: body.device, ..change },
+                    ClientChange { kind: ChangeKind::Connected, registered, device, is_visitor, ..change },
                     texts,
                 );
             }
@@ -102,12 +119,21 @@ impl EventBatch {
                 let kind = if event.epoch == 0 { ChangeKind::Refused } else { ChangeKind::Disconnected };
                 if kind == ChangeKind::Refused {
                     let [_, username, _, _, registered_name, detail] = &mut texts;
-                    *username = cut_name(username);
+                    *username = cut(username, MAX_REFUSED_NAME_BYTES);
                     *registered_name = &body.registered_name;
                     *detail = &body.detail;
                 }
-                let reason = body.reason as u8;
-                let change = ClientChange { kind, reason, registered: body.registered, device: body.device, ..change };
+                let time_ms = body.ended_at_ms.unwrap_or(time_ms);
+                let change = ClientChange {
+                    kind,
+                    time_ms,
+                    silence_ms: body.last_seen_ms.and_then(|seen_ms| time_ms.saturating_sub(seen_ms).try_into().ok()),
+                    reason: StoredReason::new(body.reason(), body.takeover()),
+                    registered: body.registered,
+                    device: body.device,
+                    is_visitor: body.visitor,
+                    ..change
+                };
                 self.add_change(change, texts);
             }
             Some(_) | None => {}
@@ -177,8 +203,8 @@ impl<'a> FromIterator<&'a LifecycleEvent> for EventBatch {
     }
 }
 
-fn cut_name(name: &str) -> &str {
-    &name[..name.floor_char_boundary(MAX_REFUSED_NAME_BYTES)]
+fn cut(name: &str, max_bytes: usize) -> &str {
+    &name[..name.floor_char_boundary(max_bytes)]
 }
 
 fn describe_rejection(certificate: &CertificateEvent) -> String {

@@ -2,18 +2,21 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::Reason;
-use rollcall_state::roster::presence::GroupCandidate;
+use rollcall_proto::schema::roster::{Reason, TakeoverKind};
 
+use crate::devices::NamedRows;
 use crate::error::Result;
+use crate::former::FormerKind;
 use crate::intervals::StoredInterval;
-use crate::rows::{ClientRow, NameRow, RefusalRow, read_row};
-use crate::view::{FlappingWindow, known_reason};
+use crate::rows::{ClientRow, NameRow, RefusalRow, StoredReason, read_row};
+use crate::view::FlappingWindow;
 use crate::{PresenceView, RegisteredClient, RegisteredClients};
 
-/// This many takeovers within the flapping window mean that two devices share a client id. One device causes a takeover
-/// only when it reconnects before its old connection is found dead.
-const MIN_CONFLICT_TAKEOVERS: u32 = 4;
+/// This many takeovers of connections in use, within the flapping window, mean that two devices share a client id.
+const MIN_CONFLICT_TAKEOVERS: u8 = 4;
+/// So do this many of stale ones. Two devices behind one address that reconnect slowly cause those, and one device does
+/// not lose its connection that often.
+const MIN_CONFLICT_STALE_TAKEOVERS: u8 = 12;
 /// How many intervals are examined for a conflict, unless `presence.flapping_connects` needs more.
 const MAX_RECENT_INTERVALS: u32 = 100;
 
@@ -26,8 +29,13 @@ pub struct ClientPresence {
     pub since_ms: Option<u64>,
     /// The reason of its last disconnect, also if it is online again.
     pub reason: Option<Reason>,
-    /// The username of its latest connection, also in a record of an earlier time.
+    /// The kind of that disconnect, if it was a takeover.
+    pub detail: Option<&'static str>,
+    /// When it sent its last packet. It is known only after its latest connection has ended.
+    pub last_seen_ms: Option<u64>,
     pub username: Option<String>,
+    /// The key of the registered client or device that it connected as.
+    pub registered_name: Option<String>,
     pub peername: Option<String>,
     /// The name of the node that it connected to.
     pub node: Option<String>,
@@ -69,15 +77,30 @@ pub(crate) enum KnownClient {
     Refused,
 }
 
-impl ClientRow {
-    pub(crate) fn candidate<'a>(&'a self, client_id: &'a str) -> GroupCandidate<'a> {
-        GroupCandidate { client_id, username: self.username(), registered: self.profile.registered }
+/// Counts the takeovers of a client id that may be the work of a second device.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct TakeoverCounts {
+    of_used: u8,
+    of_any: u8,
+}
+
+impl TakeoverCounts {
+    /// Adds the end of a connection, and returns whether it was counted.
+    pub fn add(&mut self, reason: StoredReason) -> bool {
+        let Some(kind) = reason.takeover().filter(|kind| *kind != TakeoverKind::NodeUnreachable) else { return false };
+        self.of_used = self.of_used.saturating_add((kind == TakeoverKind::Unspecified).into());
+        self.of_any = self.of_any.saturating_add(1);
+        true
+    }
+
+    pub fn is_conflict(self) -> bool {
+        self.of_used >= MIN_CONFLICT_TAKEOVERS || self.of_any >= MIN_CONFLICT_STALE_TAKEOVERS
     }
 }
 
 impl PresenceView {
     /// Returns the record of a client at `at_ms`, or now. `name` is a client id, or the name of a registered client or
-    /// device.
+    /// device, which stands for its latest connection that was open, or else for the last one to end.
     ///
     /// # Errors
     /// If the disk fails.
@@ -87,11 +110,22 @@ impl PresenceView {
         at_ms: Option<u64>,
         registered: &dyn RegisteredClients,
     ) -> Result<Option<ClientPresence>> {
-        if let Some((client_id, row)) = self.find_row(name, registered)? {
+        let NamedRows { device, rows } = self.find_rows(name, registered)?;
+        let mut records = Vec::new();
+        for (client_id, row) in rows {
             let from_interval_id = row.status.last_interval_id;
-            if let Some(found) = self.describe(&client_id, &KnownClient::Connected { from_interval_id }, at_ms)? {
-                return Ok(Some(found));
+            records.extend(match &device {
+                Some(device) => self.describe_use_by(device, &client_id, row, at_ms)?,
+                None => self.describe_row(&client_id, row, from_interval_id, at_ms)?,
+            });
+        }
+        records.sort_by_key(|record| (record.online, record.since_ms));
+        if let Some(mut latest) = records.pop() {
+            if let Some(last_left) = records.iter().rfind(|record| !record.online && latest.reason.is_none()) {
+                latest.reason = last_left.reason;
+                latest.detail = last_left.detail;
             }
+            return Ok(Some(latest));
         }
         match registered.get(name).filter(|client| at_ms.is_none_or(|at_ms| client.created_at_ms <= at_ms)) {
             Some(client) => self.describe(&client.name.clone(), &KnownClient::Registered(client), at_ms),
@@ -99,22 +133,46 @@ impl PresenceView {
         }
     }
 
-    /// Returns the client id and row for a client id, or else for the latest connection of a registered name.
-    pub(crate) fn find_row(
+    /// Builds the record of a client id as far as a registered name had used it by `at_ms`.
+    fn describe_use_by(
         &self,
-        name: &str,
-        registered: &dyn RegisteredClients,
-    ) -> Result<Option<(String, ClientRow)>> {
-        let unexpired_row = |client_id: &str| -> Result<_> {
-            let row = ClientRow::read(&self.clients, client_id)?;
-            Ok(row.filter(|row| !row.status.is_expired(self.expired_before_ms)).map(|row| (client_id.to_owned(), row)))
-        };
-        if let Some(found) = unexpired_row(name)? {
-            return Ok(Some(found));
+        device: &str,
+        client_id: &str,
+        row: ClientRow,
+        at_ms: Option<u64>,
+    ) -> Result<Option<ClientPresence>> {
+        let from_interval_id = row.status.last_interval_id;
+        let record = self.describe_row(client_id, row.clone(), from_interval_id, at_ms)?;
+        if record.as_ref().is_none_or(|record| record.registered_name.as_deref() == Some(device)) {
+            return Ok(record);
         }
-        let Some(client) = registered.get(name) else { return Ok(None) };
-        let linked = read_row::<NameRow>(&self.names, client.key().as_bytes())?.and_then(|row| row.client_id);
-        linked.map_or(Ok(None), |client_id| unexpired_row(&client_id))
+        // Another client has used the id since.
+        let last_use = self.profiles_since(client_id, &row, 0)?.into_iter().rfind(|(until_ms, profile)| {
+            self.is_visible_at(*until_ms, at_ms) && profile.registered_key().as_deref() == Some(device)
+        });
+        let Some((until_ms, _)) = last_use else { return Ok(None) };
+        let mut record = self.describe_row(client_id, row, from_interval_id, Some(until_ms.saturating_sub(1)))?;
+        if let Some(record) = record.as_mut().filter(|record| record.online) {
+            record.online = false;
+            record.since_ms = Some(until_ms);
+            record.reason = Some(Reason::Takeovered);
+        }
+        Ok(record)
+    }
+
+    /// Like [`Self::client`] for the present, but also finds a client id that has expired and is not deleted yet.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn stored_client(&self, name: &str, registered: &dyn RegisteredClients) -> Result<Option<ClientPresence>> {
+        if let Some(record) = self.client(name, None, registered)? {
+            return Ok(Some(record));
+        }
+        Ok(ClientRow::read(&self.clients, name)?.map(|row| ClientPresence {
+            client_id: name.to_owned(),
+            registered_name: row.profile.registered_key().map(Into::into),
+            ..ClientPresence::default()
+        }))
     }
 
     /// Builds a client's record. Returns `None` if it had not connected, or been refused, by `at_ms`.
@@ -125,21 +183,15 @@ impl PresenceView {
         at_ms: Option<u64>,
     ) -> Result<Option<ClientPresence>> {
         let mut record = ClientPresence { client_id: client_id.to_owned(), ..ClientPresence::default() };
-        let group_names = |client| self.roster.groups_of(client).map(|group| group.name.clone()).collect();
         match known {
             KnownClient::Connected { from_interval_id } => {
-                let Some(row) = &ClientRow::read(&self.clients, client_id)? else { return Ok(None) };
-                self.fill_connection_state(&mut record, row, *from_interval_id, at_ms)?;
-                let name = row.registered_key();
-                record.username = row.username().map(Into::into);
-                record.groups = group_names(row.candidate(client_id));
-                record.last_refusal =
-                    self.last_refusal(client_id, name.as_deref(), row.profile.refusal.clone(), at_ms)?;
-                Ok(record.since_ms.is_some().then_some(record))
+                let Some(row) = ClientRow::read(&self.clients, client_id)? else { return Ok(None) };
+                self.describe_row(client_id, row, *from_interval_id, at_ms)
             }
             KnownClient::Registered(client) => {
                 record.username = Some(client.name.clone());
-                record.groups = group_names(client.candidate());
+                record.registered_name = Some(client.key());
+                record.groups = self.roster.groups_of(client.candidate()).map(|group| group.name.clone()).collect();
                 record.last_refusal = self.last_refusal(client_id, Some(&client.key()), None, at_ms)?;
                 Ok(Some(record))
             }
@@ -148,6 +200,36 @@ impl PresenceView {
                 Ok(record.last_refusal.is_some().then_some(record))
             }
         }
+    }
+
+    /// Like [`Self::describe`], for a client that has connected. A visitor has no record of earlier times.
+    fn describe_row(
+        &self,
+        client_id: &str,
+        mut row: ClientRow,
+        from_interval_id: u64,
+        at_ms: Option<u64>,
+    ) -> Result<Option<ClientPresence>> {
+        let mut record = ClientPresence { client_id: client_id.to_owned(), ..ClientPresence::default() };
+        self.fill_connection_state(&mut record, &row, from_interval_id, at_ms)?;
+        if record.since_ms.is_none() || (row.status.is_visitor && at_ms.is_some()) {
+            return Ok(None);
+        }
+        self.rewind_profile(client_id, &mut row, at_ms)?;
+        record.flapping |= self.is_device_flapping(&row, self.flapping_window(at_ms))?;
+        let ClientRow { status, profile } = &row;
+        if !record.online && record.since_ms == Some(status.last_end_ms) {
+            record.last_seen_ms = status.silence_ms.map(|silence_ms| status.last_end_ms.saturating_sub(silence_ms));
+        }
+        if !status.is_visitor {
+            record.groups =
+                self.roster.groups_of(profile.candidate(client_id)).map(|group| group.name.clone()).collect();
+        }
+        record.username = profile.optional_username().map(Into::into);
+        record.registered_name = profile.registered_key().map(Into::into);
+        record.last_refusal =
+            self.last_refusal(client_id, record.registered_name.as_deref(), profile.refusal.clone(), at_ms)?;
+        Ok(Some(record))
     }
 
     /// Fills in what follows from a client's connections up to `at_ms`. It leaves `since_ms` unset if there are none.
@@ -183,7 +265,8 @@ impl PresenceView {
                 record.node = self.meta.node_name(interval.node);
             }
             if has_ended && !has_reason {
-                record.reason = known_reason(span.reason);
+                record.reason = span.reason.reason();
+                record.detail = span.reason.detail();
                 has_reason = true;
             }
             let needs_more = recent.add_interval(&interval);
@@ -206,11 +289,17 @@ impl PresenceView {
     ) -> Result<Option<LastRefusal>> {
         let of_client_id = read_row::<RefusalRow>(&self.refusals, client_id.as_bytes())?;
         let name_row = name.map(|name| read_row::<NameRow>(&self.names, name.as_bytes())).transpose()?.flatten();
-        let refusals = [in_row, of_client_id, name_row.and_then(|row| row.refusal)].into_iter().flatten();
-        let latest =
-            refusals.filter(|refusal| self.is_refusal_visible_at(refusal, at_ms)).max_by_key(|refusal| refusal.seq);
-        Ok(latest.map(|refusal| LastRefusal {
-            reason: known_reason(refusal.reason).unwrap_or(Reason::ServerInternalError),
+        let mut refusals: Vec<_> =
+            [in_row, of_client_id, name_row.and_then(|row| row.refusal)].into_iter().flatten().collect();
+        if refusals.iter().any(|refusal| at_ms.is_some_and(|at_ms| refusal.at_ms > at_ms)) {
+            let of_name = name.map(|name| FormerKind::NameRefusal.read(&self.former, name)).transpose()?;
+            let former =
+                FormerKind::Refusal.read(&self.former, client_id)?.into_iter().chain(of_name.into_iter().flatten());
+            refusals.extend(former.map(|(_, refusal)| refusal));
+        }
+        refusals.retain(|refusal| self.is_visible_at(refusal.at_ms, at_ms));
+        Ok(refusals.into_iter().max_by_key(|refusal| refusal.seq).map(|refusal| LastRefusal {
+            reason: StoredReason(refusal.reason as u8).reason().unwrap_or(Reason::ServerInternalError),
             detail: Some(refusal.detail).filter(|detail| !detail.is_empty()),
             at_ms: refusal.at_ms,
             node: self.meta.node_name(refusal.node),
@@ -219,9 +308,9 @@ impl PresenceView {
         }))
     }
 
-    /// Returns whether a refusal has not expired, and had happened by `at_ms`.
-    pub(crate) fn is_refusal_visible_at(&self, refusal: &RefusalRow, at_ms: Option<u64>) -> bool {
-        (self.expired_before_ms..=at_ms.unwrap_or(u64::MAX)).contains(&refusal.at_ms)
+    /// Returns whether what happened at `time_ms` has not expired, and had happened by `at_ms`.
+    pub(crate) fn is_visible_at(&self, time_ms: u64, at_ms: Option<u64>) -> bool {
+        (self.expired_before_ms..=at_ms.unwrap_or(u64::MAX)).contains(&time_ms)
     }
 }
 
@@ -229,7 +318,7 @@ impl PresenceView {
 struct RecentConnections {
     window: FlappingWindow,
     connects: u32,
-    takeovers: u32,
+    takeovers: TakeoverCounts,
     /// The address of the connection that was added last, which followed the next one to be added.
     successor: Option<String>,
     latest_takeover: Option<[String; 2]>,
@@ -237,7 +326,13 @@ struct RecentConnections {
 
 impl RecentConnections {
     fn new(window: FlappingWindow) -> Self {
-        RecentConnections { window, connects: 0, takeovers: 0, successor: None, latest_takeover: None }
+        RecentConnections {
+            window,
+            connects: 0,
+            takeovers: TakeoverCounts::default(),
+            successor: None,
+            latest_takeover: None,
+        }
     }
 
     fn add_connect(&mut self, start_ms: u64, peername: &str) {
@@ -250,18 +345,18 @@ impl RecentConnections {
     /// Adds the next older interval. Returns whether even older ones may matter.
     fn add_interval(&mut self, interval: &StoredInterval) -> bool {
         let span = interval.span;
-        if known_reason(span.reason) == Some(Reason::Takeovered) && self.window.contains(span.end_ms) {
-            self.takeovers += 1;
-            if let Some(successor) = self.successor.take() {
-                self.latest_takeover = Some([successor, interval.peername.clone()]);
-            }
+        if self.window.contains(span.end_ms)
+            && self.takeovers.add(span.reason)
+            && let Some(successor) = self.successor.take()
+        {
+            self.latest_takeover = Some([successor, interval.peername.clone()]);
         }
         self.add_connect(span.start_ms, &interval.peername);
         span.start_ms > self.window.after_ms && self.connects < self.window.min_connects.max(MAX_RECENT_INTERVALS)
     }
 
     fn into_conflict(self) -> Option<IdConflict> {
-        let addresses = self.latest_takeover.filter(|_| self.takeovers >= MIN_CONFLICT_TAKEOVERS)?;
-        Some(IdConflict { addresses, takeovers: self.takeovers })
+        let addresses = self.latest_takeover.filter(|_| self.takeovers.is_conflict())?;
+        Some(IdConflict { addresses, takeovers: self.takeovers.of_any.into() })
     }
 }

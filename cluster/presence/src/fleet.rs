@@ -1,4 +1,6 @@
-//! Enumerates all clients with their state at one time, for lists, counts and the uptime of groups.
+//! Enumerates all clients with their state at one time, for lists and counts.
+//!
+//! A registered name with several client ids appears once per open connection, or else once under the id that left last.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -8,10 +10,10 @@ use redb::ReadableTable as _;
 use rollcall_proto::schema::roster::Reason;
 use rollcall_state::roster::presence::GroupCandidate;
 
-use crate::client::KnownClient;
+use crate::client::{KnownClient, TakeoverCounts};
 use crate::error::Result;
-use crate::rows::{ClientRow, ClientStatus, RefusalRow, key_as_text};
-use crate::view::{FlappingWindow, known_reason};
+use crate::rows::{ClientRow, ClientStatus, RefusalRow, StoredReason, key_as_text};
+use crate::view::FlappingWindow;
 use crate::{PresenceView, RegisteredClient, RegisteredClients};
 
 /// Which clients a scan visits, and what it finds out about them.
@@ -23,8 +25,10 @@ pub(crate) struct FleetScan<'a> {
     pub needs_reason: bool,
     /// Whether the usernames, addresses and refusals of connected clients may be left empty, which is faster.
     pub skips_profiles: bool,
-    /// Whether to find out which clients are flapping.
-    pub needs_flapping: bool,
+    /// Whether addresses must be those at `at_ms` instead of the latest, which is much slower.
+    pub needs_past_address: bool,
+    /// Whether to find out which clients are flapping, or have a conflict.
+    pub needs_recent_activity: bool,
     /// If set, those of them that have not connected are visited too.
     pub registered: Option<&'a dyn RegisteredClients>,
     /// Whether client ids that were only ever refused are visited too.
@@ -41,6 +45,9 @@ pub(crate) struct ScannedClient<'a> {
     pub since_ms: u64,
     pub reason: Option<Reason>,
     pub is_flapping: bool,
+    pub has_conflict: bool,
+    /// Whether it is a visitor, which is a member of no group.
+    pub is_visitor: bool,
     pub source: ScanSource<'a>,
 }
 
@@ -64,7 +71,17 @@ impl From<ScanSource<'_>> for KnownClient {
 
 impl<'a> ScannedClient<'a> {
     fn never_connected(client: GroupCandidate<'a>, peername: &'a str, since_ms: u64, source: ScanSource<'a>) -> Self {
-        ScannedClient { client, peername, online: false, since_ms, reason: None, is_flapping: false, source }
+        ScannedClient {
+            client,
+            peername,
+            online: false,
+            since_ms,
+            reason: None,
+            is_flapping: false,
+            has_conflict: false,
+            is_visitor: false,
+            source,
+        }
     }
 }
 
@@ -77,32 +94,67 @@ struct IntervalState {
     since_ms: u64,
     online: bool,
     /// The reason of the last interval that had ended.
-    reason: u8,
+    reason: StoredReason,
+}
+
+/// What a client did within the flapping window, apart from beginning its current connection.
+#[derive(Clone, Copy, Default)]
+struct RecentActivity {
+    connects: u16,
+    takeovers: TakeoverCounts,
+}
+
+/// What a scan has seen so far of a registered name with several client ids.
+#[derive(Default)]
+struct DeviceState {
+    is_online: bool,
+    /// The client id that left last.
+    last_offline: Option<(String, IntervalState)>,
 }
 
 /// The client ids and registered names that a scan has visited. It keeps only their 64-bit hashes.
 #[derive(Default)]
-struct VisitedNames {
+pub(crate) struct VisitedNames {
     hasher: RandomState,
     hashes: HashSet<u64>,
 }
 
 /// Client ids and the keys of registered clients are different namespaces.
 #[derive(Hash)]
-enum VisitedName<'a> {
+pub(crate) enum VisitedName<'a> {
     ClientId(&'a str),
     RegisteredKey(&'a str),
 }
 
 impl VisitedNames {
+    pub fn hash(&self, name: VisitedName<'_>) -> u64 {
+        self.hasher.hash_one(name)
+    }
+
     /// Returns whether the name is new.
-    fn insert(&mut self, name: VisitedName<'_>) -> bool {
-        self.hashes.insert(self.hasher.hash_one(name))
+    pub fn insert(&mut self, name: VisitedName<'_>) -> bool {
+        self.hashes.insert(self.hash(name))
+    }
+
+    /// Adds a name by its [`Self::hash`].
+    pub fn insert_hash(&mut self, hash: u64) {
+        self.hashes.insert(hash);
+    }
+}
+
+impl DeviceState {
+    /// Adds one of its client ids. Returns whether that is to be visited now, because it is online.
+    fn add(&mut self, client_id: &str, is_online: bool, state: IntervalState) -> bool {
+        self.is_online |= is_online;
+        if !self.is_online && self.last_offline.as_ref().is_none_or(|(_, last)| state.since_ms >= last.since_ms) {
+            self.last_offline = Some((client_id.to_owned(), state));
+        }
+        is_online
     }
 }
 
 impl PresenceView {
-    /// Calls `visit` once for each client: first for those that have connected, in the order of their ids.
+    /// Calls `visit` once for each client: first for those that have connected.
     pub(crate) fn scan_fleet(&self, scan: FleetScan<'_>, visit: &mut dyn FnMut(&ScannedClient<'_>)) -> Result<()> {
         let registered = scan.registered.filter(|registered| registered.keys().next().is_some());
         let refused = if scan.includes_refused { self.unexpired_refusals_at(scan.at_ms)? } else { Vec::new() };
@@ -112,7 +164,7 @@ impl PresenceView {
         self.scan_connected(FleetScan { skips_profiles, ..scan }, &mut |scanned, row| {
             if has_other_sources {
                 visited.insert(VisitedName::ClientId(scanned.client.client_id));
-                if let Some(key) = row.registered_key() {
+                if let Some(key) = row.profile.registered_key() {
                     visited.insert(VisitedName::RegisteredKey(&key));
                 }
             }
@@ -144,35 +196,75 @@ impl PresenceView {
     fn scan_connected(&self, scan: FleetScan<'_>, visit: &mut dyn FnMut(&ScannedClient<'_>, &ClientRow)) -> Result<()> {
         let states = scan.at_ms.map(|at_ms| self.interval_states_at(at_ms, scan.needs_reason)).transpose()?;
         let window = self.flapping_window(scan.at_ms);
-        let connects = if scan.needs_flapping { self.count_ended_connects(window)? } else { Vec::new() };
-        let mut row = ClientRow::default();
-        for entry in self.clients.iter()? {
-            let (key, value) = entry?;
-            if scan.skips_profiles {
-                row.status = ClientStatus::of_row(value.value())?;
-            } else {
-                row.decode_from(value.value())?;
-            }
-            let state = match &states {
-                Some(states) => states.get(row.status.number as usize).copied().unwrap_or_default(),
-                None => self.current_interval_state(&row),
-            };
+        let activity = if scan.needs_recent_activity { self.recent_activity(window)? } else { Vec::new() };
+        let mut devices = self.devices_with_several_ids::<DeviceState>()?;
+        let skips_profiles = scan.skips_profiles && devices.is_empty();
+        let checks_devices = scan.needs_recent_activity && !devices.is_empty();
+        let mut visit_row = |client_id: &str, row: &mut ClientRow, state: IntervalState| -> Result<()> {
             let is_connected = row.status.is_connected_since(scan.at_ms.unwrap_or(u64::MAX));
-            if !is_connected && state.interval_id == 0 {
-                continue;
+            if scan.needs_past_address && !is_connected {
+                self.rewind_address(row, state.interval_id)?;
             }
-            let ended_connects = connects.get(row.status.number as usize).copied().unwrap_or_default();
-            let recent_connects = ended_connects + u32::from(row.status.online && window.contains(row.status.since_ms));
+            let recent = activity.get(row.status.number as usize).copied().unwrap_or_default();
+            let has_just_connected = row.status.online && window.contains(row.status.since_ms);
+            let is_flapping = u32::from(recent.connects) + u32::from(has_just_connected) >= window.min_connects
+                || (checks_devices && self.is_device_flapping(row, window)?);
             let scanned = ScannedClient {
-                client: row.candidate(key_as_text(key.value())?),
+                client: row.profile.candidate(client_id),
                 peername: &row.profile.peername,
                 online: is_connected || state.online,
                 since_ms: if is_connected { row.status.since_ms } else { state.since_ms },
-                reason: known_reason(state.reason),
-                is_flapping: recent_connects >= window.min_connects,
-                source: ScanSource::Connected { row: &row, from_interval_id: state.interval_id },
+                reason: state.reason.reason(),
+                is_flapping,
+                has_conflict: recent.takeovers.is_conflict(),
+                is_visitor: row.status.is_visitor,
+                source: ScanSource::Connected { row, from_interval_id: state.interval_id },
             };
-            visit(&scanned, &row);
+            visit(&scanned, row);
+            Ok(())
+        };
+        let mut row = ClientRow::default();
+        for entry in self.clients.iter()? {
+            let (key, value) = entry?;
+            let client_id = key_as_text(key.value())?;
+            if skips_profiles {
+                row.status = ClientStatus::of_row(value.value())?;
+            } else {
+                row.decode_from(value.value())?;
+                self.rewind_profile(client_id, &mut row, scan.at_ms)?;
+            }
+            let state = match &states {
+                Some(_) if row.status.is_visitor => continue,
+                Some(states) => states.get(row.status.number as usize).copied().unwrap_or_default(),
+                None => self.current_interval_state(&row),
+            };
+            let is_online = state.online || row.status.is_connected_since(scan.at_ms.unwrap_or(u64::MAX));
+            if !is_online && state.interval_id == 0 {
+                continue;
+            }
+            let name = (!devices.is_empty()).then(|| row.profile.registered_key()).flatten();
+            if name
+                .and_then(|name| devices.get_mut(&*name))
+                .is_none_or(|device| device.add(client_id, is_online, state))
+            {
+                visit_row(client_id, &mut row, state)?;
+            }
+        }
+        let offline = devices.into_values().filter(|device| !device.is_online);
+        for (client_id, state) in offline.filter_map(|device| device.last_offline) {
+            let Some(mut row) = ClientRow::read(&self.clients, &client_id)? else { continue };
+            self.rewind_profile(&client_id, &mut row, scan.at_ms)?;
+            visit_row(&client_id, &mut row, state)?;
+        }
+        Ok(())
+    }
+
+    /// Gives a row the address of one of its intervals.
+    fn rewind_address(&self, row: &mut ClientRow, interval_id: u64) -> Result<()> {
+        if (row.status.online || interval_id != row.status.last_interval_id)
+            && let Some((_, interval)) = self.intervals.walk_back(interval_id).next().transpose()?
+        {
+            row.profile.peername = interval.peername;
         }
         Ok(())
     }
@@ -186,7 +278,7 @@ impl PresenceView {
             interval_id: row.status.last_interval_id,
             since_ms: row.status.last_end_ms,
             online: false,
-            reason: row.status.last_reason as u8,
+            reason: StoredReason(row.status.last_reason as u8),
         }
     }
 
@@ -205,7 +297,8 @@ impl PresenceView {
                 let Some(state) = states.get_mut(span.client_number as usize) else { return true };
                 if state.interval_id == 0 {
                     let since_ms = if has_ended { span.end_ms } else { span.start_ms };
-                    *state = IntervalState { interval_id, since_ms, online: !has_ended, reason: 0 };
+                    *state =
+                        IntervalState { interval_id, since_ms, online: !has_ended, reason: StoredReason::default() };
                 }
                 if has_ended {
                     state.reason = span.reason;
@@ -216,18 +309,20 @@ impl PresenceView {
         Ok(states)
     }
 
-    /// Counts, by client number, the intervals that began within the window.
-    fn count_ended_connects(&self, window: FlappingWindow) -> Result<Vec<u32>> {
-        let mut connects = vec![0; self.meta.client_number_count as usize];
+    /// Counts, by client number, the intervals that began within the window, and the takeovers in it.
+    fn recent_activity(&self, window: FlappingWindow) -> Result<Vec<RecentActivity>> {
+        let mut activity = vec![RecentActivity::default(); self.meta.client_number_count as usize];
         self.intervals.scan(
             |times| times.max_ms > window.after_ms && times.min_ms <= window.until_ms,
             |span| {
-                if let Some(count) = connects.get_mut(span.client_number as usize) {
-                    *count += u32::from(window.contains(span.start_ms));
+                let Some(recent) = activity.get_mut(span.client_number as usize) else { return };
+                recent.connects = recent.connects.saturating_add(window.contains(span.start_ms).into());
+                if window.contains(span.end_ms) {
+                    recent.takeovers.add(span.reason);
                 }
             },
         )?;
-        Ok(connects)
+        Ok(activity)
     }
 
     /// Returns the recently refused client ids, each with its refusal.
@@ -236,7 +331,7 @@ impl PresenceView {
         for entry in self.refusals.iter()? {
             let (key, value) = entry?;
             let refusal = RefusalRow::decode(value.value())?;
-            if self.is_refusal_visible_at(&refusal, at_ms) {
+            if self.is_visible_at(refusal.at_ms, at_ms) {
                 found.push((key_as_text(key.value())?.to_owned(), refusal));
             }
         }

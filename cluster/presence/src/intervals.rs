@@ -6,13 +6,13 @@
 use std::net::{IpAddr, SocketAddr};
 
 use prost::Message;
-use redb::{ReadTransaction, ReadableTable, WriteTransaction};
+use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata as _, WriteTransaction};
 
 use crate::error::{PresenceError, Result};
 use crate::rows::{DETAILS_TABLE, ReadOnlyTable, SPANS_TABLE, WritableTable, key_as_number, read_row, write_row};
-use crate::spans::{BlockTimes, IntervalSpan, SpanBlock, SpanRow};
+use crate::spans::{BlockTimes, IntervalSpan, NO_CLIENT, SpanBlock, SpanRow};
 
-/// Large enough for fast scans, and small enough to decode a whole block for one interval.
+/// Large enough for fast scans, and small enough to decode a whole block for one interval. A `u64` has a bit for each.
 const INTERVALS_PER_BLOCK: u64 = 64;
 /// The first byte of a stored address, which says how the rest is encoded.
 const TEXT_ADDRESS: u8 = 0;
@@ -75,6 +75,18 @@ fn locate(id: u64) -> (u64, usize) {
 }
 
 impl DetailBlock {
+    /// Removes the addresses at the positions that `is_removed` accepts.
+    fn remove_addresses(&mut self, is_removed: impl Fn(usize) -> bool) {
+        let addresses = std::mem::take(&mut self.addresses);
+        let mut rest = addresses.as_slice();
+        for (position, length) in self.address_lengths.iter_mut().enumerate() {
+            let address = rest.split_off(..*length as usize).unwrap_or_default();
+            let kept = if is_removed(position) { &[TEXT_ADDRESS] } else { address };
+            *length = kept.len() as u32;
+            self.addresses.extend_from_slice(kept);
+        }
+    }
+
     fn address(&self, position: usize) -> Option<String> {
         let start = self.address_lengths.get(..position)?.iter().sum::<u32>() as usize;
         let length = *self.address_lengths.get(position)? as usize;
@@ -154,19 +166,57 @@ fn read_block<T: ReadableTable<&'static [u8], &'static [u8]>>(
     Ok(read_row(detail_table, &key)?.map(|details| (spans, details)))
 }
 
-/// Deletes the full blocks in which all intervals ended before `expired_before_ms`.
-pub(crate) fn delete_expired_blocks(txn: &WriteTransaction, last_id: u64, expired_before_ms: u64) -> Result<()> {
+/// Takes the client, the start and the address out of the intervals that `is_scrubbed` accepts, in the blocks that
+/// `is_relevant` accepts. A full block without any other intervals is deleted.
+pub(crate) fn scrub_intervals(
+    txn: &WriteTransaction,
+    is_relevant: impl Fn(SpanRow<'_>) -> bool,
+    mut is_scrubbed: impl FnMut(IntervalSpan) -> bool,
+) -> Result<()> {
     let mut span_table = txn.open_table(SPANS_TABLE)?;
     let mut detail_table = txn.open_table(DETAILS_TABLE)?;
-    let unfinished_block = locate(last_id + 1).0.to_be_bytes();
-    let is_expired = |_: &[u8], row: &[u8]| SpanRow::parse(row).is_ok_and(|row| row.times.max_ms < expired_before_ms);
-    for deleted in span_table.extract_if(..unfinished_block.as_slice(), is_expired)? {
-        detail_table.remove(deleted?.0.value())?;
+    let mut affected = Vec::new();
+    let mut block = SpanBlock::default();
+    for entry in span_table.iter()? {
+        let (key, value) = entry?;
+        let row = SpanRow::parse(value.value())?;
+        if is_relevant(row) {
+            block.decode_from(row)?;
+            let scrubbed =
+                block.spans().enumerate().filter(|(_, span)| span.client_number != NO_CLIENT && is_scrubbed(*span));
+            let positions = scrubbed.fold(0_u64, |bits, (position, _)| bits | 1 << position);
+            if positions != 0 {
+                affected.push((key_as_number(key.value())?, positions));
+            }
+        }
+    }
+    for (number, positions) in affected {
+        let Some((old, mut details)) = read_block(&span_table, &detail_table, number)? else { continue };
+        let is_scrubbed = |position: usize| positions & 1 << position != 0;
+        let mut spans = SpanBlock::default();
+        for (position, span) in old.spans().enumerate() {
+            let empty = IntervalSpan {
+                client_number: NO_CLIENT,
+                start_ms: span.end_ms,
+                end_ms: span.end_ms,
+                ..Default::default()
+            };
+            spans.push(if is_scrubbed(position) { empty } else { span });
+        }
+        let key = number.to_be_bytes();
+        if spans.spans().filter(|span| span.client_number == NO_CLIENT).count() as u64 == INTERVALS_PER_BLOCK {
+            span_table.remove(key.as_slice())?;
+            detail_table.remove(key.as_slice())?;
+        } else {
+            details.remove_addresses(is_scrubbed);
+            span_table.insert(key.as_slice(), spans.encode_row().as_slice())?;
+            write_row(&mut detail_table, &key, &details)?;
+        }
     }
     Ok(())
 }
 
-/// Reads the intervals that have not expired.
+/// Reads the intervals that ended at `expired_before_ms` or later.
 pub(crate) struct IntervalReader {
     span_table: ReadOnlyTable,
     detail_table: ReadOnlyTable,
@@ -178,6 +228,11 @@ impl IntervalReader {
         let span_table = txn.open_table(SPANS_TABLE)?;
         let detail_table = txn.open_table(DETAILS_TABLE)?;
         Ok(IntervalReader { span_table, detail_table, expired_before_ms })
+    }
+
+    /// Returns the size of all stored intervals. It reads them.
+    pub fn stored_bytes(&self) -> Result<u64> {
+        Ok(self.span_table.stats()?.stored_bytes() + self.detail_table.stats()?.stored_bytes())
     }
 
     /// Calls `visit` with the span of each interval, oldest first, in the blocks that `is_relevant` accepts.
@@ -266,7 +321,9 @@ impl IntervalWalk<'_> {
             })
         };
         let interval = decode().ok_or(PresenceError::Inconsistent("a linked interval is missing"))?;
-        Ok((interval.span.end_ms >= self.reader.expired_before_ms).then_some(interval))
+        let is_known =
+            interval.span.end_ms >= self.reader.expired_before_ms && interval.span.client_number != NO_CLIENT;
+        Ok(is_known.then_some(interval))
     }
 }
 

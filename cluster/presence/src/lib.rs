@@ -7,18 +7,25 @@
 //! previous one of its client. So a connect updates one small row, a client's history follows the links, and a query
 //! about the fleet reads the log sequentially.
 //!
+//! A registered name that uses several client ids has a row for each, and queries combine them into one device.
+//!
 //! Nodes delete expired rows at different times. Queries therefore ignore what the roster says has expired, whether or
 //! not it is still stored.
 
 mod batch;
 mod client;
+mod coverage;
+mod devices;
+mod erase;
 mod error;
 mod fleet;
+mod former;
 mod history;
 mod index;
 mod intervals;
 mod list;
 mod prune;
+mod relief;
 mod rows;
 mod spans;
 mod store;
@@ -26,14 +33,16 @@ mod store;
 mod tests;
 mod transfer;
 mod uptime;
+mod verified_file;
 mod view;
 
 pub use batch::EventBatch;
 pub use client::{ClientPresence, IdConflict, LastRefusal};
 pub use error::PresenceError;
 pub use history::{ClientHistory, ConnectionInterval, HistoryRequest};
-pub use list::{PresenceFilter, PresencePage};
-pub use store::{HistoryOrigin, PresenceStore, StorePosition};
+pub use list::{ListPosition, PresenceFilter, PresencePage};
+pub use relief::SizeRelief;
+pub use store::{FileResidue, HistoryOrigin, PresenceStore, StorePosition};
 pub use transfer::{PresenceExport, PresenceImport};
 pub use uptime::{GroupUptime, MemberUptime, UptimeRequest};
 pub use view::{PresenceView, RegisteredClient, RegisteredClients, TimeRange};

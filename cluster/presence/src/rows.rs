@@ -7,7 +7,8 @@ use std::borrow::Cow;
 
 use prost::Message;
 use redb::{ReadableTable, TableDefinition};
-use rollcall_state::roster::presence::registered_name;
+use rollcall_proto::schema::roster::{Reason, TakeoverKind};
+use rollcall_state::roster::presence::{GroupCandidate, registered_name, takeover_detail};
 
 use crate::error::{PresenceError, Result};
 
@@ -33,8 +34,13 @@ pub(crate) const REFUSALS_TABLE: RawTable = TableDefinition::new("refusals");
 /// The client id of each row in [`REFUSALS_TABLE`], by the `seq` of its event.
 pub(crate) const REFUSAL_ORDER_TABLE: RawTable = TableDefinition::new("refusal-order");
 
+/// The client ids of each registered name that has used several: see [`crate::devices`].
+pub(crate) const DEVICE_IDS_TABLE: RawTable = TableDefinition::new("device-ids");
+/// The profiles and refusals that later ones have replaced: see [`crate::former`].
+pub(crate) const FORMER_TABLE: RawTable = TableDefinition::new("former");
+
 /// All tables. Exports refer to them by position, so new ones go to the end.
-pub(crate) const ALL_TABLES: [RawTable; 8] = [
+pub(crate) const ALL_TABLES: [RawTable; 10] = [
     META_TABLE,
     CLIENTS_TABLE,
     FREE_NUMBERS_TABLE,
@@ -43,6 +49,8 @@ pub(crate) const ALL_TABLES: [RawTable; 8] = [
     NAMES_TABLE,
     REFUSALS_TABLE,
     REFUSAL_ORDER_TABLE,
+    DEVICE_IDS_TABLE,
+    FORMER_TABLE,
 ];
 
 pub(crate) const META_KEY: &[u8] = b"meta";
@@ -86,6 +94,18 @@ pub(crate) struct StoreMeta {
     /// How far any event's time was behind that of an earlier event, because the cluster's clock was set back.
     #[prost(uint64, tag = "13")]
     pub max_backward_step_ms: u64,
+    /// The clients that left before this time have been deleted.
+    #[prost(uint64, tag = "14")]
+    pub forgotten_before_ms: u64,
+    /// Whether [`DEVICE_IDS_TABLE`] is complete. Older versions do not maintain it, and drop this field when they write.
+    #[prost(bool, tag = "15")]
+    pub has_device_ids: bool,
+    /// Whether a client was retired since the file was written anew.
+    #[prost(bool, tag = "16")]
+    pub has_retired_residue: bool,
+    /// The `pruned_before_ms` at which expired rows were first deleted since then.
+    #[prost(uint64, optional, tag = "17")]
+    pub expired_residue_since_ms: Option<u64>,
 }
 
 /// The current state of a client id. Its row holds `status` with a length prefix, and then `profile`, so that a scan can
@@ -112,8 +132,55 @@ pub(crate) struct ClientStatus {
     pub last_interval_id: u64,
     #[prost(fixed64, tag = "5")]
     pub last_end_ms: u64,
+    /// A [`StoredReason`].
     #[prost(int32, tag = "6")]
     pub last_reason: i32,
+    /// How long before `last_end_ms` it sent its last packet, if that is known.
+    #[prost(uint64, optional, tag = "7")]
+    pub silence_ms: Option<u64>,
+    /// When its profile replaced a former one, or 0.
+    #[prost(uint64, tag = "8")]
+    pub profile_since_ms: u64,
+    /// The end of its latest interval that has been deleted, or 0.
+    #[prost(uint64, tag = "9")]
+    pub deleted_end_ms: u64,
+    /// The time from its first connect to its last disconnect, while it has had only a few connections.
+    #[prost(uint64, optional, tag = "10")]
+    pub lifetime_ms: Option<u64>,
+    /// Whether the server has assigned its id. Such a row exists only while it is online.
+    #[prost(bool, tag = "11")]
+    pub is_visitor: bool,
+    /// How many connections after the first `lifetime_ms` includes.
+    #[prost(uint32, tag = "12")]
+    pub reconnects: u32,
+}
+
+/// Why a connection ended, in one byte: the [`Reason`] in the lower five bits, and the [`TakeoverKind`] above them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StoredReason(pub u8);
+
+impl StoredReason {
+    const REASON_BITS: u32 = 5;
+
+    pub fn new(reason: Reason, takeover: TakeoverKind) -> Self {
+        StoredReason(reason as u8 | (takeover as u8) << Self::REASON_BITS)
+    }
+
+    /// Returns `None` if the reason was not known.
+    pub fn reason(self) -> Option<Reason> {
+        let number = self.0 & ((1 << Self::REASON_BITS) - 1);
+        Reason::try_from(i32::from(number)).ok().filter(|reason| *reason != Reason::Unspecified)
+    }
+
+    /// Returns the kind of takeover, if the connection ended by one.
+    pub fn takeover(self) -> Option<TakeoverKind> {
+        let kind = TakeoverKind::try_from(i32::from(self.0 >> Self::REASON_BITS)).unwrap_or_default();
+        (self.reason() == Some(Reason::Takeovered)).then_some(kind)
+    }
+
+    pub fn detail(self) -> Option<&'static str> {
+        takeover_detail(self.takeover()?)
+    }
 }
 
 /// Who made a client's latest connection, from where, and its latest refusal.
@@ -165,6 +232,9 @@ pub(crate) struct NameRow {
     pub client_id: Option<String>,
     #[prost(message, optional, tag = "2")]
     pub refusal: Option<RefusalRow>,
+    /// The last times at which it connected with another client id than before.
+    #[prost(uint64, repeated, tag = "3")]
+    pub id_changes_ms: Vec<u64>,
 }
 
 impl StoreMeta {
@@ -213,13 +283,26 @@ impl ClientRow {
         Ok(encoded.map_err(std::io::Error::other)?)
     }
 
-    pub fn username(&self) -> Option<&str> {
-        self.profile.has_username.then_some(&self.profile.username)
+    /// Stores the row. `buffer` is reused between calls.
+    pub fn write(&self, table: &mut WritableTable<'_>, client_id: &[u8], buffer: &mut Vec<u8>) -> Result<()> {
+        self.encode_into(buffer)?;
+        table.insert(client_id, buffer.as_slice())?;
+        Ok(())
+    }
+}
+
+impl ClientProfile {
+    pub fn optional_username(&self) -> Option<&str> {
+        self.has_username.then_some(&self.username)
     }
 
-    /// Returns its key in [`NAMES_TABLE`], if it last connected as a registered client or device.
+    /// Returns its key in [`NAMES_TABLE`], if it connected as a registered client or device.
     pub fn registered_key(&self) -> Option<Cow<'_, str>> {
-        registered_name(self.username(), self.profile.registered, self.profile.device)
+        registered_name(self.optional_username(), self.registered, self.device)
+    }
+
+    pub fn candidate<'a>(&'a self, client_id: &'a str) -> GroupCandidate<'a> {
+        GroupCandidate { client_id, username: self.optional_username(), registered: self.registered }
     }
 }
 
@@ -227,6 +310,11 @@ impl ClientStatus {
     /// Decodes only the status of a stored [`ClientRow`].
     pub fn of_row(encoded: &[u8]) -> Result<Self> {
         Ok(ClientStatus::decode_length_delimited(encoded)?)
+    }
+
+    /// Returns whether it has had a connection that the history keeps.
+    pub fn has_connected(&self) -> bool {
+        self.online || self.last_interval_id != 0
     }
 
     /// Returns whether its current connection had begun at `at_ms`.

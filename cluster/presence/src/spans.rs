@@ -9,6 +9,10 @@
 use prost::Message;
 
 use crate::error::{PresenceError, Result};
+use crate::rows::StoredReason;
+
+/// The client number of an interval that has expired or was erased, while others in its block have not.
+pub(crate) const NO_CLIENT: u32 = u32::MAX;
 
 /// The client, times and reason of one interval.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,7 +21,7 @@ pub(crate) struct IntervalSpan {
     pub start_ms: u64,
     /// It is before `start_ms` if the cluster's clock was set back meanwhile.
     pub end_ms: u64,
-    pub reason: u8,
+    pub reason: StoredReason,
 }
 
 /// The range of the times in a block.
@@ -90,7 +94,8 @@ impl SpanBlock {
         let mut end_ms = 0_u64;
         columns.map(move |(((&client_number, &end_delta_ms), &duration_ms), &reason)| {
             end_ms = end_ms.wrapping_add_signed(end_delta_ms);
-            IntervalSpan { client_number, start_ms: end_ms.wrapping_sub(duration_ms as u64), end_ms, reason }
+            let start_ms = end_ms.wrapping_sub(duration_ms as u64);
+            IntervalSpan { client_number, start_ms, end_ms, reason: StoredReason(reason) }
         })
     }
 
@@ -99,7 +104,7 @@ impl SpanBlock {
         self.client_numbers.push(span.client_number);
         self.columns.end_deltas_ms.push(span.end_ms.wrapping_sub(last_end_ms) as i64);
         self.columns.durations_ms.push(span.end_ms.wrapping_sub(span.start_ms) as i64);
-        self.columns.reasons.push(span.reason);
+        self.columns.reasons.push(span.reason.0);
     }
 
     pub fn encode_row(&self) -> Vec<u8> {

@@ -4,14 +4,20 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use redb::{Database, Durability, ReadTransaction, ReadableDatabase as _, WriteTransaction};
+use prost::Message as _;
+use redb::{
+    Database, Durability, ReadTransaction, ReadableDatabase as _, ReadableTableMetadata as _, WriteTransaction,
+};
 use rollcall_proto::ids::Seq;
+use rollcall_proto::schema::roster::LifecycleEvent;
 use rollcall_state::roster::Roster;
 
 use crate::error::Result;
 use crate::rows::{ALL_TABLES, META_KEY, META_TABLE, STORE_FORMAT, StoreMeta, write_row};
-use crate::{EventBatch, PresenceExport, PresenceView, index, prune};
+use crate::verified_file::VerifiedFile;
+use crate::{EventBatch, PresenceExport, PresenceImport, PresenceView, devices, index, prune};
 
 const STORE_FILE: &str = "history.redb";
 /// A store that is being built or received. It replaces [`STORE_FILE`] when it is complete.
@@ -44,6 +50,15 @@ pub struct StorePosition {
     pub seq: Seq,
     /// What had expired before this time has been deleted.
     pub pruned_before_ms: u64,
+    pub residue: FileResidue,
+}
+
+/// The deleted data that the free pages of the file may still have, until [`PresenceStore::rewrite`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileResidue {
+    pub has_retired_clients: bool,
+    /// The `pruned_before_ms` at which expired rows were first deleted.
+    pub expired_since_ms: Option<u64>,
 }
 
 impl From<&StoreMeta> for StorePosition {
@@ -55,6 +70,10 @@ impl From<&StoreMeta> for StorePosition {
             origin,
             seq: Seq(meta.seq),
             pruned_before_ms: meta.pruned_before_ms,
+            residue: FileResidue {
+                has_retired_clients: meta.has_retired_residue,
+                expired_since_ms: meta.expired_residue_since_ms,
+            },
         }
     }
 }
@@ -64,7 +83,8 @@ impl From<&StoreMeta> for StorePosition {
 /// Changes are visible at once, and durable after [`Self::sync`]. After a crash the store is as of its last sync. After
 /// an error it must be opened again.
 pub struct PresenceStore {
-    database: Database,
+    /// Exports share it, so that they outlive a store that has been replaced.
+    database: Arc<Database>,
     dir: PathBuf,
 }
 
@@ -79,10 +99,28 @@ impl PresenceStore {
         if !path.try_exists()? {
             return Ok(None);
         }
-        let database = Database::builder().set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).open(path)?;
-        let store = PresenceStore { database, dir: dir.to_owned() };
-        store.position()?;
+        let store = Self::with_file(dir, File::options().read(true).write(true).open(path)?)?;
+        store.upgrade()?;
         Ok(Some(store))
+    }
+
+    fn with_file(dir: &Path, file: File) -> Result<Self> {
+        let mut builder = Database::builder();
+        builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
+        let database = Arc::new(builder.create_with_backend(VerifiedFile::new(file))?);
+        Ok(PresenceStore { database, dir: dir.to_owned() })
+    }
+
+    /// Checks the format, and adds what older versions do not write.
+    pub(crate) fn upgrade(&self) -> Result<()> {
+        if StoreMeta::read(&self.begin_read()?.open_table(META_TABLE)?)?.has_device_ids {
+            return Ok(());
+        }
+        self.update(|txn, meta| {
+            create_tables(txn)?;
+            meta.has_device_ids = true;
+            devices::link_stored_client_ids(txn)
+        })
     }
 
     /// Creates an empty store that expects the event `origin.first_seq` next. It replaces the one in `dir` only with
@@ -98,6 +136,7 @@ impl PresenceStore {
             seq: origin.first_seq.previous().0,
             origin_first_seq: origin.first_seq.0,
             origin_baseline_seq: origin.baseline_seq.0,
+            has_device_ids: true,
             ..StoreMeta::default()
         };
         let txn = store.begin_write()?;
@@ -111,12 +150,9 @@ impl PresenceStore {
         fs::create_dir_all(dir)?;
         let path = dir.join(INCOMING_FILE);
         remove_if_present(&path)?;
-        let database = Database::builder().set_cache_size(CACHE_BYTES).create(path)?;
-        let store = PresenceStore { database, dir: dir.to_owned() };
+        let store = Self::with_file(dir, File::create_new(path)?)?;
         let txn = store.begin_write()?;
-        for table in ALL_TABLES {
-            txn.open_table(table)?;
-        }
+        create_tables(&txn)?;
         txn.commit()?;
         Ok(store)
     }
@@ -132,6 +168,26 @@ impl PresenceStore {
             File::open(dir)?.sync_all()?;
         }
         Ok(())
+    }
+
+    /// Copies the rows to a new file, which has none of the deleted data, and still needs [`Self::install`]. After a
+    /// client was retired, a damaged file that was set aside is deleted too.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn rewrite(&self) -> Result<PresenceStore> {
+        let mut export = self.export()?;
+        if export.position().residue.has_retired_clients {
+            remove_if_present(&self.dir.join(DAMAGED_FILE))?;
+        }
+        let mut copy = || {
+            let mut import = PresenceImport::begin(&self.dir)?;
+            while let Some(chunk) = export.next_chunk()? {
+                import.write(&chunk)?;
+            }
+            import.finish()
+        };
+        copy().inspect_err(|_| drop(remove_if_present(&self.dir.join(INCOMING_FILE))))
     }
 
     /// Renames the store in `dir`, so that a new one can be built. Returns its new path.
@@ -151,13 +207,18 @@ impl PresenceStore {
         fs::metadata(dir.join(STORE_FILE)).map_or(0, |metadata| metadata.blocks() * BLOCK_BYTES)
     }
 
-    /// Returns the size of the pages that are in use. It reads the whole file.
+    /// Returns the size of the pages that hold the current rows. Those that only an export still reads do not count. It
+    /// reads the whole file.
     ///
     /// # Errors
     /// If the disk fails.
     pub fn used_bytes(&self) -> Result<u64> {
-        let stats = self.begin_write()?.stats()?;
-        Ok(stats.allocated_pages() * stats.page_size() as u64)
+        let txn = self.begin_read()?;
+        let table_bytes = |table| -> Result<u64> {
+            let stats = txn.open_table(table)?.stats()?;
+            Ok(stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes())
+        };
+        ALL_TABLES.into_iter().map(table_bytes).sum()
     }
 
     /// # Errors
@@ -182,12 +243,25 @@ impl PresenceStore {
         self.update(|txn, meta| index::index_sessions(txn, meta, roster))
     }
 
-    /// Deletes what ended before `expired_before_ms`. It reads all clients.
+    /// Begins an empty history with simulated events, which are protobuf messages with length prefixes.
+    ///
+    /// # Errors
+    /// If the disk fails, or the events do not decode.
+    pub fn add_simulated_history(&self, mut encoded: &[u8]) -> Result<()> {
+        let mut batch = EventBatch::default();
+        while !encoded.is_empty() {
+            batch.push(&LifecycleEvent::decode_length_delimited(&mut encoded).map_err(io::Error::other)?);
+        }
+        self.update(|txn, meta| index::index_earlier_events(txn, meta, &batch))
+    }
+
+    /// Deletes what ended before `expired_before_ms`, and the clients that left before `forgotten_before_ms`. It reads all
+    /// clients.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn prune(&self, expired_before_ms: u64) -> Result<()> {
-        self.update(|txn, meta| prune::delete_expired(txn, meta, expired_before_ms))
+    pub fn prune(&self, expired_before_ms: u64, forgotten_before_ms: u64) -> Result<()> {
+        self.update(|txn, meta| prune::delete_expired(txn, meta, expired_before_ms, forgotten_before_ms))
     }
 
     /// Makes all changes durable.
@@ -212,11 +286,11 @@ impl PresenceStore {
     /// # Errors
     /// If the disk fails.
     pub fn export(&self) -> Result<PresenceExport> {
-        PresenceExport::new(self.begin_read()?)
+        PresenceExport::new(self.database.clone())
     }
 
     /// Runs `change` in a transaction, and stores the meta row that it leaves.
-    fn update(&self, change: impl FnOnce(&WriteTransaction, &mut StoreMeta) -> Result<()>) -> Result<()> {
+    pub(crate) fn update(&self, change: impl FnOnce(&WriteTransaction, &mut StoreMeta) -> Result<()>) -> Result<()> {
         let txn = self.begin_write()?;
         let mut meta = StoreMeta::read(&txn.open_table(META_TABLE)?)?;
         change(&txn, &mut meta)?;
@@ -234,6 +308,10 @@ impl PresenceStore {
         txn.set_durability(Durability::None)?;
         Ok(txn)
     }
+}
+
+fn create_tables(txn: &WriteTransaction) -> Result<()> {
+    ALL_TABLES.into_iter().try_for_each(|table| Ok(txn.open_table(table).map(drop)?))
 }
 
 fn remove_if_present(path: &Path) -> io::Result<()> {

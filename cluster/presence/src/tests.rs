@@ -1,5 +1,6 @@
 //! Tests of the store and its queries, and their helpers. `model` compares them with a plain replay of the events.
 
+mod devices;
 mod model;
 mod queries;
 mod storage;
@@ -12,7 +13,7 @@ use rollcall_proto::schema::roster::{
     RosterBatch, RosterCommand, SetRegistryEntry, lifecycle_event, roster_command,
 };
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::{INITIAL_LEVEL, PRESENCE};
+use rollcall_state::roster::level::{DEVICE_PRESENCE, INITIAL_LEVEL};
 use rollcall_state::roster::presence::PRESENCE_GROUPS_SECTION;
 use tempfile::TempDir;
 
@@ -58,22 +59,30 @@ impl TestHistory {
         let mut history =
             TestHistory { dir, store, roster, batch_number: 0, registry, now_ms: START_MS, events: vec![] };
         history.apply(roster_command::Kind::NodeUp(NodeUp { name: "node-1".into(), ..NodeUp::default() }));
-        for level in INITIAL_LEVEL + 1..=PRESENCE {
+        for level in INITIAL_LEVEL + 1..=DEVICE_PRESENCE {
             history.apply(roster_command::Kind::RaiseLevel(RaiseLevel { level }));
         }
-        history.apply(roster_command::Kind::SetPresence(PresenceSettings {
+        history.set_retention(u64::MAX);
+        history.set_group("north", r#"{"client_id":"north-*"}"#);
+        history
+    }
+
+    fn set_retention(&mut self, retention_ms: u64) {
+        self.apply(roster_command::Kind::SetPresence(PresenceSettings {
             grace_ms: 0,
-            retention_ms: u64::MAX,
+            retention_ms,
             flapping_connects: FLAPPING_CONNECTS,
             flapping_window_ms: FLAPPING_WINDOW_MS,
         }));
-        history.apply(roster_command::Kind::SetRegistryEntry(SetRegistryEntry {
+    }
+
+    fn set_group(&mut self, name: &str, definition: &'static str) {
+        self.apply(roster_command::Kind::SetRegistryEntry(SetRegistryEntry {
             section: PRESENCE_GROUPS_SECTION.into(),
-            name: "north".into(),
-            value: Some(r#"{"client_id":"north-*"}"#.into()),
+            name: name.into(),
+            value: Some(definition.into()),
             ..SetRegistryEntry::default()
         }));
-        history
     }
 
     /// Applies a command to the roster, and keeps its events.
@@ -87,6 +96,11 @@ impl TestHistory {
 
     fn expire_before(&mut self, before_ms: u64) {
         self.apply(roster_command::Kind::ExpirePresence(ExpirePresence { before_ms }));
+    }
+
+    /// Deletes what has expired.
+    fn prune(&self) {
+        self.store.prune(self.roster.presence_expired_before_ms(), self.roster.presence_forgotten_before_ms()).unwrap();
     }
 
     /// Adds an event, whose address ends with its `seq`, and returns it for changes.

@@ -2,9 +2,10 @@
 
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::Arc;
 
 use prost::Message;
-use redb::{ReadTransaction, ReadableTable as _};
+use redb::{Database, ReadTransaction, ReadableDatabase as _, ReadableTable as _};
 
 use crate::error::{PresenceError, Result};
 use crate::rows::{ALL_TABLES, META_TABLE, StoreMeta};
@@ -12,11 +13,13 @@ use crate::{PresenceStore, StorePosition};
 
 /// A chunk ends with the row that brings it to this size.
 const CHUNK_BYTES: usize = 256 << 10;
+/// The `table` of the chunk that ends an export. The first versions had this many tables, and ignore higher numbers.
+const END_MARKER: u32 = 8;
 
 /// Consecutive rows of one table.
 #[derive(Clone, PartialEq, Message)]
 struct RowChunk {
-    /// A position in [`ALL_TABLES`]. The one after the last marks the end of the export.
+    /// [`END_MARKER`], or a position in [`ALL_TABLES`]. Positions from the marker on are sent as one more.
     #[prost(uint32, tag = "1")]
     table: u32,
     #[prost(bytes = "vec", repeated, tag = "2")]
@@ -29,6 +32,7 @@ struct RowChunk {
 /// it changes.
 pub struct PresenceExport {
     txn: ReadTransaction,
+    _database: Arc<Database>,
     position: StorePosition,
     table: usize,
     /// The last key of `table` that has been exported.
@@ -36,9 +40,10 @@ pub struct PresenceExport {
 }
 
 impl PresenceExport {
-    pub(crate) fn new(txn: ReadTransaction) -> Result<Self> {
+    pub(crate) fn new(database: Arc<Database>) -> Result<Self> {
+        let txn = database.begin_read()?;
         let position = StorePosition::from(&StoreMeta::read(&txn.open_table(META_TABLE)?)?);
-        Ok(PresenceExport { txn, position, table: 0, last_key: None })
+        Ok(PresenceExport { txn, _database: database, position, table: 0, last_key: None })
     }
 
     pub fn position(&self) -> StorePosition {
@@ -53,9 +58,10 @@ impl PresenceExport {
         if self.table > ALL_TABLES.len() {
             return Ok(None);
         }
-        let mut chunk = RowChunk { table: self.table as u32, ..RowChunk::default() };
+        let mut chunk = RowChunk { table: END_MARKER, ..RowChunk::default() };
         let mut chunk_bytes = 0;
         if let Some(definition) = ALL_TABLES.get(self.table) {
+            chunk.table = self.table as u32 + u32::from(self.table as u32 >= END_MARKER);
             let table = self.txn.open_table(*definition)?;
             let start = self.last_key.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             for row in table.range((start, Bound::Unbounded))? {
@@ -95,10 +101,9 @@ impl PresenceImport {
     /// If the disk fails, or the chunk is malformed.
     pub fn write(&mut self, chunk: &[u8]) -> Result<()> {
         let chunk = RowChunk::decode(chunk)?;
-        let Some(definition) = ALL_TABLES.get(chunk.table as usize) else {
-            self.is_complete = true;
-            return Ok(());
-        };
+        self.is_complete = chunk.table == END_MARKER;
+        let position = chunk.table - u32::from(chunk.table > END_MARKER);
+        let Some(definition) = ALL_TABLES.get(position as usize).filter(|_| !self.is_complete) else { return Ok(()) };
         let txn = self.store.begin_write()?;
         let mut table = txn.open_table(*definition)?;
         for (key, value) in chunk.keys.iter().zip(&chunk.values) {
@@ -116,7 +121,12 @@ impl PresenceImport {
         if !self.is_complete {
             return Err(PresenceError::Inconsistent("the copy is incomplete"));
         }
-        self.store.position()?;
+        self.store.upgrade()?;
+        self.store.update(|_, meta| {
+            meta.has_retired_residue = false;
+            meta.expired_residue_since_ms = None;
+            Ok(())
+        })?;
         Ok(self.store)
     }
 }

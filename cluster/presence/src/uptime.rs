@@ -1,9 +1,15 @@
 //! The uptime of a presence group, and how many of its members were online over time.
 
+use std::cmp::Reverse;
+use std::collections::HashMap;
+
+use redb::ReadableTable as _;
 use rollcall_state::roster::presence::PresenceGroup;
 
+use crate::coverage::{ConnectionTimes, Coverage};
 use crate::error::Result;
-use crate::fleet::{FleetScan, ScanSource};
+use crate::fleet::{VisitedName, VisitedNames};
+use crate::rows::{ClientProfile, ClientRow, key_as_text};
 use crate::{PresenceView, RegisteredClients, TimeRange};
 
 /// Selects what is computed for a group.
@@ -20,9 +26,9 @@ pub struct UptimeRequest {
 /// How much the members of a group were online within a range of time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GroupUptime {
-    /// The number of members that were known by the end of the range.
+    /// The number of members that were known within the range.
     pub clients: u64,
-    /// The mean of their uptimes, from 0 to 1. `None` if there are no members, or the range is empty.
+    /// The mean of their uptimes, from 0 to 1. `None` if none of them had connected, or the range is empty.
     pub uptime: Option<f64>,
     /// The length of one step of the curve. The last may be shorter.
     pub step_ms: u64,
@@ -35,8 +41,11 @@ pub struct GroupUptime {
 /// How much one member was online within the range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberUptime {
+    /// The registered name, if it has used several client ids.
     pub client_id: String,
     pub online_ms: u64,
+    /// The part of the range that counts for its uptime: from its first connect, and while it was a member.
+    pub tracked_ms: u64,
     pub disconnects: u64,
 }
 
@@ -57,14 +66,12 @@ impl OnlineCurve {
         OnlineCurve { range, step_ms, count_changes: vec![0; steps], partial_ms: vec![0; steps] }
     }
 
-    /// Adds a connection, and returns its online time within the range.
-    fn add(&mut self, start_ms: u64, end_ms: u64) -> u64 {
-        let online = self.range.clip(start_ms, end_ms);
+    /// Adds a part of the range in which one member was online.
+    fn add(&mut self, online: TimeRange) {
         if online.duration_ms() > 0 {
             self.add_change(online.since_ms, 1);
             self.add_change(online.until_ms, -1);
         }
-        online.duration_ms()
     }
 
     fn add_change(&mut self, at_ms: u64, change: i64) {
@@ -91,8 +98,116 @@ impl OnlineCurve {
     }
 }
 
+/// A device that matches the group at some time.
+struct Member {
+    /// Empty unless the members are listed.
+    label: Box<str>,
+    /// The hash of its registered name, or 0.
+    name_hash: u64,
+    coverage: Coverage,
+    disconnects: u32,
+    /// Whether it had a record at any time of the range.
+    is_known: bool,
+}
+
+/// To which member the connections of one client id count.
+#[derive(Clone, Copy)]
+enum RowOwner {
+    Nobody,
+    /// A position in [`GroupTally::members`].
+    Member(u32),
+    /// Its profile has changed, so see [`GroupTally::changing_rows`].
+    Changing,
+}
+
+/// The sums of a group while the history is read.
+struct GroupTally {
+    curve: OnlineCurve,
+    members: Vec<Member>,
+    /// By client number.
+    owners: Vec<RowOwner>,
+    /// By client number: when each of its profiles was replaced, and the member that it was, oldest first.
+    changing_rows: HashMap<u32, Vec<(u64, Option<u32>)>>,
+    /// The positions of the members that have several client ids, by their registered names.
+    devices: HashMap<String, Option<u32>>,
+    lists_members: bool,
+    /// The registered names that must not be counted again as never connected.
+    visited: VisitedNames,
+}
+
+impl GroupTally {
+    /// Returns the position of the member that a client id is with this profile, and adds it if it is new. `of_row` is the
+    /// position of the same client id with an earlier profile.
+    fn find_member(&mut self, client_id: &str, profile: &ClientProfile, of_row: Option<u32>) -> u32 {
+        let name = profile.registered_key();
+        let device = name.as_ref().and_then(|name| self.devices.get_mut(&**name));
+        let label = if device.is_some() { &profile.username } else { client_id };
+        let new_position = self.members.len() as u32;
+        let position = device.map_or(of_row.unwrap_or(new_position), |device| *device.get_or_insert(new_position));
+        if position == new_position {
+            let label = if self.lists_members { label.into() } else { Box::default() };
+            self.members.push(Member {
+                label,
+                name_hash: 0,
+                coverage: Coverage::EMPTY,
+                disconnects: 0,
+                is_known: false,
+            });
+        }
+        if let Some(name) = name {
+            self.members[position as usize].name_hash = self.visited.hash(VisitedName::RegisteredKey(&name));
+        }
+        position
+    }
+
+    /// Adds a connection of the client with this number. Returns whether its earlier ones cannot matter.
+    fn add(&mut self, number: u32, mut times: ConnectionTimes) -> bool {
+        let range = self.curve.range;
+        let position = match self.owners.get(number as usize) {
+            None | Some(RowOwner::Nobody) => return true,
+            Some(RowOwner::Member(position)) => Some(*position),
+            Some(RowOwner::Changing) => {
+                let mut profiles = self.changing_rows.get(&number).into_iter().flatten();
+                let Some((until_ms, position)) = profiles.find(|(until_ms, _)| *until_ms > times.start_ms) else {
+                    return true;
+                };
+                times = times.until(*until_ms);
+                *position
+            }
+        };
+        if let Some(member) = position.map(|position| &mut self.members[position as usize]) {
+            self.curve.add(member.coverage.add(range, times));
+            member.disconnects += u32::from((range.since_ms..=range.until_ms).contains(&times.end_ms));
+            member.is_known |= times.start_ms <= range.until_ms && times.tracked_until_ms > range.since_ms;
+        }
+        times.start_ms < range.since_ms
+    }
+
+    fn finish(self, never_connected: Vec<String>) -> GroupUptime {
+        let known = || self.members.iter().filter(|member| member.is_known);
+        let uptimes = || known().filter_map(|member| member.coverage.uptime());
+        let tracked_count = uptimes().count();
+        let uptime = (tracked_count > 0).then(|| uptimes().sum::<f64>() / tracked_count as f64);
+        let clients = (known().count() + never_connected.len()) as u64;
+        let mut members = Vec::new();
+        if self.lists_members {
+            members.extend(known().map(|Member { label, coverage, disconnects, .. }| MemberUptime {
+                client_id: label.to_string(),
+                online_ms: coverage.online_ms,
+                tracked_ms: coverage.tracked_ms,
+                disconnects: (*disconnects).into(),
+            }));
+            members
+                .extend(never_connected.into_iter().map(|client_id| MemberUptime { client_id, ..Default::default() }));
+            members.sort_by(|a, b| a.client_id.cmp(&b.client_id));
+        }
+        GroupUptime { clients, uptime, step_ms: self.curve.step_ms, curve: self.curve.into_means(), members }
+    }
+}
+
 impl PresenceView {
-    /// Computes the uptime of a group's current members. It reads all clients and intervals up to the end of the range.
+    /// Computes the uptime of the clients that match a group's current definition, for as long as they did. It reads all
+    /// clients, and the intervals back from the end of the range.
     ///
     /// # Errors
     /// If the disk fails.
@@ -103,47 +218,81 @@ impl PresenceView {
         registered: &dyn RegisteredClients,
     ) -> Result<GroupUptime> {
         let range = request.range;
-        let mut curve = OnlineCurve::new(range, request.points);
-        let mut members = Vec::new();
-        // By client number: the position in `members`.
-        let mut positions: Vec<Option<u32>> = vec![None; self.meta.client_number_count as usize];
-        let at_ms = (range.until_ms < self.meta.max_event_ms).then_some(range.until_ms);
-        self.scan_fleet(FleetScan { at_ms, registered: Some(registered), ..FleetScan::default() }, &mut |scanned| {
-            if !self.roster.is_group_member(group, scanned.client) {
-                return;
+        let count = self.meta.client_number_count;
+        let mut tally = GroupTally {
+            curve: OnlineCurve::new(range, request.points),
+            members: Vec::new(),
+            owners: vec![RowOwner::Nobody; count as usize],
+            changing_rows: HashMap::new(),
+            devices: self.devices_with_several_ids()?,
+            lists_members: request.lists_members,
+            visited: VisitedNames::default(),
+        };
+        let retention_ms = self.retention_ms();
+        let mut deleted = Vec::new();
+        let mut row = ClientRow::default();
+        for entry in self.clients.iter()? {
+            let (key, value) = entry?;
+            row.decode_from(value.value())?;
+            let status = row.status;
+            if status.is_visitor || !self.assign_row(&mut tally, group, key_as_text(key.value())?, &row)? {
+                continue;
             }
-            let client_id = if request.lists_members { scanned.client.client_id } else { "" };
-            let mut member = MemberUptime { client_id: client_id.to_owned(), ..MemberUptime::default() };
-            if let ScanSource::Connected { row, .. } = scanned.source {
-                if let Some(position) = positions.get_mut(row.status.number as usize) {
-                    *position = Some(members.len() as u32);
-                }
-                if row.status.online {
-                    member.online_ms = curve.add(row.status.since_ms, u64::MAX);
-                }
+            if status.online && tally.add(status.number, ConnectionTimes::new(status.since_ms, u64::MAX, 0)) {
+                tally.owners[status.number as usize] = RowOwner::Nobody;
             }
-            members.push(member);
-        })?;
-
-        self.intervals.scan(
-            |times| times.max_ms >= range.since_ms && times.min_ms <= range.until_ms,
-            |span| {
-                let Some(Some(position)) = positions.get(span.client_number as usize) else { return };
-                let member = &mut members[*position as usize];
-                member.online_ms += curve.add(span.start_ms, span.end_ms);
-                member.disconnects += u64::from((range.since_ms..=range.until_ms).contains(&span.end_ms));
-            },
-        )?;
-
-        let clients = members.len() as u64;
-        let online_ms: f64 = members.iter().map(|member| member.online_ms as f64).sum();
-        let possible_ms = clients as f64 * range.duration_ms() as f64;
-        let uptime = (possible_ms > 0.0).then(|| (online_ms / possible_ms).min(1.0));
-        if request.lists_members {
-            members.sort_by(|a, b| a.client_id.cmp(&b.client_id));
-        } else {
-            members = Vec::new();
+            deleted.extend(self.deleted_connections(&status).map(|times| (status.number, times)));
         }
-        Ok(GroupUptime { clients, uptime, step_ms: curve.step_ms, curve: curve.into_means(), members })
+        self.tracking_intervals.search_back(
+            count,
+            |times| times.min_ms <= range.until_ms,
+            |_, span| tally.add(span.client_number, ConnectionTimes::new(span.start_ms, span.end_ms, retention_ms)),
+        )?;
+        deleted.sort_unstable_by_key(|(_, times)| Reverse(times.end_ms));
+        for (number, times) in deleted {
+            tally.add(number, times);
+        }
+
+        let known_names = tally.members.iter().filter(|member| member.is_known && member.name_hash != 0);
+        known_names.for_each(|member| tally.visited.insert_hash(member.name_hash));
+        let unvisited = registered.keys().filter(|key| tally.visited.insert(VisitedName::RegisteredKey(key)));
+        let never_connected = unvisited.filter_map(|key| registered.get(&key)).filter(|client| {
+            client.created_at_ms <= range.until_ms && self.roster.is_group_member(group, client.candidate())
+        });
+        let never_connected = never_connected.map(|client| client.name).collect();
+        Ok(tally.finish(never_connected))
+    }
+
+    /// Decides to which members a row's connections count. Returns whether there are any.
+    fn assign_row(
+        &self,
+        tally: &mut GroupTally,
+        group: &PresenceGroup,
+        client_id: &str,
+        row: &ClientRow,
+    ) -> Result<bool> {
+        let since_ms = tally.curve.range.since_ms;
+        let mut of_row = None;
+        let mut member_with = |profile: &ClientProfile| {
+            if self.roster.is_group_member(group, profile.candidate(client_id)) {
+                of_row = Some(tally.find_member(client_id, profile, of_row));
+                return of_row;
+            }
+            if let Some(name) = profile.registered_key() {
+                tally.visited.insert(VisitedName::RegisteredKey(&name));
+            }
+            None
+        };
+        let owner = if row.status.profile_since_ms <= since_ms {
+            member_with(&row.profile).map_or(RowOwner::Nobody, RowOwner::Member)
+        } else {
+            let profiles = self.profiles_since(client_id, row, since_ms)?;
+            let members = profiles.iter().map(|(until_ms, profile)| (*until_ms, member_with(profile))).collect();
+            tally.changing_rows.insert(row.status.number, members);
+            RowOwner::Changing
+        };
+        let Some(slot) = tally.owners.get_mut(row.status.number as usize) else { return Ok(false) };
+        *slot = owner;
+        Ok(of_row.is_some())
     }
 }

@@ -4,13 +4,16 @@ use std::borrow::Cow;
 
 use redb::ReadTransaction;
 use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::Reason;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::presence::GroupCandidate;
 
+use crate::coverage::ConnectionTimes;
 use crate::error::Result;
 use crate::intervals::IntervalReader;
-use crate::rows::{CLIENTS_TABLE, META_TABLE, NAMES_TABLE, REFUSALS_TABLE, ReadOnlyTable, StoreMeta};
+use crate::rows::{
+    CLIENTS_TABLE, ClientStatus, DEVICE_IDS_TABLE, FORMER_TABLE, META_TABLE, NAMES_TABLE, REFUSALS_TABLE,
+    ReadOnlyTable, StoreMeta,
+};
 use crate::{HistoryOrigin, StorePosition};
 
 /// The presence history as of one event. Its queries block on the disk.
@@ -19,9 +22,14 @@ pub struct PresenceView {
     pub(crate) clients: ReadOnlyTable,
     pub(crate) names: ReadOnlyTable,
     pub(crate) refusals: ReadOnlyTable,
+    pub(crate) device_ids: ReadOnlyTable,
+    pub(crate) former: ReadOnlyTable,
     pub(crate) intervals: IntervalReader,
+    /// It also reads the expired intervals that are still stored, because they make their clients tracked.
+    pub(crate) tracking_intervals: IntervalReader,
     pub(crate) roster: Roster,
     pub(crate) expired_before_ms: u64,
+    forgotten_before_ms: u64,
     now_ms: u64,
 }
 
@@ -93,7 +101,12 @@ impl PresenceView {
         let meta = StoreMeta::read(&txn.open_table(META_TABLE)?)?;
         // A store that was copied from another node may be further pruned than this node's roster says.
         let expired_before_ms = roster.presence_expired_before_ms().max(meta.pruned_before_ms);
+        let forgotten_before_ms = roster.presence_forgotten_before_ms().max(meta.forgotten_before_ms);
         Ok(PresenceView {
+            device_ids: txn.open_table(DEVICE_IDS_TABLE)?,
+            former: txn.open_table(FORMER_TABLE)?,
+            tracking_intervals: IntervalReader::open(txn, forgotten_before_ms)?,
+            forgotten_before_ms,
             clients: txn.open_table(CLIENTS_TABLE)?,
             names: txn.open_table(NAMES_TABLE)?,
             refusals: txn.open_table(REFUSALS_TABLE)?,
@@ -129,6 +142,17 @@ impl PresenceView {
         &self.roster
     }
 
+    /// Returns for how long a client is tracked after a connection.
+    pub(crate) fn retention_ms(&self) -> u64 {
+        self.roster.presence_settings().map_or(u64::MAX, |settings| settings.retention_ms)
+    }
+
+    /// Returns what stands for a client's deleted connections, unless they no longer count.
+    pub(crate) fn deleted_connections(&self, status: &ClientStatus) -> Option<ConnectionTimes> {
+        let end_ms = status.deleted_end_ms;
+        (end_ms >= self.forgotten_before_ms.max(1)).then(|| ConnectionTimes::of_deleted(end_ms, self.retention_ms()))
+    }
+
     /// Returns the window that ends at `at_ms`, or now. Until the cluster has its settings, no client is flapping.
     pub(crate) fn flapping_window(&self, at_ms: Option<u64>) -> FlappingWindow {
         let settings = self.roster.presence_settings().unwrap_or_default();
@@ -136,9 +160,4 @@ impl PresenceView {
         let after_ms = until_ms.saturating_sub(settings.flapping_window_ms);
         FlappingWindow { after_ms, until_ms, min_connects: settings.flapping_connects.max(1) }
     }
-}
-
-/// Converts a stored reason. Returns `None` if it was not known.
-pub(crate) fn known_reason(reason: impl Into<i32>) -> Option<Reason> {
-    Reason::try_from(reason.into()).ok().filter(|reason| *reason != Reason::Unspecified)
 }

@@ -40,6 +40,16 @@ pub enum ClaimOutcome {
     Refused(Reason),
 }
 
+/// How a claim ends the connections that it replaces.
+#[derive(Clone, Copy)]
+enum TakeoverMethod {
+    /// Their nodes close them, and report how they ended.
+    Ask,
+    /// They are only recorded as taken over. Either other claims were always faster, or their node has restarted and
+    /// does not know them.
+    Force { is_node_lost: bool },
+}
+
 impl Cluster {
     /// Claims the ownership of a session for a local connection.
     ///
@@ -58,15 +68,16 @@ impl Cluster {
         if claim.will.as_ref().is_some_and(|will| self.exceeds_will_budget(will)) {
             return Err(ClusterError::DiskFull);
         }
+        let mut last_replaced = Epoch(0);
         for attempt in 1.. {
             let replaced = self.roster().connections_to_take_over(&claim, self.node_id());
-            if !replaced.is_empty() {
-                Box::pin(self.close_previous_connections_before_claim(
-                    &mut claim,
-                    replaced,
-                    attempt < MAX_TAKEOVER_ATTEMPTS,
-                ))
-                .await;
+            if let Some(epoch) = replaced.first().map(|first| first.epoch) {
+                let is_same_connection = std::mem::replace(&mut last_replaced, epoch) == epoch;
+                let method = match attempt < MAX_TAKEOVER_ATTEMPTS {
+                    true => TakeoverMethod::Ask,
+                    false => TakeoverMethod::Force { is_node_lost: is_same_connection },
+                };
+                Box::pin(self.close_previous_connections_before_claim(&mut claim, replaced, method)).await;
             }
             let command = Box::new(RosterCommand { kind: Some(roster_command::Kind::Claim(claim.clone())) });
             let response = self.inner.proposals.propose_boxed(command).await?;
@@ -94,27 +105,28 @@ impl Cluster {
     }
 
     /// Closes the connections that the claim replaces, and adds their releases to the claim.
-    ///
-    /// Without `is_graceful`, the connections are not contacted and are simply recorded as taken over.
     async fn close_previous_connections_before_claim(
         &self,
         claim: &mut Claim,
         replaced: Vec<ReplacedConnection>,
-        is_graceful: bool,
+        method: TakeoverMethod,
     ) {
         for ReplacedConnection { client_id, epoch, owner } in replaced {
-            let taken_over = Release {
+            let taken_over = |node_unreachable| Release {
                 client_id: client_id.to_string(),
                 epoch: epoch.0,
                 reason: Reason::Takeovered.into(),
+                node_unreachable,
                 ..Release::default()
             };
-            let ended = if !is_graceful {
-                Some(taken_over)
+            let ended = if let TakeoverMethod::Force { is_node_lost } = method {
+                Some(taken_over(is_node_lost))
             } else if owner.node == self.node_id() {
                 self.close_local_connection(owner.connection).await
             } else {
-                self.close_remote_connection(owner.node, owner.connection).await.unwrap_or(Some(taken_over))
+                self.close_remote_connection(owner.node, owner.connection)
+                    .await
+                    .unwrap_or_else(|_| Some(taken_over(true)))
             };
             claim.replaced_connections.extend(ended);
         }

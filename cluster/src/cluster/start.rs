@@ -41,6 +41,7 @@ use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::DamageTracker;
 use crate::node::downtime::DowntimeClock;
 use crate::node::tls::NodeTlsContext;
+use crate::presence::heartbeat::send_heartbeats;
 use crate::presence::indexer::PresenceIndexer;
 use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, set_aside_if_replicated};
 use crate::recovery::scrub::{DiskScrubber, EVENT_LOG_LABEL};
@@ -267,6 +268,7 @@ impl Cluster {
         supervisor.spawn("maintenance", maintenance.run());
         spawn_will_publisher(&context, &proposals, &shards, &barrier);
         supervisor.spawn("presence", PresenceIndexer::new(context.clone(), proposals.clone()).run());
+        supervisor.spawn("presence heartbeat", send_heartbeats(context.clone(), proposals.clone()));
         supervisor.spawn("shard manager", ShardManager::new(context.clone(), shards, spill, proposals).run());
         let roster = roster.clone();
         let spawn_remaining_tasks = Box::new(move || {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use metrics::Counter;
 use rollcall_proto::ids::{GroupId, LogTime, NodeEpoch};
 use rollcall_proto::schema::roster::{
-    ExpirePresence, ExpireSessions, NodeDown, ReapOrphans, SetZone, SettlePresence, roster_command,
+    ExpirePresence, ExpireSessions, NodeDown, PresenceSettings, ReapOrphans, SetZone, SettlePresence, roster_command,
 };
 use rollcall_state::page_map::PAGE_COUNT;
 use rollcall_state::roster::level::{PRESENCE, ZONES};
@@ -128,14 +128,21 @@ impl MaintenanceTask {
         next
     }
 
-    /// Copies this node's presence settings into the roster, emits the settled events that are due, and advances the
+    /// Copies this node's presence settings into the roster, with the longest retention of any node. It also emits the settled events that are due, and advances the
     /// oldest time of the history.
     async fn maintain_presence(&self) {
         if self.replica.roster().level() < PRESENCE || !self.replica.is_up() {
             return;
         }
-        let settings = self.config.presence.settings;
-        if self.replica.roster().presence_settings() != Some(settings) {
+        let own = self.config.presence.settings;
+        let retention_ms = self.replica.roster().agreed_presence_retention_ms(own.retention_ms);
+        let settings = PresenceSettings { retention_ms, ..own };
+        let current = self.replica.roster().presence_settings();
+        if current != Some(settings) {
+            if current.is_some_and(|current| retention_ms < current.retention_ms) {
+                let retention = Duration::from_millis(retention_ms);
+                tracing::warn!(?retention, "all nodes have a shorter presence.retention now; dropping older history");
+            }
             self.try_propose(roster_command::Kind::SetPresence(settings)).await;
         }
         let now = self.replica.clock().now();

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
+use rollcall_proto::schema::roster::{ConnectionLimits, NodePresenceConfig, PresenceSettings};
 use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
@@ -110,13 +110,28 @@ pub struct ClusterNodeConfig {
     pub fleet_load: Arc<FleetLoad>,
 }
 
-/// `presence.*`. They apply to the whole cluster while this node leads the roster.
-#[derive(Debug, Clone, Copy)]
+/// `presence.*`. The roster's leader applies them to the whole cluster, with the highest limits of any node.
+#[derive(Debug, Clone)]
 pub struct PresenceConfig {
     /// The settings that the leader copies into the roster.
     pub settings: PresenceSettings,
     /// `presence.max_bytes`: the disk space of the history.
     pub max_bytes: u64,
+    /// `presence.precision`: how often a node with connections confirms in the log that it is alive.
+    pub heartbeat_interval: Duration,
+    /// `presence.simulated_history`: a file of events with which a new cluster's history begins.
+    pub simulated_history: Option<PathBuf>,
+}
+
+impl PresenceConfig {
+    /// Returns what this node reports to the roster.
+    pub(crate) fn to_report(&self) -> NodePresenceConfig {
+        NodePresenceConfig {
+            retention_ms: self.settings.retention_ms,
+            max_bytes: self.max_bytes,
+            heartbeat_interval_ms: self.heartbeat_interval.as_millis() as u64,
+        }
+    }
 }
 
 impl ClusterNodeConfig {

@@ -2,15 +2,16 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rollcall_presence::{HistoryOrigin, PresenceError, PresenceStore, StorePosition};
 use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::{ExpirePresence, roster_command};
 use rollcall_state::roster::Roster;
 use rollcall_util::retry::Backoff;
 use tokio::time::{Instant, sleep};
 
+use super::size_limit::SizeLimiter;
 use super::transfer::fetch_older_history;
 use crate::consensus::context::NodeContext;
 use crate::consensus::propose::RosterClient;
@@ -29,28 +30,27 @@ const MAX_POSTPONED_EVENTS: u64 = 500_000;
 const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(30));
 /// The delays between the requests for an older history, while this one does not begin with the cluster's first event.
 const OLDER_HISTORY_BACKOFF: Backoff = Backoff::new(WRITE_INTERVAL, Duration::from_secs(60));
-/// History is dropped early when it uses this share of `presence.max_bytes`. The rest is for the pages that a
-/// transaction copies.
-const MAX_USED_SHARE: f64 = 0.8;
-/// The smallest share of the history that is dropped then.
-const MIN_DROPPED_SHARE: f64 = 0.1;
-/// The size is measured again after this many events per MiB of `presence.max_bytes`, which add a few percent of it.
-const EVENTS_PER_SIZE_CHECK_AND_MIB: u64 = 200;
+/// Expired data leaves the file when the file is rewritten, which happens this often per retention.
+const REWRITES_PER_RETENTION: u64 = 16;
+/// The pause after a rewrite is this many times as long as that took.
+const REWRITE_PAUSE_FACTOR: u32 = 20;
+const REWRITE_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// Keeps this node's [`PresenceHistory`] up to date.
 pub(crate) struct PresenceIndexer {
     context: Arc<NodeContext>,
     history: Arc<PresenceHistory>,
-    proposals: RosterClient,
-    /// The size is not measured before this event.
-    next_size_check: Seq,
+    size_limiter: SizeLimiter,
+    next_rewrite_at: Instant,
     reopen_backoff: Backoff,
 }
 
 impl PresenceIndexer {
     pub(crate) fn new(context: Arc<NodeContext>, proposals: RosterClient) -> Self {
         let history = context.presence.clone();
-        PresenceIndexer { context, history, proposals, next_size_check: Seq(0), reopen_backoff: REOPEN_BACKOFF }
+        let size_limiter = SizeLimiter::new(context.clone(), proposals);
+        let next_rewrite_at = Instant::now();
+        PresenceIndexer { context, history, size_limiter, next_rewrite_at, reopen_backoff: REOPEN_BACKOFF }
     }
 
     /// Runs for ever. An error never stops the node, because clients do not depend on the history.
@@ -59,7 +59,9 @@ impl PresenceIndexer {
             let Err(error) = self.open_and_follow().await;
             self.history.store.send_replace(None);
             match error {
-                HistoryError::Loading | HistoryError::Store(PresenceError::MissingEvents { .. }) => {}
+                HistoryError::Loading
+                | HistoryError::Outdated
+                | HistoryError::Store(PresenceError::MissingEvents { .. }) => {}
                 HistoryError::Store(error) if error.is_damage() => self.set_aside_damaged_store(&error),
                 HistoryError::Store(error) => {
                     tracing::warn!(%error, "failed to update the presence history; will retry")
@@ -82,6 +84,7 @@ impl PresenceIndexer {
             Ok(path) => {
                 tracing::error!(%error, moved_to = %path.display(), "the presence history is damaged; replacing it");
                 damage.record_repair(HISTORY_LABEL);
+                self.history.lost_at_ms.store(self.history.now_ms(), Ordering::Relaxed);
             }
             Err(cause) => tracing::error!(%error, %cause, "the presence history is damaged, and cannot be moved"),
         }
@@ -95,7 +98,9 @@ impl PresenceIndexer {
         let mut backoff = OLDER_HISTORY_BACKOFF;
         let mut next_fetch_at = Instant::now();
         loop {
-            if position.origin != HistoryOrigin::COMPLETE && Instant::now() >= next_fetch_at {
+            if position.origin == HistoryOrigin::COMPLETE {
+                self.history.lost_at_ms.store(0, Ordering::Relaxed);
+            } else if Instant::now() >= next_fetch_at {
                 if let Some(older) = fetch_older_history(&self.context, position.origin).await {
                     (store, position) = self.install(older).await?;
                     self.history.publish(store.clone(), position.seq);
@@ -110,7 +115,11 @@ impl PresenceIndexer {
             }
             position = self.write(&store, position).await?;
             self.reopen_backoff.reset();
-            self.enforce_size_limit(&store, position).await?;
+            self.size_limiter.check(&store, position).await?;
+            if let Some(copy) = self.rewrite_if_due(&store, position).await? {
+                (store, position) = self.install(copy).await?;
+                self.history.publish(store.clone(), position.seq);
+            }
         }
     }
 
@@ -164,12 +173,15 @@ impl PresenceIndexer {
         let history = self.history.clone();
         let mut last_event = history.replica.feed().watch();
         last_event.wait_for(|last| *last >= origin.baseline_seq).await.map_err(|_| HistoryError::Loading)?;
+        let simulated_history = self.context.config.presence.simulated_history.clone();
         let build = move || {
             let store = PresenceStore::create(&history.dir, roster.cluster_id(), origin)?;
             if origin != HistoryOrigin::COMPLETE {
                 tracing::info!(first_seq = origin.first_seq.0, "starting the presence history from the stored events");
                 history.append_events(&store, origin.baseline_seq)?;
                 store.add_baseline(&roster)?;
+            } else if let Some(path) = simulated_history {
+                store.add_simulated_history(&std::fs::read(path)?)?;
             }
             Ok::<_, PresenceError>(store)
         };
@@ -190,7 +202,10 @@ impl PresenceIndexer {
 
     /// Adds the new events and deletes what has expired. `durable` is the position after the last call.
     async fn write(&self, store: &Arc<PresenceStore>, durable: StorePosition) -> Result<StorePosition, HistoryError> {
-        let expired_before_ms = self.history.replica.roster().presence_expired_before_ms();
+        let (expired_before_ms, forgotten_before_ms) = {
+            let roster = self.history.replica.roster();
+            (roster.presence_expired_before_ms(), roster.presence_forgotten_before_ms())
+        };
         // A roster that is still being replayed has an outdated time, which must not make deleted history look complete.
         let is_roster_current = self.history.replica.roster().seq() >= durable.seq;
         let needs_pruning = is_roster_current && expired_before_ms != durable.pruned_before_ms;
@@ -199,45 +214,44 @@ impl PresenceIndexer {
         }
         let write = move |history: &PresenceHistory, store: &PresenceStore| {
             if needs_pruning {
-                store.prune(expired_before_ms)?;
+                store.prune(expired_before_ms, forgotten_before_ms)?;
             }
             history.catch_up_durably(store)
         };
         self.history.with_store(store, write).await
     }
 
-    /// On the roster leader, has the whole cluster drop its oldest history if this store is nearly too large.
-    async fn enforce_size_limit(
+    /// Copies the store to a new file if the free pages of this one have data that must go, or make it too large.
+    async fn rewrite_if_due(
         &mut self,
         store: &Arc<PresenceStore>,
         position: StorePosition,
-    ) -> Result<(), HistoryError> {
-        let max_bytes = self.context.config.presence.max_bytes;
-        let max_used_bytes = max_bytes as f64 * MAX_USED_SHARE;
-        let is_due = position.seq >= self.next_size_check && self.context.leader_service.leader_term().is_some();
-        if !is_due || (self.history.disk_bytes() as f64) < max_used_bytes {
-            return Ok(());
+    ) -> Result<Option<PresenceStore>, HistoryError> {
+        let config = &self.context.config.presence;
+        let max_age_ms = config.settings.retention_ms / REWRITES_PER_RETENTION;
+        let is_due = position.residue.has_retired_clients
+            || position
+                .residue
+                .expired_since_ms
+                .is_some_and(|since_ms| position.pruned_before_ms >= since_ms + max_age_ms)
+            || self.size_limiter.is_file_bloated();
+        let started_at = Instant::now();
+        if !is_due || started_at < self.next_rewrite_at || self.context.disk_space.is_low() {
+            return Ok(None);
         }
-        self.next_size_check = Seq(position.seq.0 + (max_bytes >> 20) * EVENTS_PER_SIZE_CHECK_AND_MIB);
-        let used_bytes = self.history.with_store(store, |_, store| store.used_bytes()).await?;
-        if (used_bytes as f64) < max_used_bytes {
-            return Ok(());
+        let store = store.clone();
+        match run_blocking(move || store.rewrite()).await? {
+            Ok(copy) => {
+                self.next_rewrite_at = Instant::now() + started_at.elapsed() * REWRITE_PAUSE_FACTOR;
+                self.size_limiter.forget_measurement();
+                Ok(Some(copy))
+            }
+            Err(error) if error.is_damage() => Err(error.into()),
+            Err(error) => {
+                tracing::warn!(%error, "failed to rewrite the presence history, so deleted data stays in its file");
+                self.next_rewrite_at = Instant::now() + REWRITE_RETRY_DELAY;
+                Ok(None)
+            }
         }
-        let (oldest_ms, now_ms) = self.history.query(|view| Ok((view.oldest_ms(), view.now_ms()))).await?;
-        let dropped_share = (1.0 - max_used_bytes / used_bytes as f64).max(MIN_DROPPED_SHARE);
-        let before_ms = oldest_ms + (now_ms.saturating_sub(oldest_ms) as f64 * dropped_share) as u64;
-        let kept = Duration::from_secs(now_ms.saturating_sub(before_ms) / 1_000);
-        tracing::warn!(used_bytes, ?kept, "dropping presence history before its retention; raise presence.max_bytes");
-        if let Err(error) =
-            self.proposals.propose(roster_command::Kind::ExpirePresence(ExpirePresence { before_ms })).await
-        {
-            tracing::debug!(%error, "failed to shorten the presence history");
-        }
-        // The history is not spread evenly over time, so this may not have been enough. Once only the clients themselves
-        // are left, more attempts would not help.
-        if kept > WRITE_INTERVAL * 2 {
-            self.next_size_check = position.seq;
-        }
-        Ok(())
     }
 }

@@ -27,6 +27,7 @@ pub use file::{BackupReadError, BackupRecords};
 use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
 use crate::presence::transfer::read_chunk;
+use crate::replica::presence_history::HistoryError;
 use file::BackupOutput;
 use part::{GroupBackupStream, GroupCaptureError, LeaderConnection};
 use rollcall_proto::ids::{GroupId, Seq};
@@ -38,12 +39,21 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many lifecycle events are copied from the event log into one record of the backup file.
 const EVENTS_PER_BACKUP_RECORD: usize = 10_000;
 
-/// The groups could not all be paused at the same moment, so no backup was taken.
+/// Why no backup was taken.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "failed to pause the cluster for a backup: {0}; see whether every group has a leader (/api/v1/cluster), and try again"
-)]
-pub struct BackupPauseError(GroupCaptureError);
+#[error(transparent)]
+pub struct BackupPauseError(CaptureError);
+
+#[derive(Debug, thiserror::Error)]
+enum CaptureError {
+    #[error(
+        "failed to pause the cluster for a backup: {0}; see whether every group has a leader (/api/v1/cluster), and try \
+         again"
+    )]
+    Pause(GroupCaptureError),
+    #[error("the backup would lack the presence history: {0}")]
+    Presence(HistoryError),
+}
 
 /// The frozen states of all groups, which stay on their leaders until [`Self::send`] streams them.
 pub struct ClusterBackup {
@@ -58,14 +68,16 @@ impl ClusterBackup {
     /// Freezes the states of all groups, with retries. They include everything that was acknowledged before this call.
     ///
     /// # Errors
-    /// [`BackupPauseError`] if a group has no leader, or a node is too busy.
+    /// [`BackupPauseError`] if a group has no leader, a node is too busy, or this one has no presence history.
     pub(crate) async fn capture(context: &Arc<NodeContext>) -> Result<ClusterBackup, BackupPauseError> {
-        let presence = export_presence(context).await;
+        let presence = export_presence(context).await.map_err(CaptureError::Presence).map_err(BackupPauseError)?;
         let mut attempt = 1;
         loop {
             match capture_all_groups(context).await {
                 Ok(parts) => return Ok(ClusterBackup { context: context.clone(), parts, presence }),
-                Err(error) if attempt == MAX_PAUSE_ATTEMPTS => return Err(BackupPauseError(error)),
+                Err(error) if attempt == MAX_PAUSE_ATTEMPTS => {
+                    return Err(BackupPauseError(CaptureError::Pause(error)));
+                }
                 Err(error) => tracing::debug!(%error, attempt, "failed to pause all groups for a backup"),
             }
             attempt += 1;
@@ -74,14 +86,12 @@ impl ClusterBackup {
     }
 }
 
-/// Starts a copy of the presence history. Older versions could not restore it, so it is left out during an upgrade. A
-/// history that is not available does not prevent the backup of everything else.
-async fn export_presence(context: &NodeContext) -> Option<PresenceExport> {
+/// Starts a copy of the presence history. Older versions could not restore it, so it is left out during an upgrade.
+async fn export_presence(context: &NodeContext) -> Result<Option<PresenceExport>, HistoryError> {
     if context.replica.roster().level() < PRESENCE {
-        return None;
+        return Ok(None);
     }
-    let export = context.presence.export().await;
-    export.inspect_err(|error| tracing::warn!(%error, "taking a backup without the presence history")).ok()
+    context.presence.export().await.map(Some)
 }
 
 /// Pauses all groups, and resumes them once every leader has frozen its state.

@@ -28,6 +28,8 @@ const EVENTS_PER_READ: u64 = 1_000;
 pub enum HistoryError {
     #[error("this node is still loading its presence history: try again, or ask another node")]
     Loading,
+    #[error("this node cannot confirm with a majority that it is up to date: try again, or ask another node")]
+    Outdated,
     #[error("failed to read or write the presence history: {0}")]
     Store(#[from] PresenceError),
 }
@@ -48,6 +50,8 @@ pub struct PresenceHistory {
     append_lock: Mutex<()>,
     /// The last event in the store.
     indexed_seq: AtomicU64,
+    /// When this node lost a part of its history that no other node has replaced, or 0.
+    pub(crate) lost_at_ms: AtomicU64,
 }
 
 impl PresenceHistory {
@@ -55,7 +59,14 @@ impl PresenceHistory {
         // It is not known yet which events the store needs.
         replica.feed().pin_after(Seq(0));
         let store = watch::Sender::new(None);
-        PresenceHistory { replica, dir, store, append_lock: Mutex::new(()), indexed_seq: AtomicU64::new(0) }
+        PresenceHistory {
+            replica,
+            dir,
+            store,
+            append_lock: Mutex::new(()),
+            indexed_seq: AtomicU64::new(0),
+            lost_at_ms: AtomicU64::new(0),
+        }
     }
 
     /// Runs `query` on a blocking thread, with a view that includes all events that this node had before the call.
@@ -76,6 +87,11 @@ impl PresenceHistory {
     /// node's wall clock.
     pub fn now_ms(&self) -> u64 {
         self.replica.roster().wall_time_ms_at(self.replica.clock().now())
+    }
+
+    /// Returns when this node lost a part of its history, unless another node has replaced it.
+    pub fn lost_at_ms(&self) -> Option<u64> {
+        Some(self.lost_at_ms.load(Ordering::Relaxed)).filter(|at_ms| *at_ms > 0)
     }
 
     /// Returns the disk space of the history.

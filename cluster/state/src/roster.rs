@@ -125,8 +125,10 @@ impl Roster {
     /// A batch from an ended node epoch is stale. A retry of the node's last batch changes nothing and returns the same
     /// outcomes, and an even older batch returns none.
     pub fn apply(&mut self, time: LogTime, batch: &RosterBatch) -> RosterEffects {
+        let previous = self.clock_reading();
         self.time = self.time.max(time);
         self.wall_time_ms = if batch.wall_time_ms == 0 { self.time.0 } else { batch.wall_time_ms };
+        self.detect_outage(previous, batch);
         let mut effects = RosterEffects::default();
         if batch.node_epoch == 0 {
             self.apply_batch_without_epoch(batch, &mut effects);
@@ -158,6 +160,9 @@ impl Roster {
         effects.events.reserve(batch.commands.len());
         effects.outcomes.reserve_exact(batch.commands.len());
         let is_late = batch.deadline_ms != 0 && self.time > LogTime(batch.deadline_ms);
+        if !is_late {
+            self.mark_alive(batch.node());
+        }
         for command in &batch.commands {
             // An earlier command of this batch may have ended the proposer's epoch.
             let is_current = self.is_current(batch.node(), batch.node_epoch());
@@ -232,6 +237,8 @@ impl Roster {
             Some(Kind::SetPresence(settings)) => self.set_presence_settings(settings),
             Some(Kind::SettlePresence(settle)) => self.settle_presence(proposer, settle, effects),
             Some(Kind::ExpirePresence(expire)) => self.advance_presence_cutoff(expire),
+            Some(Kind::ReportAlive(config)) => self.set_node_presence_config(proposer, config),
+            Some(Kind::ErasePresence(erase)) => self.erase_presence(proposer, erase, effects),
             Some(Kind::NodeUp(_)) => conflict("a node that is up cannot come up"),
             Some(Kind::Recovered(_)) => conflict("a cluster that is at work is not recovered"),
             None => unknown_command(),

@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use rollcall_platform::environment::{SimulatedListener, SimulatedStream, simulator};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpSocket;
 
@@ -114,6 +115,18 @@ impl TcpStream {
             Socket::System(stream) => stream.set_nodelay(nodelay),
             Socket::Simulated(_) => Ok(()),
         }
+    }
+
+    /// Has the kernel probe the peer after `idle` without traffic, and give up after about as long again.
+    pub fn enable_keepalive(&self, idle: Duration) -> io::Result<()> {
+        const PROBE_COUNT: u32 = 6;
+        /// The kernel counts in whole seconds.
+        const MIN_DELAY: Duration = Duration::from_secs(1);
+        let Some(stream) = self.system_socket() else { return Ok(()) };
+        let interval = (idle / PROBE_COUNT).max(MIN_DELAY);
+        let probes =
+            TcpKeepalive::new().with_time(idle.max(MIN_DELAY)).with_interval(interval).with_retries(PROBE_COUNT);
+        SockRef::from(stream).set_tcp_keepalive(&probes)
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {

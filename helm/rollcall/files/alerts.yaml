@@ -286,6 +286,14 @@ groups:
           description: It lacks {{ $value }} events. Presence queries on this node may fail. Clients are not affected.
           runbook: docs/runbooks.md#rollcallpresencebehind
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencebehind
+      - alert: RollcallPresenceCut
+        expr: time() - max by (namespace, job) (rollcall_presence_cut_timestamp_seconds) < 60 * 60
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} has dropped presence history before its retention"
+          description: The history has reached presence.max_bytes. Clients are not affected.
+          runbook: docs/runbooks.md#rollcallpresencecut
+          runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencecut
       - alert: RollcallSinkFailing
         expr: max by (namespace, job, sink) (rollcall_sink_failing) == 1
         for: 5m

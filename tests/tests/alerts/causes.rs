@@ -177,6 +177,15 @@ pub async fn block_presence_history(cluster: &mut TestCluster, net: &FaultyNetwo
     path
 }
 
+/// Connects more one-time clients with long usernames than a presence history of 1 MiB can hold.
+pub async fn fill_presence_history(node: SocketAddr) {
+    let username = "u".repeat(1_000);
+    for number in 0..900 {
+        let options = ClientOptions::v5(format!("once-{number}")).username(&username);
+        RawClient::connect(node, &options).await.disconnect().await;
+    }
+}
+
 /// Queues messages for a disabled sink.
 pub async fn fill_disabled_sink(cluster: &TestCluster) {
     set_sink(cluster, "off", json!({"type": "file", "messages": ["meters/#"], "enabled": false})).await;

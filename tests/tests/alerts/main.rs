@@ -59,7 +59,7 @@ fn add_alert_settings(spec: &mut NodeSpec, identity: &IssuedCertificate) {
     ];
     spec.settings.extend(tls.map(|setting| format!("listeners.tls.{setting}")));
     let low_limits = ["events.refusal_burst=1", "events.refusal_rate=1", "sinks.attempts=1", "sinks.max_messages=1"];
-    spec.settings.push("node.exit_delay=1h".to_owned());
+    spec.settings.extend(["node.exit_delay=1h", "presence.max_bytes=1MiB"].map(str::to_owned));
     spec.settings.extend(low_limits.map(str::to_owned));
 }
 
@@ -165,6 +165,8 @@ async fn every_alert_fires_on_its_cause() {
         .await;
     files::assert_panels_have_data(&prometheus).await;
     drop((idle_clients, loads));
+    causes::fill_presence_history(cluster.nodes[healthy].mqtt()).await;
+    wait_for_alerts(&prometheus, &["RollcallPresenceCut"]).await;
 
     cause_node_loss_alerts(&mut cluster, &prometheus, leader, faulty).await;
     let all: BTreeSet<String> = files::alert_names(&rules).into_iter().collect();

@@ -47,6 +47,23 @@ async fn wait_for(api: &ApiClient, path: &str, condition: impl Fn(&Value) -> boo
     .await;
 }
 
+/// Runs every command of the presence guide as it is written.
+async fn assert_presence_guide_runs(dir: &Path, http_port: u16) {
+    let guide = include_str!("../../../docs/presence.md");
+    let blocks = guide.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
+    let script = format!("rollcall() {{ \"$PROGRAM\" \"$@\"; }}\n{}", blocks.collect::<String>());
+    let mut shell = tokio::process::Command::new("sh");
+    shell.args(["-ec", &script]).current_dir(dir).env("PROGRAM", rollcall_binary()).env("ROLLCALL_TOKEN", TOKEN);
+    let output = shell.env("ROLLCALL_URL", format!("http://127.0.0.1:{http_port}")).output().await.expect("no shell");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    for expected in
+        ["north-7 is offline", "north-7 was online", "node: simulated", "north: 2 clients", "retired north-7"]
+    {
+        assert!(printed.contains(expected), "{expected:?} is missing in {printed}");
+    }
+}
+
 fn count(value: &Value) -> u64 {
     value.as_u64().unwrap_or_default()
 }
@@ -67,6 +84,8 @@ async fn demo_fleet_is_healthy_and_survives_node_loss_and_restart() {
     wait_for(&api, "retained?filter=meters/%2B/status&limit=1", |list| list["items"][0].is_object()).await;
     wait_for(&api, "top/clients", |top| top["items"][0]["clientid"] == "lyon-gateway-02").await;
     wait_for(&api, "cluster?hash=false", |cluster| cluster["warnings"][0].is_null()).await;
+
+    assert_presence_guide_runs(dir.path(), first_port + 3).await;
 
     kill_process(node_2, Signal::KILL).expect("failed to kill node-2");
     wait_for(&api, "nodes", |nodes| {

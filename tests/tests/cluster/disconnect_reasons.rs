@@ -123,7 +123,7 @@ async fn assert_disconnected_event(cluster: &TestCluster, after: u64, client_id:
     for field in ["peername", "sockname", "node"] {
         assert!(string_field(&event, field).parse::<std::net::SocketAddr>().is_ok(), "{field} of {event}");
     }
-    let expected = json!({
+    let mut expected = json!({
         "clientid": client_id,
         "event": "client.disconnected",
         "disconnected_at": u64_field(&event, "disconnected_at"),
@@ -135,6 +135,10 @@ async fn assert_disconnected_event(cluster: &TestCluster, after: u64, client_id:
         "seq": u64_field(&event, "seq"),
         "epoch": u64_field(&event, "epoch"),
     });
+    for own_field in ["ended_at", "last_seen"].into_iter().filter(|field| event.get(field).is_some()) {
+        assert!(u64_field(&event, own_field) <= u64_field(&event, "disconnected_at"), "{event}");
+        expected[own_field] = event[own_field].clone();
+    }
     assert_eq!(event, expected);
     let node = cluster.nodes.iter().find(|node| node.event_name() == string_field(&event, "sockname"));
     if reason != "server_internal_error" {

@@ -43,8 +43,8 @@ async fn node_state_counts(cluster: &TestCluster) -> [f64; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quorum_loss_is_reported_and_undecided_change_can_be_tracked() {
-    // Without a quorum, a change gets its response after the claim timeout.
-    let mut cluster = PROFILE.start_with(3, &["cluster.claim_timeout=5s"]).await;
+    // Without a quorum, a change gets its response after the claim timeout. It is proposed only if no heartbeat is pending.
+    let mut cluster = PROFILE.start_with(3, &["cluster.claim_timeout=5s", "presence.precision=1h"]).await;
     assert!(!stdout_text(&cluster.ctl(0, &["status"], "").await).contains("WARNING"));
     assert_eq!(node_state_counts(&cluster).await, [3.0, 0.0]);
     cluster.nodes[1].kill();

@@ -36,7 +36,9 @@ const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("get", "/api/v1/events"),
     ("get", "/api/v1/presence"),
     ("get", "/api/v1/presence/{clientid}"),
+    ("delete", "/api/v1/presence/{clientid}"),
     ("get", "/api/v1/presence/{clientid}/history"),
+    ("get", "/api/v1/presence-outages"),
     ("put", "/api/v1/presence-groups/{name}"),
     ("get", "/api/v1/presence-groups/{name}/uptime"),
     ("get", "/api/v1/shared-groups"),
@@ -179,8 +181,8 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     let status = response.status();
     // Expected failures: the only node cannot be removed, and no certificate exists.
     let refused = match status.as_u16() {
-        // The device is not connected either.
-        409 => method == "delete" && path.contains("nodes") || path.ends_with("rrpc"),
+        // The device is not connected, and the client is.
+        409 => method == "delete" && (path.contains("nodes") || path.contains("/presence/")) || path.ends_with("rrpc"),
         // No validation link with a code was issued.
         400 => path.ends_with("/validate"),
         // The change does not exist.

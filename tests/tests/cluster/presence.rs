@@ -1,5 +1,7 @@
 //! The presence history answers alike on every node, and settled events and group limits hold across the cluster (P15).
 
+mod devices;
+mod outages;
 mod storage;
 
 use reqwest::{Method, StatusCode};
@@ -35,6 +37,15 @@ async fn wait_for_record(api: &ApiClient, client_id: &str, is_expected: fn(&Valu
     .await
 }
 
+/// Waits until the cluster's clock has passed `time_ms`.
+async fn wait_until_time(api: &ApiClient, time_ms: u64) {
+    until("time has passed", HANG_TIMEOUT, || async {
+        let now = u64_field(&api.get("presence?limit=1").await?, "at");
+        if now > time_ms { Ok(()) } else { Err(now.to_string()) }
+    })
+    .await;
+}
+
 fn client_ids(page: &Value) -> Vec<&str> {
     page["items"].as_array().expect("expected a page").iter().map(|item| string_field(item, "clientid")).collect()
 }
@@ -52,11 +63,7 @@ async fn every_node_knows_departed_clients_and_the_fleet_at_an_earlier_time() {
     let leaves = RawClient::connect(cluster.nodes[1].mqtt(), &options).await;
     let first = cluster.nodes[0].api();
     let connected_at = u64_field(&wait_for_record(&first, "=north-2", |_| true).await, "since");
-    until("time has passed", HANG_TIMEOUT, || async {
-        let now = u64_field(&first.get("presence").await?, "at");
-        if now > connected_at + 100 { Ok(()) } else { Err(now.to_string()) }
-    })
-    .await;
+    wait_until_time(&first, connected_at + 100).await;
     drop(leaves);
     let disconnected_at =
         u64_field(&wait_for_record(&first, "=north-2", |record| record["online"] == false).await, "since");
@@ -69,7 +76,7 @@ async fn every_node_knows_departed_clients_and_the_fleet_at_an_earlier_time() {
         let expected = json!({
             "clientid": "=north-2", "online": false, "since": disconnected_at, "reason": "tcp_closed", "username": "ann",
             "peername": record["peername"], "node": "node-1", "groups": ["north"], "flapping": false, "conflict": null,
-            "last_refusal": null, "seq": seq,
+            "last_refusal": null, "seq": seq, "detail": null, "last_seen": record["last_seen"], "registered_name": null,
         });
         assert_eq!(record, expected);
         let online_at = async |at: u64| get(&api, &format!("presence?online=true&at={at}")).await;

@@ -162,6 +162,25 @@ async fn check_dialect_key(fixture: &mut ReloadFixture) {
     assert_eq!(fixture.fetch_connack("a-client").await.reason, ReasonCode::Success);
 }
 
+/// Checks that the kernel probes a client without a keep alive, after the configured time.
+async fn check_tcp_keepalive_key(fixture: &mut ReloadFixture) {
+    fixture.set(&[("listeners.tcp.tcp_keepalive", "\"1000s\"")]).await;
+    let client = RawClient::connect(fixture.mqtt(), &ClientOptions::v311("unwatched").keep_alive(0)).await;
+    let local_port = format!(":{:04X}", fixture.mqtt().port());
+    until("the socket has a keep-alive timer", HANG_TIMEOUT, || async {
+        let sockets = std::fs::read_to_string("/proc/net/tcp").map_err(|error| error.to_string())?;
+        let mut timers_in_centiseconds = sockets.lines().filter_map(|line| {
+            let fields: Vec<_> = line.split_whitespace().collect();
+            let keepalive_timer = fields[5].strip_prefix("02:").filter(|_| fields[1].ends_with(&local_port))?;
+            u64::from_str_radix(keepalive_timer, 16).ok()
+        });
+        let is_set = timers_in_centiseconds.any(|timer| (90_000..=100_000).contains(&timer));
+        if is_set { Ok(()) } else { Err("no timer".to_owned()) }
+    })
+    .await;
+    client.disconnect().await;
+}
+
 /// Checks the limits on a client's filters, packet size, timeouts and topic aliases, and on the number of connections.
 async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     fixture.set(&[("listeners.tcp.max_filter_bytes", "\"1KiB\"")]).await;
@@ -343,6 +362,7 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     check_connack_keys(&mut fixture).await;
     window::check_max_inflight_key(&mut fixture).await;
     check_dialect_key(&mut fixture).await;
+    check_tcp_keepalive_key(&mut fixture).await;
     check_connection_limit_keys(&mut fixture).await;
     check_authentication_keys(&mut fixture).await;
     access::check_forbidden_will_key(&mut fixture).await;

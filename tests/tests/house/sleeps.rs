@@ -18,6 +18,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/ordering.rs", 1),
     // A window of measurement and a slow handshake, both only in the `timing` target.
     ("cluster/measurements.rs", 2),
+    // The lengths of two outages.
+    ("cluster/presence/outages.rs", 2),
     // Clients that reconnect slowly.
     ("cluster/membership.rs", 1),
     // The rate of a slow link.

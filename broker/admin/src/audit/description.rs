@@ -27,7 +27,7 @@ const COLLECTION_NOUNS: [(&str, &str); 15] = [
 
 /// The method, route and description of requests that do not follow the generic save/remove pattern. `{}` stands for a
 /// name in the path.
-const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 29] = [
+const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 30] = [
     ("GET", "backup", "take a backup"),
     ("POST", "signin", "sign in with a token"),
     ("DELETE", "signin", "sign out"),
@@ -39,6 +39,7 @@ const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 29] = [
     ("POST", "rrpc", "send a request to a device"),
     ("DELETE", "retained", "clear retained messages"),
     ("DELETE", "sessions/{}", "disconnect {}"),
+    ("DELETE", "presence/{}", "retire {} and erase its history"),
     ("POST", "sessions", "disconnect, block or forget several clients"),
     ("POST", "ca-certificates", "add an authority"),
     ("POST", "ca-certificates/registration-code", "ask for the registration code for a new authority"),

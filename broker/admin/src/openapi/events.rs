@@ -13,6 +13,7 @@ pub(crate) const EVENT_NAMES_BY_SCHEMA: &[(&str, &[&str])] = &[
     ("ClientShape", &["client.updated", "client.deleted"]),
     ("OnlineShape", &["client.online"]),
     ("OfflineShape", &["client.offline"]),
+    ("ErasedShape", &["presence.erased"]),
     ("UnknownShape", &["unknown"]),
 ];
 

@@ -13,7 +13,7 @@ use rollcall_state::roster::presence::{
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{QueryScope, run_query};
+use super::{QueryScope, run_local_query};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
@@ -86,6 +86,12 @@ pub(super) struct GroupSizes {
 }
 
 impl GroupSizes {
+    /// Like [`Self::current`], but fails if this node is not up to date.
+    async fn confirmed(state: &AdminState) -> Result<GroupSizes, Problem> {
+        state.cluster()?.confirm_presence_is_current().await?;
+        Self::current(state).await
+    }
+
     /// Returns the sizes of the current groups, and counts them if the last count is too old.
     pub(super) async fn current(state: &AdminState) -> Result<GroupSizes, Problem> {
         let mut cached = state.presence.group_sizes.clone().lock_owned().await;
@@ -98,7 +104,7 @@ impl GroupSizes {
             return Ok(sizes.clone());
         }
         // The query stores its result itself, so that a request which has timed out still serves the next one.
-        run_query(state, QueryScope::Fleet, move |view, registered| {
+        run_local_query(state, QueryScope::Fleet, move |view, registered| {
             let started_at = Instant::now();
             let sizes = view.group_sizes(registered)?.into();
             let count_time = Some(started_at.elapsed()).filter(|time| *time >= MIN_REUSED_COUNT_TIME);
@@ -184,7 +190,7 @@ pub(crate) async fn list_presence_groups(
     State(state): State<AdminState>,
     ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<PresenceGroupView>>, Problem> {
-    let sizes = GroupSizes::current(&state).await?;
+    let sizes = GroupSizes::confirmed(&state).await?;
     let roster = state.cluster()?.roster().clone();
     list_entries(&state, PRESENCE_GROUPS_SECTION, &query, |name, value| {
         Ok(PresenceGroupView::new(name, decode_entry(name, value)?, &roster, &sizes))
@@ -205,7 +211,7 @@ pub(crate) async fn get_presence_group(
     ApiPath(name): ApiPath<String>,
 ) -> Result<Json<PresenceGroupView>, Problem> {
     let entry = decode_entry(&name, &find_entry(&state, PRESENCE_GROUPS_SECTION, &name)?)?;
-    let sizes = GroupSizes::current(&state).await?;
+    let sizes = GroupSizes::confirmed(&state).await?;
     Ok(Json(PresenceGroupView::new(&name, entry, &state.cluster()?.roster(), &sizes)))
 }
 

@@ -50,7 +50,8 @@ pub struct PresenceHistoryPage {
     clientid: String,
     /// The connections that overlap the range, oldest first. The first page has the newest ones.
     intervals: Vec<PresenceInterval>,
-    /// The share of the whole range in which the client was online, from 0 to 1.
+    /// The share of the whole range in which the client was online, from 0 to 1. The time before its first connect does
+    /// not count.
     uptime: f64,
     since: u64,
     until: u64,
@@ -65,12 +66,16 @@ pub struct PresenceHistoryPage {
 /// One connection of a client.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct PresenceInterval {
+    /// The client id of this connection. A registered client or device may use several.
+    clientid: String,
     connected_at: u64,
-    /// Null while the connection lasts.
+    /// When it ended, or was last known to be alive. Null while the connection lasts.
     disconnected_at: Option<u64>,
     /// Why it ended.
     #[schema(value_type = Option<DisconnectReasonName>)]
     reason: Option<&'static str>,
+    /// For a takeover: `node unreachable` or `stale connection`, unless the connection was in use.
+    detail: Option<&'static str>,
     /// The name of the node that the client connected to.
     node: Option<String>,
     /// Address and port of the client.
@@ -80,6 +85,8 @@ pub struct PresenceInterval {
 impl From<ConnectionInterval> for PresenceInterval {
     fn from(interval: ConnectionInterval) -> Self {
         PresenceInterval {
+            clientid: interval.client_id,
+            detail: interval.detail,
             connected_at: interval.connected_at_ms,
             disconnected_at: interval.disconnected_at_ms,
             reason: interval.reason.map(reason_name),
@@ -145,7 +152,7 @@ pub(crate) async fn get_presence_history(
 }
 
 fn intervals_as_csv(intervals: &[ConnectionInterval]) -> String {
-    let mut csv = "connected_at,disconnected_at,seconds,reason,node,peername\r\n".to_owned();
+    let mut csv = "connected_at,disconnected_at,seconds,reason,node,peername,clientid,detail\r\n".to_owned();
     for interval in intervals {
         let seconds = |end_ms: u64| format!("{:.3}", end_ms.saturating_sub(interval.connected_at_ms) as f64 / 1_000.0);
         let cells = [
@@ -155,6 +162,8 @@ fn intervals_as_csv(intervals: &[ConnectionInterval]) -> String {
             interval.reason.map(reason_name).unwrap_or_default().to_owned(),
             escape_cell(interval.node.as_deref().unwrap_or_default()),
             escape_cell(&interval.peername),
+            escape_cell(&interval.client_id),
+            interval.detail.unwrap_or_default().to_owned(),
         ];
         csv += &cells.join(",");
         csv += "\r\n";

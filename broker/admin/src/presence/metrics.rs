@@ -19,6 +19,8 @@ pub(crate) async fn render_presence_metrics(state: &AdminState) -> String {
     let mut page = MetricsText::default();
     page.add(&table::PRESENCE_DISK, cluster.presence().disk_bytes() as f64);
     page.add(&table::PRESENCE_LAG, cluster.presence().lag_events() as f64);
+    let cut_at_ms = cluster.roster().presence_cut_at_ms().max(cluster.presence().lost_at_ms());
+    page.add(&table::PRESENCE_CUT, (cut_at_ms.unwrap_or(0) / 1_000) as f64);
     let previous = GroupSizes::previous(state);
     let sizes = timeout(COUNT_TIMEOUT, GroupSizes::current(state)).await.ok().and_then(Result::ok).or(previous);
     let roster = cluster.roster();

@@ -44,9 +44,9 @@ pub(crate) struct UptimeQuery {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct PresenceGroupUptime {
     name: String,
-    /// The number of members that had connected or were registered by `until`.
+    /// The number of members that had a record at some time of the range.
     clients: u64,
-    /// The mean of their uptimes, from 0 to 1. Null without members.
+    /// The mean of their uptimes, from 0 to 1. Each counts from its first connect. Null if none had connected.
     uptime: Option<f64>,
     since: u64,
     until: u64,
@@ -70,7 +70,7 @@ pub struct PresenceCurvePoint {
 
 /// Returns the uptime of a presence group, and how many of its members were online over time.
 ///
-/// The members are those that match the group's current definition.
+/// The members are those that matched the group's current definition at the time.
 #[utoipa::path(
     get, path = "/api/v1/presence-groups/{name}/uptime", tag = "presence",
     params(("name" = String, Path, description = "The name, percent-encoded"), UptimeQuery),
@@ -126,11 +126,15 @@ pub(crate) async fn get_presence_group_uptime(
 fn members_as_csv(members: &[MemberUptime], range: TimeRange) -> String {
     let since = format_rfc3339(range.since_ms);
     let until = format_rfc3339(range.until_ms);
-    let mut csv = "clientid,uptime,online_seconds,disconnects,since,until\r\n".to_owned();
-    for MemberUptime { client_id, online_ms, disconnects } in members {
-        let uptime = (*online_ms as f64 / range.duration_ms().max(1) as f64).min(1.0);
+    let mut csv = "clientid,uptime,online_seconds,disconnects,since,until,tracked_seconds\r\n".to_owned();
+    for MemberUptime { client_id, online_ms, tracked_ms, disconnects } in members {
+        let uptime = *online_ms as f64 / (*tracked_ms).max(1) as f64;
+        let tracked_seconds = *tracked_ms as f64 / 1_000.0;
+        let client_id = escape_cell(client_id);
         let online_seconds = *online_ms as f64 / 1_000.0;
-        csv += &format!("{},{uptime:.6},{online_seconds:.3},{disconnects},{since},{until}\r\n", escape_cell(client_id));
+        csv += &format!(
+            "{client_id},{uptime:.6},{online_seconds:.3},{disconnects},{since},{until},{tracked_seconds:.3}\r\n"
+        );
     }
     csv
 }

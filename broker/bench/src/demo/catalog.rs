@@ -33,6 +33,7 @@ pub(super) fn client_profiles() -> Vec<ClientProfile> {
     profiles.extend((1..=25).map(|number| machine("lyon", "pump", number, pump_reading)));
     profiles.extend((1..=35).map(|number| machine("lyon", "conveyor", number, conveyor_reading)));
     profiles.extend((1..=100).map(meter));
+    profiles.push(ClientProfile { client_id: "north-8".to_owned(), username: "pump".to_owned(), ..Default::default() });
     profiles
 }
 

@@ -1,10 +1,13 @@
-//! `rollcall dev --demo`: creates the demo's groups and sink through the HTTP API, and starts its clients.
+//! `rollcall dev --demo`: writes the demo's history, creates its groups and sink through the HTTP API, and starts its clients.
 
+use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
-use rollcall_bench::demo::{DemoFleet, demo_resources};
+use rollcall_bench::demo::{DemoFleet, demo_resources, simulate_history};
 use rollcall_ctl::{AdminClient, ConnectArgs, CtlError};
 use rollcall_util::blocking::spawn_blocking;
+use rollcall_util::clock::wall_ms;
 use rollcall_util::retry::{Backoff, retry_blocking};
 
 use super::child::connectable_address;
@@ -13,6 +16,11 @@ use super::plan::NodePlan;
 
 const MAX_REQUEST_ATTEMPTS: u32 = 20;
 const REQUEST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+
+/// Writes the simulated presence history, unless an earlier run has.
+pub(super) fn write_history(path: &Path) -> io::Result<()> {
+    if path.try_exists()? { Ok(()) } else { fs::write(path, simulate_history(wall_ms())) }
+}
 
 /// Starts the demo on a cluster that is ready. Groups and sinks from an earlier run are replaced.
 pub(super) async fn start(plans: &[NodePlan]) -> Result<DemoFleet, DevError> {

@@ -35,9 +35,16 @@ pub struct DevOptions {
     /// Restart nodes that have exited
     #[arg(long)]
     pub respawn: bool,
-    /// Add a simulated fleet of about 300 clients, with presence groups, a shared subscription and a sink
+    /// Add a simulated fleet of about 300 clients, with two days of history, presence groups, a shared subscription and a sink
     #[arg(long)]
     pub demo: bool,
+}
+
+impl DevOptions {
+    /// Returns the file from which the nodes of a demo take their first presence history.
+    pub(super) fn simulated_history_path(&self) -> PathBuf {
+        self.data_dir.join("simulated-history")
+    }
 }
 
 /// The arguments, environment and addresses of one node's process.
@@ -136,6 +143,9 @@ fn generated_assignments(options: &DevOptions, name: &str, index: u16) -> Vec<St
         format!("http.bind=127.0.0.1:{}", port(options.http_port)),
         format!("cluster.rpc_bind=127.0.0.1:{}", port(options.rpc_port)),
     ];
+    if options.demo {
+        set.push(format!("presence.simulated_history={}", options.simulated_history_path().display()));
+    }
     if options.nodes > 1 {
         let peers: Vec<String> = (0..options.nodes).map(|i| format!("127.0.0.1:{}", options.rpc_port + i)).collect();
         set.push(format!("cluster.peers={}", peers.join(",")));

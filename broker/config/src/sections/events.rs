@@ -1,5 +1,6 @@
 //! The `[events]`, `[presence]` and `[system_topics]` sections: what the broker reports about itself and its clients.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -36,12 +37,12 @@ config_section! {
 
 config_section! {
     /// The `[presence]` section: how long the history is kept, and when a client counts as offline or flapping.
-    #[derive(Copy)]
     pub struct PresenceSection {
-        /// How long ended connections and departed clients are remembered.
+        /// How long ended connections and departed clients are remembered. The longest of all nodes applies.
         #[config(duration(SECOND, 3_650 * DAY), default = "30d")]
         pub retention: Duration,
-        /// Maximum disk space of the history on each node. Near it, the oldest history is dropped before its retention.
+        /// Maximum disk space of the history on each node. Near it, one-time clients and then the oldest history are
+        /// dropped before their retention. The largest of all nodes applies.
         #[config(size(MIB, TIB), default = "1GiB")]
         pub max_bytes: u64,
         /// How long a client must stay away before `$events/client_offline`. `0s` turns the settled events off, except
@@ -54,6 +55,13 @@ config_section! {
         /// The time over which connects and takeovers are counted, to find flapping clients and shared client ids.
         #[config(duration(SECOND, DAY), default = "5m")]
         pub flapping_window: Duration,
+        /// How much too early the history may end the connections of a node that dies. An otherwise idle node writes to
+        /// its log this often.
+        #[config(duration(SECOND, HOUR), default = "5s")]
+        pub precision: Duration,
+        /// A file of simulated events with which the history of a new cluster begins. `rollcall dev --demo` sets it.
+        #[config(ValueType::OptionalPath)]
+        pub simulated_history: Option<PathBuf>,
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{AccessSection, RateLimits};
 use crate::keep_alive::KeepAliveGrace;
 use crate::key::config_section;
-use crate::units::{DAY, GIB, KIB, MIB, SECOND};
+use crate::units::{DAY, GIB, HOUR, KIB, MIB, SECOND};
 use crate::value_type::{BYTE_RATE, COUNT_RATE, ValueType, choice, duration, integer, size};
 
 /// The highest allowed `max_packet_size`. It is about MQTT's own limit: a remaining length of 268,435,455 bytes, plus
@@ -91,6 +91,10 @@ config_section! {
         /// How long a client may be idle before it is disconnected: its keep alive times a factor, or plus a duration.
         #[config(ValueType::Grace, default = "1.5x", change = Reload)]
         pub keep_alive_grace: KeepAliveGrace,
+        /// After how much silence TCP probes a client that has no MQTT keep alive. If it does not answer, it is
+        /// disconnected after about twice that. `0s` turns the probes off.
+        #[config(duration(0, 9 * HOUR), default = "60s", change = Reload)]
+        pub tcp_keepalive: Duration,
         /// Maximum packet size, including the fixed header. Of a larger packet, only the header is read. The default is
         /// 256KiB if `inbox.max_bytes` or `cluster.link_window_bytes` is below 2MiB.
         #[config(size(KIB, MAX_PACKET_BYTES), default = "2MiB", change = Reload, formerly = "max_packet")]

@@ -251,6 +251,7 @@ impl Connection {
     /// Builds the roster command that releases this connection's session.
     fn release_command(&self, close: &SessionClose) -> Release {
         let is_removed = self.authorization.refusal() == Some(Refusal::Removed);
+        let (last_seen_ms, closed_at_ms) = self.final_times_ms();
         Release {
             client_id: self.session.client_id().to_string(),
             epoch: self.epoch.0,
@@ -259,20 +260,28 @@ impl Connection {
             session_expiry_secs: if is_removed { Some(0) } else { close.session_expiry_secs },
             // A will applies from the CONNACK until a normal DISCONNECT [MQTT-3.1.2-7], [MQTT-3.14.4-3].
             discard_will: close.will.is_none(),
-            last_seen_ms: self.authorization.device().map(|_| self.last_packet_at_ms()),
+            last_seen_ms: Some(last_seen_ms),
+            closed_at_ms: Some(closed_at_ms),
+            node_unreachable: false,
         }
     }
 
-    /// Returns when the client's last packet arrived, in milliseconds since the Unix epoch.
-    fn last_packet_at_ms(&self) -> u64 {
-        let last_packet_at_ms =
-            wall_ms().saturating_sub(boottime().since(self.session.last_packet_at()).as_millis() as u64);
-        // Never earlier than the connect time, which may come from another node's clock: consumers trust the status
-        // with the later timestamp.
-        let roster = self.listener.cluster.roster();
-        roster
-            .session(self.session.client_id())
-            .map_or(last_packet_at_ms, |session| last_packet_at_ms.max(session.connected_at_ms))
+    /// Returns when the client's last packet arrived and when the connection has ended, in milliseconds since the Unix
+    /// epoch.
+    fn final_times_ms(&self) -> (u64, u64) {
+        let cluster = &self.listener.cluster;
+        // This node's clock may be behind, and its estimate of the cluster's may predate a step. A time that is too late
+        // does no harm, because the roster limits it to its own.
+        let now_ms = wall_ms().max(cluster.presence().now_ms());
+        let ms_ago = |elapsed: Duration| now_ms.saturating_sub(elapsed.as_millis() as u64);
+        let last_input_at = self.mailbox.last_input_at().unwrap_or_else(|| self.session.last_packet_at());
+        // Consumers trust the status with the later timestamp, so it must not precede the connect.
+        let connected_at_ms = cluster.roster().session(self.session.client_id()).map(|session| session.connected_at_ms);
+        let last_seen_ms = ms_ago(boottime().since(last_input_at)).max(connected_at_ms.unwrap_or(0));
+        // A node that was suspended closes its connections long after it has stopped serving them.
+        let without_lease =
+            cluster.leases().time_without_quorum().unwrap_or_default().saturating_sub(cluster.config().node_lease);
+        (last_seen_ms, ms_ago(without_lease).max(last_seen_ms))
     }
 
     /// Returns the `detail` field of the disconnect event. It is empty unless the reason alone is ambiguous.

@@ -151,6 +151,10 @@ impl Connection {
         if request.username.is_some() && !self.authorization.is_proven() {
             self.mailbox.mark_username_unproven();
         }
+        // Clients with a keep alive are not probed, because that would wake a sleeping device.
+        if request.keep_alive_secs == 0 && !self.listener.tcp_keepalive.is_zero() {
+            self.framed.enable_tcp_keepalive(self.listener.tcp_keepalive);
+        }
         let inherited = self.inherited_subscriptions(&request);
         let automatic = self.automatic_subscriptions(&request);
         let will = request.will.as_ref().map(|will| to_roster_will(will, request.client_id.clone()));
@@ -169,6 +173,7 @@ impl Connection {
             max_sessions: self.listener.access.max_sessions_per_client,
             device: self.authorization.device().is_some(),
             replaced_connections: Vec::new(),
+            assigned_id: request.client_id_assigned,
         };
         let claiming = self.listener.cluster.claim(claim);
         if inherited.is_none() && automatic.is_none() {

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use rollcall_proto::codec::{self, DecodeError, Decoder, EncodeError, OversizedPublish};
@@ -12,7 +13,7 @@ use rollcall_telemetry::traffic::{ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_S
 
 use super::recorder::PacketRecorder;
 use super::traffic::UncountedTraffic;
-use crate::listener::transport::{Transport, TransportReady, free_if_empty};
+use crate::listener::transport::{HasSocket as _, Transport, TransportReady, free_if_empty};
 
 /// The size of the first read. It fits most CONNECTs, and is small because all clients may connect at the same time.
 const INITIAL_READ_BYTES: u32 = 512;
@@ -90,6 +91,13 @@ impl FramedTransport {
             write_state: WriteState::Normal,
             uncounted: UncountedTraffic::default(),
             recorder: PacketRecorder::default(),
+        }
+    }
+
+    /// Turns on TCP keep-alive. The connection works without it, so a failure is only logged.
+    pub(super) fn enable_tcp_keepalive(&self, idle: Duration) {
+        if let Err(error) = self.transport.socket().enable_keepalive(idle) {
+            tracing::debug!(%error, "failed to enable TCP keep-alive");
         }
     }
 

@@ -59,6 +59,7 @@ impl Connection {
         if self.framed.has_undecoded() {
             self.listener.cluster.config().fleet_load.record_input(self.session.last_packet_at(), now);
             self.session.record_progress(self.framed.take_received_bytes(), now);
+            self.mailbox.set_last_input_at(now);
         }
         let mut has_queued_subscribes = false;
         for _ in 0..MAX_PACKETS_PER_TURN {

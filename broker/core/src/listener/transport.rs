@@ -92,6 +92,15 @@ fn poll_small_read(
     })
 }
 
+impl HasSocket for Transport {
+    fn socket(&self) -> &TcpStream {
+        match self {
+            Transport::Tcp(stream) => stream,
+            Transport::Layered(layered) => layered.stream.socket(),
+        }
+    }
+}
+
 impl Transport {
     pub fn layered(stream: impl LayeredStream + 'static) -> Self {
         let stream = Box::new(stream);

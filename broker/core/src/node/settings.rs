@@ -130,7 +130,12 @@ fn presence_config(presence: &config::PresenceSection) -> PresenceConfig {
         flapping_connects: presence.flapping_connects,
         flapping_window_ms: presence.flapping_window.as_millis() as u64,
     };
-    PresenceConfig { settings, max_bytes: presence.max_bytes }
+    PresenceConfig {
+        settings,
+        max_bytes: presence.max_bytes,
+        heartbeat_interval: presence.precision,
+        simulated_history: presence.simulated_history.clone(),
+    }
 }
 
 /// Returns the TLS settings for connections between nodes. Validation guarantees that all three files are set, or none.

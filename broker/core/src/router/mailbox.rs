@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use bytestring::ByteString;
@@ -14,6 +14,7 @@ use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::Release;
+use rollcall_proto::time::BootTime;
 use rollcall_telemetry::traffic::ConnectionTraffic;
 use tokio::sync::oneshot;
 
@@ -77,12 +78,25 @@ pub struct MailboxLimits {
     pub max_bytes: usize,
 }
 
+/// The memory of the queued messages, and its limit. Both saturate at 4 GiB.
+#[derive(Debug)]
+struct QueuedBytes {
+    used: u32,
+    max: u32,
+}
+
+impl QueuedBytes {
+    fn with(&self, delivery: &Delivery) -> u32 {
+        self.used.saturating_add(delivery.message.memory_bytes() as u32)
+    }
+}
+
 /// The part of a [`Mailbox`] that is behind its lock.
 #[derive(Debug)]
 struct MailboxState {
     /// The queued messages, or `None` once the mailbox is closed.
     waiting: Option<VecDeque<Delivery>>,
-    bytes: usize,
+    bytes: QueuedBytes,
     close_state: Option<Box<CloseState>>,
 }
 
@@ -91,7 +105,6 @@ struct MailboxState {
 #[derive(Debug)]
 pub struct Mailbox {
     max_messages: u32,
-    max_bytes: usize,
     state: Mutex<MailboxState>,
     /// Set when the connection has been woken and has not checked the mailbox since.
     woken: AtomicBool,
@@ -105,6 +118,8 @@ pub struct Mailbox {
     uncharged_drops: AtomicU32,
     /// Whether the last drop was due to `max_bytes` instead of `max_messages`.
     was_limited_by_bytes: AtomicBool,
+    /// When input last arrived from the client, in nanoseconds of [`BootTime`]. 0 before the first.
+    last_input_at_ns: AtomicU64,
     /// The connection's traffic totals.
     pub traffic: ConnectionTraffic,
     waker: AtomicWaker,
@@ -121,16 +136,17 @@ impl std::task::Wake for Mailbox {
 
 impl Mailbox {
     pub fn new(limits: MailboxLimits) -> Self {
+        let bytes = QueuedBytes { used: 0, max: u32::try_from(limits.max_bytes).unwrap_or(u32::MAX - 1) };
         Mailbox {
             max_messages: u32::try_from(limits.max_messages).unwrap_or(u32::MAX),
-            max_bytes: limits.max_bytes,
-            state: Mutex::new(MailboxState { waiting: Some(VecDeque::new()), bytes: 0, close_state: None }),
+            state: Mutex::new(MailboxState { waiting: Some(VecDeque::new()), bytes, close_state: None }),
             woken: AtomicBool::new(false),
             notices: AtomicU8::new(0),
             busy: AtomicBool::new(false),
             session_queue_len: AtomicU32::new(0),
             uncharged_drops: AtomicU32::new(0),
             was_limited_by_bytes: AtomicBool::new(false),
+            last_input_at_ns: AtomicU64::new(0),
             traffic: ConnectionTraffic::default(),
             waker: AtomicWaker::new(),
             certificate: None,
@@ -148,6 +164,15 @@ impl Mailbox {
 
     pub fn has_unproven_username(&self) -> bool {
         self.notices.load(Ordering::Relaxed) & UNPROVEN_USERNAME != 0
+    }
+
+    /// Notes that the connection has read from its client. It is called once per read, not per packet.
+    pub fn set_last_input_at(&self, now: BootTime) {
+        self.last_input_at_ns.store(now.as_nanos(), Ordering::Relaxed);
+    }
+
+    pub fn last_input_at(&self) -> Option<BootTime> {
+        Some(self.last_input_at_ns.load(Ordering::Relaxed)).filter(|ns| *ns > 0).map(BootTime::from_nanos)
     }
 
     /// Returns the serial number of the client's certificate.
@@ -194,23 +219,22 @@ impl Mailbox {
     }
 
     /// Appends a delivery to the queue within the limits. Returns the number of messages dropped.
-    fn enqueue(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
-        let message_bytes = delivery.message.memory_bytes();
+    fn enqueue(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut QueuedBytes, delivery: Delivery) -> usize {
         let mut dropped = 0;
         // An empty mailbox accepts any message, because the largest packet takes slightly more memory than the lowest
         // allowed limit.
-        while (waiting.len() >= self.max_messages as usize || *bytes + message_bytes > self.max_bytes)
-            && !waiting.is_empty()
+        while (waiting.len() >= self.max_messages as usize || bytes.with(&delivery) > bytes.max) && !waiting.is_empty()
         {
             self.was_limited_by_bytes.store(waiting.len() < self.max_messages as usize, Ordering::Relaxed);
             self.uncharged_drops.fetch_add(1, Ordering::Release);
             if delivery.qos == QoS::AtMostOnce {
                 return 1;
             }
-            *bytes -= waiting.pop_front().map_or(0, |oldest| oldest.message.memory_bytes());
+            let freed = waiting.pop_front().map_or(0, |oldest| oldest.message.memory_bytes());
+            bytes.used = bytes.used.saturating_sub(freed as u32);
             dropped += 1;
         }
-        *bytes += message_bytes;
+        bytes.used = bytes.with(&delivery);
         waiting.push_back(delivery);
         dropped
     }
@@ -244,7 +268,7 @@ impl Mailbox {
         let mut state = self.state.lock();
         let MailboxState { waiting: Some(waiting), bytes, .. } = &mut *state else { return };
         for delivery in taken.into_iter().rev() {
-            *bytes += delivery.message.memory_bytes();
+            bytes.used = bytes.with(&delivery);
             waiting.push_front(delivery);
         }
     }
@@ -398,7 +422,7 @@ impl Mailbox {
         if let Some(waiting) = &mut state.waiting {
             std::mem::swap(waiting, messages);
         }
-        state.bytes = 0;
+        state.bytes.used = 0;
         state.close_state.as_ref().map(|close_state| close_state.request.clone())
     }
 }

@@ -1,4 +1,4 @@
-//! `presence history` and `presence uptime`: reports about a range of time, as tables, JSON or CSV.
+//! `presence history`, `uptime` and `outages`: reports about a range of time, as tables, JSON or CSV.
 
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
 
@@ -46,7 +46,23 @@ pub(super) struct UptimeArgs {
     csv: bool,
 }
 
+#[derive(Debug, Args)]
+pub(super) struct OutagesArgs {
+    /// The start of the range, by default that of the history
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    since: Option<TimeArg>,
+    /// The end of the range, by default now
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    until: Option<TimeArg>,
+}
+
 impl AdminClient<'_> {
+    pub(super) fn list_outages(&self, args: &OutagesArgs) -> Result<(), CtlError> {
+        let range = range_query(args.since.as_ref(), args.until.as_ref()).replacen('&', "?", 1);
+        self.print(&self.get(&format!("presence-outages{range}"))?, print_outages);
+        Ok(())
+    }
+
     pub(super) fn show_presence_history(&self, args: &HistoryArgs) -> Result<(), CtlError> {
         let path = format!("presence/{}/history", percent::encode(&args.client_id));
         let range = range_query(args.since.as_ref(), args.until.as_ref());
@@ -82,7 +98,7 @@ impl AdminClient<'_> {
     }
 
     /// Copies a CSV response to standard output. On a terminal, control characters are escaped.
-    fn print_csv(&self, path: &str) -> Result<(), CtlError> {
+    pub(super) fn print_csv(&self, path: &str) -> Result<(), CtlError> {
         let is_terminal = io::stdout().is_terminal();
         let mut body = BufReader::new(self.send("GET", path, "text/csv")?.into_body().into_reader());
         let incomplete = |cause| CtlError::Io { name: "the CSV export is incomplete".into(), cause };
@@ -122,11 +138,30 @@ fn print_history(history: &Value) {
         let times = interval["connected_at"].as_u64().zip(interval["disconnected_at"].as_u64());
         let mut row = interval.clone();
         row["duration"] = json!(times.map(|(start, end)| format_elapsed(end.saturating_sub(start))));
+        if let Some(detail) = interval["detail"].as_str() {
+            row["reason"] = json!(format!("{} ({detail})", format_value(&interval["reason"])));
+        }
         table.push_json(&row);
     }
     let connections = format_count(intervals.len() as u64, "connection");
     println!("{}: {connections}, {}", format_value(&history["clientid"]), describe_uptime(history));
     print!("\n{table}");
+}
+
+fn print_outages(list: &Value) {
+    let mut table = TextTable::new(&["from", "until", "duration", "cause"]);
+    let outages = list["items"].as_array().map_or(&[][..], Vec::as_slice);
+    for outage in outages {
+        let [from, until] = ["from", "until"].map(|name| outage[name].as_u64().unwrap_or_default());
+        let [from_text, until_text] = [from, until].map(|time| format_field("time", &json!(time)));
+        table.push_row(vec![
+            from_text,
+            until_text,
+            format_elapsed(until.saturating_sub(from)),
+            format_value(&outage["cause"]),
+        ]);
+    }
+    println!("{table}\n{}", format_count(outages.len() as u64, "outage"));
 }
 
 fn print_group_uptime(report: &Value) {

@@ -1,5 +1,6 @@
 //! `presence list`: lists and counts the presence records that match a filter.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use clap::Args;
@@ -37,12 +38,24 @@ pub(super) struct PresenceListArgs {
     /// Only clients that reconnect unusually often
     #[arg(long)]
     flapping: bool,
+    /// Only client ids that two devices share
+    #[arg(long)]
+    conflict: bool,
     /// Only clients that were refused, including unknown ones that have never connected
     #[arg(long)]
     refused: bool,
     /// Only clients whose id, username or address contains this, in upper or lower case
     #[arg(long)]
     search: Option<String>,
+    /// The order, by default that of the client ids
+    #[arg(long, value_parser = ["clientid", "username", "address", "since"])]
+    sort: Option<String>,
+    /// Reverse the order
+    #[arg(long)]
+    descending: bool,
+    /// Print CSV, with one row per client
+    #[arg(long, conflicts_with_all = ["limit", "count"])]
+    csv: bool,
     /// List at most this many clients
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
@@ -52,7 +65,7 @@ pub(super) struct PresenceListArgs {
 }
 
 impl PresenceListArgs {
-    /// Returns the filters as a suffix for a query string.
+    /// Returns the filters and the order as a suffix for a query string.
     fn filter_query(&self) -> String {
         let offline_for = self.offline_for.map(|duration| format!("{}ms", duration.as_millis()));
         let online = self.online.or(self.offline.then_some(false)).map(|online| online.to_string());
@@ -63,7 +76,10 @@ impl PresenceListArgs {
             ("group", self.group.as_deref()),
             ("flapping", self.flapping.then_some("true")),
             ("refused", self.refused.then_some("true")),
+            ("conflict", self.conflict.then_some("true")),
             ("search", self.search.as_deref()),
+            ("sort", self.sort.as_deref()),
+            ("descending", self.descending.then_some("true")),
         ])
     }
 }
@@ -72,9 +88,13 @@ impl AdminClient<'_> {
     pub(super) fn list_presence(&self, args: &PresenceListArgs, at: Option<&TimeArg>) -> Result<(), CtlError> {
         let filter = args.filter_query();
         let mut at_query = TimeArg::query("at", at);
+        if args.csv {
+            return self.print_csv(&format!("presence?format=csv{filter}{at_query}"));
+        }
         if args.count {
             let page = self.get(&format!("presence?limit=1{filter}{at_query}"))?;
-            let summary = json!({ "count": page["count"], "at": page["at"], "seq": page["seq"] });
+            let summary =
+                json!({ "count": page["count"], "reasons": page["reasons"], "at": page["at"], "seq": page["seq"] });
             self.print(&summary, |summary| println!("{}", summary["count"]));
             return Ok(());
         }
@@ -100,10 +120,22 @@ impl AdminClient<'_> {
             let count = last_page["count"].as_u64().unwrap_or_default();
             let part = if last_page["next"].is_string() { format!("{listed} of ") } else { String::new() };
             let time = at.map(|_| format!(" at {}", format_field("time", &last_page["at"]))).unwrap_or_default();
-            println!("{table}\n{part}{}{time}", format_count(count, "client"));
+            println!(
+                "{table}\n{part}{}{time}{}",
+                format_count(count, "client"),
+                describe_reasons(&last_page["reasons"])
+            );
         }
         Ok(())
     }
+}
+
+/// Returns a line with the numbers of offline clients by reason, the most frequent first. It is empty if there are none.
+fn describe_reasons(reasons: &Value) -> String {
+    let mut counts: Vec<_> = reasons.as_object().into_iter().flatten().collect();
+    counts.sort_by_key(|(_, count)| Reverse(count.as_u64()));
+    let parts: Vec<String> = counts.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+    if parts.is_empty() { String::new() } else { format!("\noffline by reason: {}", parts.join(", ")) }
 }
 
 /// Returns a record with the values of all [`COLUMNS`].

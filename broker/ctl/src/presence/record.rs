@@ -1,4 +1,4 @@
-//! `presence show`: describes one client's presence record in words.
+//! `presence show`, which describes one client's presence record in words, and `presence retire`.
 
 use rollcall_terminal::{field_label, format_field, format_value, print_json};
 use rollcall_util::percent;
@@ -16,7 +16,7 @@ impl AdminClient<'_> {
             print_json(&record);
             return Ok(());
         }
-        if record["online"] == false {
+        if record["online"] == false && record["detail"].is_null() {
             record["detail"] = self.find_disconnect_detail(&record["clientid"], &record["since"], &record["reason"]);
         }
         let refusal = &record["last_refusal"];
@@ -28,6 +28,14 @@ impl AdminClient<'_> {
         // The explanations are optional, so that the exit code is that of `--json`.
         let reasons = self.get("reasons").unwrap_or_default();
         println!("{}", describe_record(&record, &reasons, at.is_some()).join("\n"));
+        Ok(())
+    }
+
+    pub(super) fn retire_client(&self, client_id: &str) -> Result<(), CtlError> {
+        self.send("DELETE", &format!("presence/{}", percent::encode(client_id)), "application/json")?;
+        self.print(&json!({ "clientid": client_id }), |retired| {
+            println!("retired {}, and erased its history", format_value(&retired["clientid"]));
+        });
         Ok(())
     }
 
@@ -50,7 +58,8 @@ fn describe_record(record: &Value, reasons: &Value, is_past: bool) -> Vec<String
     if record["online"] == true {
         lines.push(format!("{client_id} {verb} online, since {since}"));
         if !record["reason"].is_null() {
-            lines.push(format!("previous disconnect: {}", format_value(&record["reason"])));
+            let detail = record["detail"].as_str().map(|detail| format!(" ({detail})")).unwrap_or_default();
+            lines.push(format!("previous disconnect: {}{detail}", format_value(&record["reason"])));
         }
     } else if record["since"].is_null() {
         lines.push(format!("{client_id} {verb} offline, and no connection of it is on record"));
@@ -58,6 +67,9 @@ fn describe_record(record: &Value, reasons: &Value, is_past: bool) -> Vec<String
         lines.push(format!("{client_id} {verb} offline, since {since}"));
         lines.push(format!("reason: {}", format_value(&record["reason"])));
         lines.extend(explain_reason(record, reasons));
+    }
+    if !record["last_seen"].is_null() {
+        lines.push(format!("last seen: {}", format_field("time", &record["last_seen"])));
     }
     let refusal = &record["last_refusal"];
     if !refusal.is_null() {
@@ -83,8 +95,9 @@ fn describe_record(record: &Value, reasons: &Value, is_past: bool) -> Vec<String
 /// Returns indented lines with the cause and the remedy of the `reason` of a disconnect or refusal.
 fn explain_reason(disconnect: &Value, reasons: &Value) -> Vec<String> {
     let items = reasons["items"].as_array().into_iter().flatten();
-    let candidates = items.filter(|item| item["reason"] == disconnect["reason"]);
-    // Some reasons have a second explanation, which applies if there is a detail.
+    let has_detail = |item: &&Value| item["detail"].is_null() || item["detail"] == disconnect["detail"];
+    let candidates = items.filter(|item| item["reason"] == disconnect["reason"]).filter(has_detail);
+    // Some reasons have further explanations, which apply if there is a detail.
     let explanation = candidates.max_by_key(|item| item["with_detail"] == disconnect["detail"].is_string());
     let mut lines: Vec<String> = field_lines(disconnect, &["detail"]).collect();
     if let Some(explanation) = explanation {

@@ -1287,7 +1287,7 @@ export interface paths {
                     limit?: number;
                     newest_first?: boolean;
                     clientid?: string;
-                    event?: "client.connected" | "client.disconnected" | "client.subscribed" | "client.unsubscribed" | "certificate.registered" | "certificate.changed" | "certificate.rejected" | "client.updated" | "client.deleted" | "client.online" | "client.offline" | "unknown";
+                    event?: "client.connected" | "client.disconnected" | "client.subscribed" | "client.unsubscribed" | "certificate.registered" | "certificate.changed" | "certificate.rejected" | "client.updated" | "client.deleted" | "client.online" | "client.offline" | "presence.erased" | "unknown";
                     reason?: "normal" | "takeovered" | "kicked" | "keepalive_timeout" | "not_authenticated" | "authentication_expired" | "not_authorized" | "tcp_closed" | "ping_without_connect" | "too_many_connection" | "go_away" | "client_id_too_long" | "client_id_invalid" | "client_id_required" | "bad_will_message" | "server_internal_error";
                 };
                 header?: {
@@ -1944,8 +1944,12 @@ export interface paths {
                     reason?: "normal" | "takeovered" | "kicked" | "keepalive_timeout" | "not_authenticated" | "authentication_expired" | "not_authorized" | "tcp_closed" | "ping_without_connect" | "too_many_connection" | "go_away" | "client_id_too_long" | "client_id_invalid" | "client_id_required" | "bad_will_message" | "server_internal_error";
                     group?: string;
                     flapping?: boolean;
+                    conflict?: boolean;
                     refused?: boolean;
                     search?: string;
+                    sort?: "clientid" | "username" | "address" | "since";
+                    descending?: boolean;
+                    format?: "json" | "csv";
                     limit?: number;
                     cursor?: string;
                 };
@@ -1962,6 +1966,7 @@ export interface paths {
                     };
                     content: {
                         "application/json": components["schemas"]["PresenceList"];
+                        "text/csv": string;
                     };
                 };
             };
@@ -2135,6 +2140,44 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/presence-outages": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: {
+                    since?: string;
+                    until?: string;
+                };
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The whole list */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["PresenceOutageList"];
+                    };
+                };
+            };
+        };
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/presence/{clientid}": {
         parameters: {
             query?: never;
@@ -2168,7 +2211,26 @@ export interface paths {
         };
         put?: never;
         post?: never;
-        delete?: never;
+        delete: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path: {
+                    clientid: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The client was retired */
+                204: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content?: never;
+                };
+            };
+        };
         options?: never;
         head?: never;
         patch?: never;
@@ -3210,6 +3272,152 @@ export interface paths {
                 };
             };
         };
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/shared-groups/{name}/dead-letters": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: {
+                    filter?: string;
+                    limit?: number;
+                    cursor?: string;
+                };
+                header?: never;
+                path: {
+                    name: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description One page of the list */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["List_GroupDeadLetterView"];
+                    };
+                };
+            };
+        };
+        put?: never;
+        post?: never;
+        delete: {
+            parameters: {
+                query?: {
+                    filter?: string;
+                    seq?: number;
+                };
+                header?: never;
+                path: {
+                    name: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The dead letters were deleted */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["GroupDeadLetterChange"];
+                    };
+                };
+            };
+        };
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/shared-groups/{name}/dead-letters/retry": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: {
+            parameters: {
+                query?: {
+                    filter?: string;
+                    seq?: number;
+                };
+                header?: never;
+                path: {
+                    name: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The dead letters are queued */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["GroupDeadLetterChange"];
+                    };
+                };
+            };
+        };
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/shared-groups/{name}/messages": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: {
+                    filter?: string;
+                    limit?: number;
+                    cursor?: string;
+                };
+                header?: never;
+                path: {
+                    name: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description One page of the list */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["List_GroupMessageView"];
+                    };
+                };
+            };
+        };
+        put?: never;
+        post?: never;
+        delete?: never;
         options?: never;
         head?: never;
         patch?: never;
@@ -4293,7 +4501,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, such as a lost majority, a slow disk or a failing sink.
          * @enum {string}
          */
-        About: "no_majority" | "shard_without_majority" | "node_silent" | "link_stalled" | "disk_slow" | "data_damaged" | "zone_at_risk" | "disk_low" | "certificate_expired" | "sink_failing" | "open_listener" | "access_file" | "authentication_unavailable" | "client_dropping" | "client_id_shared";
+        About: "no_majority" | "shard_without_majority" | "node_silent" | "link_stalled" | "disk_slow" | "data_damaged" | "zone_at_risk" | "disk_low" | "certificate_expired" | "sink_failing" | "open_listener" | "access_file" | "authentication_unavailable" | "client_dropping" | "client_id_shared" | "presence_cut" | "presence_retention";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -4923,6 +5131,11 @@ export interface components {
              */
             seq: number;
         };
+        /**
+         * @description Why a group gave up on a message.
+         * @enum {string}
+         */
+        DeadLetterReasonName: "max_deliveries" | "rejected" | "session_ended";
         /** @description A publish or a subscription that was denied. */
         DenialView: {
             action: components["schemas"]["Action"];
@@ -4984,8 +5197,16 @@ export interface components {
         DisconnectedShape: {
             clientid: string;
             detail?: string;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description When the cluster recorded the disconnect.
+             */
             disconnected_at: number;
+            /**
+             * Format: int64
+             * @description When the connection ended. If its node has died, that is when it was last known to be alive. Absent for a refusal.
+             */
+            ended_at?: number | null;
             /**
              * Format: int64
              * @description The epoch of the connection, or 0 if it was refused.
@@ -4996,6 +5217,11 @@ export interface components {
              * @enum {string}
              */
             event: "client.disconnected";
+            /**
+             * Format: int64
+             * @description When the client last sent a packet. Absent if its node could not report that.
+             */
+            last_seen?: number | null;
             node: string;
             peername: string;
             reason: components["schemas"]["DisconnectReasonName"];
@@ -5032,6 +5258,28 @@ export interface components {
          * @enum {string}
          */
         Encoding: "plain" | "base64";
+        /** @description Clients were erased from the presence history. */
+        ErasedShape: {
+            /** @description The client id or registered name that an operator has retired. Empty for one-time clients. */
+            clientid: string;
+            /** @description `retired`, or `max_bytes` if one-time clients were dropped to make room. */
+            detail: string;
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
+            event: "presence.erased";
+            node: string;
+            /** Format: int64 */
+            seq: number;
+            /** Format: int64 */
+            timestamp: number;
+        };
+        /**
+         * @description What a PUBACK with an error code does to its message.
+         * @enum {string}
+         */
+        ErrorAckActionName: "remove" | "retry" | "dead_letter";
         /** @description A page of lifecycle events, such as connects and disconnects. */
         EventList: {
             items: components["schemas"]["Shape"][];
@@ -5067,6 +5315,59 @@ export interface components {
              */
             size: number;
             version: string;
+        };
+        /** @description The result of retrying or deleting a group's dead letters. */
+        GroupDeadLetterChange: {
+            /**
+             * Format: int64
+             * @description The number of dead letters that were affected.
+             */
+            messages: number;
+            /**
+             * Format: int64
+             * @description The number of dead letters that the group keeps now. Null if its shard cannot be read.
+             */
+            remaining?: number | null;
+        };
+        /** @description A message that a group has given up on. */
+        GroupDeadLetterView: {
+            /**
+             * Format: int32
+             * @description How often it was sent to a member.
+             */
+            delivery_count: number;
+            /**
+             * Format: int64
+             * @description When delivery was abandoned, in milliseconds since the Unix epoch.
+             */
+            given_up_at: number;
+            /** @description `max_deliveries`; `rejected` by a PUBACK with an error code; or `session_ended` during a delivery at QoS 2. */
+            reason: components["schemas"]["DeadLetterReasonName"];
+            message?: null | components["schemas"]["MessageView"];
+            /**
+             * Format: int64
+             * @description When it was published, in milliseconds since the Unix epoch.
+             */
+            queued_at: number;
+            /**
+             * Format: int64
+             * @description Increases with each message of the queue. Dead letters are numbered separately.
+             */
+            seq: number;
+        };
+        /** @description A message that a group has stored. */
+        GroupMessageView: {
+            message?: null | components["schemas"]["MessageView"];
+            /**
+             * Format: int64
+             * @description When it was published, in milliseconds since the Unix epoch.
+             */
+            queued_at: number;
+            /**
+             * Format: int64
+             * @description Increases with each message of the queue. Dead letters are numbered separately.
+             */
+            seq: number;
         };
         /** @description The status of a Raft group. */
         GroupView: {
@@ -5291,6 +5592,18 @@ export interface components {
         /** @description One page of a list, sorted by name. */
         List_FirmwareView: {
             items: components["schemas"]["FirmwareView"][];
+            /** @description Send it as `cursor` to get the next page; null on the last page. */
+            next?: string | null;
+        };
+        /** @description One page of a list, sorted by name. */
+        List_GroupDeadLetterView: {
+            items: components["schemas"]["GroupDeadLetterView"][];
+            /** @description Send it as `cursor` to get the next page; null on the last page. */
+            next?: string | null;
+        };
+        /** @description One page of a list, sorted by name. */
+        List_GroupMessageView: {
+            items: components["schemas"]["GroupMessageView"][];
             /** @description Send it as `cursor` to get the next page; null on the last page. */
             next?: string | null;
         };
@@ -5626,6 +5939,11 @@ export interface components {
             /** @description Whether the user may publish, subscribe and receive regardless of the policies. */
             superuser?: boolean;
         };
+        /**
+         * @description Why a group with a persistent member has no queue.
+         * @enum {string}
+         */
+        NoQueueReasonName: "limit" | "sink";
         /** @description All nodes of the cluster. */
         NodeList: {
             items: components["schemas"]["NodeView"][];
@@ -5688,6 +6006,11 @@ export interface components {
             clientid: string;
             /** Format: int64 */
             disconnected_at: number;
+            /**
+             * Format: int64
+             * @description As in `client.disconnected`.
+             */
+            ended_at: number;
             /** Format: int64 */
             epoch: number;
             /**
@@ -5937,23 +6260,32 @@ export interface components {
             /** @description The client id. A registered client or device that has not connected appears under its name. */
             clientid: string;
             conflict?: null | components["schemas"]["PresenceConflict"];
+            /** @description For a takeover: `node unreachable` or `stale connection`, unless the connection was in use. */
+            detail?: string | null;
             /** @description Whether it has connected `presence.flapping_connects` times within `presence.flapping_window`. */
             flapping: boolean;
             /** @description The names of its presence groups. */
             groups: string[];
             last_refusal?: null | components["schemas"]["PresenceRefusal"];
+            /**
+             * Format: int64
+             * @description When it last sent a packet. Null if its node has died or does not answer, and for connections before its latest.
+             */
+            last_seen?: number | null;
             /** @description The name of the node of its current or last connection. */
             node?: string | null;
             online: boolean;
             /** @description Address and port of its current or last connection. */
             peername?: string | null;
             reason?: null | components["schemas"]["DisconnectReasonName"];
+            /** @description The registered client or device that it connected as. That name stands for all of its client ids. */
+            registered_name?: string | null;
             /**
              * Format: int64
              * @description When it connected or disconnected. Null if it has not connected within the retention.
              */
             since?: number | null;
-            /** @description The username of its latest connection, also in a record of an earlier time. */
+            /** @description The username of its current or last connection. */
             username?: string | null;
         };
         /** @description The definition of a presence group. Give `client_id`, `username` or both, or else `client_group`. */
@@ -5976,7 +6308,7 @@ export interface components {
         PresenceGroupUptime: {
             /**
              * Format: int64
-             * @description The number of members that had connected or were registered by `until`.
+             * @description The number of members that had a record at some time of the range.
              */
             clients: number;
             curve: components["schemas"]["PresenceCurvePoint"][];
@@ -5999,7 +6331,7 @@ export interface components {
             until: number;
             /**
              * Format: double
-             * @description The mean of their uptimes, from 0 to 1. Null without members.
+             * @description The mean of their uptimes, from 0 to 1. Each counts from its first connect. Null if none had connected.
              */
             uptime?: number | null;
         };
@@ -6043,17 +6375,22 @@ export interface components {
             until: number;
             /**
              * Format: double
-             * @description The share of the whole range in which the client was online, from 0 to 1.
+             * @description The share of the whole range in which the client was online, from 0 to 1. The time before its first connect does
+             *     not count.
              */
             uptime: number;
         };
         /** @description One connection of a client. */
         PresenceInterval: {
+            /** @description The client id of this connection. A registered client or device may use several. */
+            clientid: string;
             /** Format: int64 */
             connected_at: number;
+            /** @description For a takeover: `node unreachable` or `stale connection`, unless the connection was in use. */
+            detail?: string | null;
             /**
              * Format: int64
-             * @description Null while the connection lasts.
+             * @description When it ended, or was last known to be alive. Null while the connection lasts.
              */
             disconnected_at?: number | null;
             /** @description The name of the node that the client connected to. */
@@ -6062,7 +6399,7 @@ export interface components {
             peername: string;
             reason?: null | components["schemas"]["DisconnectReasonName"];
         };
-        /** @description A page of clients, sorted by client id. */
+        /** @description A page of clients. */
         PresenceList: {
             /**
              * Format: int64
@@ -6082,6 +6419,10 @@ export interface components {
              * @description The oldest time that can be asked for.
              */
             oldest: number;
+            /** @description The number of offline clients among them, by the reason of their last disconnect. */
+            reasons: {
+                [key: string]: number;
+            };
             /**
              * Format: int64
              * @description The `seq` of the last event that this page includes. To miss no change, follow the events after the lowest `seq`
@@ -6089,28 +6430,60 @@ export interface components {
              */
             seq: number;
         };
+        /** @description A time in which the cluster served no clients, in milliseconds since the Unix epoch. */
+        PresenceOutage: {
+            cause: components["schemas"]["PresenceOutageCause"];
+            /**
+             * Format: int64
+             * @description When it was last known to work.
+             */
+            from: number;
+            /** Format: int64 */
+            until: number;
+        };
+        /**
+         * @description `nodes_down`: no node was running. `no_majority`: too few were. `restore`: the cluster has continued from a backup or
+         *     from one node's disk.
+         * @enum {string}
+         */
+        PresenceOutageCause: "nodes_down" | "no_majority" | "restore";
+        /** @description The outages of the cluster, oldest first. */
+        PresenceOutageList: {
+            items: components["schemas"]["PresenceOutage"][];
+            /** @description Always null: the whole list is on one page. */
+            next?: string | null;
+        };
         /** @description Whether a client is online, and why not. All times are in milliseconds since the Unix epoch. */
         PresenceRecord: {
             /** @description The client id. A registered client or device that has not connected appears under its name. */
             clientid: string;
             conflict?: null | components["schemas"]["PresenceConflict"];
+            /** @description For a takeover: `node unreachable` or `stale connection`, unless the connection was in use. */
+            detail?: string | null;
             /** @description Whether it has connected `presence.flapping_connects` times within `presence.flapping_window`. */
             flapping: boolean;
             /** @description The names of its presence groups. */
             groups: string[];
             last_refusal?: null | components["schemas"]["PresenceRefusal"];
+            /**
+             * Format: int64
+             * @description When it last sent a packet. Null if its node has died or does not answer, and for connections before its latest.
+             */
+            last_seen?: number | null;
             /** @description The name of the node of its current or last connection. */
             node?: string | null;
             online: boolean;
             /** @description Address and port of its current or last connection. */
             peername?: string | null;
             reason?: null | components["schemas"]["DisconnectReasonName"];
+            /** @description The registered client or device that it connected as. That name stands for all of its client ids. */
+            registered_name?: string | null;
             /**
              * Format: int64
              * @description When it connected or disconnected. Null if it has not connected within the retention.
              */
             since?: number | null;
-            /** @description The username of its latest connection, also in a record of an earlier time. */
+            /** @description The username of its current or last connection. */
             username?: string | null;
         };
         /** @description A refused connection. */
@@ -6274,10 +6647,10 @@ export interface components {
             matched: boolean;
         };
         /**
-         * @description Which message a full queue drops.
+         * @description What a full queue does.
          * @enum {string}
          */
-        QueueOverflowName: "drop_oldest" | "drop_newest";
+        QueueOverflowName: "drop_oldest" | "drop_newest" | "reject";
         /** @description A number of bytes, or a size such as `512MiB`. */
         QueueSizeLimit: number | string;
         /** @description The size of a session's message queue, and how many messages it has dropped. */
@@ -6374,6 +6747,8 @@ export interface components {
         ReloadBehavior: "restart" | "reload" | "over HTTP";
         /** @description The explanation of a disconnect reason, and its remedy. The texts use backticks for code. */
         Remedy: {
+            /** @description The only `detail` that this item applies to. Null if it applies to any. */
+            detail?: string | null;
             /** @description The `reason` of the event. */
             reason: components["schemas"]["DisconnectReasonName"];
             /** @description What to do about it. */
@@ -6580,7 +6955,7 @@ export interface components {
             clientids: string[];
         };
         /** @description A lifecycle event. Its first fields match the events of other brokers; `seq`, `epoch` and other extensions follow. */
-        Shape: components["schemas"]["ConnectedShape"] | components["schemas"]["DisconnectedShape"] | components["schemas"]["SubscriptionShape"] | components["schemas"]["CertificateShape"] | components["schemas"]["ClientShape"] | components["schemas"]["OnlineShape"] | components["schemas"]["OfflineShape"] | components["schemas"]["UnknownShape"];
+        Shape: components["schemas"]["ConnectedShape"] | components["schemas"]["DisconnectedShape"] | components["schemas"]["SubscriptionShape"] | components["schemas"]["CertificateShape"] | components["schemas"]["ClientShape"] | components["schemas"]["OnlineShape"] | components["schemas"]["OfflineShape"] | components["schemas"]["ErasedShape"] | components["schemas"]["UnknownShape"];
         /**
          * @description How a shared subscription assigns messages: in turn, or keeping those of one publisher or topic in order.
          * @enum {string}
@@ -6594,6 +6969,11 @@ export interface components {
             filter: string;
             max_bytes?: null | components["schemas"]["QueueSizeLimit"];
             /**
+             * Format: int64
+             * @description How many dead letters the group keeps.
+             */
+            max_dead_letters?: number | null;
+            /**
              * Format: int32
              * @description After how many failed deliveries a message becomes a dead letter.
              */
@@ -6603,7 +6983,10 @@ export interface components {
              * @description How many messages the queue holds.
              */
             max_messages?: number | null;
+            on_error_ack?: null | components["schemas"]["ErrorAckActionName"];
             overflow?: null | components["schemas"]["QueueOverflowName"];
+            /** @description The delay after a message's first failed delivery, such as `1s`. It doubles with each, up to 60 times this. */
+            retry_backoff?: string | null;
             strategy?: null | components["schemas"]["ShareStrategyName"];
         };
         /** @description The group of a shared subscription with its members. */
@@ -6613,15 +6996,25 @@ export interface components {
             sessions: components["schemas"]["SharedGroupMemberView"][];
             /** @description How long a member may take to acknowledge its oldest message, such as `30s`. */
             ack_timeout: string;
+            /**
+             * Format: int64
+             * @description The number of dead letters that the group keeps. Null if the queue's shard cannot be read.
+             */
+            dead_letters?: number | null;
             /** @description Whether the group is declared, and so exists even without members. */
             declared: boolean;
             /**
              * Format: int64
-             * @description How many messages were dropped because the queue was full. Null if the queue's shard cannot be read.
+             * @description How many messages and dead letters were dropped for lack of room. Null if the queue's shard cannot be read.
              */
             dropped?: number | null;
             /** @description Whether the group has a queue. */
             durable: boolean;
+            /**
+             * Format: int64
+             * @description How many messages have expired in the queue. Null if the queue's shard cannot be read.
+             */
+            expired?: number | null;
             /** @description The topic filter, without `$share/NAME/`. */
             filter: string;
             /**
@@ -6629,6 +7022,11 @@ export interface components {
              * @description How many bytes the queue holds. Null without a queue.
              */
             max_bytes?: number | null;
+            /**
+             * Format: int64
+             * @description How many dead letters the group keeps.
+             */
+            max_dead_letters: number;
             /**
              * Format: int32
              * @description After how many failed deliveries a message becomes a dead letter.
@@ -6643,15 +7041,23 @@ export interface components {
             members: number;
             /** @description The share name. */
             name: string;
+            no_queue_reason?: null | components["schemas"]["NoQueueReasonName"];
             /**
              * Format: int64
              * @description The age of the oldest message. Null if there is none, or if the queue's shard cannot be read.
              */
             oldest_age_seconds?: number | null;
+            /** @description What a PUBACK with an error code does to its message: `remove`, `retry` or `dead_letter`. */
+            on_error_ack: components["schemas"]["ErrorAckActionName"];
             /** @description The number of connected members. */
             online: number;
-            /** @description What a full queue does: `drop_oldest` or `drop_newest`. */
+            /** @description What a full queue does: `drop_oldest`, `drop_newest` or `reject`. */
             overflow: components["schemas"]["QueueOverflowName"];
+            /**
+             * Format: int64
+             * @description How many messages and dead letters operators have deleted. Null if the queue's shard cannot be read.
+             */
+            purged?: number | null;
             /**
              * Format: int64
              * @description The number of unacknowledged messages, including those in flight. Null if the queue's shard cannot be read.
@@ -6662,6 +7068,8 @@ export interface components {
              * @description The size of these messages. Null if the queue's shard cannot be read.
              */
             queued_bytes?: number | null;
+            /** @description The delay after a message's first failed delivery, such as `1s`. */
+            retry_backoff: string;
             /** @description `round_robin`, `client` or `topic`. */
             strategy: components["schemas"]["ShareStrategyName"];
         };
@@ -6692,15 +7100,25 @@ export interface components {
         SharedGroupView: {
             /** @description How long a member may take to acknowledge its oldest message, such as `30s`. */
             ack_timeout: string;
+            /**
+             * Format: int64
+             * @description The number of dead letters that the group keeps. Null if the queue's shard cannot be read.
+             */
+            dead_letters?: number | null;
             /** @description Whether the group is declared, and so exists even without members. */
             declared: boolean;
             /**
              * Format: int64
-             * @description How many messages were dropped because the queue was full. Null if the queue's shard cannot be read.
+             * @description How many messages and dead letters were dropped for lack of room. Null if the queue's shard cannot be read.
              */
             dropped?: number | null;
             /** @description Whether the group has a queue. */
             durable: boolean;
+            /**
+             * Format: int64
+             * @description How many messages have expired in the queue. Null if the queue's shard cannot be read.
+             */
+            expired?: number | null;
             /** @description The topic filter, without `$share/NAME/`. */
             filter: string;
             /**
@@ -6708,6 +7126,11 @@ export interface components {
              * @description How many bytes the queue holds. Null without a queue.
              */
             max_bytes?: number | null;
+            /**
+             * Format: int64
+             * @description How many dead letters the group keeps.
+             */
+            max_dead_letters: number;
             /**
              * Format: int32
              * @description After how many failed deliveries a message becomes a dead letter.
@@ -6722,15 +7145,23 @@ export interface components {
             members: number;
             /** @description The share name. */
             name: string;
+            no_queue_reason?: null | components["schemas"]["NoQueueReasonName"];
             /**
              * Format: int64
              * @description The age of the oldest message. Null if there is none, or if the queue's shard cannot be read.
              */
             oldest_age_seconds?: number | null;
+            /** @description What a PUBACK with an error code does to its message: `remove`, `retry` or `dead_letter`. */
+            on_error_ack: components["schemas"]["ErrorAckActionName"];
             /** @description The number of connected members. */
             online: number;
-            /** @description What a full queue does: `drop_oldest` or `drop_newest`. */
+            /** @description What a full queue does: `drop_oldest`, `drop_newest` or `reject`. */
             overflow: components["schemas"]["QueueOverflowName"];
+            /**
+             * Format: int64
+             * @description How many messages and dead letters operators have deleted. Null if the queue's shard cannot be read.
+             */
+            purged?: number | null;
             /**
              * Format: int64
              * @description The number of unacknowledged messages, including those in flight. Null if the queue's shard cannot be read.
@@ -6741,6 +7172,8 @@ export interface components {
              * @description The size of these messages. Null if the queue's shard cannot be read.
              */
             queued_bytes?: number | null;
+            /** @description The delay after a message's first failed delivery, such as `1s`. */
+            retry_backoff: string;
             /** @description `round_robin`, `client` or `topic`. */
             strategy: components["schemas"]["ShareStrategyName"];
         };

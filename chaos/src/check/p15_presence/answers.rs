@@ -166,9 +166,7 @@ impl AnswerComparison<'_> {
         };
         let expected: Vec<PresenceInterval> = timeline.intervals().filter(overlaps).collect();
         self.expect_same_items(intervals, &expected, subject);
-        if range.until_ms > range.since_ms {
-            // After a backward step of the clock, intervals may overlap.
-            let expected = mean_online(&[timeline], range).min(1.0);
+        if let Some(expected) = timeline.uptime(range) {
             self.expect_close(uptime, expected, || format!("the uptime of {client_id} in {range:?}"));
         }
     }
@@ -185,10 +183,10 @@ impl AnswerComparison<'_> {
         if range.until_ms <= range.since_ms {
             return;
         }
-        self.expect_equal(&actual.uptime.is_some(), &!members.is_empty(), || subject("presence of the uptime"));
+        let uptimes: Vec<f64> = members.iter().filter_map(|member| member.uptime(range)).collect();
+        self.expect_equal(&actual.uptime.is_some(), &!uptimes.is_empty(), || subject("presence of the uptime"));
         if let Some(uptime) = actual.uptime {
-            let expected = mean_online(&members, range) / members.len() as f64;
-            self.expect_close(uptime, expected.min(1.0), || subject("uptime"));
+            self.expect_close(uptime, uptimes.iter().sum::<f64>() / uptimes.len() as f64, || subject("uptime"));
         }
         let starts: Vec<u64> = actual.curve.iter().map(|(at_ms, _)| *at_ms).collect();
         let expected_starts: Vec<u64> =

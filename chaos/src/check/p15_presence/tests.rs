@@ -7,11 +7,14 @@ use crate::history::presence::{
     AnswerContent, GroupMembers, GroupUptime, ListFilter, PresenceAnswer, PresenceEvent, PresenceGroup,
     PresenceHistory, PresenceInterval, PresenceRecord, TimeRange,
 };
-use crate::history::{ConnectionRecord, LoggedEventKind, RunHistory};
+use crate::history::{ConnectionRecord, LoggedEventKind, ObservedEnd, RunHistory};
 use crate::run::schedule::FaultKind;
 
 const PORT: u16 = 1883;
 const FIRST_100_SECONDS: TimeRange = TimeRange { since_ms: 0, until_ms: 100_000 };
+
+/// Client `a` is online for 28 of the 90 seconds after its first connect.
+const UPTIME_OF_A: f64 = 28.0 / 90.0;
 
 /// The type of an event, its client id, and the second at which it is logged.
 type Step = (LoggedEventKind, &'static str, u64);
@@ -47,6 +50,7 @@ fn run_of(steps: &[Step]) -> RunHistory {
         events.push(PresenceEvent {
             logged: event(seq, kind, client, 1),
             time_ms,
+            ended_at_ms: None,
             username: String::new(),
             listener_port: PORT,
             offline_reason: if kind == Offline { "normal".into() } else { String::new() },
@@ -169,10 +173,10 @@ fn list_with_missing_or_extra_client_or_wrong_count_is_a_violation() {
 #[test]
 fn history_with_wrong_intervals_or_uptime_is_a_violation() {
     let all = [(10, 20), (22, 30), (50, 60)];
-    assert!(answer_passes(history_answer(FIRST_100_SECONDS, &all, 0.28)));
-    assert!(!answer_passes(history_answer(FIRST_100_SECONDS, &all, 0.29)));
-    assert!(!answer_passes(history_answer(FIRST_100_SECONDS, &all[1..], 0.28)));
-    assert!(!answer_passes(history_answer(FIRST_100_SECONDS, &[(10, 20), (22, 30), (51, 61)], 0.28)));
+    assert!(answer_passes(history_answer(FIRST_100_SECONDS, &all, UPTIME_OF_A)));
+    assert!(!answer_passes(history_answer(FIRST_100_SECONDS, &all, 0.28)));
+    assert!(!answer_passes(history_answer(FIRST_100_SECONDS, &all[1..], UPTIME_OF_A)));
+    assert!(!answer_passes(history_answer(FIRST_100_SECONDS, &[(10, 20), (22, 30), (51, 61)], UPTIME_OF_A)));
     let part = TimeRange { since_ms: 25_000, until_ms: 45_000 };
     assert!(answer_passes(history_answer(part, &[(22, 30)], 0.25)));
     assert!(!answer_passes(history_answer(part, &all, 0.25)));
@@ -185,10 +189,10 @@ fn wrong_group_size_uptime_or_curve_is_a_violation() {
         let uptime = GroupUptime { range: FIRST_100_SECONDS, clients, uptime: Some(uptime), step_ms: 50_000, curve };
         AnswerContent::GroupUptime { group: "g", requested: FIRST_100_SECONDS, uptime }
     };
-    assert!(answer_passes(answer(1, 0.28, 0.36)));
-    assert!(!answer_passes(answer(2, 0.28, 0.36)));
+    assert!(answer_passes(answer(1, UPTIME_OF_A, 0.36)));
+    assert!(!answer_passes(answer(2, UPTIME_OF_A, 0.36)));
     assert!(!answer_passes(answer(1, 0.3, 0.36)));
-    assert!(!answer_passes(answer(1, 0.28, 0.4)));
+    assert!(!answer_passes(answer(1, UPTIME_OF_A, 0.4)));
 }
 
 #[test]
@@ -214,6 +218,18 @@ fn interval_that_contradicts_the_client_is_a_violation() {
     assert!(!passes_with(|history| history.connections[0].last_alive_at = secs(21)), "it ends too early");
     assert!(!passes_with(|history| history.connections[3].ended_at = secs(30)), "it ends too late");
     assert!(!passes_with(|history| presence(history).started_at_ms = 5_000), "all times are wrong");
+}
+
+#[test]
+fn interval_must_end_with_a_socket_that_died_with_its_node() {
+    let passes = |ended_at_ms| {
+        passes_with(|history| {
+            let record = &mut history.connections[3];
+            (record.last_alive_at, record.ended_at, record.end) = (secs(52), secs(52), ObservedEnd::BrokerClosed);
+            presence(history).events[12].ended_at_ms = ended_at_ms;
+        })
+    };
+    assert!(passes(Some(51_000)) && !passes(None) && !passes(Some(40_000)));
 }
 
 #[test]

@@ -37,7 +37,7 @@ impl ClientTimeline<'_> {
     /// Returns the index of the transition that determines the state at `seq`, or at an earlier time as seen from there.
     fn index_at(&self, seq: u64, at_ms: Option<u64>) -> Option<usize> {
         let known = &self.transitions[..self.transitions.partition_point(|event| event.logged.seq <= seq)];
-        known.iter().rposition(|event| at_ms.is_none_or(|at_ms| event.time_ms <= at_ms))
+        known.iter().rposition(|event| at_ms.is_none_or(|at_ms| event.history_time_ms() <= at_ms))
     }
 
     /// Returns whether the client is online, or `None` if it has not connected yet.
@@ -51,11 +51,11 @@ impl ClientTimeline<'_> {
         let online = index % 2 == 0;
         let connect = self.transitions[index - index % 2];
         let mut disconnects = self.transitions[..=index].iter().skip(1).step_by(2);
-        let last_disconnect = disconnects.rfind(|event| at_ms.is_none_or(|at_ms| event.time_ms <= at_ms));
+        let last_disconnect = disconnects.rfind(|event| at_ms.is_none_or(|at_ms| event.history_time_ms() <= at_ms));
         Some(PresenceRecord {
             client_id: connect.logged.client.clone(),
             online,
-            since_ms: Some(self.transitions[index].time_ms),
+            since_ms: Some(self.transitions[index].history_time_ms()),
             reason: last_disconnect.map(|event| event.logged.reason.clone()).unwrap_or_default(),
             username: connect.username.clone(),
             peer: connect.logged.peer.clone(),
@@ -73,21 +73,30 @@ impl ClientTimeline<'_> {
     /// Returns all connections, oldest first.
     pub fn intervals(&self) -> impl Iterator<Item = PresenceInterval> {
         self.transitions.chunks(2).map(|pair| PresenceInterval {
-            connected_at_ms: pair[0].time_ms,
-            disconnected_at_ms: pair.get(1).map(|end| end.time_ms),
+            connected_at_ms: pair[0].history_time_ms(),
+            disconnected_at_ms: pair.get(1).map(|end| end.history_time_ms()),
             reason: pair.get(1).map(|end| end.logged.reason.clone()).unwrap_or_default(),
             node: self.node_name(pair[0]),
             peer: pair[0].logged.peer.clone(),
         })
     }
 
-    /// Returns the total length of the client's intervals within `range`.
+    /// Returns for how long the client was online within `range`.
     pub fn online_ms(&self, range: TimeRange) -> u64 {
+        let mut until_ms = range.until_ms;
         let length_ms = |pair: &[&PresenceEvent]| {
-            let end_ms = pair.get(1).map_or(u64::MAX, |end| end.time_ms);
-            end_ms.min(range.until_ms).saturating_sub(pair[0].time_ms.max(range.since_ms))
+            let end_ms = pair.get(1).map_or(u64::MAX, |end| end.history_time_ms()).min(until_ms);
+            until_ms = until_ms.min(pair[0].time_ms);
+            end_ms.saturating_sub(pair[0].time_ms.max(range.since_ms))
         };
-        self.transitions.chunks(2).map(length_ms).sum()
+        self.transitions.chunks(2).rev().map(length_ms).sum()
+    }
+
+    /// Returns the share of `range` after its first connect in which the client was online.
+    pub fn uptime(&self, range: TimeRange) -> Option<f64> {
+        let first_ms = self.transitions.iter().step_by(2).map(|connect| connect.time_ms).min()?;
+        let tracked_ms = range.until_ms.saturating_sub(first_ms.max(range.since_ms));
+        (tracked_ms > 0).then(|| self.online_ms(range) as f64 / tracked_ms as f64)
     }
 
     fn node_name(&self, connect: &PresenceEvent) -> String {

@@ -24,7 +24,7 @@ const LONG_CLIENT_ID_BYTES: usize = 128;
 /// The numbers of the acknowledged messages, in order.
 pub type AcknowledgedNumbers = Arc<Mutex<Vec<u32>>>;
 
-fn connect_packet(client_id: String, is_persistent: bool) -> ConnectPacket {
+pub fn connect_packet(client_id: String, is_persistent: bool) -> ConnectPacket {
     ConnectPacket {
         version: MqttVersion::V5,
         client_id,

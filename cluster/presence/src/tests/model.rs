@@ -21,6 +21,8 @@ impl TestHistory {
                 last.reason = Some(end.reason());
             } else {
                 of_client.push(ConnectionInterval {
+                    client_id: event.client_id.clone(),
+                    detail: None,
                     connected_at_ms: event.time_ms,
                     disconnected_at_ms: None,
                     reason: None,
@@ -101,10 +103,8 @@ fn assert_history_and_uptime(history: &TestHistory, since_ms: u64) {
         assert_eq!(&view.history(client_id, WHOLE_HISTORY, &history.registry).unwrap().unwrap().intervals, intervals);
         let request = HistoryRequest { since_ms: Some(since_ms), ..WHOLE_HISTORY };
         let uptime = view.history(client_id, request, &history.registry).unwrap().unwrap().uptime;
-        assert_eq!(
-            (uptime * (until_ms - since_ms) as f64).round() as u64,
-            expected_online_ms(intervals, since_ms, until_ms)
-        );
+        let tracked_ms = until_ms - since_ms.max(intervals[0].connected_at_ms);
+        assert_eq!((uptime * tracked_ms as f64).round() as u64, expected_online_ms(intervals, since_ms, until_ms));
     }
     let group = view.roster().presence_groups().get("north").unwrap();
     let request = UptimeRequest { range: TimeRange { since_ms, until_ms }, points: 7, lists_members: true };
@@ -133,7 +133,7 @@ proptest! {
             let earlier_ms = oldest_ms + (history.now_ms - oldest_ms) * percent / 1_000 * 10;
             match action {
                 0 => history.expire_before(earlier_ms),
-                1 => history.store.prune(history.roster.presence_expired_before_ms()).unwrap(),
+                1 => history.prune(),
                 2 => assert_fleet_at(&history, None),
                 3 => assert_fleet_at(&history, Some(earlier_ms)),
                 4 => assert_history_and_uptime(&history, earlier_ms),

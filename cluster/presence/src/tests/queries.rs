@@ -1,5 +1,8 @@
 //! Refusals, registered clients, conflicts, paging and unusual inputs.
 
+use rollcall_proto::schema::roster::TakeoverKind;
+use rollcall_state::roster::{SessionOrder, SortKey};
+
 use super::*;
 use crate::index::MAX_REFUSED_CLIENT_IDS;
 
@@ -85,7 +88,7 @@ fn pages_merge_connected_and_registered_clients_in_order() {
     let mut pages = Vec::new();
     let mut after = None;
     while pages.is_empty() || after.is_some() {
-        let page = view.list(&PresenceFilter::default(), &history.registry, after.as_deref(), 2).unwrap();
+        let page = view.list(&PresenceFilter::default(), &history.registry, after.as_ref(), 2).unwrap();
         assert_eq!(page.count, 5);
         pages.push(page.items.into_iter().map(|client| client.client_id).collect::<String>());
         after = page.next;
@@ -123,8 +126,81 @@ fn history_is_found_behind_intervals_of_a_clock_that_was_set_back() {
 }
 
 #[test]
-fn internal_sessions_have_no_record() {
+fn internal_sessions_have_no_record_but_a_client_that_poses_as_one_has() {
     let mut history = TestHistory::new();
     history.connect("$sink/hook").username = Some("$sink".into());
-    assert!(history.client_ids(PresenceFilter::default()).is_empty());
+    let from_socket = ConnectedEvent { sockname: "192.0.2.1:1883".into(), ..ConnectedEvent::default() };
+    history.emit("$sink/fake", lifecycle_event::Body::Connected(from_socket)).username = Some("$sink".into());
+    assert_eq!(history.client_ids(PresenceFilter::default()), ["$sink/fake"]);
+}
+
+#[test]
+fn takeovers_after_the_loss_of_a_node_or_a_connection_are_no_conflict() {
+    let mut history = TestHistory::new();
+    let mut take_over = |client_id, kind: TakeoverKind, count| {
+        history.connect(client_id);
+        for _ in 0..count {
+            let end =
+                DisconnectedEvent { reason: Reason::Takeovered.into(), takeover: kind.into(), ..Default::default() };
+            history.emit(client_id, lifecycle_event::Body::Disconnected(end));
+            history.connect(client_id);
+        }
+    };
+    take_over("lost-node", TakeoverKind::NodeUnreachable, 20);
+    take_over("stale", TakeoverKind::StaleConnection, 11);
+    take_over("slow-twins", TakeoverKind::StaleConnection, 12);
+    take_over("twins", TakeoverKind::Unspecified, 4);
+    assert_eq!(
+        history.client_ids(PresenceFilter { conflict: Some(true), ..Default::default() }),
+        ["slow-twins", "twins"]
+    );
+    let stale = history.client("stale").unwrap();
+    assert_eq!(
+        (stale.reason, stale.detail, stale.conflict),
+        (Some(Reason::Takeovered), Some("stale connection"), None)
+    );
+}
+
+#[test]
+fn sorted_pages_follow_each_other_and_offline_clients_are_counted_by_reason() {
+    let mut history = TestHistory::new();
+    for (client_id, reason) in [("b", Reason::Kicked), ("c", Reason::Normal), ("a", Reason::Normal)] {
+        history.now_ms += 1;
+        history.connect(client_id);
+        history.disconnect(client_id, reason);
+    }
+    history.connect("d");
+    for (descending, expected) in [(false, "bcad"), (true, "dacb")] {
+        let filter =
+            PresenceFilter { order: Some(SessionOrder { key: SortKey::Since, descending }), ..Default::default() };
+        let first = history.view().list(&filter, &history.registry, None, 3).unwrap();
+        let second = history.view().list(&filter, &history.registry, first.next.as_ref(), 3).unwrap();
+        assert_eq!(
+            first.items.iter().chain(&second.items).map(|client| &*client.client_id).collect::<String>(),
+            expected
+        );
+        assert_eq!((second.next, second.reasons), (None, [(Reason::Normal, 2), (Reason::Kicked, 1)].into()));
+    }
+}
+
+#[test]
+fn earlier_time_has_the_username_address_and_refusal_of_that_time() {
+    let mut history = TestHistory::new();
+    for (username, peername) in [("first", "192.0.2.1:1"), ("second", "198.51.100.2:2")] {
+        let connect = history.connect("a");
+        (connect.username, connect.peername) = (Some(username.into()), peername.into());
+        history.refuse("a", "");
+        history.now_ms += 100;
+        history.disconnect("a", Reason::Normal);
+    }
+    let at_ms = Some(START_MS + 50);
+    let record = history.view().client("a", at_ms, &history.registry).unwrap().unwrap();
+    assert_eq!(
+        (record.username.as_deref(), record.last_refusal.map(|last| last.at_ms)),
+        (Some("first"), Some(START_MS))
+    );
+    let finds =
+        |search| !history.client_ids(PresenceFilter { at_ms, search: Some(search), ..Default::default() }).is_empty();
+    assert_eq!(["first", "192.0.2.1", "second", "198.51"].map(finds), [true, true, false, false]);
+    assert_eq!(history.client_ids(PresenceFilter { at_ms, refused: Some(true), ..Default::default() }), ["a"]);
 }

@@ -2,10 +2,12 @@
 
 use std::os::unix::fs::FileExt as _;
 
+use redb::{BackendError, StorageBackend as _};
 use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::{Claim, Release};
+use rollcall_proto::schema::roster::{Claim, ErasePresence, Release};
 
 use super::*;
+use crate::verified_file::VerifiedFile;
 
 /// Returns a history in which this many clients have connected and left.
 fn departed_clients(count: usize) -> TestHistory {
@@ -47,7 +49,7 @@ fn pruning_frees_the_space_of_expired_clients() {
     history.store.sync().unwrap();
     let before = history.store.used_bytes().unwrap();
     history.expire_before(history.now_ms);
-    history.store.prune(history.now_ms).unwrap();
+    history.prune();
     // Pages become free with the commit after the one that stopped using them.
     history.store.sync().unwrap();
     history.store.sync().unwrap();
@@ -84,6 +86,94 @@ fn damaged_file_is_detected_when_it_is_opened() {
         file.set_len(length).unwrap();
         assert!(PresenceStore::open(dir.path()).is_err_and(|error| error.is_damage()), "cut to {length} bytes");
     }
+}
+
+#[test]
+fn page_that_changes_after_it_was_read_is_damaged() {
+    let history = departed_clients(100);
+    history.store.sync().unwrap();
+    let path = history.dir.path().join("history.redb");
+    let file = std::fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
+    let verified = VerifiedFile::new(file.try_clone().unwrap());
+    let mut pages = [0; 2 * 4_096];
+    verified.read(4_096, &mut pages).unwrap();
+    file.write_all_at(&[!pages[5_000]], 4_096 + 5_000).unwrap();
+    verified.read(4_096, &mut pages[..4_096]).unwrap();
+    let Err(BackendError::Io(error)) = verified.read(4_096, &mut pages) else { panic!("the damage was not found") };
+    assert!(PresenceError::from(redb::StorageError::Io(error)).is_damage());
+    verified.write(4_096, &[7; 2 * 4_096]).unwrap();
+    verified.read(4_096, &mut pages).unwrap();
+}
+
+#[test]
+fn pages_that_only_an_export_reads_do_not_count_as_used() {
+    let mut history = departed_clients(2_000);
+    let mut export = history.store.export().unwrap();
+    for round in 0..40 {
+        (0..2_000).step_by(50).for_each(|number| _ = history.connect(&format!("client-{}", number + round)));
+        history.view();
+        history.store.sync().unwrap();
+    }
+    let used_bytes = history.store.used_bytes().unwrap();
+    assert!(3 * used_bytes < PresenceStore::file_bytes(history.dir.path()), "{used_bytes}");
+    history.store = history.store.rewrite().unwrap();
+    history.store.install().unwrap();
+    assert!(used_bytes < 3 * history.store.used_bytes().unwrap(), "{used_bytes}");
+    assert!(std::iter::from_fn(|| export.next_chunk().unwrap()).count() > 10, "the export outlives its store");
+}
+
+#[test]
+fn retired_and_expired_clients_leave_the_file() {
+    let mut history = TestHistory::new();
+    for client_id in ["expired-id", "retired-id", "kept-id"] {
+        history.now_ms += 100;
+        history.refuse(client_id, "");
+        history.connect(client_id).username = Some(format!("former-{client_id}"));
+        history.disconnect(client_id, Reason::Normal);
+        history.connect(client_id).peername = format!("address-of-{client_id}");
+        history.disconnect(client_id, Reason::Normal);
+    }
+    history.emit(
+        "retired-id",
+        lifecycle_event::Body::Erased(ErasePresence { client_id: "retired-id".into(), ..Default::default() }),
+    );
+    history.view();
+    history.expire_before(START_MS + 150);
+    history.prune();
+    let residue = FileResidue { has_retired_clients: true, expired_since_ms: Some(START_MS + 150) };
+    assert_eq!(history.store.position().unwrap().residue, residue);
+    history.store = history.store.rewrite().unwrap();
+    history.store.install().unwrap();
+    assert_eq!(history.store.position().unwrap().residue, FileResidue::default());
+    let file = String::from_utf8_lossy(&std::fs::read(history.dir.path().join("history.redb")).unwrap()).into_owned();
+    assert_eq!(["expired-id", "retired-id", "kept-id"].map(|text| file.contains(text)), [false, false, true]);
+
+    history.connect("reuses-a-number");
+    let past = PresenceFilter { at_ms: Some(START_MS + 300), ..PresenceFilter::default() };
+    assert_eq!(history.client_ids(past), ["kept-id", "reuses-a-number"]);
+    assert_eq!(
+        history.view().history("kept-id", WHOLE_HISTORY, &history.registry).unwrap().unwrap().intervals.len(),
+        2
+    );
+}
+
+#[test]
+fn short_one_time_clients_make_room_first() {
+    let mut history = TestHistory::new();
+    history.connect("device");
+    history.now_ms += 5_000;
+    history.disconnect("device", Reason::TcpClosed);
+    for client_id in (0..2_000).map(|number| format!("once-{}", number / 2)).chain(vec!["often".into(); 4]) {
+        history.now_ms += 1;
+        history.connect(&client_id);
+        history.disconnect(&client_id, Reason::Normal);
+    }
+    let SizeRelief::OneTimeClients(one_time) = history.view().plan_size_relief(0.5, true).unwrap() else { panic!() };
+    history.emit("", lifecycle_event::Body::Erased(ErasePresence { one_time: Some(one_time), ..Default::default() }));
+    let left = history.client_ids(PresenceFilter::default());
+    assert!((200..700).contains(&left.len()), "{} clients are left", left.len());
+    assert!(["device", "often", "once-0"].iter().all(|kept| left.contains(&kept.to_string())));
+    assert!(matches!(history.view().plan_size_relief(0.5, false).unwrap(), SizeRelief::Oldest { .. }));
 }
 
 #[test]

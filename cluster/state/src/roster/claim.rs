@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rollcall_proto::ids::{Epoch, NodeId};
 use rollcall_proto::schema::roster::{
-    Claim, ClaimGranted, NodeState, Reason, Release, SessionOccupied, roster_outcome,
+    Claim, ClaimGranted, NodeState, Reason, Release, SessionOccupied, TakeoverKind, roster_outcome,
 };
 
 use super::effects::{ProposingNode, RosterEffects};
@@ -38,8 +38,8 @@ impl Roster {
         let old = self.sessions.entry(&claim.client_id).cloned();
         let epoch = old.as_ref().map_or(self.max_removed_epoch, |old| old.value.epoch).next();
         let before = old.as_ref().map(|old| &old.value);
-        let ending = before
-            .map_or(ConnectionEnd::new(Reason::Takeovered), |old| reported_ending(claim, &claim.client_id, old.epoch));
+        let ending =
+            before.map_or(ConnectionEnd::new(Reason::Takeovered), |old| reported_ending(claim, &claim.client_id, old));
         // A session with expiry 0 ends with its connection, even in a takeover.
         let survives = |old: &&RosterSession| ending.session_expiry_secs_for(old) > 0 && !old.is_expired(self.time);
         let resumed = before.filter(|_| !claim.clean_start).filter(survives);
@@ -55,6 +55,8 @@ impl Roster {
         let mut session = RosterSession::from_claim(claim, owner, epoch, self.wall_time_ms, resumed);
         session.registered &= self.level() >= level::REGISTERED_CLIENTS;
         session.device &= self.level() >= level::REGISTERED_DEVICES;
+        session.visitor &= self.level() >= level::DEVICE_PRESENCE;
+        let visitor = session.visitor;
         let granted = ClaimGranted {
             epoch: epoch.0,
             session_present: resumed.is_some(),
@@ -74,7 +76,7 @@ impl Roster {
         if let Some(node) = self.nodes.get_mut(&proposer.node) {
             node.connections += 1;
         }
-        self.emit_connected(effects, proposer, claim, epoch);
+        self.emit_connected(effects, proposer, claim, epoch, visitor);
         if is_newly_online {
             self.announce_online(proposer, &claim.client_id, effects);
         }
@@ -120,7 +122,7 @@ impl Roster {
     ) {
         let Some(session) = self.sessions.entry(client_id).cloned() else { return };
         let ending =
-            ConnectionEnd { session_expiry_secs: Some(0), ..reported_ending(claim, client_id, session.value.epoch) };
+            ConnectionEnd { session_expiry_secs: Some(0), ..reported_ending(claim, client_id, &session.value) };
         self.disconnect(proposer, session, &ending, effects);
         self.remove_session(client_id, effects);
     }
@@ -188,6 +190,11 @@ fn reported_release<'a>(claim: &'a Claim, client_id: &str, epoch: Epoch) -> Opti
 }
 
 /// Returns how a replaced connection ended: as the claim reports, or else by a takeover.
-fn reported_ending<'a>(claim: &'a Claim, client_id: &str, epoch: Epoch) -> ConnectionEnd<'a> {
-    reported_release(claim, client_id, epoch).map_or(ConnectionEnd::new(Reason::Takeovered), ConnectionEnd::from)
+fn reported_ending<'a>(claim: &'a Claim, client_id: &str, session: &RosterSession) -> ConnectionEnd<'a> {
+    let release = reported_release(claim, client_id, session.epoch);
+    let mut ending = release.map_or(ConnectionEnd::new(Reason::Takeovered), ConnectionEnd::from);
+    if ending.is_stale_connection(session, &claim.peername) {
+        ending.takeover = TakeoverKind::StaleConnection;
+    }
+    ending
 }

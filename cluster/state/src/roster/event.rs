@@ -50,6 +50,7 @@ impl Roster {
         proposer: &ProposingNode,
         claim: &Claim,
         epoch: Epoch,
+        visitor: bool,
     ) {
         let body = lifecycle_event::Body::Connected(ConnectedEvent {
             clean_start: claim.clean_start,
@@ -58,6 +59,7 @@ impl Roster {
             sockname: claim.sockname.clone(),
             device: claim.device && self.level() >= level::REGISTERED_DEVICES,
             registered: claim.registered && self.level() >= level::PRESENCE,
+            visitor,
         });
         self.emit(effects, claim_event(claim, proposer, epoch, body));
     }
@@ -125,9 +127,12 @@ impl Roster {
             detail: ending.detail.into(),
             sockname: session.peer.sockname().into(),
             device: session.device,
-            last_seen_ms: ending.last_seen_ms.filter(|_| session.device),
+            last_seen_ms: ending.last_seen_ms,
             registered: session.registered && self.level() >= level::PRESENCE,
             registered_name: String::new(),
+            ended_at_ms: ending.ended_at_ms,
+            takeover: ending.takeover.into(),
+            visitor: session.visitor,
         });
         self.emit(effects, session_event(client_id, session, node_label, body));
     }

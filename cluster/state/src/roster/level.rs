@@ -57,8 +57,11 @@ pub const SHARED_QUEUES: u32 = 10;
 /// The feature level from which shared subscriptions keep dead letters, can reject publishes, and count every message
 /// that they remove.
 pub const GROUP_ACCOUNTING: u32 = 11;
+/// The feature level from which connections end when they were last alive, outages are recorded, a registered name is one
+/// device, and history can be erased.
+pub const DEVICE_PRESENCE: u32 = 12;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
-pub const MAX_SUPPORTED_LEVEL: u32 = GROUP_ACCOUNTING;
+pub const MAX_SUPPORTED_LEVEL: u32 = DEVICE_PRESENCE;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";
@@ -90,6 +93,9 @@ impl Roster {
         self.levels_above_initial += 1;
         if raise.level == SHARED_QUEUES {
             self.create_initial_queues(effects);
+        }
+        if raise.level == DEVICE_PRESENCE {
+            self.begin_device_presence();
         }
         done()
     }

@@ -37,6 +37,7 @@ impl Roster {
         }
         let (ended, leaving) = known.map_or((NodeEpoch(0), false), |node| (node.epoch(), node.leaving));
         let zone = known.map(|node| node.zone.clone()).unwrap_or_default();
+        let presence = known.and_then(|node| node.presence);
         if self.is_current(id, ended) {
             self.end_epoch(id, false);
             effects.fenced_nodes.push((id, ended));
@@ -55,9 +56,11 @@ impl Roster {
             state: NodeState::Up.into(),
             leaving,
             zone,
+            presence,
             ..NodeRecord::default()
         };
         self.nodes.insert(id, node);
+        self.mark_alive(id);
         roster_outcome::Kind::NodeEpoch(log::NodeEpochGranted { epoch })
     }
 
@@ -157,7 +160,8 @@ impl Roster {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let remaining = std::mem::take(&mut node.connections);
         if remaining > 0 {
-            let orphans = OrphanedSessions { node: id.0, epoch: node.epoch, remaining, next_page: 0, drained };
+            let NodeRecord { epoch, alive_at_ms, .. } = *node;
+            let orphans = OrphanedSessions { node: id.0, epoch, remaining, next_page: 0, drained, alive_at_ms };
             self.orphans.insert((id, node.epoch()), orphans);
         }
     }

@@ -1,28 +1,36 @@
-//! The part of presence that is decided in the log: groups and their limits, settled events, and how far back the
-//! history reaches.
+//! The part of presence that is decided in the log: groups and their limits, settled events, when connections really
+//! ended, the cluster's outages, and how far back the history reaches.
 //!
 //! The history itself is derived from the events, and is stored outside the roster by `rollcall-presence`.
 
 mod absences;
 mod counts;
+mod endings;
 mod groups;
+mod online_devices;
+mod outages;
 mod retention;
 mod settled;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{PresenceRetention, PresenceSettings, RosterSnapshotHeader, roster_outcome};
+use rollcall_proto::schema::roster::{
+    OutageRecord, PresenceRetention, PresenceSettings, RosterSnapshotHeader, roster_outcome,
+};
 
+pub use endings::{NODE_UNREACHABLE_DETAIL, STALE_CONNECTION_DETAIL, takeover_detail};
 pub use groups::{
     ALL_CLIENTS_GROUP, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, GroupCandidate, PRESENCE_GROUPS_SECTION, PresenceGroup,
     PresenceGroupEntry, PresenceGroups,
 };
+pub use outages::{Outage, OutageCause};
 
 use super::effects::{done, unknown_command};
 use super::{Roster, level};
 use absences::Absences;
 use counts::GroupCounts;
+use online_devices::OnlineDevices;
 
 /// The roster's state for presence.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +43,9 @@ pub(super) struct PresenceState {
     /// grace time began to apply after they had connected.
     pub announce_from_page: Option<u32>,
     pub absences: Absences,
+    pub online_devices: OnlineDevices,
+    /// Oldest first.
+    pub outages: Arc<Vec<OutageRecord>>,
     /// Derived from the registry.
     groups: Arc<PresenceGroups>,
     /// Derived from the groups and the sessions.
@@ -48,6 +59,7 @@ impl PresenceState {
             settings: header.presence_settings,
             retention: header.presence_retention.clone().map(Arc::new),
             announce_from_page: header.announce_from_page,
+            outages: Arc::new(header.outages.clone()),
             ..PresenceState::default()
         }
     }
@@ -72,7 +84,16 @@ impl Roster {
         done()
     }
 
+    /// Converts the state when the cluster reaches [`level::DEVICE_PRESENCE`].
+    pub(super) fn begin_device_presence(&mut self) {
+        self.presence.online_devices = self.collect_online_devices();
+        if let Some(retention) = self.presence.retention.as_mut().map(Arc::make_mut) {
+            retention.forgotten_before_ms = retention.expired_before_ms;
+        }
+    }
+
     pub(super) fn check_presence_invariants(&self) {
+        self.presence.online_devices.assert_same_counts(&self.collect_online_devices());
         assert_eq!(self.presence.counts, self.recount_group_connections(), "connections by presence group");
         self.presence.absences.check_invariants();
     }
@@ -80,7 +101,10 @@ impl Roster {
     pub(super) fn check_session_presence(&self, client_id: &str, session: &super::RosterSession) {
         let is_online = session.owner.is_some();
         assert!(is_online || session.grace_ms == 0, "{client_id} is offline, but has a grace time");
-        assert!(!is_online || !self.presence.absences.contains(client_id), "{client_id} is online and absent");
+        let name = self.device_name_of(session).filter(|_| session.grace_ms > 0);
+        let keys = [Some(client_id.into()), name.map(|name| absences::device_key(&name))];
+        let is_absent = keys.iter().flatten().any(|key| self.presence.absences.contains(key));
+        assert!(!is_online || !is_absent, "{client_id} is online and absent");
     }
 }
 

@@ -111,8 +111,9 @@ impl Roster {
         let reason = if is_current { ending.reason } else { self.orphan_disconnect_reason(owner) };
         let node_label = self.event_node_for(owner.node, owner.node_epoch, proposer);
         self.uncount_group_connection(client_id, session);
-        self.begin_absence(proposer, entry, reason, effects);
-        self.emit_disconnected(effects, client_id, session, node_label, &ConnectionEnd { reason, ..*ending });
+        let ending = self.to_reported_end(session, owner, ConnectionEnd { reason, ..*ending });
+        self.begin_absence(proposer, entry, &ending, effects);
+        self.emit_disconnected(effects, client_id, session, node_label, &ending);
         self.connections -= 1;
         self.internal_connections.remove(session);
         self.uncount_connection(owner, is_current);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId};
-use rollcall_proto::schema::roster::{Claim, Reason, Release, SessionWill};
+use rollcall_proto::schema::roster::{Claim, Reason, Release, SessionWill, TakeoverKind};
 
 use super::effects::{ProposingNode, RouteChange};
 use super::peer::PeerInfo;
@@ -36,6 +36,8 @@ pub struct RosterSession {
     pub registered: bool,
     /// Whether this is the only session of the registered device that its username names.
     pub device: bool,
+    /// Whether its latest connection has an id that the server assigned, and no registered name.
+    pub visitor: bool,
     /// Whether the session has an inbox. It does if this or an earlier connection of the same incarnation asked for a
     /// nonzero expiry.
     pub durable: bool,
@@ -89,6 +91,7 @@ impl RosterSession {
             incarnation: resumed.map_or(epoch, |old| old.incarnation),
             registered: claim.registered,
             device: claim.device,
+            visitor: claim.assigned_id && !claim.registered && !claim.device,
             durable: claim.session_expiry_secs > 0 || resumed.is_some_and(|old| old.durable),
             owner: Some(owner),
             connected_at_ms: wall_time_ms,
@@ -140,11 +143,15 @@ pub struct ReplacedConnection {
 }
 
 /// How a connection ended, and what that means for its session and will.
+#[derive(Clone, Copy)]
 pub(super) struct ConnectionEnd<'a> {
     pub reason: Reason,
     pub detail: &'a str,
-    /// For a device: when its last packet arrived, since the Unix epoch.
+    /// When its last packet arrived, since the Unix epoch.
     pub last_seen_ms: Option<u64>,
+    /// When it ended, by the same clock.
+    pub ended_at_ms: Option<u64>,
+    pub takeover: TakeoverKind,
     /// A new session expiry interval, if the end of the connection changes it.
     pub session_expiry_secs: Option<u32>,
     pub discard_will: bool,
@@ -152,7 +159,15 @@ pub(super) struct ConnectionEnd<'a> {
 
 impl ConnectionEnd<'_> {
     pub(super) fn new(reason: Reason) -> Self {
-        ConnectionEnd { reason, detail: "", last_seen_ms: None, session_expiry_secs: None, discard_will: false }
+        ConnectionEnd {
+            reason,
+            detail: "",
+            last_seen_ms: None,
+            ended_at_ms: None,
+            takeover: TakeoverKind::Unspecified,
+            session_expiry_secs: None,
+            discard_will: false,
+        }
     }
 
     /// Returns how long the session outlives this connection. An expiry of 0 cannot be extended, so only durable
@@ -168,6 +183,8 @@ impl<'a> From<&'a Release> for ConnectionEnd<'a> {
             reason: Reason::try_from(release.reason).unwrap_or(Reason::ServerInternalError),
             detail: &release.detail,
             last_seen_ms: release.last_seen_ms,
+            ended_at_ms: release.closed_at_ms,
+            takeover: if release.node_unreachable { TakeoverKind::NodeUnreachable } else { TakeoverKind::Unspecified },
             session_expiry_secs: release.session_expiry_secs,
             discard_will: release.discard_will,
         }

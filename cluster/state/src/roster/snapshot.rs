@@ -11,6 +11,7 @@ use rollcall_proto::schema::roster::{self as wire, RosterSnapshotHeader, Subscri
 
 use super::index::{ClientSessionCounts, DeviceSessions};
 use super::internal::InternalConnections;
+use super::level::{DEVICE_PRESENCE, INITIAL_LEVEL};
 use super::presence::PresenceState;
 use super::shared_groups::SharedGroupIndex;
 use super::subscription_map::SubscriptionMap;
@@ -50,11 +51,14 @@ impl Roster {
             group_queue_count: self.shared_groups.queue_count,
             last_group_incarnation: self.shared_groups.last_incarnation.0,
             suspended_queue_count: self.shared_groups.suspended.records().count() as u64,
+            outages: self.presence.outages.to_vec(),
         };
         let mut buffer = Vec::new();
         write_record(&header, &mut buffer, out)?;
         for entry in self.sessions.iter() {
-            write_record(&entry.value.to_wire(&entry.key), &mut buffer, out)?;
+            let announced_as = self.announced_client_id(&entry.value).filter(|announced| **announced != entry.key);
+            let announced_as = announced_as.map(ToString::to_string);
+            write_record(&wire::SessionRecord { announced_as, ..entry.value.to_wire(&entry.key) }, &mut buffer, out)?;
         }
         for will in self.wills.records() {
             write_record(&will, &mut buffer, out)?;
@@ -83,10 +87,16 @@ impl Roster {
         let mut internal_connections = InternalConnections::default();
         let mut shared_groups = SharedGroupIndex::default();
         shared_groups.last_incarnation = Epoch(header.last_group_incarnation);
+        let mut presence = PresenceState::from_header(&header);
+        let has_device_presence = INITIAL_LEVEL + header.levels_above_first >= DEVICE_PRESENCE;
         for _ in 0..header.session_count {
-            let record: wire::SessionRecord = read_record(input)?;
+            let mut record: wire::SessionRecord = read_record(input)?;
             let client_id = record.client_id.clone();
+            let announced_as = record.announced_as.take();
             let session = RosterSession::from_wire(record);
+            if has_device_presence {
+                presence.online_devices.restore(announced_as.as_deref().unwrap_or(&client_id), &session);
+            }
             client_sessions.replace(None, Some(&session));
             devices.replace(&client_id, None, Some(&session));
             internal_connections.add(&session);
@@ -101,7 +111,6 @@ impl Roster {
         for _ in 0..header.registry_entry_count {
             registry::restore_entry(&mut registry, read_record(input)?);
         }
-        let mut presence = PresenceState::from_header(&header);
         for _ in 0..header.absence_count {
             presence.absences.restore(read_record(input)?);
         }
@@ -168,6 +177,8 @@ impl RosterSession {
             registered: self.registered,
             device: self.device,
             grace_ms: self.grace_ms,
+            visitor: self.visitor,
+            announced_as: None,
             will: self.will.as_deref().cloned(),
         }
     }
@@ -200,6 +211,7 @@ impl RosterSession {
             registered: record.registered,
             device: record.device,
             grace_ms: record.grace_ms,
+            visitor: record.visitor,
             will: record.will.map(Arc::new),
         }
     }

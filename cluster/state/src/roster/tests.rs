@@ -238,6 +238,7 @@ fn describe_event(event: &LifecycleEvent) -> String {
         lifecycle_event::Body::Client(client) => format!("client {}", client.name),
         lifecycle_event::Body::Online(_) => "online".into(),
         lifecycle_event::Body::Offline(end) => format!("offline {:?}", end.reason()),
+        lifecycle_event::Body::Erased(_) => "erased".into(),
     };
     format!("{} {} {description} on {}", event.client_id, event.epoch, event.node_name)
 }

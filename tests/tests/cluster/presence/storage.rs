@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use futures_util::future::join_all;
+use rollcall_tests::access::delete;
 use rollcall_tests::wait::Deadline;
 
 use super::*;
@@ -102,6 +103,13 @@ async fn node_without_history_starts_from_its_remaining_events_and_says_so() {
     let api = cluster.nodes[0].api();
     assert_eq!(client_ids(&get(&api, "presence").await), ["busy", "kept", "late"]);
     assert_eq!(get_text(&api, &format!("presence?at={}", early[0]["connected_at"])).await.0, 410);
+
+    cluster.kill_all();
+    std::fs::write(history_dir(&cluster, 0).join("history.redb"), [7; 10_000]).expect("failed to damage the history");
+    cluster.nodes[0].spawn();
+    wait_for_intervals(&cluster, 0, "late", &late).await;
+    assert!(api.metric("rollcall_presence_cut_timestamp_seconds").await > 0.0);
+    assert!(get_text(&api, "cluster?hash=false").await.1.contains("no other node has replaced it"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,21 +124,99 @@ async fn departed_client_is_forgotten_after_the_retention_and_connected_one_is_n
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oldest_history_is_dropped_near_the_size_limit() {
-    let cluster = PROFILE.start_with(1, &["presence.max_bytes=1MiB"]).await;
-    visit(&cluster, 0, "early").await;
-    let username = "u".repeat(20_000);
+/// Connects and disconnects 1,200 client ids with long usernames, each `rounds` times.
+async fn fill_history(cluster: &TestCluster, prefix: &str, rounds: usize) {
+    let username = "u".repeat(2_000);
     let visit_with_long_name = async |number: usize| {
-        let options = ClientOptions::v5(format!("c-{number}")).username(&username);
-        RawClient::connect(cluster.nodes[0].mqtt(), &options).await.disconnect().await;
+        let options = ClientOptions::v5(format!("{prefix}-{number}")).username(&username);
+        for _ in 0..rounds {
+            RawClient::connect(cluster.nodes[0].mqtt(), &options).await.disconnect().await;
+        }
     };
-    join_all((0..120).map(visit_with_long_name)).await;
+    for chunk in 0..40 {
+        join_all((30 * chunk..30 * (chunk + 1)).map(visit_with_long_name)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_time_clients_and_then_the_oldest_history_are_dropped_near_the_size_limit() {
+    let cluster = PROFILE.start_with(1, &["presence.max_bytes=1MiB"]).await;
+    let api = cluster.nodes[0].api();
+    for _ in 0..4 {
+        visit(&cluster, 0, "early").await;
+    }
+    fill_history(&cluster, "once", 1).await;
+    until("one-time clients are dropped", 2 * HANG_TIMEOUT, || async {
+        let count = u64_field(&api.get("presence?limit=1").await?, "count");
+        if count < 800 { Ok(()) } else { Err(count.to_string()) }
+    })
+    .await;
+    assert_eq!(get_text(&api, "presence/early").await.0, 200);
+    assert!(api.metric("rollcall_presence_cut_timestamp_seconds").await > 0.0);
+    assert!(get_text(&api, "cluster?hash=false").await.1.contains(r#""about":"presence_cut""#));
+
+    fill_history(&cluster, "often", 4).await;
     let deadline = Deadline::after(2 * HANG_TIMEOUT);
-    while get_text(&cluster.nodes[0].api(), "presence/early").await.0 != 404 {
+    while get_text(&api, "presence/early").await.0 != 404 {
         assert!(deadline.next_poll().await, "the first client is still known");
         // The size is measured again only after further events.
         visit(&cluster, 0, "late").await;
     }
     assert!(cluster.nodes[0].log_tail(usize::MAX).contains("raise presence.max_bytes"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_a_shorter_retention_deletes_nothing_and_is_named() {
+    let mut cluster = PROFILE.start_with(1, &["presence.retention=1s"]).await;
+    cluster.join(&["presence.retention=90d"]);
+    cluster.wait_until_all_ready().await;
+    let api = cluster.nodes[0].api();
+    until("the difference is reported", HANG_TIMEOUT, || async {
+        let (_, text) = get_text(&api, "cluster?hash=false").await;
+        if text.contains("node-0 has 1s") { Ok(()) } else { Err(text) }
+    })
+    .await;
+    visit(&cluster, 0, "pump").await;
+    let left_at = u64_field(&wait_for_record(&api, "pump", |record| record["online"] == false).await, "since");
+    wait_until_time(&api, left_at + 4_000).await;
+    assert_eq!(get_text(&api, "presence/pump").await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_fails_without_the_history() {
+    let mut cluster = PROFILE.start_with(1, &[]).await;
+    cluster.kill_all();
+    drop(std::fs::remove_dir_all(history_dir(&cluster, 0)));
+    std::fs::write(history_dir(&cluster, 0), "").expect("failed to block the directory");
+    cluster.nodes[0].spawn();
+    cluster.wait_until_all_ready().await;
+    let output = back_up(&cluster, 0, &cluster.scratch_path("backup")).await;
+    assert!(!output.status.success() && combined_output(&output).contains("presence history"), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retired_client_leaves_the_history_and_the_file_of_every_node() {
+    let cluster = PROFILE.start_with(3, &[]).await;
+    let client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("sold-device")).await;
+    visit(&cluster, 0, "kept-device").await;
+    let wait_for_file = async |node, has_id| {
+        until("the file is as expected", HANG_TIMEOUT, || async {
+            let file =
+                std::fs::read(history_dir(&cluster, node).join("history.redb")).map_err(|error| error.to_string())?;
+            let found =
+                ["sold-device", "kept-device"].map(|id| file.windows(id.len()).any(|window| window == id.as_bytes()));
+            if found == [has_id, true] { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    };
+    join_all((0..3).map(|node| wait_for_file(node, true))).await;
+    assert_eq!(delete(&cluster, "presence/sold-device").await, 409);
+    client.disconnect().await;
+    wait_for_record(&cluster.nodes[0].api(), "sold-device", |record| record["online"] == false).await;
+    assert_eq!(delete(&cluster, "presence/sold-device").await, 204);
+    for node in 0..3 {
+        assert_eq!(client_ids(&get(&cluster.nodes[node].api(), "presence").await), ["kept-device"]);
+        wait_for_file(node, false).await;
+    }
+    assert_eq!(delete(&cluster, "presence/sold-device").await, 404);
 }

@@ -63,6 +63,7 @@ export type ProblemDetails = Schemas['Problem']
 export type Sink = ListItem<'sinks'>
 export type PresenceRecord = ListItem<'presence'>
 export type PresenceHistory = GetResponse<'presence/{clientid}/history'>
+export type PresenceOutage = ListItem<'presence-outages'>
 export type PresenceGroup = ListItem<'presence-groups'>
 export type GroupUptime = GetResponse<'presence-groups/{name}/uptime'>
 export type SharedGroup = ListItem<'shared-groups'>

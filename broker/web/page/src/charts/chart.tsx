@@ -22,6 +22,8 @@ export interface TimeWindow {
 const SERIES_COLOR_COUNT = 6
 const CHART_HEIGHT = 160
 const FILL_OPACITY = 0.18
+const SHADE_OPACITY = 0.25
+const NO_RANGES: TimeWindow[] = []
 /** More areas than this blend into grey where they overlap. */
 const MAX_FILLED_SERIES = 2
 
@@ -53,7 +55,23 @@ const showLatestInLegend = (plot: uPlot) => {
   plot.setLegend({ idx: latest < 0 ? times.length - 1 : latest }, false)
 }
 
-const plotOptions = (names: string[], unit: Unit, window: () => TimeWindow, width: number): uPlot.Options => {
+/** Draws a grey band over the whole height for each range. */
+const drawShades = (plot: uPlot, ranges: TimeWindow[]) => {
+  const { ctx, bbox } = plot
+  const toX = (ms: number) => Math.min(Math.max(plot.valToPos(ms / 1000, 'x', true), bbox.left), bbox.left + bbox.width)
+  ctx.save()
+  ctx.globalAlpha = SHADE_OPACITY
+  ctx.fillStyle = resolveColor('--text-muted')
+  for (const { since, until } of ranges) {
+    ctx.fillRect(toX(since), bbox.top, Math.max(toX(until) - toX(since), 2 * devicePixelRatio), bbox.height)
+  }
+  ctx.restore()
+}
+
+type LatestProps = () => { window: TimeWindow; shaded: TimeWindow[] }
+
+const plotOptions = (names: string[], unit: Unit, latest: LatestProps, width: number): uPlot.Options => {
+  const window = () => latest().window
   const font = `11px ${getComputedStyle(document.body).fontFamily}`
   const axis = { font, stroke: resolveColor('--text-muted'), ticks: { show: false } }
   const lines = names.map((label, index): uPlot.Series => {
@@ -100,7 +118,12 @@ const plotOptions = (names: string[], unit: Unit, window: () => TimeWindow, widt
       },
       ...lines,
     ],
-    hooks: { ready: [showLatestInLegend], setCursor: [showLatestInLegend], setData: [showLatestInLegend] },
+    hooks: {
+      ready: [showLatestInLegend],
+      setCursor: [showLatestInLegend],
+      setData: [showLatestInLegend],
+      drawAxes: [(plot) => latest().shaded.length > 0 && drawShades(plot, latest().shaded)],
+    },
   }
 }
 
@@ -122,13 +145,15 @@ interface ChartProps {
   /** Must be memoized: the chart is redrawn whenever it changes. */
   series: Series[]
   window: TimeWindow
+  /** Ranges with a grey background. Must be memoized too. */
+  shaded?: TimeWindow[]
 }
 
-export const Chart = ({ title, subtitle, unit, series, window }: ChartProps) => {
+export const Chart = ({ title, subtitle, unit, series, window, shaded = NO_RANGES }: ChartProps) => {
   const container = useRef<HTMLDivElement>(null)
   const plot = useRef<uPlot | undefined>(undefined)
-  const latest = useRef({ series, window })
-  latest.current = { series, window }
+  const latest = useRef({ series, window, shaded })
+  latest.current = { series, window, shaded }
   const names = series.map(({ name }) => name)
   useEffect(() => {
     const element = container.current
@@ -136,7 +161,7 @@ export const Chart = ({ title, subtitle, unit, series, window }: ChartProps) => 
     const create = () => {
       plot.current?.destroy()
       plot.current = new uPlot(
-        plotOptions(names, unit, () => latest.current.window, element.clientWidth),
+        plotOptions(names, unit, () => latest.current, element.clientWidth),
         plotData(latest.current.series),
         element,
       )
@@ -155,7 +180,7 @@ export const Chart = ({ title, subtitle, unit, series, window }: ChartProps) => 
       plot.current = undefined
     }
   }, [names.join('\n'), unit])
-  useEffect(() => plot.current?.setData(plotData(series)), [series])
+  useEffect(() => plot.current?.setData(plotData(series)), [series, shaded])
   return (
     <figure class="card chart">
       <figcaption class="card-header">

@@ -11,12 +11,15 @@ use crate::sorted_map::SortedMap;
 /// What the `client.offline` event needs to know about a client whose session may have ended.
 #[derive(Debug)]
 pub(in crate::roster) struct Absence {
+    /// The client id in its `client.online`.
+    pub client_id: Arc<str>,
     /// When the grace time ends.
     pub due_at: LogTime,
     pub grace_ms: u32,
     /// The epoch of the last connection.
     pub epoch: Epoch,
     pub disconnected_at_ms: u64,
+    pub ended_at_ms: Option<u64>,
     pub reason: Reason,
     /// The node that held the last connection.
     pub node: NodeId,
@@ -24,7 +27,15 @@ pub(in crate::roster) struct Absence {
     pub registered: bool,
 }
 
-/// The absences by client id and by due time.
+/// Starts the key of a registered name. No client id has this character.
+const DEVICE_KEY_PREFIX: char = '\0';
+
+/// Returns the key of the absence of a registered client or device. That of any other client is its id.
+pub(super) fn device_key(name: &str) -> Arc<str> {
+    format!("{DEVICE_KEY_PREFIX}{name}").into()
+}
+
+/// The absences by key and by due time.
 #[derive(Debug, Clone, Default)]
 pub(in crate::roster) struct Absences {
     by_client: SortedMap<Arc<str>, Arc<Absence>>,
@@ -36,32 +47,34 @@ impl Absences {
         self.by_client.len()
     }
 
-    pub fn contains(&self, client_id: &str) -> bool {
-        self.by_client.get(client_id).is_some()
+    pub fn contains(&self, key: &str) -> bool {
+        self.by_client.get(key).is_some()
     }
 
     /// Adds the absence of a client that has none.
-    pub fn insert(&mut self, client_id: Arc<str>, absence: Absence) {
-        self.by_due_time.insert((absence.due_at, client_id.clone()), ());
-        self.by_client.insert(client_id, Arc::new(absence));
+    pub fn insert(&mut self, key: Arc<str>, absence: Absence) {
+        self.by_due_time.insert((absence.due_at, key.clone()), ());
+        self.by_client.insert(key, Arc::new(absence));
     }
 
-    pub fn remove(&mut self, client_id: &str) -> Option<Arc<Absence>> {
-        let absence = self.by_client.remove(client_id)?;
-        self.by_due_time.remove(&(absence.due_at, Arc::from(client_id)));
+    pub fn remove(&mut self, key: &str) -> Option<Arc<Absence>> {
+        let absence = self.by_client.remove(key)?;
+        self.by_due_time.remove(&(absence.due_at, Arc::from(key)));
         Some(absence)
     }
 
-    /// Returns the client whose grace time ended first, if any has ended by `now`.
+    /// Returns the key of the client whose grace time ended first, if any has ended by `now`.
     pub fn first_due(&self, now: LogTime) -> Option<&Arc<str>> {
-        let ((due_at, client_id), ()) = self.by_due_time.first()?;
-        (*due_at <= now).then_some(client_id)
+        let ((due_at, key), ()) = self.by_due_time.first()?;
+        (*due_at <= now).then_some(key)
     }
 
     /// Returns all absences as snapshot records.
     pub fn records(&self) -> impl Iterator<Item = AbsenceRecord> + '_ {
-        self.by_client.iter().map(|(client_id, absence)| AbsenceRecord {
-            client_id: client_id.to_string(),
+        self.by_client.iter().map(|(key, absence)| AbsenceRecord {
+            client_id: absence.client_id.to_string(),
+            registered_name: key.strip_prefix(DEVICE_KEY_PREFIX).map(Into::into),
+            ended_at_ms: absence.ended_at_ms,
             epoch: absence.epoch.0,
             due_at_ms: absence.due_at.0,
             grace_ms: absence.grace_ms,
@@ -77,6 +90,8 @@ impl Absences {
     /// Adds an absence from a snapshot.
     pub fn restore(&mut self, record: AbsenceRecord) {
         let absence = Absence {
+            client_id: record.client_id.as_str().into(),
+            ended_at_ms: record.ended_at_ms,
             due_at: LogTime(record.due_at_ms),
             grace_ms: record.grace_ms,
             epoch: Epoch(record.epoch),
@@ -86,7 +101,7 @@ impl Absences {
             peer: PeerInfo::new(record.username.as_deref(), &record.peername, ""),
             registered: record.registered,
         };
-        self.insert(record.client_id.into(), absence);
+        self.insert(record.registered_name.as_deref().map_or_else(|| absence.client_id.clone(), device_key), absence);
     }
 
     pub fn check_invariants(&self) {

@@ -14,16 +14,22 @@ use crate::sorted_map::SortedMap;
 pub(super) struct GroupCounts {
     /// In the order of the groups.
     by_group: Vec<u64>,
+    /// Those of `by_group` that are visitors. They count towards a group's limit, but are not its members.
+    visitors_by_group: Vec<u64>,
     /// By the key of a registered client, so that a change of its attributes needs no scan of the sessions. It is empty
     /// unless a group uses a client group.
     by_client: SortedMap<Arc<str>, u64>,
 }
 
 impl GroupCounts {
-    /// Adds `delta` connections of one client.
-    fn add(&mut self, roster: &Roster, client: GroupCandidate<'_>, delta: i64) {
+    /// Adds `delta` connections of one session.
+    fn add(&mut self, roster: &Roster, client_id: &str, session: &RosterSession, delta: i64) {
+        let Some(client) = GroupCandidate::of_session(client_id, session) else { return };
         for (index, _) in roster.indexed_groups_of(client) {
             self.by_group[index] = self.by_group[index].saturating_add_signed(delta);
+            if session.visitor {
+                self.visitors_by_group[index] = self.visitors_by_group[index].saturating_add_signed(delta);
+            }
         }
         if roster.presence.groups.uses_client_groups
             && let Some(key) = client.client_key()
@@ -37,9 +43,10 @@ impl GroupCounts {
 }
 
 impl Roster {
-    /// Iterates over the presence groups, each with its number of connections.
+    /// Iterates over the presence groups, each with the number of its members' connections.
     pub fn group_connections(&self) -> impl Iterator<Item = (&PresenceGroup, u64)> {
-        self.presence.groups.iter().zip(self.presence.counts.by_group.iter().copied())
+        let GroupCounts { by_group, visitors_by_group, .. } = &self.presence.counts;
+        self.presence.groups.iter().zip(by_group.iter().zip(visitors_by_group).map(|(all, visitors)| all - visitors))
     }
 
     pub(in crate::roster) fn count_group_connection(&mut self, client_id: &str, session: &RosterSession) {
@@ -54,21 +61,20 @@ impl Roster {
         if self.presence.groups.is_empty() {
             return;
         }
-        let Some(client) = GroupCandidate::of_session(client_id, session) else { return };
         let mut counts = std::mem::take(&mut self.presence.counts);
-        counts.add(self, client, delta);
+        counts.add(self, client_id, session, delta);
         self.presence.counts = counts;
     }
 
     /// Counts the connections of all groups by scanning the sessions.
     pub(super) fn recount_group_connections(&self) -> GroupCounts {
-        let mut counts = GroupCounts { by_group: vec![0; self.presence.groups.iter().len()], ..GroupCounts::default() };
+        let zeros = vec![0; self.presence.groups.iter().len()];
+        let mut counts = GroupCounts { by_group: zeros.clone(), visitors_by_group: zeros, ..GroupCounts::default() };
         if self.presence.groups.is_empty() {
             return counts;
         }
-        let connected = self.sessions.iter().filter(|entry| entry.value.owner.is_some());
-        for client in connected.filter_map(|entry| GroupCandidate::of_session(&entry.key, &entry.value)) {
-            counts.add(self, client, 1);
+        for entry in self.sessions.iter().filter(|entry| entry.value.owner.is_some()) {
+            counts.add(self, &entry.key, &entry.value, 1);
         }
         counts
     }
@@ -76,7 +82,7 @@ impl Roster {
     /// Moves the connections of a registered client between groups after its entry has changed. Returns whether it has
     /// joined a group while connected.
     pub(super) fn recount_registered_client(&mut self, change: &RegistryChange) -> bool {
-        let GroupCounts { by_group, by_client } = &mut self.presence.counts;
+        let GroupCounts { by_group, by_client, .. } = &mut self.presence.counts;
         let Some(connections) = by_client.get(&*change.name).copied() else { return false };
         let before = change.before.as_ref().and_then(parse_attributes);
         let after = change.after.as_ref().and_then(parse_attributes);
@@ -114,7 +120,8 @@ impl Roster {
         };
         let is_full =
             |(group, count): &(&PresenceGroup, u64)| group.entry.max_connections.is_some_and(|max| *count >= max);
-        let mut full_groups = self.group_connections().filter(is_full).map(|(group, _)| group);
+        let connections = self.presence.groups.iter().zip(self.presence.counts.by_group.iter().copied());
+        let mut full_groups = connections.filter(is_full).map(|(group, _)| group);
         let is_refused = full_groups.any(|group| self.is_group_member(group, client) && !replaces_member(group));
         is_refused.then_some(Reason::TooManyConnection)
     }

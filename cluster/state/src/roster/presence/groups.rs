@@ -72,15 +72,14 @@ impl<'a> GroupCandidate<'a> {
     /// Returns the client that a connected or disconnected event is about. `None` for other events, and for internal
     /// sessions.
     pub fn of_event(event: &'a LifecycleEvent) -> Option<Self> {
-        let registered = match &event.body {
-            Some(lifecycle_event::Body::Connected(body)) => body.registered,
-            Some(lifecycle_event::Body::Disconnected(body)) => body.registered,
+        let (registered, has_socket) = match &event.body {
+            Some(lifecycle_event::Body::Connected(body)) => (body.registered, !body.sockname.is_empty()),
+            Some(lifecycle_event::Body::Disconnected(body)) => (body.registered, !body.sockname.is_empty()),
             Some(_) | None => return None,
         };
         let username = event.username.as_deref();
-        // Events from before the feature level for presence lack `registered`. Sinks have such client ids.
-        let is_internal =
-            username == Some(INTERNAL_USERNAME) && (registered || event.client_id.starts_with(INTERNAL_USERNAME));
+        // Events from before the feature level for presence lack `registered`. Only internal sessions have no socket.
+        let is_internal = username == Some(INTERNAL_USERNAME) && (registered || !has_socket);
         (!is_internal).then_some(GroupCandidate { client_id: &event.client_id, username, registered })
     }
 

@@ -1,18 +1,19 @@
 //! The settled events `client.online` and `client.offline`, which ignore absences shorter than a grace time.
 //!
 //! They alternate for each client because of one invariant: its last settled event is `client.online` exactly if it has
-//! a connected session with a nonzero `grace_ms`, or an [`Absence`].
+//! a connected session with a nonzero `grace_ms`, or an [`Absence`]. A client is a registered name, or else a client id.
 
 use rollcall_proto::ids::{LogTime, NodeId};
 use rollcall_proto::schema::roster::{
-    LifecycleEvent, OfflineEvent, OnlineEvent, Reason, SettlePresence, lifecycle_event, roster_outcome,
+    ErasePresence, LifecycleEvent, OfflineEvent, OnlineEvent, SettlePresence, lifecycle_event, roster_outcome,
 };
 
-use super::absences::Absence;
+use super::absences::{Absence, device_key};
 use super::groups::GroupCandidate;
 use crate::page_map::{PAGE_COUNT, PageEntry};
 use crate::roster::effects::{ProposingNode, RosterEffects, done, unknown_command};
 use crate::roster::event::{EventNodeLabel, session_event};
+use crate::roster::session::ConnectionEnd;
 use crate::roster::{PeerInfo, Roster, RosterSession, level};
 
 impl Roster {
@@ -32,13 +33,27 @@ impl Roster {
             return unknown_command();
         }
         for _ in 0..settle.limit {
-            let Some(client_id) = self.presence.absences.first_due(self.time).cloned() else { break };
-            if let Some(absence) = self.presence.absences.remove(&client_id) {
-                self.emit_offline(proposer, &client_id, &absence, effects);
+            let Some(key) = self.presence.absences.first_due(self.time).cloned() else { break };
+            if let Some(absence) = self.presence.absences.remove(&key) {
+                self.emit_offline(proposer, &absence, effects);
             }
         }
         self.announce_connected_clients(proposer, settle.limit as usize, effects);
         done()
+    }
+
+    /// Ends the grace time of a client that is being retired, so that no event about it follows its erasure.
+    pub(super) fn settle_retired_client(
+        &mut self,
+        proposer: &ProposingNode,
+        erase: &ErasePresence,
+        effects: &mut RosterEffects,
+    ) {
+        for key in [&*erase.client_id, &device_key(&erase.registered_name)] {
+            if let Some(absence) = self.presence.absences.remove(key) {
+                self.emit_offline(proposer, &absence, effects);
+            }
+        }
     }
 
     /// Continues the scan for connected clients that lack their `client.online`, until `limit` sessions are examined. A
@@ -51,15 +66,19 @@ impl Roster {
             let mut unannounced = Vec::new();
             for entry in self.sessions.page(page) {
                 examined += 1;
-                if entry.value.owner.is_some() && entry.value.grace_ms == 0 {
-                    unannounced.extend(self.grace_ms_of(&entry.key, &entry.value).map(|ms| (entry.key.clone(), ms)));
+                let is_unannounced = entry.value.owner.is_some() && entry.value.grace_ms == 0;
+                if is_unannounced && self.grace_ms_of(&entry.key, &entry.value).is_some() {
+                    unannounced.push(entry.clone());
                 }
             }
-            for (client_id, grace_ms) in unannounced {
-                if let Some(session) = self.sessions.get_mut(&client_id) {
+            for entry in unannounced {
+                let (grace_ms, needs_event) = self.mark_present(proposer, &entry.key, &entry.value, effects);
+                if let Some(session) = self.sessions.get_mut(&entry.key) {
                     session.grace_ms = grace_ms;
                 }
-                self.announce_online(proposer, &client_id, effects);
+                if needs_event {
+                    self.announce_online(proposer, &entry.key, effects);
+                }
             }
             page += 1;
         }
@@ -71,7 +90,7 @@ impl Roster {
         &mut self,
         proposer: &ProposingNode,
         entry: &PageEntry<RosterSession>,
-        reason: Reason,
+        ending: &ConnectionEnd<'_>,
         effects: &mut RosterEffects,
     ) {
         let PageEntry { key: client_id, value: session } = entry;
@@ -79,20 +98,29 @@ impl Roster {
         // If no grace time applies any more, the client still gets the `client.offline` that ends its `client.online`.
         let grace_ms = self.grace_ms_of(client_id, session).or(is_announced.then_some(session.grace_ms));
         let Some((grace_ms, owner)) = grace_ms.zip(session.owner) else { return };
-        if !is_announced {
+        if !is_announced && self.mark_present(proposer, client_id, session, effects).1 {
             self.announce_online(proposer, client_id, effects);
         }
+        let (key, announced_id) = match self.device_name_of(session) {
+            Some(name) => {
+                let Some(announced_id) = self.presence.online_devices.remove(&name) else { return };
+                (device_key(&name), announced_id)
+            }
+            None => (client_id.clone(), client_id.clone()),
+        };
         let absence = Absence {
+            client_id: announced_id,
             due_at: self.time.after(grace_ms.into()),
             grace_ms,
             epoch: session.epoch,
             disconnected_at_ms: self.wall_time_ms,
-            reason,
+            ended_at_ms: ending.ended_at_ms,
+            reason: ending.reason,
             node: owner.node,
             peer: PeerInfo::new(session.peer.username(), session.peer.peername(), ""),
             registered: session.registered,
         };
-        self.presence.absences.insert(client_id.clone(), absence);
+        self.presence.absences.insert(key, absence);
     }
 
     /// Ends the grace time of a client that is connecting, and sets the grace time of its new session.
@@ -105,18 +133,39 @@ impl Roster {
         session: &mut RosterSession,
         effects: &mut RosterEffects,
     ) -> bool {
-        let grace_ms = self.grace_ms_of(client_id, session);
-        match self.presence.absences.remove(client_id) {
-            Some(absence) if self.time < absence.due_at => {
-                session.grace_ms = grace_ms.unwrap_or(absence.grace_ms);
-                return false;
+        let needs_event;
+        (session.grace_ms, needs_event) = self.mark_present(proposer, client_id, session, effects);
+        needs_event
+    }
+
+    /// Ends any absence of a connected session's client, and counts the connection for its registered name. Returns the
+    /// session's grace time, and whether `client.online` is due.
+    fn mark_present(
+        &mut self,
+        proposer: &ProposingNode,
+        client_id: &str,
+        session: &RosterSession,
+        effects: &mut RosterEffects,
+    ) -> (u32, bool) {
+        let name = self.device_name_of(session);
+        let is_device_online = name.as_ref().is_some_and(|name| self.presence.online_devices.contains(name));
+        let of_device = name.as_ref().and_then(|name| self.presence.absences.remove(&device_key(name)));
+        let mut resumed = None;
+        for absence in [of_device, self.presence.absences.remove(client_id)].into_iter().flatten() {
+            // The grace time may have ended since the leader last checked.
+            if self.time < absence.due_at && resumed.is_none() && !is_device_online {
+                resumed = Some(absence);
+            } else {
+                self.emit_offline(proposer, &absence, effects);
             }
-            // The grace time has ended since the leader last checked.
-            Some(absence) => self.emit_offline(proposer, client_id, &absence, effects),
-            None => {}
         }
-        session.grace_ms = grace_ms.unwrap_or_default();
-        grace_ms.is_some()
+        let grace_ms = self.grace_ms_of(client_id, session).or(resumed.as_ref().map(|absence| absence.grace_ms));
+        let Some(grace_ms) = grace_ms else { return (0, false) };
+        if let Some(name) = name {
+            let announced_id = resumed.as_ref().map_or(client_id, |absence| &absence.client_id);
+            self.presence.online_devices.add(&name, announced_id);
+        }
+        (grace_ms, resumed.is_none() && !is_device_online)
     }
 
     /// Emits `client.online` for a connected session.
@@ -135,16 +184,12 @@ impl Roster {
         self.emit(effects, event);
     }
 
-    fn emit_offline(
-        &mut self,
-        proposer: &ProposingNode,
-        client_id: &str,
-        absence: &Absence,
-        effects: &mut RosterEffects,
-    ) {
+    fn emit_offline(&mut self, proposer: &ProposingNode, absence: &Absence, effects: &mut RosterEffects) {
+        let client_id = &*absence.client_id;
         let username = absence.peer.username();
         let body = lifecycle_event::Body::Offline(OfflineEvent {
             disconnected_at_ms: absence.disconnected_at_ms,
+            ended_at_ms: absence.ended_at_ms,
             reason: absence.reason.into(),
             groups: self.group_names(GroupCandidate { client_id, username, registered: absence.registered }),
         });
@@ -179,11 +224,12 @@ impl Roster {
         self.presence.settings.map_or(0, |settings| settings.grace_ms)
     }
 
-    /// Returns the grace time that applies to a client: the longest of its groups, or else the default.
+    /// Returns the grace time that applies to a client: the longest of its groups, or else the default. A visitor has
+    /// none.
     fn grace_ms_of(&self, client_id: &str, session: &RosterSession) -> Option<u32> {
         let has_group_grace = self.presence.groups.has_grace;
         let default_ms = self.default_grace_ms();
-        if !has_group_grace && default_ms == 0 {
+        if session.visitor || (!has_group_grace && default_ms == 0) {
             return None;
         }
         let client = GroupCandidate::of_session(client_id, session)?;

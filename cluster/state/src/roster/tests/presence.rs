@@ -1,5 +1,8 @@
 //! Presence groups, settled events and the retention of the history.
 
+mod devices;
+mod outages;
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;

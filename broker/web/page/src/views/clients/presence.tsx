@@ -7,9 +7,11 @@ import { ClientLink, NodeLink, Prose, Time } from '../../ui/text'
 import { findReason, Reason, useReasons } from '../monitor/reasons'
 import { currentRefusal, GroupLinks } from '../presence/table'
 
-/** Records have no `detail`, so it is taken from the client's newest event with that reason. */
-const Explanation = ({ reason, events }: { reason: string; events: LifecycleEvent[] }) => {
-  const detail = events.find((event) => event.event === 'client.disconnected' && event.reason === reason)?.detail
+/** Records have a `detail` only for takeovers. Any other is taken from the client's newest event with that reason. */
+const Explanation = (props: { reason: string; detail?: string | null; events: LifecycleEvent[] }) => {
+  const { reason, events } = props
+  const detail =
+    props.detail ?? events.find((event) => event.event === 'client.disconnected' && event.reason === reason)?.detail
   const known = findReason(useReasons(), reason, detail)
   return (
     <>
@@ -66,6 +68,11 @@ export const PresenceNotices = ({
           This registered client last connected as <ClientLink clientId={record.clientid} />.
         </Alert>
       )}
+      {record.clientid === clientId && record.registered_name && record.registered_name !== clientId && (
+        <Alert tone="info">
+          See <ClientLink clientId={record.registered_name} /> for all connections of this registered client.
+        </Alert>
+      )}
       {refusal && (
         <Alert tone="bad">
           <strong>
@@ -80,7 +87,7 @@ export const PresenceNotices = ({
           <strong>
             Offline since <Time at={record.since} />:
           </strong>{' '}
-          <Explanation reason={record.reason} events={events} />
+          <Explanation reason={record.reason} detail={record.detail} events={events} />
         </Alert>
       )}
     </>
@@ -99,8 +106,9 @@ export const sessionlessProperties = (record: PresenceRecord): Property[] => {
   ]
 }
 
-export const presenceProperties = ({ groups, last_refusal: refusal }: PresenceRecord): Property[] => {
+export const presenceProperties = ({ groups, last_seen, last_refusal: refusal }: PresenceRecord): Property[] => {
   const properties: Property[] = [['Groups', <GroupLinks key="groups" names={groups} />]]
+  if (last_seen) properties.unshift(['Last seen', <Time key="seen" at={last_seen} />])
   if (!refusal) return properties
   const origin = [
     refusal.username && `user ${refusal.username}`,

@@ -1,11 +1,20 @@
 // The fleet view: every known client, now or at an earlier time. Its filters are kept in the URL.
-import { Wifi } from 'lucide-preact'
+import { Download, Wifi } from 'lucide-preact'
+import { withQuery } from '../../api/client'
 import { useApi } from '../../api/polling'
 import { useUrlFilters } from '../../shell/route'
 import { Card } from '../../ui/card'
-import { Checkbox, FilterSelect, ONLINE_OPTIONS, SearchInput, type SelectOption, toOptions } from '../../ui/controls'
+import {
+  Checkbox,
+  FilterSelect,
+  ONLINE_OPTIONS,
+  SearchInput,
+  Select,
+  type SelectOption,
+  toOptions,
+} from '../../ui/controls'
 import { EmptyState, NoMatches } from '../../ui/feedback'
-import { formatCount } from '../../ui/format'
+import { formatCount, formatNumber } from '../../ui/format'
 import { PageHeader, Tabs } from '../../ui/navigation'
 import { Pagination, usePagination } from '../../ui/table'
 import { Time } from '../../ui/text'
@@ -17,7 +26,19 @@ const MAX_GROUPS = 256
 const GROUPS_POLL_INTERVAL_MS = 30_000
 
 /** Named like the parameters of `GET /presence`. */
-const FILTER_NAMES = ['search', 'online', 'offline_for', 'reason', 'group', 'flapping', 'refused', 'at'] as const
+const FILTER_NAMES = [
+  'search',
+  'online',
+  'offline_for',
+  'reason',
+  'group',
+  'flapping',
+  'conflict',
+  'refused',
+  'at',
+  'sort',
+  'descending',
+] as const
 type FleetFilters = Record<(typeof FILTER_NAMES)[number], string>
 
 const OFFLINE_FOR_OPTIONS: SelectOption[] = [
@@ -25,6 +46,13 @@ const OFFLINE_FOR_OPTIONS: SelectOption[] = [
   ['1h', '1 hour'],
   ['1d', '1 day'],
   ['7d', '7 days'],
+]
+
+const SORT_OPTIONS: SelectOption[] = [
+  ['', 'Client ID'],
+  ['since', 'Since'],
+  ['username', 'Username'],
+  ['address', 'Address'],
 ]
 
 export const PresenceHeader = ({ current }: { current: 'fleet' | 'groups' }) => (
@@ -72,9 +100,34 @@ const FleetFilterInputs = ({
       {select('online', 'Status', ONLINE_OPTIONS)}
       {select('group', 'Group', toOptions(groups?.items.map(({ name }) => name) ?? []))}
       {select('offline_for', 'Offline for at least', OFFLINE_FOR_OPTIONS)}
-      {select('reason', 'Last disconnect', toOptions(reasons.map(({ reason }) => reason)))}
+      {select('reason', 'Last disconnect', toOptions([...new Set(reasons.map(({ reason }) => reason))]))}
       {checkbox('flapping', 'Flapping')}
+      {checkbox('conflict', 'Shared ID')}
       {checkbox('refused', 'Refused')}
+      <Select label="Sort by" options={SORT_OPTIONS} value={filters.sort} onChange={(sort) => update({ sort })} />
+      {checkbox('descending', 'Descending')}
+      <div class="actions">
+        <a class="button" href={withQuery('/api/v1/presence', { ...filters, format: 'csv' })} download>
+          <Download />
+          Export CSV
+        </a>
+      </div>
+    </div>
+  )
+}
+
+/** Shows how many of the matching clients are offline for each reason, the most frequent first. */
+const ReasonCounts = ({ counts, onSelect }: { counts: Record<string, number>; onSelect: (reason: string) => void }) => {
+  const sorted = Object.entries(counts).sort(([, first], [, second]) => second - first)
+  if (sorted.length === 0) return null
+  return (
+    <div class="toolbar">
+      <span class="muted">Offline by reason:</span>
+      {sorted.map(([reason, count]) => (
+        <button key={reason} type="button" onClick={() => onSelect(reason)}>
+          {reason} ({formatNumber(count)})
+        </button>
+      ))}
     </div>
   )
 }
@@ -128,6 +181,7 @@ export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
           </output>
         </div>
         <FleetFilterInputs filters={filters} update={update} />
+        <ReasonCounts counts={list?.reasons ?? {}} onSelect={(reason) => update({ reason, online: 'false' })} />
         <HistoryError error={error} />
         {(list || !error) && (
           <PresenceTable

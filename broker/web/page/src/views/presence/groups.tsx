@@ -14,6 +14,7 @@ import { EmptyState, ErrorAlert } from '../../ui/feedback'
 import { formatNumber, formatOptional, NO_VALUE } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { PresenceHeader } from './fleet'
+import { useOutages } from './outages'
 import { HistoryError, RangePicker, rangeFromUrl, type TimeRange, UptimeSummary } from './time-range'
 
 const CURVE_POINTS = 240
@@ -145,7 +146,11 @@ const OnlineChart = ({ name, uptime }: { name: string; uptime: GroupUptime }) =>
     ],
     [name, uptime],
   )
-  return <Chart title="Clients online" subtitle="mean" unit={COUNT} series={series} window={uptime} />
+  const outages = useOutages(uptime)
+  const subtitle = outages.length > 0 ? 'mean; outages of the cluster are shaded' : 'mean'
+  return (
+    <Chart title="Clients online" subtitle={subtitle} unit={COUNT} series={series} window={uptime} shaded={outages} />
+  )
 }
 
 const GroupUptimeCards = ({ name, range }: { name: string; range: TimeRange }) => {

@@ -52,7 +52,7 @@ const StatusCell = ({ record }: { record: PresenceRecord }) => {
   return (
     <div class="inline">
       {(record.since || !refusal) && <PresenceBadges record={record} />}
-      {!record.online && <Reason reason={record.reason} />}
+      {!record.online && <Reason reason={record.reason} detail={record.detail} />}
       {refusal && (
         <>
           <StatusBadge status="refused" />

@@ -11,6 +11,7 @@ import { formatDuration, formatNumber, NO_VALUE } from '../../ui/format'
 import { Pagination, Table, usePagination } from '../../ui/table'
 import { NodeLink, Time } from '../../ui/text'
 import { Reason } from '../monitor/reasons'
+import { useOutages } from './outages'
 import { HistoryError, RangePicker, type TimeRange, UptimeSummary } from './time-range'
 
 const ROWS = 5
@@ -30,10 +31,13 @@ const toPeriods = ({ intervals, since, until, next }: PresenceHistory) => {
   const periods: Period[] = [
     { state: next ? 'unknown' : 'offline', start: since, end: intervals[0]?.connected_at ?? until },
   ]
+  // The connections of a registered client can overlap.
+  let onlineUntil = since
   intervals.forEach(({ connected_at, disconnected_at, reason }, index) => {
     const end = Math.min(disconnected_at ?? until, until)
+    onlineUntil = Math.max(onlineUntil, end)
     periods.push({ state: 'online', start: Math.max(connected_at, since), end })
-    periods.push({ state: 'offline', start: end, end: intervals[index + 1]?.connected_at ?? until, reason })
+    periods.push({ state: 'offline', start: onlineUntil, end: intervals[index + 1]?.connected_at ?? until, reason })
   })
   return periods.filter(({ start, end }) => end > start)
 }
@@ -48,6 +52,7 @@ const countReasons = ({ intervals, until }: PresenceHistory) => {
 }
 
 const Timeline = ({ history }: { history: PresenceHistory }) => {
+  const outages = useOutages(history)
   const spanMs = Math.max(1, history.until - history.since)
   const percent = (ms: number) => `${(100 * ms) / spanMs}%`
   // The axis of a range of a day has the same time at both ends, so it needs dates too.
@@ -59,6 +64,7 @@ const Timeline = ({ history }: { history: PresenceHistory }) => {
     <figure class="timeline">
       <figcaption>
         <span class="key online">Online</span> <span class="key offline">Offline</span>
+        {outages.length > 0 && <span class="key outage">Cluster outage</span>}
         <span class="muted"> {reasons.length === 0 ? 'No disconnects' : `Disconnects: ${reasons.join(', ')}`}</span>
       </figcaption>
       <div class="periods" role="img" aria-label="Timeline of the connections in the table below">
@@ -68,6 +74,14 @@ const Timeline = ({ history }: { history: PresenceHistory }) => {
             class={period.state}
             title={describe(period)}
             style={{ left: percent(period.start - history.since), width: percent(period.end - period.start) }}
+          />
+        ))}
+        {outages.map(({ since, until, cause }) => (
+          <span
+            key={since}
+            class="outage"
+            title={`for ${formatDuration(until - since)} from ${label(since)}, ${cause}`}
+            style={{ left: percent(since - history.since), width: percent(until - since) }}
           />
         ))}
       </div>
@@ -82,7 +96,11 @@ const Timeline = ({ history }: { history: PresenceHistory }) => {
   )
 }
 
-const Disconnect = ({ interval: { disconnected_at, reason } }: { interval: PresenceHistory['intervals'][number] }) => {
+const Disconnect = ({
+  interval: { disconnected_at, reason, detail },
+}: {
+  interval: PresenceHistory['intervals'][number]
+}) => {
   if (!disconnected_at) return <OnlineBadge online />
   return (
     <div class="inline">
@@ -90,7 +108,7 @@ const Disconnect = ({ interval: { disconnected_at, reason } }: { interval: Prese
         <Time at={disconnected_at} />
         <span class="visually-hidden"> (show the fleet at this time)</span>
       </a>
-      <Reason reason={reason} />
+      <Reason reason={reason} detail={detail} />
     </div>
   )
 }
@@ -137,7 +155,7 @@ const ConnectionTable = ({ history: { intervals, until } }: { history: PresenceH
   )
 }
 
-/** `clientId` is the name in the URL. For a registered client, it can differ from the client ID of `record`. */
+/** `clientId` is the name in the URL. That of a registered client stands for all of its client IDs. */
 export const ClientUptime = ({
   clientId,
   record,
@@ -148,15 +166,14 @@ export const ClientUptime = ({
   range: TimeRange
 }) => {
   const route = 'presence/{clientid}/history'
-  const { clientid } = record
   const { data: history, error } = useApi(
     route,
-    { clientid, ...range },
+    { clientid: clientId, ...range },
     { intervalMs: POLL_INTERVAL_MS, version: `${record.online} ${record.since}` },
   )
   return (
     <Card title="Uptime">
-      <RangePicker link={clientLink(clientId)} range={range} historyPath={routePath(route, { clientid })} />
+      <RangePicker link={clientLink(clientId)} range={range} historyPath={routePath(route, { clientid: clientId })} />
       <HistoryError error={error} />
       {history && (
         <>

@@ -169,7 +169,9 @@ export const PurgeButton = ({ group, onDone }: { group: SharedGroup; onDone: (pu
 const DeleteConsequence = ({ group }: { group: SharedGroup }) => {
   const messages = <strong>{queuedMessages(group)}</strong>
   if (group.members === 0)
-    return <>Permanently deletes the group, {messages} and its dead letters. New messages are no longer queued for it.</>
+    return (
+      <>Permanently deletes the group, {messages} and its dead letters. New messages are no longer queued for it.</>
+    )
   return (
     <>
       Removes the declaration. Members stay subscribed, but the queue with {messages} is deleted when the last member's

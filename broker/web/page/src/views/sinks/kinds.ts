@@ -32,6 +32,7 @@ const EVENT_TYPES: [string, string][] = [
   ['Microsoft.EventGrid.MQTTClientSessionDisconnected', 'Client disconnected'],
   ['Rollcall.MQTTClientOnline', 'Client online'],
   ['Rollcall.MQTTClientOffline', 'Client offline'],
+  ['Rollcall.PresenceErased', 'Presence erased'],
   ['Rollcall.MQTTSessionSubscribed', 'Subscribed'],
   ['Rollcall.MQTTSessionUnsubscribed', 'Unsubscribed'],
   ['Microsoft.EventGrid.MQTTClientCreatedOrUpdated', 'Registered client changed'],

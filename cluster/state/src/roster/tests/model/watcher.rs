@@ -79,6 +79,7 @@ impl EffectsWatcher {
             }
             lifecycle_event::Body::Certificate(_)
             | lifecycle_event::Body::Client(_)
+            | lifecycle_event::Body::Erased(_)
             | lifecycle_event::Body::Online(_)
             | lifecycle_event::Body::Offline(_) => {
                 panic!("the model has no registry and no grace time: {event:?}")

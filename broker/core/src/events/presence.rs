@@ -1,6 +1,6 @@
-//! The JSON format of the settled events, which ignore absences that are shorter than a grace time.
+//! The JSON format of the events about presence: the settled ones, which ignore short absences, and erasures.
 
-use rollcall_proto::schema::roster::{LifecycleEvent, OfflineEvent, OnlineEvent};
+use rollcall_proto::schema::roster::{ErasePresence, LifecycleEvent, OfflineEvent, OnlineEvent};
 use serde::Serialize;
 
 use super::{name, reason_name};
@@ -37,11 +37,41 @@ pub struct OfflineEventJson<'a> {
     username: &'a str,
     peername: &'a str,
     disconnected_at: u64,
+    /// As in `client.disconnected`.
+    ended_at: u64,
     reason: &'static str,
     /// The names of the client's presence groups.
     groups: &'a [String],
     seq: u64,
     epoch: u64,
+}
+
+/// Clients were erased from the presence history.
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = ErasedShape))]
+pub struct ErasedEventJson<'a> {
+    /// The client id or registered name that an operator has retired. Empty for one-time clients.
+    clientid: &'a str,
+    event: &'static str,
+    timestamp: u64,
+    node: &'a str,
+    /// `retired`, or `max_bytes` if one-time clients were dropped to make room.
+    detail: &'static str,
+    seq: u64,
+}
+
+impl<'a> ErasedEventJson<'a> {
+    pub(super) fn new(event: &'a LifecycleEvent, node: &'a str, body: &ErasePresence) -> Self {
+        ErasedEventJson {
+            clientid: &event.client_id,
+            event: name(event),
+            timestamp: event.time_ms,
+            node,
+            detail: if body.one_time.is_some() { "max_bytes" } else { "retired" },
+            seq: event.seq,
+        }
+    }
 }
 
 impl<'a> OnlineEventJson<'a> {
@@ -71,6 +101,7 @@ impl<'a> OfflineEventJson<'a> {
             username: event.username(),
             peername: &event.peername,
             disconnected_at: body.disconnected_at_ms,
+            ended_at: body.ended_at_ms.unwrap_or(body.disconnected_at_ms),
             reason: reason_name(body.reason()),
             groups: &body.groups,
             seq: event.seq,

@@ -1,0 +1,217 @@
+//! The route that lists and counts clients, as JSON or CSV.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse as _, Response};
+use rollcall_config::parse_duration;
+use rollcall_core::events::reason_name;
+use rollcall_core::system_topics::emqx::format_rfc3339;
+use rollcall_presence::{ClientPresence, ListPosition, PresenceFilter};
+use rollcall_proto::schema::roster::Reason;
+use rollcall_state::roster::{SessionOrder, SortKey};
+use rollcall_util::spreadsheet::escape_cell;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::last_seen::fill_last_seen;
+use super::records::PresenceRecord;
+use super::{ExportFormat, QueryScope, check_at, csv_response, run_query, wants_csv};
+use crate::extract::ApiQuery;
+use crate::openapi::enums::DisconnectReasonName;
+use crate::paging::{self, decode_cursor, encode_cursor};
+use crate::problem::Problem;
+use crate::query_time::QueryClock;
+use crate::reasons::parse_reason;
+use crate::responses::{BadRequest, HistoryGone, HistoryUnavailable};
+use crate::sessions::SessionSortKey;
+use crate::state::AdminState;
+
+/// The maximum number of clients in a CSV file, which is built in memory at about a kilobyte each.
+const MAX_CSV_CLIENTS: usize = 200_000;
+/// Separates the parts of a cursor in a sorted list. No client id or username has this character.
+const CURSOR_SEPARATOR: char = '\0';
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ListPresenceQuery {
+    /// The fleet as it was at this time: RFC 3339, milliseconds since the Unix epoch, or a duration before now (`2h`).
+    at: Option<String>,
+    /// Only connected clients, or with `false` only the others.
+    online: Option<bool>,
+    /// Only clients that have been offline for at least this long, such as `15m`.
+    offline_for: Option<String>,
+    /// Only clients whose last disconnect had this reason.
+    #[param(value_type = Option<DisconnectReasonName>, inline)]
+    reason: Option<String>,
+    /// Only members of this presence group.
+    group: Option<String>,
+    /// Only flapping clients, or with `false` only the others.
+    flapping: Option<bool>,
+    /// Only client ids that two devices share, or with `false` only the others.
+    conflict: Option<bool>,
+    /// Only clients with a `last_refusal`, including ids that never got in. With `false`, only the others.
+    refused: Option<bool>,
+    /// Only clients whose id, username or address contains this, in any case. It also finds ids that never got in.
+    search: Option<String>,
+    /// The order, by default that of the client ids.
+    #[param(inline)]
+    sort: Option<SessionSortKey>,
+    /// Reverses the order.
+    #[serde(default)]
+    descending: bool,
+    /// `csv` returns all matching clients as a file.
+    #[param(inline)]
+    format: Option<ExportFormat>,
+    /// The page size: 1 to 1000, 100 by default. It does not apply to CSV.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+    /// The `next` of the previous page.
+    cursor: Option<String>,
+}
+
+/// A page of clients.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct PresenceList {
+    items: Vec<PresenceRecord>,
+    /// Send it as `cursor` to get the next page. Null on the last page.
+    next: Option<String>,
+    /// The number of matching clients on all pages.
+    count: u64,
+    /// The number of offline clients among them, by the reason of their last disconnect.
+    reasons: BTreeMap<&'static str, u64>,
+    /// The `seq` of the last event that this page includes. To miss no change, follow the events after the lowest `seq`
+    /// of all pages.
+    seq: u64,
+    /// The time that the page is about, in milliseconds since the Unix epoch.
+    at: u64,
+    /// The oldest time that can be asked for.
+    oldest: u64,
+}
+
+/// Lists and counts clients, online and offline, now or at an earlier time.
+///
+/// It includes clients whose sessions have ended, and registered clients and devices that have never connected. A
+/// registered name is listed once for each open connection, or else once under the client id that left last.
+#[utoipa::path(
+    get, path = "/api/v1/presence", tag = "presence", params(ListPresenceQuery),
+    responses(
+        (status = 200, description = "One page of the list", content(
+            (PresenceList = "application/json"), (String = "text/csv")
+        )),
+        BadRequest, HistoryGone, HistoryUnavailable,
+    )
+)]
+pub(crate) async fn list_presence(
+    State(state): State<AdminState>,
+    headers: HeaderMap,
+    ApiQuery(query): ApiQuery<ListPresenceQuery>,
+) -> Result<Response, Problem> {
+    let is_csv = wants_csv(query.format, &headers);
+    let page_size = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
+    let limit = if is_csv { MAX_CSV_CLIENTS } else { page_size };
+    let order = SessionOrder { key: query.sort.map_or(SortKey::ClientId, Into::into), descending: query.descending };
+    let after = query.cursor.as_deref().map(|cursor| decode_position(cursor, order.key)).transpose()?;
+    let at_ms = QueryClock::new(state.cluster()?).parse_optional("at", query.at.as_deref())?;
+    let offline_for_ms = query.offline_for.as_deref().map(parse_offline_for).transpose()?;
+    let reason = query.reason.as_deref().map(parse_reason).transpose()?.map(Reason::from);
+    let listing = run_query(&state, QueryScope::Fleet, move |view, registered| {
+        check_at(view, at_ms)?;
+        let find_group = |name: &str| {
+            let unknown =
+                || Problem::bad_request(format!("group={name}: there is no such group; see /api/v1/presence-groups"));
+            view.roster().presence_groups().get(name).ok_or_else(unknown)
+        };
+        let filter = PresenceFilter {
+            at_ms,
+            online: query.online,
+            offline_for_ms,
+            reason,
+            group: query.group.as_deref().map(find_group).transpose()?,
+            flapping: query.flapping,
+            conflict: query.conflict,
+            refused: query.refused,
+            search: query.search.as_deref().filter(|search| !search.is_empty()),
+            order: Some(order),
+        };
+        let page = view.list(&filter, registered, after.as_ref(), limit)?;
+        Ok((page, view.seq().0, at_ms.unwrap_or(view.now_ms()), view.oldest_ms()))
+    });
+    let (mut page, seq, at, oldest) = listing.await?;
+    if is_csv && page.next.is_some() {
+        return Err(Problem::bad_request(format!("more than {MAX_CSV_CLIENTS} clients match: narrow the filters")));
+    }
+    if at_ms.is_none() {
+        fill_last_seen(&state, &mut page.items).await?;
+    }
+    if is_csv {
+        return Ok(csv_response("presence", &at.to_string(), clients_as_csv(&page.items)));
+    }
+    let list = PresenceList {
+        items: page.items.into_iter().map(PresenceRecord::from).collect(),
+        next: page.next.map(|position| encode_position(&position, order.key)),
+        count: page.count,
+        reasons: page.reasons.into_iter().map(|(reason, count)| (reason_name(reason), count)).collect(),
+        seq,
+        at,
+        oldest,
+    };
+    Ok(Json(list).into_response())
+}
+
+/// In the default order a cursor is only a client id, as in all versions.
+fn encode_position(ListPosition { time_ms, text, client_id }: &ListPosition, key: SortKey) -> String {
+    match key {
+        SortKey::ClientId => encode_cursor(client_id),
+        _ => encode_cursor(&format!("{time_ms}{CURSOR_SEPARATOR}{text}{CURSOR_SEPARATOR}{client_id}")),
+    }
+}
+
+fn decode_position(cursor: &str, key: SortKey) -> Result<ListPosition, Problem> {
+    let decoded = decode_cursor(cursor)?;
+    let position = match (key, &decoded.splitn(3, CURSOR_SEPARATOR).collect::<Vec<_>>()[..]) {
+        (SortKey::ClientId, [client_id]) => Some(ListPosition { client_id: (*client_id).into(), ..Default::default() }),
+        (SortKey::ClientId, _) => None,
+        (_, [time, text, client_id]) => time.parse().ok().map(|time_ms| ListPosition {
+            time_ms,
+            text: (*text).into(),
+            client_id: (*client_id).into(),
+        }),
+        _ => None,
+    };
+    position.ok_or_else(|| Problem::bad_request("cursor: send the `next` of the previous page, with the same sort"))
+}
+
+fn clients_as_csv(clients: &[ClientPresence]) -> String {
+    let mut csv =
+        "clientid,online,since,reason,detail,last_seen,username,peername,node,groups,flapping,conflict\r\n".to_owned();
+    let text = |text: &Option<String>| escape_cell(text.as_deref().unwrap_or_default());
+    for client in clients {
+        let cells = [
+            escape_cell(&client.client_id),
+            client.online.to_string(),
+            client.since_ms.map(format_rfc3339).unwrap_or_default(),
+            client.reason.map(reason_name).unwrap_or_default().to_owned(),
+            client.detail.unwrap_or_default().to_owned(),
+            client.last_seen_ms.map(format_rfc3339).unwrap_or_default(),
+            text(&client.username),
+            text(&client.peername),
+            text(&client.node),
+            escape_cell(&client.groups.join(" ")),
+            client.flapping.to_string(),
+            client.conflict.is_some().to_string(),
+        ];
+        csv += &cells.join(",");
+        csv += "\r\n";
+    }
+    csv
+}
+
+fn parse_offline_for(text: &str) -> Result<u64, Problem> {
+    let duration = parse_duration(text.trim()).and_then(|duration| duration.as_millis().try_into().ok());
+    duration
+        .ok_or_else(|| Problem::bad_request(format!("offline_for={text}: give a duration such as 90s, 15m, 2h or 7d")))
+}

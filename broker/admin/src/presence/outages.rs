@@ -1,0 +1,82 @@
+//! The route that lists the cluster's own outages.
+
+use axum::{Json, extract::State};
+use rollcall_state::roster::presence::{Outage, OutageCause};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::extract::ApiQuery;
+use crate::problem::Problem;
+use crate::query_time::QueryClock;
+use crate::responses::{BadRequest, HistoryUnavailable};
+use crate::state::AdminState;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct OutagesQuery {
+    /// Only outages that ended at this time or later: RFC 3339, milliseconds since the Unix epoch, or a duration before now.
+    since: Option<String>,
+    /// Only outages that began at this time or earlier, in the same forms.
+    until: Option<String>,
+}
+
+/// The outages of the cluster, oldest first.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct PresenceOutageList {
+    items: Vec<PresenceOutage>,
+    /// Always null: the whole list is on one page.
+    next: Option<String>,
+}
+
+/// A time in which the cluster served no clients, in milliseconds since the Unix epoch.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct PresenceOutage {
+    /// When it was last known to work.
+    from: u64,
+    until: u64,
+    cause: PresenceOutageCause,
+}
+
+/// `nodes_down`: no node was running. `no_majority`: too few were. `restore`: the cluster has continued from a backup or
+/// from one node's disk.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PresenceOutageCause {
+    NodesDown,
+    NoMajority,
+    Restore,
+}
+
+impl From<Outage> for PresenceOutage {
+    fn from(outage: Outage) -> Self {
+        let cause = match outage.cause {
+            OutageCause::NodesDown => PresenceOutageCause::NodesDown,
+            OutageCause::NoMajority => PresenceOutageCause::NoMajority,
+            OutageCause::Restore => PresenceOutageCause::Restore,
+        };
+        PresenceOutage { from: outage.from_ms, until: outage.until_ms, cause }
+    }
+}
+
+/// Lists the times in which the whole cluster served no clients, within the retention of the presence history.
+#[utoipa::path(
+    get, operation_id = "list_presence_outages", path = "/api/v1/presence-outages", tag = "presence", params(OutagesQuery),
+    responses(
+        (status = 200, description = "The whole list", body = PresenceOutageList),
+        BadRequest, HistoryUnavailable,
+    )
+)]
+pub(crate) async fn list_outages(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<OutagesQuery>,
+) -> Result<Json<PresenceOutageList>, Problem> {
+    let cluster = state.cluster()?;
+    let clock = QueryClock::new(cluster);
+    let since_ms = clock.parse_optional("since", query.since.as_deref())?.unwrap_or(0);
+    let until_ms = clock.parse_optional("until", query.until.as_deref())?.unwrap_or(u64::MAX);
+    cluster.confirm_presence_is_current().await?;
+    let overlaps = |outage: &Outage| outage.until_ms >= since_ms && outage.from_ms <= until_ms;
+    let items = cluster.roster().outages().filter(overlaps).map(Into::into).collect();
+    Ok(Json(PresenceOutageList { items, next: None }))
+}

@@ -1,0 +1,61 @@
+//! The operations of [`Cluster`] on the presence history.
+
+use std::sync::Arc;
+
+use rollcall_proto::ids::GroupId;
+use rollcall_proto::schema::roster::{ErasePresence, roster_command, roster_outcome};
+use rollcall_state::roster::level::DEVICE_PRESENCE;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Cluster, OperationError, unexpected_outcome};
+use crate::consensus::leader_client::LeaderClient;
+use crate::replica::presence_history::{HistoryError, PresenceHistory};
+
+impl Cluster {
+    /// Returns the history of which clients were online.
+    pub fn presence(&self) -> &Arc<PresenceHistory> {
+        &self.inner.context.presence
+    }
+
+    /// Waits until this node has applied everything that was committed before the call, for at most a route lease.
+    ///
+    /// # Errors
+    /// [`HistoryError::Outdated`] if no majority confirms that, or it is not known yet which connections have
+    /// outlasted an outage.
+    pub async fn confirm_presence_is_current(&self) -> Result<(), HistoryError> {
+        let replica = &self.inner.replica;
+        if self.leases().time_without_quorum().is_some() {
+            return Err(HistoryError::Outdated);
+        }
+        let deadline = Instant::now() + self.config().route_lease;
+        let mut applied = replica.applied();
+        let catching_up = async {
+            let index = LeaderClient::new(self.context().clone(), GroupId::ROSTER).read_index_with_retries().await;
+            let is_settled = || replica.is_up() && !replica.roster().has_node_unheard_since_outage();
+            applied.wait_for(|applied| *applied >= index && is_settled()).await.is_ok()
+        };
+        if timeout_at(deadline, catching_up).await != Ok(true) {
+            return Err(HistoryError::Outdated);
+        }
+        // The clients of a dead node count as online until they are reaped, which usually takes a moment.
+        drop(timeout_at(deadline, applied.wait_for(|_| replica.roster().orphans().next().is_none())).await);
+        Ok(())
+    }
+
+    /// Erases an offline client from the history of all nodes.
+    ///
+    /// # Errors
+    /// [`OperationError::Rejected`] if it is online, or some node's version cannot do that.
+    /// [`OperationError::Unavailable`] if the cluster did not confirm it.
+    pub async fn erase_presence(&self, erase: ErasePresence) -> Result<(), OperationError> {
+        if !self.wait_for_feature_level(DEVICE_PRESENCE).await {
+            let reason = "not every node's version can erase history: upgrade them all (GET /api/v1/cluster, `level`)";
+            return Err(OperationError::Rejected(reason.into()));
+        }
+        match self.inner.proposals.propose_tracked(roster_command::Kind::ErasePresence(erase)).await?.outcome {
+            roster_outcome::Kind::Done(_) => Ok(()),
+            roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason)),
+            other => Err(unexpected_outcome(&other).into()),
+        }
+    }
+}
