@@ -45,12 +45,6 @@ pub struct ListPosition {
     pub client_id: String,
 }
 
-impl ListPosition {
-    fn borrowed(&self) -> (u64, &str, &str) {
-        (self.time_ms, &self.text, &self.client_id)
-    }
-}
-
 /// One page of clients.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PresencePage {
@@ -82,7 +76,9 @@ impl FirstMatches<'_> {
         let client_id = scanned.client.client_id;
         let is_descending = self.order.descending;
         let compare_with = |other: &ListPosition| {
-            let ordering = (time_ms, text, client_id).cmp(&other.borrowed());
+            // Comparing empty texts as slices would take a sixth of a scan: memcmp is slow for their dangling pointers.
+            let by_text = text.bytes().cmp(other.text.bytes());
+            let ordering = time_ms.cmp(&other.time_ms).then(by_text).then_with(|| client_id.cmp(&other.client_id));
             if is_descending { ordering.reverse() } else { ordering }
         };
         let last = if is_descending { self.matches.first_key_value() } else { self.matches.last_key_value() };
