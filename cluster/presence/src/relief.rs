@@ -11,9 +11,10 @@ use crate::rows::{ClientRow, ClientStatus, NameRow, RawBytes, read_row};
 
 /// A client that has reconnected more often than this is not a one-time client.
 const MAX_RECONNECTS: u32 = 2;
-/// One-time clients are dropped in these classes by their lifetime, the shortest first. A client that has lasted longer
-/// is a real device.
-const MAX_DURATIONS_MS: [u64; 3] = [1_000, 60_000, 3_600_000];
+/// Nor is one that has lasted longer than this.
+const MAX_LIFETIME_MS: u64 = 3_600_000;
+/// One-time clients are dropped in these classes by their lifetime, the shortest first.
+const MAX_DURATIONS_MS: [u64; 3] = [1_000, 60_000, MAX_LIFETIME_MS];
 /// A class is passed over if it has less than this share of the history.
 const MIN_CLASS_SHARE: f64 = 0.01;
 /// The oldest history is not dropped if even dropping all of it would free less than this share.
@@ -41,15 +42,17 @@ struct OneTimeSize {
 }
 
 impl ClientStatus {
-    /// Adds the current connection, which is ending, to the lifetime.
+    /// Adds the current connection, which is ending, to the lifetime. Only a one-time client spends space on that.
     pub(crate) fn extend_lifetime(&mut self, end_ms: u64) {
-        if self.last_interval_id == 0 {
-            self.lifetime_ms = Some(end_ms.saturating_sub(self.since_ms));
-            return;
-        }
-        let earlier_ms = self.lifetime_ms.filter(|_| self.reconnects < MAX_RECONNECTS);
-        self.lifetime_ms = earlier_ms.map(|earlier_ms| earlier_ms + end_ms.saturating_sub(self.last_end_ms));
-        self.reconnects = self.lifetime_ms.map_or(0, |_| self.reconnects + 1);
+        let is_first = self.last_interval_id == 0;
+        let lifetime_ms = if is_first {
+            Some(end_ms.saturating_sub(self.since_ms))
+        } else {
+            let earlier_ms = self.lifetime_ms.filter(|_| self.reconnects < MAX_RECONNECTS);
+            earlier_ms.map(|earlier_ms| earlier_ms + end_ms.saturating_sub(self.last_end_ms))
+        };
+        self.lifetime_ms = lifetime_ms.filter(|lifetime_ms| *lifetime_ms <= MAX_LIFETIME_MS);
+        self.reconnects = if is_first || self.lifetime_ms.is_none() { 0 } else { self.reconnects + 1 };
     }
 }
 

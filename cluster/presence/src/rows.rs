@@ -144,7 +144,7 @@ pub(crate) struct ClientStatus {
     /// The end of its latest interval that has been deleted, or 0.
     #[prost(uint64, tag = "9")]
     pub deleted_end_ms: u64,
-    /// The time from its first connect to its last disconnect, while it has had only a few connections.
+    /// The time from its first connect to its last disconnect, while it is a one-time client.
     #[prost(uint64, optional, tag = "10")]
     pub lifetime_ms: Option<u64>,
     /// Whether the server has assigned its id. Such a row exists only while it is online.
