@@ -108,7 +108,7 @@ SECTIONS = [
         ctl("presence pump-9"), ctl("presence show pump-7"), ctl("presence history pump-7"),
         ctl("presence uptime pumps --since 1s --points 2"), ctl("presence uptime pumps --since 1s --csv", most=1),
         ctl("events --since 1h --event client.online --client-id pump-7", before=lambda: wait_for_items("events?event=client.online", 2)),
-        ctl("presence groups remove pumps"),
+        ctl("presence outages"), ctl("presence retire pump-9"), ctl("presence groups remove pumps"),
     ]),
     ("Shared subscriptions", [
         ctl("shared-groups set workers --filter 'jobs/#' --strategy client"), ctl("shared-groups"),

@@ -291,7 +291,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} has dropped presence history before its retention"
-          description: The history has reached presence.max_bytes. Clients are not affected.
+          description: The history has reached presence.max_bytes, or its only copy was damaged. Clients are not affected.
           runbook: docs/runbooks.md#rollcallpresencecut
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencecut
       - alert: RollcallSinkFailing

@@ -632,3 +632,20 @@ tests:
               runbook: docs/runbooks.md#rollcallshareddeadletters
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallshareddeadletters
       - { alertname: RollcallSharedDeadLetters, eval_time: 18m, exp_alerts: [] }
+
+  - name: presence history is dropped early once
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_presence_cut_timestamp_seconds{job="r",instance="a"}', values: "0x69 4200x80" }
+    alert_rule_test:
+      - { alertname: RollcallPresenceCut, eval_time: 65m, exp_alerts: [] }
+      - alertname: RollcallPresenceCut
+        eval_time: 71m
+        exp_alerts:
+          - exp_labels: { job: r, severity: warning }
+            exp_annotations:
+              summary: r has dropped presence history before its retention
+              description: The history has reached presence.max_bytes, or its only copy was damaged. Clients are not affected.
+              runbook: docs/runbooks.md#rollcallpresencecut
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencecut
+      - { alertname: RollcallPresenceCut, eval_time: 135m, exp_alerts: [] }
