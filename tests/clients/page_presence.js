@@ -77,7 +77,7 @@ const showPastFleet = async (allOnlineAt) => {
   await select('Sort by').selectOption('Since')
   await select('Status').selectOption('Online')
   await pickTime(allOnlineAt)
-  await page.waitForURL(`**/*at=${allOnlineAt}`)
+  await page.waitForURL(`**/*at=${allOnlineAt}&sort=since`)
   await page.reload()
   await see('the earlier fleet', page.getByText('2 clients at'))
   await see('the departed client, still online', row('north-1').filter({ hasText: 'online' }))

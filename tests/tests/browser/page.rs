@@ -22,8 +22,10 @@ const UPDATE_DEADLINE: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overview_shows_live_changes_and_runs_operator_actions() {
-    // The default claim timeout: the script waits for it to expire after the majority is lost.
-    let mut cluster = PROFILE.start_with(3, &[&format!("http.token={ADMIN_TOKEN}"), "cluster.claim_timeout=5s"]).await;
+    // The default claim timeout: the script waits for it to expire after the majority is lost. Its change is proposed
+    // only if no heartbeat is pending.
+    let token = format!("http.token={ADMIN_TOKEN}");
+    let mut cluster = PROFILE.start_with(3, &[&token, "cluster.claim_timeout=5s", "presence.precision=1h"]).await;
     let mut script = BrowserScript::start("page.js", &cluster, &[]);
     script.send_line(&json!({ "url": cluster.nodes[0].api().base(), "token": ADMIN_TOKEN }).to_string()).await;
     let mut clients = Vec::new();
