@@ -223,7 +223,10 @@ impl Node for NodeService {
             return Ok(Response::new(wire::VoteReply { vote, granted: false, last_log_id: None }));
         }
         let mut rpc: VoteRequest<TypeConfig> = VoteRequest::new(vote, request.last_log_id.as_ref().map(decode_log_id));
-        rpc.leadership_transfer = request.leadership_transfer;
+        if request.leadership_transfer {
+            // An older candidate does not name the leader, so this replica's own is assumed.
+            rpc.leadership_transfer_from = Some(decode_vote(request.transfer_from).unwrap_or(group.metrics().vote));
+        }
         let response = if request.pre_vote { group.raft.pre_vote(rpc).await } else { group.raft.vote(rpc).await };
         let response = response.map_err(internal_error)?;
         Ok(Response::new(wire::VoteReply {

@@ -187,10 +187,16 @@ impl RaftGroup {
         !self.env.vote_guard.contradicts(leader)
     }
 
-    /// Enables elections on this replica, unless it may have lost entries that it has acknowledged.
+    /// Enables elections on this replica, unless its leader is alive or it may have lost entries that it has acknowledged.
     pub(crate) fn update_candidacy(&self) {
-        let may_campaign = self.env.vote_guard.may_campaign(self.group_id) || self.needs_every_voter();
-        self.raft.runtime_config().elect(may_campaign);
+        let term = self.raft.metrics().borrow_watched().current_term;
+        let may_campaign = !self.liveness.is_leader_alive(term, boottime())
+            && (self.env.vote_guard.may_campaign(self.group_id) || self.needs_every_voter());
+        let switches = self.raft.runtime_config();
+        // Setting the switch wakes Raft, even if its value stays the same.
+        if switches.is_elect_enabled() != may_campaign {
+            switches.elect(may_campaign);
+        }
     }
 
     /// Returns whether a quorum consists of all voters, as with one or two. Every committed entry is then on all of

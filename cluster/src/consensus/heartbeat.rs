@@ -5,8 +5,8 @@
 //! heartbeat per peer, however many groups they share. An active group also sends Raft's own heartbeats, which compare
 //! the logs. If the peer leads groups too, its own heartbeats carry the responses, which halves the number of messages.
 //!
-//! These heartbeats decide nothing. They only switch off openraft's timer, which ticks five times as often, while the
-//! leader is known to be alive. When they stop, that timer starts an election.
+//! These heartbeats decide nothing. They only switch off openraft's election timer while the leader is known to be
+//! alive. When they stop, that timer starts an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,7 +111,6 @@ impl HeartbeatSender {
         let metrics = metrics.borrow_watched();
         let term = metrics.current_term;
         let is_leader = metrics.state == ServerState::Leader;
-        group.raft.runtime_config().tick(!is_leader && !group.liveness.is_leader_alive(term, now));
         if !is_leader {
             round.is_follower_anywhere = true;
             return;
@@ -213,7 +212,7 @@ pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Op
         };
         let is_trusted = is_leader && group.liveness.record_node_heartbeat(led.term, now);
         if is_trusted {
-            group.raft.runtime_config().tick(false);
+            group.update_candidacy();
         }
         is_trusted
     };

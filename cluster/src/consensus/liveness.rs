@@ -83,7 +83,6 @@ impl GroupLiveness {
     /// writes until it has done that.
     pub(crate) async fn wake(&self, raft: &Raft) {
         self.mark_active();
-        raft.runtime_config().tick(true);
         let max_wait = Duration::from_millis(raft.config().election_timeout_max);
         if let Ok(Err(error)) = timeout(max_wait, raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
             tracing::debug!(%error, "failed to confirm leadership of idle group");

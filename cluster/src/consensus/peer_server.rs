@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{Stream, StreamExt as _};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use rollcall_proto::ids::GroupId;
 use rollcall_proto::schema::node::{LogMatch, PeerReply, PeerRequest, peer_reply, peer_request, propose_reply};
 use rollcall_util::clock::boottime;
@@ -165,8 +165,6 @@ async fn serve_call(context: Arc<NodeContext>, call: peer_request::Call) -> Opti
 
 /// Handles an append that is not part of a longer lane, usually a heartbeat.
 async fn serve_single_append(group: &RaftGroup, append: RaftAppendRequest) -> peer_reply::Result {
-    // A conflict refers to this log id. Without one there can be no conflict.
-    let prev = append.prev_log_id;
     let vote = append.vote;
     let term = vote.leader_id.term;
     let is_heartbeat = append.entries.is_empty();
@@ -181,15 +179,12 @@ async fn serve_single_append(group: &RaftGroup, append: RaftAppendRequest) -> pe
         Err(_) => appending.await,
     };
     match response {
-        Ok(AppendEntriesResponse::Success) => {
-            group.liveness.record_raft_heartbeat(term, boottime());
-            encode_append_result(Ok(None))
+        Ok(result) => {
+            if result.is_ok() {
+                group.liveness.record_raft_heartbeat(term, boottime());
+            }
+            encode_append_result(result)
         }
-        Ok(AppendEntriesResponse::PartialSuccess(matched)) => encode_append_result(Ok(matched)),
-        Ok(AppendEntriesResponse::Conflict) => {
-            peer_reply::Result::Conflict(LogMatch { log_id: prev.as_ref().map(encode_log_id) })
-        }
-        Ok(AppendEntriesResponse::HigherVote(vote)) => encode_append_result(Err(StreamAppendError::HigherVote(vote))),
         Err(error) => peer_reply::Result::Failed(error.to_string()),
     }
 }
@@ -203,11 +198,11 @@ fn decode_append_request(request: PeerRequest) -> Result<RaftAppendRequest, Wire
     })
 }
 
-fn encode_append_result(result: StreamAppendResult<TypeConfig>) -> peer_reply::Result {
+fn encode_append_result(result: AppendResult<TypeConfig>) -> peer_reply::Result {
     let matched = |id: Option<&LogId>| LogMatch { log_id: id.map(encode_log_id) };
     match result {
         Ok(id) => peer_reply::Result::Success(matched(id.as_ref())),
-        Err(StreamAppendError::Conflict(id)) => peer_reply::Result::Conflict(matched(Some(&id))),
-        Err(StreamAppendError::HigherVote(vote)) => peer_reply::Result::HigherVote(encode_vote(&vote)),
+        Err(AppendError::Conflict { log_id, hint: _ }) => peer_reply::Result::Conflict(matched(Some(&log_id))),
+        Err(AppendError::HigherVote(vote)) => peer_reply::Result::HigherVote(encode_vote(&vote)),
     }
 }

@@ -34,9 +34,10 @@ pub(crate) fn build_config(
         election_timeout_min: election.as_millis() as u64,
         election_timeout_max: election.as_millis() as u64 * 4 / 3,
         enable_pre_vote: Some(true),
-        // A leader sends entries to its followers before they are on its own disk. After a crash it could lack entries
-        // of its own term and write different ones at the same indexes, so replicas would diverge. So it never resumes
-        // its old term, and a new election decides whose log counts.
+        // `HeartbeatSender` triggers the heartbeats, and only for groups that are in use.
+        enable_tick: false,
+        // Only `RaftGroup::update_candidacy` allows an election, also to a former leader that restarts.
+        enable_elect: false,
         enable_leader_restore: Some(false),
         // openraft only counts entries, while `SnapshotScheduler` knows their size. So that triggers snapshots and
         // purges.

@@ -1,6 +1,6 @@
 //! Sends Raft heartbeats to one follower, even if the round trip is longer than the heartbeat interval.
 //!
-//! openraft sends one heartbeat at a time, and discards a response that takes longer than the interval. So a late
+//! openraft sends the next heartbeat only after the response to the last, so a read could take two round trips. So a late
 //! response is awaited in the background, and meanwhile openraft is told whether the follower has responded recently.
 //! That only keeps the leader from stepping down. Reads and leases need the response to a heartbeat of their own: see
 //! [`HeartbeatAcks::wait_for_quorum`].
@@ -9,8 +9,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::errors::RPCError;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_util::clock::boottime;
@@ -26,7 +26,7 @@ use crate::transport::peer_stream::PeerStream;
 const RESPONSE_WAIT_ELECTION_TIMEOUTS: u32 = 4;
 
 /// A rejection that arrived late, with the `prev_log_id` of the heartbeat that it rejects.
-type LateRejection = (Option<LogId>, StreamAppendError<TypeConfig>);
+type LateRejection = (Option<LogId>, AppendError<TypeConfig>);
 
 /// Sends one group's Raft heartbeats to one follower, and records the acknowledgements.
 pub(super) struct HeartbeatClient {
@@ -56,7 +56,7 @@ impl HeartbeatClient {
         &self,
         stream: Arc<PeerStream>,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let follower = self.follower;
         let term = request.vote.leader_id.term;
         let prev_log_id = request.prev_log_id;
@@ -65,7 +65,7 @@ impl HeartbeatClient {
         let mut response = Box::pin(async move {
             let sent_at = boottime();
             let result = decode_append_reply(stream.call(request).await);
-            if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = &result {
+            if let Ok(Ok(_) | Err(AppendError::Conflict { .. })) = &result {
                 acks.record_ack(follower, term, sent_at);
                 acks.record_arrival(follower, term);
             }
@@ -84,7 +84,7 @@ impl HeartbeatClient {
         });
         let rejection = self.late_rejection.lock().take();
         match rejection {
-            Some((_, rejection @ StreamAppendError::HigherVote(_))) => Ok(Err(rejection)),
+            Some((_, rejection @ AppendError::HigherVote(_))) => Ok(Err(rejection)),
             // openraft assumes that a conflict refers to this request's `prev_log_id`.
             Some((rejected_log_id, conflict)) if rejected_log_id == prev_log_id => Ok(Err(conflict)),
             _ if self.acks.has_arrived_since(follower, term, boottime() - self.election_timeout) => Ok(Ok(None)),

@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _, future::BoxFuture};
-use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkV2};
 use rollcall_proto::ids::{GroupId, NodeId};
@@ -85,7 +84,8 @@ impl RaftPeer {
             vote: Some(encode_vote(&rpc.vote)),
             last_log_id: rpc.last_log_id.as_ref().map(encode_log_id),
             pre_vote,
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
+            transfer_from: rpc.leadership_transfer_from.as_ref().map(encode_vote),
             to: self.id.0,
         };
         let mut client = self.client()?;
@@ -105,14 +105,9 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let mut replies = self.stream_append(stream::iter([rpc]), option).await?;
-        let result = replies.next().await.ok_or_else(|| unreachable_error(&io::Error::other("no response")))??;
-        Ok(match result {
-            Ok(_) => AppendEntriesResponse::Success,
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        replies.next().await.ok_or_else(|| unreachable_error(&io::Error::other("no response")))?
     }
 
     /// Pipelines the requests over the peer stream, and returns the responses in the same order.
@@ -122,7 +117,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         _option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -287,17 +282,17 @@ pub(super) fn encode_append_request(
 
 pub(super) fn decode_append_reply(
     reply: Result<wire::PeerReply, StreamClosed>,
-) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
     use peer_reply::Result as Reply;
     match reply.map_err(|closed| unreachable_error(&closed))?.result {
         Some(Reply::Success(matched)) => Ok(Ok(matched.log_id.as_ref().map(decode_log_id))),
         Some(Reply::Conflict(matched)) => match &matched.log_id {
-            Some(id) => Ok(Err(StreamAppendError::Conflict(decode_log_id(id)))),
+            Some(id) => Ok(Err(AppendError::Conflict { log_id: decode_log_id(id), hint: None })),
             None => Err(network_error(&io::Error::other("conflict response without a log id"))),
         },
         Some(Reply::HigherVote(vote)) => {
             let vote = decode_vote(Some(vote)).map_err(|error| network_error(&error))?;
-            Ok(Err(StreamAppendError::HigherVote(vote)))
+            Ok(Err(AppendError::HigherVote(vote)))
         }
         Some(Reply::Heartbeat(_) | Reply::Proposed(_) | Reply::Confirmed(_)) => {
             Err(network_error(&io::Error::other("unexpected response to an append")))
