@@ -71,6 +71,13 @@ impl AdminApi {
         response.with_context(|| format!("no response from node-{node} for {path}"))
     }
 
+    /// Returns the bytes of a successful GET.
+    pub async fn download(&self, node: usize, path: &str) -> anyhow::Result<Vec<u8>> {
+        let response = timeout(self.timeout, self.open(node, Method::GET, path, "*/*", None)).await??;
+        ensure!(response.status().is_success(), "{path} on node-{node} failed with {}", response.status());
+        Ok(response.into_body().collect().await?.to_bytes().into())
+    }
+
     /// Requests server-sent events, and returns their stream.
     pub async fn open_event_stream(&self, node: usize, path: &str) -> anyhow::Result<Incoming> {
         let response = timeout(self.timeout, self.open(node, Method::GET, path, "text/event-stream", None)).await??;

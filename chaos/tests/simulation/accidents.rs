@@ -3,11 +3,12 @@
 //! Nodes in service must never differ. While every group has an intact majority, the cluster must repair itself and lose
 //! nothing. Otherwise it must stop and say why, or report what it has lost, unless a majority cannot know of its loss.
 
-mod check;
-mod clients;
+pub mod check;
+pub mod clients;
 mod files;
 mod presence;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -70,6 +71,8 @@ pub struct AccidentRun<'a> {
     cluster: &'a mut ChaosCluster,
     conditions: Vec<DataCondition>,
     was_emptied: Vec<bool>,
+    /// The nodes whose files any accident has touched.
+    victims: BTreeSet<usize>,
     is_running: Vec<bool>,
     /// The errors with which nodes have refused to run.
     exit_errors: Vec<String>,
@@ -89,6 +92,7 @@ impl<'a> AccidentRun<'a> {
             cluster,
             conditions: vec![DataCondition::Intact; size],
             was_emptied: vec![false; size],
+            victims: BTreeSet::new(),
             is_running: vec![true; size],
             exit_errors: Vec::new(),
             acknowledged: AcknowledgedNumbers::default(),
@@ -118,6 +122,9 @@ impl<'a> AccidentRun<'a> {
         let compared_events = run.compare_idle_nodes(has_intact_majority).await?;
         let ready_nodes = run.poll().await?.ready_nodes;
         let compared_sockets = sockets.compare_with_history(&run.cluster.api, &ready_nodes).await?;
+        let set_aside_count = logs::count("set files aside");
+        let healthy_nodes =
+            if has_intact_majority { logs::check_that_only_damaged_nodes_repair(&run.victims, size)? } else { 0 };
         let has_lost = lost.as_ref().is_some_and(|lost| !lost.is_empty());
         let acknowledged = run.acknowledged.lock().len() * SESSION_COUNT;
         let counts = [
@@ -125,12 +132,13 @@ impl<'a> AccidentRun<'a> {
             ("events compared", compared_events),
             ("sockets compared", compared_sockets),
             ("messages checked", if lost.is_some() { acknowledged as u64 } else { 0 }),
+            ("healthy nodes checked", healthy_nodes),
             ("intact majority: repaired", has_intact_majority.into()),
             ("no intact majority: lost nothing", (!has_intact_majority && lost.is_some() && !has_lost).into()),
             ("no intact majority: stopped", lost.is_none().into()),
             ("no intact majority: reported loss", (has_lost && is_reported).into()),
             ("majority rolled back: silent loss", (has_lost && !is_reported).into()),
-            ("times files were set aside", logs::count("set files aside")),
+            ("times files were set aside", set_aside_count),
         ];
         Ok(counts.map(|(name, count)| (name.to_owned(), count)).to_vec())
     }
@@ -250,6 +258,7 @@ impl<'a> AccidentRun<'a> {
         };
         eprintln!("{:.3?}: {accident:?} {} on node-{node}: {condition:?}", crate::clock::now(), path.display());
         self.conditions[node] = self.conditions[node].max(condition);
+        self.victims.extend((accident != Accident::CrashDuringRepair).then_some(node));
         Ok(())
     }
 

@@ -1,4 +1,6 @@
-//! The simulated machines: starts and ends the nodes' processes on turmoil's hosts, and advances time.
+//! The simulated machines: starts, suspends and ends the nodes' processes on turmoil's hosts, and advances time.
+//!
+//! turmoil cannot skip one host in a step. So each machine is a simulation of its own, and a suspended one is not stepped.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,10 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::task::{Wake, Waker};
 use std::time::Duration;
-use std::{fs, io};
+use std::{fmt, fs, io};
 
 use anyhow::{anyhow, ensure};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
+use rand::seq::SliceRandom as _;
 use rollcall_chaos::cluster::{DiskCondition, NodeExit, NodeHosts};
 use rollcall_chaos::net::LinkCondition;
 use rollcall_chaos::sockets::{self, ByteStream};
@@ -21,23 +25,29 @@ use rollcall_platform::environment::{
 };
 use rollcall_server::{Server, ServerOptions};
 use rollcall_util::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use turmoil::Sim;
 
 use crate::network::{Listener, NETWORK, Stream};
 use crate::plan::SeedPlan;
+use crate::tools::OfflineTool;
 use crate::{clock, disk};
 
 /// The virtual time of one step. Segments arrive between steps.
 const STEP_DURATION: Duration = Duration::from_millis(5);
 /// A run that takes more virtual time has failed.
-const VIRTUAL_TIME_LIMIT: Duration = Duration::from_secs(900);
+const VIRTUAL_TIME_LIMIT: Duration = Duration::from_secs(1_800);
 const MAX_BLOCKING_DELAY_MS: u64 = 2;
 /// How often a kill is a power cut, and not only the end of the process.
 const POWER_CUT_PROBABILITY: f64 = 0.7;
+/// A starved node runs only at the start of each period, as under a container's CPU limit.
+const STARVATION_PERIOD_MS: u128 = 100;
+const STARVATION_QUOTA_MS: u128 = 15;
 
 static PROCESSES: Mutex<BTreeMap<usize, ProcessState>> = Mutex::new(BTreeMap::new());
+static MACHINES: Mutex<BTreeMap<usize, MachineState>> = Mutex::new(BTreeMap::new());
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 /// The life of a node's process. Processes start and end between steps.
@@ -50,6 +60,45 @@ enum ProcessState {
     Ended(NodeExit),
 }
 
+/// How much of the time a node's process gets to run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CpuShare {
+    #[default]
+    Full,
+    Starved,
+    /// As after SIGSTOP. The machine's clock and sockets go on.
+    Paused,
+}
+
+#[derive(Default)]
+struct MachineState {
+    cpu_share: CpuShare,
+    /// The runtime of the current process, and how far its clock has fallen behind while it was suspended.
+    runtime: Option<(Handle, Duration)>,
+    /// Settings that override the node's initial ones from its next start.
+    settings: Vec<String>,
+    /// What the next start runs instead of the node.
+    tool: Option<OfflineTool>,
+}
+
+fn with_machine<T>(node: usize, access: impl FnOnce(&mut MachineState) -> T) -> T {
+    access(MACHINES.lock().entry(node).or_default())
+}
+
+pub fn set_cpu_share(node: usize, share: CpuShare) {
+    with_machine(node, |machine| machine.cpu_share = share);
+}
+
+/// Changes a key in a node's configuration, from its next start.
+pub fn configure(node: usize, key: &str, value: impl fmt::Display) {
+    with_machine(node, |machine| machine.settings.push(format!("{key}={value}")));
+}
+
+/// Makes a node's next process run `tool` on its data directory.
+pub fn select_tool(node: usize, tool: OfflineTool) {
+    with_machine(node, |machine| machine.tool = Some(tool));
+}
+
 /// Runs the nodes of `specs` until `clients` has finished, and returns its result.
 pub fn run<T: 'static>(
     plan: &Arc<SeedPlan>,
@@ -59,23 +108,61 @@ pub fn run<T: 'static>(
     install(plan, specs);
     let mut builder = turmoil::Builder::new();
     builder.rng_seed(plan.seed).tick_duration(STEP_DURATION).simulation_duration(VIRTUAL_TIME_LIMIT);
-    let mut sim = builder.enable_random_order().build();
+    let mut machines = Vec::new();
     for (node, spec) in specs.iter().enumerate() {
-        sim.host(spec.name.as_str(), move || run_process(plan.clone(), node, spec.clone()));
+        let mut machine = builder.build();
+        machine.host(spec.name.as_str(), move || run_process(plan.clone(), node, spec.clone()));
+        machines.push(machine);
     }
     let (sender, result) = mpsc::channel();
-    sim.client("clients", async move { Ok(sender.send(clients.await)?) });
-    while !sim.step().map_err(|error| anyhow!("{error}"))? {
-        ensure!(!HAS_PANICKED.load(Ordering::Relaxed), "a task has panicked");
-        clock::set_step_time(sim.elapsed());
-        for (node, spec) in specs.iter().enumerate() {
-            update_process(&mut sim, node, spec)?;
+    let mut client_machine = builder.build();
+    client_machine.client("clients", async move { Ok(sender.send(clients.await)?) });
+    // `None` stands for the clients.
+    let mut order: Vec<Option<usize>> = (0..specs.len()).map(Some).chain([None]).collect();
+    let mut has_finished = false;
+    while !has_finished {
+        order.shuffle(&mut rand::rng());
+        for host in &order {
+            match *host {
+                Some(node) => step_unless_suspended(&mut machines[node], node)?,
+                None => has_finished = client_machine.step().map_err(|error| anyhow!("{error}"))?,
+            }
         }
-        NETWORK.lock().deliver(sim.elapsed());
+        ensure!(!HAS_PANICKED.load(Ordering::Relaxed), "a task has panicked");
+        clock::set_step_time(client_machine.elapsed());
+        for (node, spec) in specs.iter().enumerate() {
+            update_process(&mut machines[node], node, spec)?;
+        }
+        NETWORK.lock().deliver(client_machine.elapsed());
     }
     // The nodes end with this process, as after a kill.
-    std::mem::forget(sim);
+    std::mem::forget((machines, client_machine));
     Ok(result.try_recv()?)
+}
+
+/// Runs one step of a node, or records that it has missed one. Its clock catches up before it runs again.
+fn step_unless_suspended(sim: &mut Sim<'_>, node: usize) -> anyhow::Result<()> {
+    let mut machines = MACHINES.lock();
+    let machine = machines.entry(node).or_default();
+    let is_suspended = match machine.cpu_share {
+        CpuShare::Full => false,
+        CpuShare::Starved => clock::step_time().as_millis() % STARVATION_PERIOD_MS >= STARVATION_QUOTA_MS,
+        CpuShare::Paused => true,
+    };
+    match &mut machine.runtime {
+        Some((_, missed)) if is_suspended => {
+            *missed += STEP_DURATION;
+            return Ok(());
+        }
+        Some((runtime, missed)) if !missed.is_zero() => {
+            let _entered = runtime.enter();
+            // The first poll moves the clock. The rest only yields.
+            tokio::time::advance(std::mem::take(missed)).now_or_never();
+        }
+        Some(_) | None => {}
+    }
+    drop(machines);
+    sim.step().map(drop).map_err(|error| anyhow!("{error}"))
 }
 
 /// Puts the simulator under the nodes and the clients.
@@ -107,9 +194,16 @@ fn install(plan: &SeedPlan, specs: &[NodeSpec]) {
 async fn run_process(plan: Arc<SeedPlan>, node: usize, spec: NodeSpec) -> turmoil::Result {
     let Some(ProcessState::Running(stop)) = state_of(node) else { return Ok(()) };
     clock::register_runtime(node);
+    let (changed_settings, tool) = with_machine(node, |machine| {
+        machine.runtime = Some((Handle::current(), Duration::ZERO));
+        (machine.settings.clone(), machine.tool.take())
+    });
     let serve = async {
-        let sources = ConfigSources { set: spec.settings, ..ConfigSources::default() };
+        let sources = ConfigSources { set: [spec.settings, changed_settings].concat(), ..ConfigSources::default() };
         let mut effective = EffectiveConfig::load(&sources)?;
+        if let Some(tool) = tool {
+            return tool.run(&effective.config).await;
+        }
         plan.shrink_limits(&mut effective.config);
         let server = Server::start(effective, ServerOptions { sources, ..ServerOptions::default() }).await?;
         anyhow::Ok(server.run_until(stop.notified()).await?)
@@ -145,9 +239,16 @@ fn update_process(sim: &mut Sim<'_>, node: usize, spec: &NodeSpec) -> io::Result
             disk::interrupt_workers(node);
             disk::copy_image(node, &spec.data_dir, &image, is_power_cut)?;
             clock::unregister_runtime(node);
+            with_machine(node, |machine| {
+                machine.runtime = None;
+                machine.cpu_share = CpuShare::Full;
+            });
             sim.crash(spec.name.as_str());
             NETWORK.lock().close_all(node);
-            fs::rename(&spec.data_dir, spec.data_dir.with_extension(format!("ended-{}", sim.elapsed().as_millis())))?;
+            fs::rename(
+                &spec.data_dir,
+                spec.data_dir.with_extension(format!("ended-{}", clock::step_time().as_millis())),
+            )?;
             fs::rename(image, &spec.data_dir)?;
             set_state(node, ProcessState::Ended(exit));
         }
@@ -170,6 +271,8 @@ impl NodeHosts for SimulatedHosts {
         match (state_of(node), signal) {
             (Some(ProcessState::Running(_)), Signal::KILL) => set_state(node, ProcessState::Ending(NodeExit::Killed)),
             (Some(ProcessState::Running(stop)), Signal::TERM) => stop.notify_one(),
+            (Some(ProcessState::Running(_)), Signal::STOP) => set_cpu_share(node, CpuShare::Paused),
+            (Some(ProcessState::Running(_)), Signal::CONT) => set_cpu_share(node, CpuShare::Full),
             (Some(ProcessState::Ending(_) | ProcessState::Ended(_)), Signal::KILL) => {}
             _ => return Err(anyhow!("node-{node} cannot receive {signal:?}")),
         }

@@ -1,7 +1,9 @@
 //! Prints the nodes' logs as `RUST_LOG` asks, and keeps those of the cluster and its storage.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
+use anyhow::ensure;
 use parking_lot::Mutex;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
@@ -16,8 +18,11 @@ use crate::clock;
 
 const KEPT_TARGETS: [&str; 3] = ["rollcall_cluster", "rollcall_storage", "rollcall_util"];
 
-/// The fields of each kept log line.
-static KEPT_LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+/// Parts of the messages with which a node calls itself diverged, or sets data aside.
+const REPAIR_MESSAGES: [&str; 2] = ["differs from", "set files aside"];
+
+/// The node and the fields of each kept log line.
+static KEPT_LINES: Mutex<Vec<(Option<usize>, String)>> = Mutex::new(Vec::new());
 
 pub fn init() {
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false).with_timer(VirtualTimer);
@@ -27,7 +32,22 @@ pub fn init() {
 
 /// Returns how many lines of all nodes contain `text`.
 pub fn count(text: &str) -> u64 {
-    KEPT_LINES.lock().iter().filter(|line| line.contains(text)).count() as u64
+    KEPT_LINES.lock().iter().filter(|(_, line)| line.contains(text)).count() as u64
+}
+
+/// Returns the nodes that have logged any of `texts`, and forgets those lines.
+pub fn take_nodes_that_logged(texts: &[&str]) -> BTreeSet<usize> {
+    let matches = |(_, line): &mut (Option<usize>, String)| texts.iter().any(|text| line.contains(text));
+    KEPT_LINES.lock().extract_if(.., matches).filter_map(|(node, _)| node).collect()
+}
+
+/// Fails if a node outside `damaged` has called itself diverged or set data aside since the last call. Returns how many
+/// healthy nodes there are.
+pub fn check_that_only_damaged_nodes_repair(damaged: &BTreeSet<usize>, node_count: usize) -> anyhow::Result<u64> {
+    let repaired = take_nodes_that_logged(&REPAIR_MESSAGES);
+    let healthy: Vec<_> = repaired.difference(damaged).collect();
+    ensure!(healthy.is_empty(), "P14: the healthy nodes {healthy:?} have called themselves diverged or set data aside");
+    Ok(node_count.saturating_sub(damaged.len()) as u64)
 }
 
 struct LineKeeper;
@@ -36,7 +56,7 @@ impl<S: Subscriber> Layer<S> for LineKeeper {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut line = String::new();
         event.record(&mut |_: &Field, value: &dyn fmt::Debug| line.push_str(&format!("{value:?} ")));
-        KEPT_LINES.lock().push(line);
+        KEPT_LINES.lock().push((clock::current_node(), line));
     }
 }
 

@@ -15,13 +15,18 @@ mod hosts;
 mod logs;
 mod network;
 mod plan;
+mod procedures;
 mod seed;
 mod seeds;
+mod tools;
 
+use clap::ValueEnum as _;
 use seeds::{RunKind, env_number, run_in_subprocess, run_seeds};
 
 /// How many seeds a plain `cargo test` runs: the fewest that compare something for every promise.
 const DEFAULT_SEED_COUNT: u64 = 10;
+/// A range of at least this many seeds must follow every procedure.
+const SEEDS_FOR_ALL_PROCEDURES: usize = 100;
 
 /// Returns `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
 fn selected_seeds() -> Vec<u64> {
@@ -43,6 +48,16 @@ fn every_seed_survives_or_reports_its_accidents() {
     assert!(comparisons.all(|(_, count)| *count > 0), "these seeds are too few: {totals:?}");
 }
 
+#[test]
+fn every_seed_survives_its_procedures() {
+    let seeds = selected_seeds();
+    let totals = run_seeds(RunKind::Procedures, &seeds);
+    let is_required =
+        |name: &str| name.ends_with("compared") || name.ends_with("checked") || seeds.len() >= SEEDS_FOR_ALL_PROCEDURES;
+    let never: Vec<_> = totals.iter().filter(|(name, count)| is_required(name) && *count == 0).collect();
+    assert!(never.is_empty(), "these seeds leave out {never:?}");
+}
+
 /// A change to the nodes or the clients can move a seed's history away from its fault. The first has a unit test too.
 #[test]
 fn seeds_that_have_found_faults_pass() {
@@ -57,12 +72,17 @@ fn same_seed_gives_same_history() {
     assert_eq!(run_in_subprocess(RunKind::Faults, 1).unwrap(), run_in_subprocess(RunKind::Faults, 1).unwrap());
 }
 
-/// Runs the seed `ROLLCALL_SEED` in this process, with accidents if `ROLLCALL_ACCIDENTS` is 1. The other tests call it in
+/// Runs the seed `ROLLCALL_SEED` in this process, as the kind of run that `ROLLCALL_KIND` names. The other tests call it in
 /// subprocesses.
 #[test]
 fn one_seed() {
     let seed = env_number("ROLLCALL_SEED").unwrap_or(0);
-    let simulate = if env_number("ROLLCALL_ACCIDENTS") == Some(1) { seed::simulate_accidents } else { seed::simulate };
+    let kind = std::env::var("ROLLCALL_KIND").map_or(RunKind::Faults, |name| RunKind::from_str(&name, true).unwrap());
+    let simulate = match kind {
+        RunKind::Faults => seed::simulate,
+        RunKind::Accidents => seed::simulate_accidents,
+        RunKind::Procedures => seed::simulate_procedures,
+    };
     let summary = simulate(seed).unwrap_or_else(|error| panic!("{error:#}"));
     seeds::print_summary(&summary);
 }

@@ -37,6 +37,8 @@ pub struct Network {
     pub links: BTreeMap<(Host, Host), LinkCondition>,
     /// The host of each port.
     pub port_owners: BTreeMap<u16, usize>,
+    /// Stands for DNS: a new connection to one of these ports reaches the port that it is mapped to.
+    pub aliases: BTreeMap<u16, u16>,
     listeners: BTreeMap<u16, AcceptQueue>,
     connections: BTreeMap<u64, [Socket; 2]>,
     /// The sockets that have segments in flight.
@@ -183,6 +185,7 @@ impl Listener {
             return Err(ErrorKind::AddrInUse.into());
         }
         network.listeners.insert(address.port(), AcceptQueue::default());
+        network.port_owners.extend(clock::current_node().map(|node| (address.port(), node)));
         Ok(Listener(address))
     }
 }
@@ -222,6 +225,7 @@ impl Stream {
 
     fn send_syn(port: u16) -> Self {
         let mut network = NETWORK.lock();
+        let port = network.aliases.get(&port).copied().unwrap_or(port);
         network.connection_count += 1;
         let connection = network.connection_count;
         let local_port = FIRST_EPHEMERAL_PORT + connection % (u64::from(u16::MAX) - FIRST_EPHEMERAL_PORT);

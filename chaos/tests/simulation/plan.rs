@@ -162,8 +162,6 @@ fn pick_scenario(fills_disks: bool, rng: &mut SmallRng) -> Scenario {
 }
 
 fn can_inject(fault: FaultKind, nodes: usize) -> bool {
-    // turmoil cannot suspend a host while its clock runs on.
-    let is_pause = matches!(fault, FaultKind::Pause | FaultKind::LongPause);
     let is_of_own_disk = matches!(fault, FaultKind::SlowDisk | FaultKind::SyncError | FaultKind::DiskFull);
-    !is_pause && (nodes > 1 || fault.works_without_peers() || is_of_own_disk)
+    nodes > 1 || fault.works_without_peers() || is_of_own_disk
 }

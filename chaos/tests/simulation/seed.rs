@@ -7,13 +7,15 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use rollcall_chaos::cluster::ChaosCluster;
+use rollcall_chaos::cluster::{ChaosCluster, ClusterLayout};
 use rollcall_chaos::history::{RunHistory, RunRecorder};
+use rollcall_chaos::run::schedule::FaultKind;
 use rollcall_chaos::{check, run};
 
 use crate::accidents::AccidentRun;
 use crate::hosts::{self, SimulatedHosts};
 use crate::plan::SeedPlan;
+use crate::procedures::{self, ProcedureRun};
 use crate::{c_library, clock, logs};
 
 /// Virtual time only passes while all tasks wait. If it stands still for this much real time, one of them never does.
@@ -27,6 +29,7 @@ const REPORTED_METRICS: [(&str, &str); 2] = [
 
 /// A part of the message with which a node stops because it differs. None of the usual faults may cause that.
 const DIVERGENCE_MESSAGE: &str = "differs from";
+const FAULTS_THAT_DAMAGE_DATA: [FaultKind; 3] = [FaultKind::FlippedBit, FaultKind::TruncatedLog, FaultKind::RolledBack];
 
 type SimulatedCluster = ChaosCluster<SimulatedHosts>;
 
@@ -45,8 +48,11 @@ pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
     // The recorder calibrates its timer against the system's clock, which must still be real for that.
     let metrics = rollcall_telemetry::init_metrics()?;
     let plan = Arc::new(SeedPlan::new(seed));
-    let history = run_on_new_thread(plan.clone(), run_clients)?;
+    let history = run_on_new_thread(plan.clone(), plan.layout.size, run_clients)?;
     ensure!(logs::count(DIVERGENCE_MESSAGE) == 0, "P14: a node has found that it differs from the others");
+    let disk_faults = history.spans.iter().filter(|span| FAULTS_THAT_DAMAGE_DATA.contains(&span.fault));
+    let damaged = disk_faults.flat_map(|span| span.nodes.iter().copied()).collect();
+    logs::check_that_only_damaged_nodes_repair(&damaged, plan.layout.size)?;
 
     let verdicts = check::check_all(&history);
     print!("{}", run::report::render(&history, &verdicts));
@@ -72,13 +78,29 @@ pub fn simulate_accidents(seed: u64) -> anyhow::Result<SeedSummary> {
     logs::init();
     rollcall_telemetry::init_metrics()?;
     let run = async |_, mut cluster: SimulatedCluster| AccidentRun::execute(&mut cluster).await;
-    let counts = run_on_new_thread(Arc::new(SeedPlan::for_accidents(seed)), run)?;
+    let plan = Arc::new(SeedPlan::for_accidents(seed));
+    let counts = run_on_new_thread(plan.clone(), plan.layout.size, run)?;
     Ok(SeedSummary { digest: clock::step_time().as_millis() as u64, counts })
 }
 
-/// Starts the plan's cluster, and runs `clients` against it.
+/// Like [`simulate`], but with an operator's [procedures] instead of the usual clients and faults.
+pub fn simulate_procedures(seed: u64) -> anyhow::Result<SeedSummary> {
+    logs::init();
+    rollcall_telemetry::init_metrics()?;
+    let mut plan = SeedPlan::for_accidents(seed);
+    plan.layout.size = procedures::MAX_NODES;
+    // With few shards, none would ever leave the first node and return.
+    plan.layout.settings.push(format!("cluster.shards={}", 2 + seed % 3));
+    let run = async |_, mut cluster: SimulatedCluster| ProcedureRun::execute(&mut cluster).await;
+    let mut counts = run_on_new_thread(Arc::new(plan), 0, run)?;
+    counts.push(("simulated seconds".into(), clock::step_time().as_secs()));
+    Ok(SeedSummary { digest: clock::step_time().as_millis() as u64, counts })
+}
+
+/// Starts the first `started_nodes` of the plan's cluster, and runs `clients` against it.
 fn run_on_new_thread<T: Send + 'static>(
     plan: Arc<SeedPlan>,
+    started_nodes: usize,
     clients: impl AsyncFnOnce(Arc<SeedPlan>, SimulatedCluster) -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let ram_disk = Some(PathBuf::from("/dev/shm")).filter(|dir| dir.is_dir());
@@ -89,7 +111,8 @@ fn run_on_new_thread<T: Send + 'static>(
         c_library::take_over_thread(plan.seed);
         let specs = plan.node_specs(&root);
         hosts::run(&plan.clone(), &specs.clone(), async move {
-            let cluster = ChaosCluster::start_on(SimulatedHosts, &plan.layout, &root, specs).await?;
+            let layout = ClusterLayout { size: started_nodes, ..plan.layout.clone() };
+            let cluster = ChaosCluster::start_on(SimulatedHosts, &layout, &root, specs).await?;
             clients(plan, cluster).await
         })?
     };

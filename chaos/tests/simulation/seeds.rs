@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
+use clap::ValueEnum;
 use parking_lot::Mutex;
 
 use crate::seed::SeedSummary;
@@ -15,12 +16,14 @@ const SUMMARY_PREFIX: &str = "simulated: ";
 const PROGRESS_INTERVAL_SEEDS: usize = 100;
 
 /// What happens to a seed's cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum RunKind {
     /// The clients and faults of `rollcall-chaos run`.
     Faults,
     /// [Accidents](crate::accidents) with its files.
     Accidents,
+    /// An operator's [procedures](crate::procedures).
+    Procedures,
 }
 
 pub fn env_number(name: &str) -> Option<u64> {
@@ -34,12 +37,12 @@ pub fn print_summary(summary: &SeedSummary) {
 /// Simulates one seed. The error has the output, and the command that replays it.
 pub fn run_in_subprocess(kind: RunKind, seed: u64) -> anyhow::Result<SeedSummary> {
     let mut command = Command::new(std::env::current_exe()?);
-    let accidents = u8::from(kind == RunKind::Accidents);
-    command.env("ROLLCALL_SEED", seed.to_string()).env("ROLLCALL_ACCIDENTS", accidents.to_string());
+    let kind = format!("{kind:?}").to_lowercase();
+    command.env("ROLLCALL_SEED", seed.to_string()).env("ROLLCALL_KIND", &kind);
     let output = command.args(["one_seed", "--nocapture"]).output()?;
     ensure!(
         output.status.success(),
-        "seed {seed} has failed:\n{}replay it with: ROLLCALL_SEED={seed} ROLLCALL_ACCIDENTS={accidents} \
+        "seed {seed} has failed:\n{}replay it with: ROLLCALL_SEED={seed} ROLLCALL_KIND={kind} \
          cargo test --test simulation -- one_seed --nocapture",
         String::from_utf8_lossy(&output.stderr)
     );

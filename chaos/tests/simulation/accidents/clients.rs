@@ -1,6 +1,7 @@
 //! Clients that keep storing numbered messages for offline sessions, and collect them at the end.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use tokio::time::{sleep, timeout};
 /// Enough sessions for most shards to have one.
 pub const SESSION_COUNT: usize = 4;
 const TOPIC: &str = "stored";
-const PUBLISH_INTERVAL: Duration = Duration::from_millis(150);
-const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
+pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(150);
+pub const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A session has received everything once nothing has arrived for this long.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 /// The events of a client with such an id are large, so that a few fill a file of the event log.
@@ -55,22 +56,26 @@ pub async fn create_offline_session(port: u16, session: usize) -> anyhow::Result
 pub async fn keep_publishing(ports: Vec<u16>, acknowledged: AcknowledgedNumbers) {
     for number in 0.. {
         let port = *ports.choose(&mut rand::rng()).unwrap();
-        if let Ok(Ok(())) = timeout(PUBLISH_TIMEOUT, publish(port, number)).await {
+        if let Ok(Ok(())) = timeout(PUBLISH_TIMEOUT, publish(port, number..number + 1)).await {
             acknowledged.lock().push(number);
         }
         sleep(PUBLISH_INTERVAL).await;
     }
 }
 
-async fn publish(port: u16, number: u32) -> anyhow::Result<()> {
-    let client_id = format!("{number:0LONG_CLIENT_ID_BYTES$}");
+/// Publishes the numbers on a new connection, each after the PUBACK of the last.
+pub async fn publish(port: u16, numbers: Range<u32>) -> anyhow::Result<()> {
+    let client_id = format!("{:0LONG_CLIENT_ID_BYTES$}", numbers.start);
     let mut connection = MqttConnection::connect(port, &connect_packet(client_id, false)).await?;
-    let payload = number.to_be_bytes().to_vec();
-    let message = PublishPacket { qos: 1, duplicate: false, retain: false, packet_id: 1, topic: TOPIC.into(), payload };
-    wire::publish(connection.output(), MqttVersion::V5, &message);
-    connection.flush().await?;
-    let response = connection.receive().await?;
-    ensure!(matches!(response, InboundPacket::PubAck(ack) if ack.code < wire::MIN_FAILURE_CODE), "refused");
+    for number in numbers {
+        let payload = number.to_be_bytes().to_vec();
+        let message =
+            PublishPacket { qos: 1, duplicate: false, retain: false, packet_id: 1, topic: TOPIC.into(), payload };
+        wire::publish(connection.output(), MqttVersion::V5, &message);
+        connection.flush().await?;
+        let response = connection.receive().await?;
+        ensure!(matches!(response, InboundPacket::PubAck(ack) if ack.code < wire::MIN_FAILURE_CODE), "refused");
+    }
     connection.disconnect().await;
     Ok(())
 }

@@ -1,0 +1,122 @@
+//! Follows the procedures of `docs/operations.md` and `docs/recovery.md` in any order, while messages are stored and nodes
+//! are starved or paused.
+//!
+//! After each procedure, the nodes must form one cluster with all its replicas, and no node with intact data may have
+//! called itself diverged or set data aside. At the end, every acknowledged message must have arrived.
+
+mod messages;
+mod nodes;
+mod steps;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use rand::seq::IndexedRandom as _;
+use rollcall_chaos::cluster::ChaosCluster;
+
+use crate::hosts::{self, CpuShare};
+use crate::{clock, logs};
+use messages::MessageLedger;
+pub use nodes::MAX_NODES;
+use nodes::ManagedNodes;
+use steps::{PROCEDURES, Procedure};
+
+const PROCEDURES_PER_SEED: usize = 4;
+/// How often the cluster begins as a single node without `cluster.peers`, and not as three nodes.
+const SINGLE_NODE_PROBABILITY: f64 = 0.7;
+/// How many messages are stored first. The larger number gives logs that take more than one append to replicate.
+const BACKLOG_SIZES: [u32; 2] = [10, 300];
+const MAX_PAUSE_MS: u64 = 4_000;
+
+/// What else happens to one node during a procedure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Disturbance {
+    Starved(usize),
+    Paused(usize),
+}
+
+/// One seed's run.
+pub struct ProcedureRun<'a> {
+    nodes: ManagedNodes<'a>,
+    messages: MessageLedger,
+    disturbance: Option<Disturbance>,
+    /// The nodes whose data the current procedure has damaged or deleted.
+    damaged: BTreeSet<usize>,
+}
+
+impl<'a> ProcedureRun<'a> {
+    /// Starts a cluster and follows some procedures. Returns how often each was done, and what was compared.
+    pub async fn execute(cluster: &'a mut ChaosCluster) -> anyhow::Result<Vec<(String, u64)>> {
+        let size = if rand::random_bool(SINGLE_NODE_PROBABILITY) { 1 } else { 3 };
+        let nodes = ManagedNodes::start(cluster, size).await?;
+        let messages =
+            MessageLedger::start(nodes.mqtt_port(0), *BACKLOG_SIZES.choose(&mut rand::rng()).unwrap()).await?;
+        let mut run = ProcedureRun { nodes, messages, disturbance: None, damaged: BTreeSet::new() };
+        run.publish_on_members();
+
+        let mut done: BTreeMap<Procedure, u64> = PROCEDURES.iter().map(|(procedure, _)| (*procedure, 0)).collect();
+        let mut healthy_nodes = 0;
+        for _ in 0..PROCEDURES_PER_SEED {
+            let procedure = Procedure::pick(run.nodes.members.len());
+            run.disturbance = run.pick_disturbance();
+            let description = format!("{procedure:?} on {:?}, {:?}", run.nodes.members, run.disturbance);
+            eprintln!("{:.3?}: {description}", clock::now());
+            let result = run.follow_and_settle(procedure).await;
+            // This comes first, because it is the likely cause of any other failure.
+            healthy_nodes += logs::check_that_only_damaged_nodes_repair(&run.damaged, run.nodes.members.len())?;
+            result.context(description)?;
+            run.damaged.clear();
+            *done.entry(procedure).or_default() += 1;
+        }
+
+        let checked_messages = run.messages.check_all_arrive(run.nodes.mqtt_port(run.nodes.any_member())).await?;
+        let mut counts = vec![
+            ("states compared".to_owned(), run.nodes.compared_states),
+            ("messages checked".to_owned(), checked_messages),
+            ("healthy nodes checked".to_owned(), healthy_nodes),
+        ];
+        counts.extend(done.into_iter().map(|(procedure, count)| (format!("{procedure:?}"), count)));
+        Ok(counts)
+    }
+
+    async fn follow_and_settle(&mut self, procedure: Procedure) -> anyhow::Result<()> {
+        let started_at = clock::now();
+        self.follow(procedure).await?;
+        self.nodes.wait_until_settled().await?;
+        (0..MAX_NODES).for_each(|node| hosts::set_cpu_share(node, CpuShare::Full));
+        self.excuse_reported_second_cluster(procedure, started_at)?;
+        self.publish_on_members();
+        Ok(())
+    }
+
+    fn publish_on_members(&self) {
+        self.messages.publish_on(self.nodes.members.iter().map(|node| self.nodes.mqtt_port(*node)).collect());
+    }
+
+    fn pick_disturbance(&self) -> Option<Disturbance> {
+        // The oldest member has the longest history.
+        let node = if rand::random() { *self.nodes.members.first()? } else { self.nodes.any_member() };
+        *[None, Some(Disturbance::Starved(node)), Some(Disturbance::Paused(node))].choose(&mut rand::rng())?
+    }
+
+    /// Starts the procedure's disturbance. A pause begins a little later, and ends by itself.
+    fn disturb(&self) {
+        match self.disturbance {
+            Some(Disturbance::Starved(node)) => hosts::set_cpu_share(node, CpuShare::Starved),
+            Some(Disturbance::Paused(node)) => {
+                tokio::spawn(async move {
+                    sleep_up_to(MAX_PAUSE_MS / 4).await;
+                    hosts::set_cpu_share(node, CpuShare::Paused);
+                    sleep_up_to(MAX_PAUSE_MS).await;
+                    hosts::set_cpu_share(node, CpuShare::Full);
+                });
+            }
+            None => {}
+        }
+    }
+}
+
+async fn sleep_up_to(max_ms: u64) {
+    tokio::time::sleep(Duration::from_millis(rand::random_range(0..=max_ms))).await;
+}

@@ -1,0 +1,291 @@
+//! The procedures of the manual, each as an operator follows it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::ensure;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rollcall_chaos::api::{Method, StatusCode};
+use rollcall_chaos::disk::damage::truncate_log;
+use rollcall_chaos::net::LinkCondition;
+use tokio::time::sleep;
+
+use super::nodes::{MAX_NODES, SETTLE_TIMEOUT};
+use super::{ProcedureRun, sleep_up_to};
+use crate::tools::OfflineTool;
+use crate::{clock, hosts, logs};
+
+const MAX_DOWNTIME_MS: u64 = 3_000;
+const MAX_STALE_DNS_MS: u64 = 15_000;
+/// Long enough for an empty node to form a cluster and acknowledge messages.
+const ISOLATION_TIME: Duration = Duration::from_secs(4);
+/// Longer than a node keeps its clients without a lease, and than it takes to declare it down.
+const MAX_PARTITION_MS: u64 = 12_000;
+/// A part of the message by which a node reports that what it has acknowledged is not in its former cluster.
+const SECOND_CLUSTER_REPORT: &str = "has formed a second cluster";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Procedure {
+    Grow,
+    Shrink,
+    RollingRestart,
+    ReloadConfiguration,
+    AssignZones,
+    ChangeAddresses,
+    /// Pods return with each other's addresses, while DNS still has the old ones.
+    SwapAddresses,
+    HealPartition,
+    ReplaceDisk,
+    /// Like `ReplaceDisk`, but the other nodes cannot reach the empty one at first.
+    ReplaceDiskInIsolation,
+    RepairLog,
+    Recover,
+    Restore,
+    MoveToAnotherPlace,
+}
+
+/// Each procedure with its weight.
+pub const PROCEDURES: [(Procedure, u32); 14] = [
+    (Procedure::Grow, 8),
+    (Procedure::Shrink, 8),
+    (Procedure::RollingRestart, 1),
+    (Procedure::ReloadConfiguration, 1),
+    (Procedure::AssignZones, 2),
+    (Procedure::ChangeAddresses, 2),
+    (Procedure::SwapAddresses, 2),
+    (Procedure::HealPartition, 1),
+    (Procedure::ReplaceDisk, 3),
+    (Procedure::ReplaceDiskInIsolation, 2),
+    (Procedure::RepairLog, 3),
+    (Procedure::Recover, 1),
+    (Procedure::Restore, 1),
+    (Procedure::MoveToAnotherPlace, 1),
+];
+
+impl Procedure {
+    /// Returns a random procedure that the manual allows for a cluster of `size` nodes.
+    pub fn pick(size: usize) -> Self {
+        let weight = |(procedure, weight): &(Self, u32)| if procedure.is_possible(size) { *weight } else { 0 };
+        PROCEDURES.choose_weighted(&mut rand::rng(), weight).unwrap().0
+    }
+
+    fn is_possible(self, size: usize) -> bool {
+        match self {
+            Self::Grow => size < MAX_NODES,
+            Self::Shrink | Self::SwapAddresses | Self::HealPartition | Self::AssignZones | Self::Recover => size > 1,
+            Self::ReplaceDisk | Self::ReplaceDiskInIsolation | Self::RepairLog => size >= 3,
+            Self::RollingRestart
+            | Self::ReloadConfiguration
+            | Self::ChangeAddresses
+            | Self::Restore
+            | Self::MoveToAnotherPlace => true,
+        }
+    }
+}
+
+impl ProcedureRun<'_> {
+    pub(super) async fn follow(&mut self, procedure: Procedure) -> anyhow::Result<()> {
+        match procedure {
+            Procedure::Grow => self.grow(),
+            Procedure::Shrink => self.shrink().await,
+            Procedure::RollingRestart => self.restart_each_node().await,
+            Procedure::ReloadConfiguration => self.nodes.request(Method::POST, "reload", |_| false).await,
+            Procedure::AssignZones => {
+                let zone = |node: usize| format!("zone-{}", (node + rand::random_range(0..2)) % 3);
+                (0..MAX_NODES).for_each(|node| hosts::configure(node, "node.zone", zone(node)));
+                self.restart_each_node().await
+            }
+            Procedure::ChangeAddresses => self.change_addresses().await,
+            Procedure::SwapAddresses => self.swap_addresses().await,
+            Procedure::HealPartition => {
+                self.disturb();
+                self.nodes.cluster.set_all_links_of(self.nodes.any_member(), LinkCondition::CUT)?;
+                sleep_up_to(MAX_PARTITION_MS).await;
+                self.nodes.cluster.heal_network()
+            }
+            Procedure::ReplaceDisk => self.replace_disk(false).await,
+            Procedure::ReplaceDiskInIsolation => self.replace_disk(true).await,
+            Procedure::RepairLog => self.damage_log().await,
+            Procedure::Recover => self.recover().await,
+            Procedure::Restore => self.restore(false).await,
+            Procedure::MoveToAnotherPlace => self.restore(true).await,
+        }
+    }
+
+    fn grow(&mut self) -> anyhow::Result<()> {
+        self.disturb();
+        let existing = self.nodes.any_member();
+        let unused: Vec<usize> = (0..MAX_NODES).filter(|node| !self.nodes.members.contains(node)).collect();
+        let count = rand::random_range(1..=unused.len());
+        unused[..count].iter().try_for_each(|node| self.join_empty(*node, existing))
+    }
+
+    /// Starts a node with an empty disk. It lists itself and one existing node.
+    fn join_empty(&mut self, node: usize, existing: usize) -> anyhow::Result<()> {
+        self.nodes.cluster.wipe(node)?;
+        self.nodes.set_peers(node, &BTreeSet::from([existing, node]));
+        self.nodes.members.insert(node);
+        self.nodes.cluster.spawn(node)
+    }
+
+    async fn shrink(&mut self) -> anyhow::Result<()> {
+        self.disturb();
+        for _ in 0..rand::random_range(1..self.nodes.members.len()) {
+            // Helm removes the last node.
+            let node = if rand::random() { *self.nodes.members.last().unwrap() } else { self.nodes.any_member() };
+            self.nodes.members.remove(&node);
+            // A request that has timed out may have removed it.
+            let is_gone = |status| status == StatusCode::NOT_FOUND;
+            self.nodes.request(Method::DELETE, &format!("nodes/node-{node}"), is_gone).await?;
+            self.nodes.cluster.wait_for_clean_exit(node, SETTLE_TIMEOUT).await?;
+            self.nodes.wait_until_settled().await?;
+        }
+        Ok(())
+    }
+
+    async fn restart_each_node(&mut self) -> anyhow::Result<()> {
+        self.disturb();
+        for node in self.nodes.members.clone() {
+            self.nodes.cluster.drain(node).await?;
+            self.nodes.cluster.spawn(node)?;
+            self.nodes.cluster.wait_until_ready(node).await?;
+        }
+        self.nodes.request(Method::POST, "rebalance", |_| false).await
+    }
+
+    /// Returns at least `min_count` members, in random order.
+    fn some_members(&self, min_count: usize) -> Vec<usize> {
+        let mut nodes: Vec<usize> = self.nodes.members.iter().copied().collect();
+        nodes.shuffle(&mut rand::rng());
+        nodes.truncate(rand::random_range(min_count..=nodes.len()));
+        nodes
+    }
+
+    async fn change_addresses(&mut self) -> anyhow::Result<()> {
+        let moving = self.some_members(1);
+        self.nodes.cluster.kill(&moving).await?;
+        moving.iter().for_each(|node| self.nodes.assign_new_address(*node));
+        let members = self.nodes.members.clone();
+        for node in &members {
+            // A list must contain the node's own address. One node that moves alone needs no other.
+            let needs_list = self.nodes.has_peers(*node) || moving.len() > 1;
+            if moving.contains(node) {
+                self.nodes.set_peers(*node, &if needs_list { members.clone() } else { BTreeSet::new() });
+            }
+        }
+        self.start_after_downtime(&moving).await
+    }
+
+    async fn swap_addresses(&mut self) -> anyhow::Result<()> {
+        let moving = self.some_members(2);
+        self.nodes.cluster.kill(&moving).await?;
+        self.nodes.rotate_addresses(&moving);
+        self.start_after_downtime(&moving).await?;
+        sleep_up_to(MAX_STALE_DNS_MS).await;
+        self.nodes.update_dns();
+        Ok(())
+    }
+
+    async fn start_after_downtime(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
+        sleep_up_to(MAX_DOWNTIME_MS).await;
+        nodes.iter().try_for_each(|node| self.nodes.cluster.spawn(*node))?;
+        self.disturb();
+        Ok(())
+    }
+
+    /// Kills a node whose data is about to be lost. It is often one without peers, which cannot ask for the data.
+    async fn kill_victim(&mut self) -> anyhow::Result<usize> {
+        let without_peers = self.nodes.members.iter().copied().find(|node| !self.nodes.has_peers(*node));
+        let node = without_peers.filter(|_| rand::random()).unwrap_or_else(|| self.nodes.any_member());
+        eprintln!("{:.3?}: node-{node} loses its data", clock::now());
+        self.damaged.insert(node);
+        self.nodes.cluster.kill(&[node]).await?;
+        Ok(node)
+    }
+
+    async fn replace_disk(&mut self, is_isolated: bool) -> anyhow::Result<()> {
+        let node = self.kill_victim().await?;
+        self.nodes.cluster.wipe(node)?;
+        if is_isolated {
+            self.nodes.cluster.set_all_links_of(node, LinkCondition::CUT)?;
+        }
+        self.start_after_downtime(&[node]).await?;
+        if is_isolated {
+            sleep(ISOLATION_TIME).await;
+        }
+        self.nodes.cluster.heal_network()
+    }
+
+    async fn damage_log(&mut self) -> anyhow::Result<()> {
+        let node = self.kill_victim().await?;
+        let data_dir = self.nodes.cluster.data_dir(node);
+        if rand::random() {
+            truncate_log(data_dir)?;
+        } else {
+            std::fs::remove_dir_all(data_dir.join("raft-log"))?;
+        }
+        self.start_after_downtime(&[node]).await
+    }
+
+    /// Stops expecting what an empty node has acknowledged since `started_at` in a cluster of its own, if it has said so.
+    /// Only a node that the others could not reach in time may do that.
+    pub(super) fn excuse_reported_second_cluster(
+        &self,
+        procedure: Procedure,
+        started_at: Duration,
+    ) -> anyhow::Result<()> {
+        for node in logs::take_nodes_that_logged(&[SECOND_CLUSTER_REPORT]) {
+            let was_unreachable = procedure == Procedure::ReplaceDiskInIsolation || self.disturbance.is_some();
+            ensure!(was_unreachable && self.damaged.contains(&node), "node-{node} has formed a second cluster");
+            let port = self.nodes.mqtt_port(node);
+            self.messages.excuse(|message| message.port == port && message.acknowledged_at > started_at);
+        }
+        Ok(())
+    }
+
+    async fn recover(&mut self) -> anyhow::Result<()> {
+        // All replicas are equal after a quiet moment, so only the shards that the survivor lacks are lost.
+        self.messages.pause().await;
+        let survivor = self.nodes.any_member();
+        if !self.nodes.holds_all_groups(survivor).await? {
+            self.messages.excuse(|_| true);
+        }
+        self.kill_all().await?;
+        self.rebuild_from(survivor, OfflineTool::Recover).await
+    }
+
+    async fn restore(&mut self, has_new_addresses: bool) -> anyhow::Result<()> {
+        let requested_at = clock::now();
+        let backup = self.nodes.download_backup().await?;
+        sleep_up_to(MAX_DOWNTIME_MS).await;
+        self.kill_all().await?;
+        self.messages.pause().await;
+        self.messages.excuse(|message| message.acknowledged_at >= requested_at);
+        let first = self.nodes.any_member();
+        if has_new_addresses {
+            (0..MAX_NODES).for_each(|node| self.nodes.assign_new_address(node));
+            self.nodes.set_peers(first, &BTreeSet::new());
+        }
+        self.nodes.cluster.wipe(first)?;
+        self.rebuild_from(first, OfflineTool::Restore(backup)).await
+    }
+
+    async fn kill_all(&mut self) -> anyhow::Result<()> {
+        let members: Vec<usize> = self.nodes.members.iter().copied().collect();
+        self.nodes.cluster.kill(&members).await
+    }
+
+    /// Makes `first` the whole cluster with `tool`, and lets the other members join with empty disks.
+    async fn rebuild_from(&mut self, first: usize, tool: OfflineTool) -> anyhow::Result<()> {
+        hosts::select_tool(first, tool);
+        self.nodes.cluster.spawn(first)?;
+        self.nodes.cluster.wait_for_clean_exit(first, SETTLE_TIMEOUT).await?;
+        let members = std::mem::replace(&mut self.nodes.members, BTreeSet::from([first]));
+        self.nodes.cluster.spawn(first)?;
+        self.nodes.wait_until_settled().await?;
+        self.messages.reconnect_sessions(self.nodes.mqtt_port(first)).await?;
+        self.publish_on_members();
+        self.disturb();
+        members.into_iter().filter(|node| *node != first).try_for_each(|node| self.join_empty(node, first))
+    }
+}
