@@ -240,7 +240,10 @@ impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
         let part = BackupPart { state: Bytes::copy_from_slice(chunk), ..BackupPart::default() };
-        self.0.blocking_send(Ok(part)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        // A simulated node has a single thread, so it must not block while there is room.
+        if let Err(unsent) = self.0.try_send(Ok(part)) {
+            self.0.blocking_send(unsent.into_inner()).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        }
         Ok(chunk.len())
     }
 
