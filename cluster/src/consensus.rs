@@ -2,6 +2,7 @@
 //! to openraft.
 
 pub(crate) mod batch_committer;
+pub(crate) mod catch_up_target;
 pub(crate) mod changes;
 pub(crate) mod cluster_clock;
 pub(crate) mod context;

@@ -207,10 +207,10 @@ impl Node for NodeService {
         let group = self.group(request.group())?;
         self.reject_vote_without_log(&group)?;
         self.groups.vote_guard().wait_for_first_survey().await;
-        if !group.may_vote_for(request.last_log_id.as_ref().map(decode_log_id)) {
-            return Err(Status::failed_precondition("the candidate may lack entries that this replica has lost"));
-        }
         let vote = decode_vote(request.vote).map_err(invalid_argument)?;
+        if !group.may_vote_for(vote.leader_id.node_id, request.last_log_id.as_ref().map(decode_log_id)) {
+            return Err(Status::failed_precondition("the candidate may lack committed entries"));
+        }
         if self.groups.vote_guard().contradicts(vote.leader_id.node_id) {
             return Err(Status::failed_precondition(
                 "the candidate's log contradicts entries that this node has applied",
@@ -270,6 +270,7 @@ impl Node for NodeService {
         if !group.may_follow(&vote, meta.last_log_id.into_iter()) {
             return Err(Status::failed_precondition("the sender's log contradicts entries that this node has applied"));
         }
+        group.prepare_to_catch_up(&vote, meta.last_log_id);
         if group.group_id == GroupId::ROSTER {
             // Fetch the events first, because a snapshot on this disk implies that all earlier events are here too.
             self.fetch_events(vote.leader_id.node_id, &header.event_source_address, wire_meta.seq()).await?;

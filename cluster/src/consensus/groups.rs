@@ -12,7 +12,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::{ReadPolicy, ServerState};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
 use rollcall_proto::schema::node::FollowerVote;
 use rollcall_storage::{GroupState, RaftLog, SnapshotStore, SnapshotStoreError};
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use tracing::{Instrument as _, Span};
 
 use crate::consensus::batch_committer::{BatchCommitter, NotLeader};
+use crate::consensus::catch_up_target::CatchUpTarget;
 use crate::consensus::heartbeat::HeartbeatResponses;
 use crate::consensus::liveness::GroupLiveness;
 use crate::consensus::quorum::is_quorum;
@@ -89,6 +90,9 @@ pub(crate) struct RaftGroup {
     leader_term: watch::Receiver<u64>,
     pub liveness: Arc<GroupLiveness>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
+    catch_up_target: Arc<CatchUpTarget>,
+    /// Held while the election switch is updated, so that an outdated decision cannot overwrite a newer one.
+    candidacy_lock: Mutex<()>,
     env: Arc<GroupEnvironment>,
     /// How long [`Self::read_index`] waits for a quorum.
     read_index_timeout: Duration,
@@ -96,7 +100,7 @@ pub(crate) struct RaftGroup {
 
 rollcall_util::impl_send_and_sync!(
     RaftGroup: group_id, raft, batch_committer, store, snapshots, state, capture, leader_term, liveness, heartbeat_acks,
-    env, read_index_timeout
+    catch_up_target, candidacy_lock, env, read_index_timeout
 );
 
 impl RaftGroup {
@@ -163,9 +167,19 @@ impl RaftGroup {
         Some(FollowerVote { node: self.env.me.0, vote: Some(encode_vote(&vote)) })
     }
 
-    /// Returns whether this replica may vote for a candidate whose log ends at `last`: see [`VoteGuard`].
-    pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
-        self.env.vote_guard.may_vote_for(self.group_id, last) || self.needs_every_voter()
+    /// Returns whether this replica may vote for `candidate`, whose log ends at `last`: see [`VoteGuard`].
+    pub(crate) fn may_vote_for(&self, candidate: NodeId, last: Option<LogId>) -> bool {
+        self.catch_up_target.is_reached_by(candidate, last)
+            && self.env.vote_guard.may_vote_for(self.group_id, self.voters().len(), last)
+    }
+
+    /// Sets the [`CatchUpTarget`] of a replica without a log. Call it before Raft sees a leader's entries or snapshot.
+    pub(crate) fn prepare_to_catch_up(&self, leader: &Vote, committed: Option<LogId>) {
+        if !self.has_log() {
+            self.catch_up_target.raise_to_term_of(leader);
+            self.catch_up_target.raise(committed);
+            self.update_candidacy();
+        }
     }
 
     /// Returns whether Raft may see a request of the leader with `vote`, whose log has the entries `log_ids`.
@@ -187,11 +201,11 @@ impl RaftGroup {
         !self.env.vote_guard.contradicts(leader)
     }
 
-    /// Enables elections on this replica, unless its leader is alive or it may have lost entries that it has acknowledged.
+    /// Enables elections on this replica, unless its leader is alive or it may lack entries that it has acknowledged.
     pub(crate) fn update_candidacy(&self) {
+        let _updating = self.candidacy_lock.lock();
         let term = self.raft.metrics().borrow_watched().current_term;
-        let may_campaign = !self.liveness.is_leader_alive(term, boottime())
-            && (self.env.vote_guard.may_campaign(self.group_id) || self.needs_every_voter());
+        let may_campaign = !self.liveness.is_leader_alive(term, boottime()) && self.is_fit_to_campaign();
         let switches = self.raft.runtime_config();
         // Setting the switch wakes Raft, even if its value stays the same.
         if switches.is_elect_enabled() != may_campaign {
@@ -199,10 +213,10 @@ impl RaftGroup {
         }
     }
 
-    /// Returns whether a quorum consists of all voters, as with one or two. Every committed entry is then on all of
-    /// them, so a voter that has lost entries cannot elect a leader that lacks them.
-    fn needs_every_voter(&self) -> bool {
-        matches!(self.voters().len(), 1 | 2)
+    fn is_fit_to_campaign(&self) -> bool {
+        let last = self.raft.data_metrics().borrow_watched().last_log;
+        self.catch_up_target.is_reached_by(self.env.me, last)
+            && self.env.vote_guard.may_campaign(self.group_id, self.voters().len())
     }
 
     /// Returns the current RPC address of a member of this group.
@@ -446,7 +460,9 @@ impl RaftGroups {
         let capture = machine.capture.clone();
         let heartbeat_acks = Arc::new(HeartbeatAcks::default());
         let network = GroupNetwork { group: group_id, env: self.env.clone(), heartbeat_acks: heartbeat_acks.clone() };
-        let store = self.log_store(group_id);
+        let catch_up_target = self.env.vote_guard.catch_up_target(group_id);
+        let store =
+            self.log_store(group_id).with_catch_up_target(catch_up_target.clone()).map_err(GroupError::ReadState)?;
         let raft = Raft::new(self.env.me, self.env.raft_config.clone(), network, store.clone(), machine)
             .await
             .map_err(|error| GroupError::StartRaft(error.to_string()))?;
@@ -475,6 +491,8 @@ impl RaftGroups {
             leader_term,
             liveness,
             heartbeat_acks,
+            catch_up_target,
+            candidacy_lock: Mutex::default(),
             env,
             read_index_timeout,
         };

@@ -112,6 +112,7 @@ impl PeerServer {
         if !group.may_follow(&append.vote, log_ids) {
             return Err(DispatchError::Contradiction);
         }
+        group.prepare_to_catch_up(&append.vote, append.leader_commit);
         if let Some(appends) = self.append_lanes.get(&lane) {
             return appends.try_send(append).map_err(|_| DispatchError::LaneUnavailable);
         }

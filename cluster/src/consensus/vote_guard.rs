@@ -8,14 +8,17 @@
 //! - Right after the start, it votes for no candidate whose log is behind that of a node which has responded.
 //! - If it has lost data, it does not vote in a group until it has caught up there, except for a candidate whose log is
 //!   at least as up to date as those of all other voters.
+//! - It votes for no log that falls short of a group's [`CatchUpTarget`].
 //! - It neither follows nor votes for a node whose committed history [contradicts](crate::recovery::divergence) its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rollcall_proto::ids::{GroupId, NodeId};
 use tokio::sync::watch;
 
+use crate::consensus::catch_up_target::CatchUpTarget;
 use crate::consensus::raft::LogId;
 
 /// The most up-to-date log that the other nodes have of one group.
@@ -50,30 +53,39 @@ pub(crate) struct VoteGuard {
     state: Mutex<VoteGuardState>,
     /// The nodes whose committed history contradicts this node's.
     contradicting: Mutex<BTreeSet<NodeId>>,
+    catch_up_targets: Mutex<BTreeMap<GroupId, Arc<CatchUpTarget>>>,
     is_surveyed: watch::Sender<bool>,
     is_repairing: watch::Sender<bool>,
 }
 
 impl VoteGuard {
     /// Returns whether this node may vote for a candidate whose log ends at `last`.
-    pub(crate) fn may_vote_for(&self, group: GroupId, last: Option<LogId>) -> bool {
-        self.allows(group, |best| last >= Some(best.last))
+    pub(crate) fn may_vote_for(&self, group: GroupId, voter_count: usize, last: Option<LogId>) -> bool {
+        self.allows(group, voter_count, |best| last >= Some(best.last))
     }
 
     /// Returns whether this node may become a candidate.
-    pub(crate) fn may_campaign(&self, group: GroupId) -> bool {
-        self.allows(group, |best| !best.is_ahead)
+    pub(crate) fn may_campaign(&self, group: GroupId, voter_count: usize) -> bool {
+        self.allows(group, voter_count, |best| !best.is_ahead)
     }
 
-    fn allows(&self, group: GroupId, is_long_enough: impl Fn(&BestPeerLog) -> bool) -> bool {
+    fn allows(&self, group: GroupId, voter_count: usize, is_long_enough: impl Fn(&BestPeerLog) -> bool) -> bool {
+        // With one or two voters, every committed entry is on all of them. One that has lost entries then cannot elect a
+        // leader that lacks them.
+        let needs_every_voter = matches!(voter_count, 1 | 2);
         let state = self.state.lock();
         if !*self.is_surveyed.borrow() {
             false
-        } else if self.is_repairing() && !state.repaired.contains(&group) {
+        } else if self.is_repairing() && !state.repaired.contains(&group) && !needs_every_voter {
             state.of_all_voters.get(&group).is_some_and(is_long_enough)
         } else {
             state.at_start.get(&group).is_none_or(is_long_enough)
         }
+    }
+
+    /// Returns a group's target, whether or not the group runs on this node.
+    pub(crate) fn catch_up_target(&self, group: GroupId) -> Arc<CatchUpTarget> {
+        self.catch_up_targets.lock().entry(group).or_default().clone()
     }
 
     /// Waits until the first survey has ended.
@@ -156,9 +168,9 @@ mod tests {
     /// Returns whether the guard allows campaigning, and voting for candidates with 9 and with 10 entries.
     fn election_permissions(guard: &VoteGuard) -> [bool; 3] {
         [
-            guard.may_campaign(GROUP),
-            guard.may_vote_for(GROUP, Some(log_id_at(9))),
-            guard.may_vote_for(GROUP, Some(log_id_at(10))),
+            guard.may_campaign(GROUP, 3),
+            guard.may_vote_for(GROUP, 3, Some(log_id_at(9))),
+            guard.may_vote_for(GROUP, 3, Some(log_id_at(10))),
         ]
     }
 
@@ -184,6 +196,17 @@ mod tests {
     }
 
     #[test]
+    fn only_voter_waits_for_the_survey_and_for_a_longer_log() {
+        let guard = VoteGuard::default();
+        guard.begin_repair();
+        assert!(!guard.may_campaign(GROUP, 1));
+        guard.update(peer_log_ahead(10), None);
+        assert!(!guard.may_campaign(GROUP, 1));
+        guard.update(BestPeerLogs::new(), None);
+        assert!(guard.may_campaign(GROUP, 1));
+    }
+
+    #[test]
     fn node_with_lost_data_votes_only_when_safe() {
         let guard = VoteGuard::default();
         guard.begin_repair();
@@ -193,6 +216,6 @@ mod tests {
         assert_eq!(election_permissions(&guard), [false, false, true]);
         guard.mark_repaired(GROUP);
         assert_eq!(election_permissions(&guard), [true; 3]);
-        assert!(!guard.may_campaign(GroupId::ROSTER));
+        assert!(!guard.may_campaign(GroupId::ROSTER, 3));
     }
 }

@@ -5,11 +5,12 @@
 //! [survey](super::survey) compares contents: the last committed entry of each group, and the last event, which outlives
 //! the entry that it came from.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use openraft::EntryPayload;
-use rollcall_proto::ids::{GroupId, Seq};
-use rollcall_proto::schema::node::{CommittedEntry, HistoryDigest};
+use rollcall_proto::ids::{GroupId, NodeId, Seq};
+use rollcall_proto::schema::node::{CommittedEntry, HistoryDigest, LogPosition, SurveyReply};
 use rollcall_util::supervisor::NodeFailure;
 
 use crate::consensus::context::NodeContext;
@@ -18,6 +19,35 @@ use crate::consensus::raft::wire::{decode_log_id, decode_vote, encode_log_id, en
 use crate::consensus::vote_guard::are_contradictory;
 use crate::node::blocking::run_blocking;
 use crate::node::fnv::FnvHasher;
+
+/// The nodes whose history contradicts this node's, each with the groups in which it does.
+pub(super) type Contradictions = BTreeMap<NodeId, Vec<GroupId>>;
+
+/// Returns a group and its leader if that leader contradicts this node, and a majority of the group is on its side.
+///
+/// Either side may have an outdated membership, in which it is a quorum by itself. So the majority is counted over the voters
+/// that either side knows, where only one of them can have it.
+pub(super) fn find_opposing_majority(
+    replies: &[SurveyReply],
+    contradictions: &Contradictions,
+    own_voters: impl Fn(GroupId) -> BTreeSet<NodeId>,
+) -> Option<(GroupId, NodeId)> {
+    let contradicts = |node, group| contradictions.get(&node).is_some_and(|groups| groups.contains(&group));
+    let has_majority = |leader: NodeId, led: &LogPosition| {
+        let mut voters = own_voters(led.group());
+        voters.extend(led.voters.iter().copied().map(NodeId));
+        let follows = |position: &LogPosition| position.group == led.group && position.leader == Some(leader.0);
+        let opposes =
+            |reply: &&SurveyReply| contradicts(reply.node(), led.group()) || reply.log_positions.iter().any(follows);
+        let opposing: BTreeSet<NodeId> = replies.iter().filter(opposes).map(SurveyReply::node).collect();
+        opposing.intersection(&voters).count() * 2 > voters.len()
+    };
+    replies.iter().find_map(|reply| {
+        let leader = reply.node();
+        let mut led = reply.log_positions.iter().filter(|led| led.has_quorum && contradicts(leader, led.group()));
+        led.find(|led| has_majority(leader, led)).map(|led| (led.group(), leader))
+    })
+}
 
 /// Stops the node, and makes its next start replace its data with the cluster's.
 pub(super) async fn take_out_of_service(context: &NodeContext, difference: String) {
@@ -104,4 +134,44 @@ async fn event_time_ms(context: &NodeContext, seq: Seq) -> Option<u64> {
     let before = Seq(seq.0.checked_sub(1)?);
     let record = run_blocking(move || replica.feed().read(before, 1)).await.ok()?.ok()?.pop()?;
     (record.event.seq == seq.0).then_some(record.event.time_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHARD: GroupId = GroupId(1);
+
+    /// Returns whether a node with `own_voters` gives way to node 1, which leads `voters` and has these followers.
+    fn gives_way(own_voters: &[u64], voters: &[u64], followers: &[u64]) -> bool {
+        let reply = |node: &u64| {
+            let position = LogPosition {
+                group: SHARD.0,
+                has_quorum: *node == 1,
+                leader: Some(1),
+                voters: voters.to_vec(),
+                ..LogPosition::default()
+            };
+            SurveyReply { node: *node, log_positions: vec![position], ..SurveyReply::default() }
+        };
+        let replies: Vec<_> = followers.iter().chain(&[1]).map(reply).collect();
+        let contradictions = Contradictions::from([(NodeId(1), vec![SHARD])]);
+        find_opposing_majority(&replies, &contradictions, |_| own_voters.iter().copied().map(NodeId).collect())
+            .is_some()
+    }
+
+    #[test]
+    fn leader_of_an_outdated_membership_is_no_majority() {
+        assert!(!gives_way(&[1, 2, 3], &[1], &[]));
+        assert!(!gives_way(&[2, 3, 4], &[1], &[]));
+        assert!(!gives_way(&[1, 2, 3, 4, 5], &[1, 2, 3], &[2]));
+        assert!(!gives_way(&[1, 2, 3], &[1], &[8, 9]), "learners do not count");
+    }
+
+    #[test]
+    fn majority_of_the_current_members_decides() {
+        assert!(gives_way(&[1, 2, 3], &[1, 2, 3], &[2]));
+        assert!(gives_way(&[3], &[1, 2, 3], &[2]), "this node has the outdated membership");
+        assert!(!gives_way(&[1, 2, 3], &[1, 2, 3], &[]), "the leader's own word is not enough");
+    }
 }

@@ -30,6 +30,10 @@ use crate::transport::peers::PeerConnections;
 /// The name of the part that is reported as damaged during a repair.
 pub(crate) const REPLICATED_DATA_LABEL: &str = "the replicated data";
 
+/// What the operator can do when no majority can tell which data is right.
+pub(super) const NO_MAJORITY_ADVICE: &str = "Start the other nodes. If no majority of them has intact data, stop all nodes, \
+    and run `rollcall recover` on the one whose data should stay, or `rollcall restore` with a backup";
+
 /// How long a node with corrupt files waits for the others to have a quorum, before it exits.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -58,15 +62,16 @@ pub(crate) async fn set_aside_if_replicated(
             break;
         }
         survey.remove_strangers(&BTreeSet::new(), &log_once);
-        let is_diverged = matches!(cause, DiskError::Diverged(_));
-        if have_intact_quorums(&survey.replies) || (is_diverged && have_other_history(&survey.replies)) {
+        if have_intact_quorums(&survey.replies) {
             tracing::warn!("discarding this node's log, snapshots and events: the other nodes will send them again");
             return data_dir.repair_marker().discard_replicated_data().map_err(|source| io_error_in(config, source));
         }
         addresses.extend(survey.replies.into_iter().flat_map(|reply| reply.addresses));
         sleep(config.election_timeout).await;
     }
-    tracing::error!("no majority of this node's cluster has shown that it has the data, so nothing was changed");
+    tracing::error!(
+        "no majority of this node's cluster has shown that it has the data, so nothing was changed. {NO_MAJORITY_ADVICE}"
+    );
     Err(cause)
 }
 
@@ -91,16 +96,6 @@ fn intact_voter_counts(replies: &[SurveyReply]) -> impl Iterator<Item = (usize, 
 /// one of them.
 fn have_intact_quorums(replies: &[SurveyReply]) -> bool {
     intact_members(replies).next().is_some() && intact_voter_counts(replies).all(|(intact, all)| intact * 2 > all)
-}
-
-/// Returns whether the roster has a quorum without this node, and each of its shards an intact replica.
-///
-/// That is enough for a diverged node, whose data can never be served again. Two such nodes can be the majority of a shard,
-/// and would otherwise wait for each other.
-fn have_other_history(replies: &[SurveyReply]) -> bool {
-    let mut positions = intact_members(replies).flat_map(|reply| &reply.log_positions);
-    positions.any(|position| position.group() == GroupId::ROSTER && position.has_quorum)
-        && intact_voter_counts(replies).all(|(intact, _)| intact > 0)
 }
 
 /// The task that completes each repair, once all local replicas have caught up.
@@ -152,8 +147,6 @@ impl RepairTask {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_proto::schema::node::LogPosition;
-
     use super::*;
 
     fn reply(node: u64, is_intact: bool, groups: &[&[u64]]) -> SurveyReply {
@@ -168,18 +161,10 @@ mod tests {
         assert!(!have_intact_quorums(&[]));
         assert!(!have_intact_quorums(&[reply(2, true, &[three])]));
         assert!(!have_intact_quorums(&[reply(2, true, &[three]), reply(3, false, &[three])]));
+        let five: &[u64] = &[1, 2, 3, 4, 5];
+        let one_replica = [3, 4, 5].map(|node| reply(node, true, &[five, three]));
+        assert!(!have_intact_quorums(&one_replica), "the roster's majority cannot speak for a shard");
         assert!(!have_intact_quorums(&[reply(2, true, &[three, &[1]]), reply(3, true, &[three])]), "the only replica");
-    }
-
-    #[test]
-    fn diverged_node_needs_roster_quorum_and_one_intact_replica_of_each_shard() {
-        let leader = |shard: &[u64]| SurveyReply {
-            log_positions: vec![LogPosition { has_quorum: true, ..LogPosition::default() }],
-            ..reply(3, true, &[&[1, 2, 3, 4, 5], shard])
-        };
-        assert!(have_other_history(&[leader(&[1, 2, 3])]));
-        assert!(!have_other_history(&[leader(&[1])]));
-        assert!(!have_other_history(&[reply(3, true, &[&[1, 2, 3]])]));
     }
 
     #[test]

@@ -25,8 +25,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use super::divergence::{contradicted_groups, history_digest, take_out_of_service};
-use super::repair::REPLICATED_DATA_LABEL;
+use super::divergence::{
+    Contradictions, contradicted_groups, find_opposing_majority, history_digest, take_out_of_service,
+};
+use super::repair::{NO_MAJORITY_ADVICE, REPLICATED_DATA_LABEL};
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::group_name;
 use crate::consensus::raft::LogId;
@@ -161,6 +163,7 @@ impl SurveyTask {
             if let Some(difference) = self.compare_histories(&mut survey, &log_once).await {
                 return take_out_of_service(&self.context, difference).await;
             }
+            self.raise_catch_up_targets(&survey);
             let best_logs = self.compare_logs(&survey).await;
             let is_starting = boottime() < start_ends;
             // A group that has a leader is not about to hold an election.
@@ -184,37 +187,53 @@ impl SurveyTask {
         }
     }
 
-    /// Keeps this node apart from those whose history contradicts its own, and drops their replies. If one of them leads
-    /// with a quorum, this node is the odd one, and the difference is returned.
+    /// Keeps this node apart from those whose history contradicts its own, and drops their replies. If a majority of a
+    /// group follows one of them, this node is the odd one, and the difference is returned.
     async fn compare_histories(&self, survey: &mut PeerSurvey, log_once: &LogOnce) -> Option<String> {
-        let mut contradicting = BTreeSet::new();
+        let mut contradictions = Contradictions::new();
         for reply in &survey.replies {
             let Some(history) = &reply.history else { continue };
             let mut groups = contradicted_groups(&self.context, history).await;
             groups.extend(reply.contradicted_groups.iter().copied().map(GroupId));
-            let Some(first) = groups.first() else { continue };
-            let node = self.context.replica.node_name(reply.node());
-            let mut with_quorum = reply.log_positions.iter().filter(|position| position.has_quorum);
-            if let Some(led) = with_quorum.find(|position| groups.contains(&position.group())) {
-                let group = group_name(led.group());
-                return Some(format!(
-                    "it has committed entries of {group} that the leader {node} lacks. The other disks were probably \
-                     rolled back, and the cluster has lost what only this node has"
-                ));
-            }
+            contradictions.extend((!groups.is_empty()).then_some((reply.node(), groups)));
+        }
+        let own_voters = |group| self.context.groups.get(group).map(|group| group.voters()).unwrap_or_default();
+        if let Some((group, leader)) = find_opposing_majority(&survey.replies, &contradictions, own_voters) {
+            let group = group_name(group);
+            let leader = self.context.replica.node_name(leader);
+            return Some(format!(
+                "it has committed entries of {group} that the leader {leader} lacks. The other disks were probably \
+                 rolled back, and the cluster has lost what only this node has"
+            ));
+        }
+        for (node, groups) in &contradictions {
+            let node = self.context.replica.node_name(*node);
             if log_once.is_new(&node, "contradiction") {
-                let group = group_name(*first);
                 tracing::error!(
                     node,
-                    group,
-                    "another node has committed other entries; the one without a majority gives way"
+                    group = groups.first().copied().map(group_name),
+                    "another node has committed other entries; both keep their data until a majority decides. \
+                     {NO_MAJORITY_ADVICE}"
                 );
             }
-            contradicting.insert(reply.node());
         }
-        survey.replies.retain(|reply| !contradicting.contains(&reply.node()));
-        self.context.groups.vote_guard().set_contradictions(contradicting);
+        survey.replies.retain(|reply| !contradictions.contains_key(&reply.node()));
+        self.context.groups.vote_guard().set_contradictions(contradictions.into_keys().collect());
         None
+    }
+
+    /// Keeps this node out of elections until it has what the leaders have committed. Its own log may end in a membership
+    /// in which it needs no other vote.
+    fn raise_catch_up_targets(&self, survey: &PeerSurvey) {
+        for reply in &survey.replies {
+            let leads =
+                |group| reply.log_positions.iter().any(|position| position.group() == group && position.has_quorum);
+            for entry in reply.history.iter().flat_map(|history| &history.entries).filter(|entry| leads(entry.group()))
+            {
+                let target = self.context.groups.vote_guard().catch_up_target(entry.group());
+                target.raise(entry.log_id.as_ref().map(decode_log_id));
+            }
+        }
     }
 
     /// Starts a repair if this node lacks an entry that it has acknowledged. Returns the most up-to-date log that other
@@ -284,15 +303,17 @@ pub(crate) async fn handle_survey(context: &NodeContext, request: SurveyRequest)
     reply.addresses = known_addresses(context).into_iter().collect();
     reply.shared_groups = shared_groups(context, caller);
     for number in groups.log().groups().into_iter().map(GroupId) {
-        let replication =
-            groups.get(number).filter(|group| group.leader_term().is_some()).map(|group| group.metrics().replication);
-        let acknowledged = replication.as_ref().and_then(|matched| *matched.as_ref()?.get(&caller)?);
+        let group = groups.get(number);
+        let led = group.as_ref().filter(|group| group.leader_term().is_some());
+        let acknowledged = led.and_then(|group| *group.metrics().replication?.get(&caller)?);
         reply.log_positions.push(LogPosition {
             group: number.0,
             last_log_id: last_log_id(context, number).await.as_ref().map(encode_log_id),
             acknowledged: acknowledged.as_ref().map(encode_log_id),
-            is_leader: replication.is_some(),
-            has_quorum: replication.is_some() && groups.get(number).is_some_and(|group| group.has_live_leader()),
+            is_leader: led.is_some(),
+            has_quorum: led.is_some_and(|group| group.has_live_leader()),
+            leader: group.as_ref().and_then(|group| group.leader()).map(|leader| leader.0),
+            voters: group.iter().flat_map(|group| group.voters()).map(|voter| voter.0).collect(),
         });
     }
     reply

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use tokio::sync::oneshot;
 
 use super::wire::{decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote};
 use super::{LogId, RaftLogEntry, TypeConfig, Vote};
+use crate::consensus::catch_up_target::CatchUpTarget;
 use crate::node::blocking::run_blocking;
 
 /// The maximum size of the entries in one read for replication.
@@ -30,18 +32,30 @@ const FULL_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) struct LogStore {
     log: RaftLog,
     group: GroupId,
+    /// Saved with each vote.
+    catch_up_target: Arc<CatchUpTarget>,
 }
 
 impl LogStore {
     pub(crate) fn new(log: RaftLog, group: GroupId) -> Self {
-        LogStore { log, group }
+        LogStore { log, group, catch_up_target: Arc::default() }
+    }
+
+    /// Raises `target` to the saved one, and saves it with each later vote.
+    pub(crate) fn with_catch_up_target(self, target: Arc<CatchUpTarget>) -> io::Result<Self> {
+        let saved = self.stored_vote()?.and_then(|vote| vote.catch_up_target);
+        target.raise(saved.as_ref().map(decode_log_id));
+        Ok(LogStore { catch_up_target: target, ..self })
+    }
+
+    fn stored_vote(&self) -> io::Result<Option<wire::StoredVote>> {
+        self.log.group_state(self.group.0).vote.map(wire::StoredVote::decode).transpose().map_err(invalid_data)
     }
 
     /// Returns the last vote that Raft has saved or is saving. It cannot have announced a later one.
     pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
-        let Some(bytes) = self.log.group_state(self.group.0).vote else { return Ok(None) };
-        let vote = wire::Vote::decode(bytes).map_err(invalid_data)?;
-        decode_vote(Some(vote)).map(Some).map_err(invalid_data)
+        let Some(wire::StoredVote { term, node, committed, .. }) = self.stored_vote()? else { return Ok(None) };
+        decode_vote(Some(wire::Vote { term, node, committed })).map(Some).map_err(invalid_data)
     }
 
     /// Returns the last entry that is known to be committed.
@@ -143,7 +157,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (tx, rx) = oneshot::channel();
-        let bytes = encode_vote(vote).encode_to_vec().into();
+        let wire::Vote { term, node, committed } = encode_vote(vote);
+        let catch_up_target = self.catch_up_target.get().as_ref().map(encode_log_id);
+        let bytes = wire::StoredVote { term, node, committed, catch_up_target }.encode_to_vec().into();
         self.log.save_vote(self.group.0, bytes, move |result| {
             // The receiver is gone only if Raft has been shut down.
             let _ = tx.send(result);
