@@ -35,7 +35,7 @@ use tokio::time::{sleep, timeout};
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroups;
-use crate::transport::peers::PeerConnections;
+use crate::transport::peers::PeerClient;
 
 /// How long [`ShardRouter::wait_for_capacity`] sleeps for a shard that the roster does not know yet.
 const UNKNOWN_SHARD_DELAY: Duration = Duration::from_millis(50);
@@ -162,7 +162,9 @@ impl ShardRouter {
             return self.client(shard).ordering_permits().wait_for_release(position, connection).await;
         }
         let address = self.context.replica.roster().node(position.node()).map(|node| node.rpc_address.clone());
-        let Some(Ok(mut client)) = address.map(|address| self.context.peers.client(&address)) else { return };
+        let Some(Ok(mut client)) = address.map(|address| self.context.peers.client(position.node(), &address)) else {
+            return;
+        };
         let request = OrderingPermitRequest { shard: shard.0, permit: Some(*position) };
         if let Err(status) = client.turn(request).await {
             tracing::debug!(%status, "failed to wait for another node's retained message");
@@ -216,14 +218,18 @@ impl ShardRouter {
     /// Returns the connection pool and the addresses of the shard's replicas, starting with the nodes that are up.
     ///
     /// This node is listed last, because a shard that has moved away from it may have come back.
-    pub(crate) fn replica_addresses(&self, shard: GroupId) -> (PeerConnections, Vec<String>) {
+    pub(crate) fn replica_clients(&self, shard: GroupId) -> Vec<(NodeId, PeerClient)> {
         let roster = self.context.replica.roster();
         let me = self.context.replica.node_id();
         let members =
             roster.placement(shard).map(|placement| placement.members().collect::<Vec<_>>()).unwrap_or_default();
         let mut nodes: Vec<_> = members.iter().filter_map(|member| roster.node(*member)).collect();
         nodes.sort_by_key(|node| (node.id() == me, !roster.is_current(node.id(), node.epoch())));
-        (self.context.peers.clone(), nodes.into_iter().map(|node| node.rpc_address.clone()).collect())
+        let peers = &self.context.peers;
+        nodes
+            .into_iter()
+            .filter_map(|node| Some((node.id(), peers.client(node.id(), &node.rpc_address).ok()?)))
+            .collect()
     }
 
     /// Returns an index that covers everything committed in the shard before the call. Concurrent callers share one

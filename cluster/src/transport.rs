@@ -2,8 +2,10 @@
 //! publishes.
 
 pub(crate) mod addresses;
+mod channel;
 pub mod forward;
 pub(crate) mod handshake_limiter;
+pub(crate) mod identity;
 pub(crate) mod log_once;
 pub(crate) mod peer_stream;
 pub(crate) mod peers;

@@ -144,7 +144,7 @@ impl Cluster {
     /// publishes from its clients can take effect until its route lease has expired.
     async fn close_remote_connection(&self, node: NodeId, connection: u64) -> Result<Option<Release>, ClusterError> {
         let address = self.roster().node(node).map(|node| node.rpc_address.clone()).ok_or(ClusterError::Unreachable)?;
-        let mut client = self.inner.context.peers.client(&address).map_err(|_| ClusterError::Unreachable)?;
+        let mut client = self.inner.context.peers.client(node, &address).map_err(|_| ClusterError::Unreachable)?;
         let request_takeover = async {
             let mut immediate_failures = 0;
             while immediate_failures < MAX_IMMEDIATE_FAILURES {

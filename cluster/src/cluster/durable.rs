@@ -272,9 +272,7 @@ impl Cluster {
 
     /// Sends the request to the shard's replicas in turn, and returns the first response.
     async fn read_retained_from_replicas(&self, request: ReadRetainedRequest) -> Result<RetainedChunk, ClusterError> {
-        let (peers, replicas) = self.shards().replica_addresses(request.shard());
-        for replica in replicas {
-            let Ok(mut client) = peers.client(&replica) else { continue };
+        for (replica, mut client) in self.shards().replica_clients(request.shard()) {
             match timeout(self.config().rpc_timeout, client.retained(request.clone())).await {
                 Ok(Ok(chunk)) => return Ok(chunk.into_inner()),
                 Ok(Err(error)) => tracing::debug!(%error, %replica, "failed to read retained messages from replica"),

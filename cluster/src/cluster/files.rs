@@ -45,10 +45,11 @@ impl Cluster {
     /// # Errors
     /// [`FileFetchError`]. No partial file is left behind.
     pub async fn fetch_file(&self, sha256: &str, node: &str) -> Result<(), FileFetchError> {
-        let address = self.roster().node_named(node).map(|node| node.rpc_address.clone());
-        let address = address.ok_or_else(|| FileFetchError::UnknownNode(node.to_owned()))?;
+        let found = self.roster().node_named(node).map(|node| (node.id(), node.rpc_address.clone()));
+        let (id, address) = found.ok_or_else(|| FileFetchError::UnknownNode(node.to_owned()))?;
         let transfer_failed = |reason: &dyn ToString| FileFetchError::TransferFailed(reason.to_string());
-        let mut client = self.context().peers.dedicated_client(&address).map_err(|error| transfer_failed(&error))?;
+        let mut client =
+            self.context().peers.dedicated_client(id, &address).map_err(|error| transfer_failed(&error))?;
         let request = FileRequest { sha256: sha256.to_owned() };
         let mut chunks = client.file(request).await.map_err(|status| transfer_failed(&status.message()))?.into_inner();
         let mut file = self.files().begin()?;

@@ -58,7 +58,7 @@ impl Cluster {
             self.inner.drain_requested.send_replace(true);
             return Ok(());
         }
-        let mut client = self.inner.context.peers.client(&address).map_err(unreachable_error)?;
+        let mut client = self.inner.context.peers.client(node, &address).map_err(unreachable_error)?;
         self.call_with_timeout(client.drain(DrainRequest { node: node.0 })).await.map(drop)
     }
 
@@ -104,7 +104,7 @@ impl Cluster {
             return Ok(());
         }
         let targets = destinations.into_iter().map(|(address, count)| RedirectTarget { address, count }).collect();
-        let mut client = self.inner.context.peers.client(&node.rpc_address).map_err(unreachable_error)?;
+        let mut client = self.inner.context.peers.client(node.id(), &node.rpc_address).map_err(unreachable_error)?;
         self.call_with_timeout(client.send_away(SendAwayRequest { node: node.id, targets })).await.map(drop)
     }
 
@@ -133,7 +133,7 @@ impl Cluster {
         if node.id() == self.node_id() {
             return Ok(self.inner.replica.observer().activity(after_ms, step_ms));
         }
-        let mut client = self.inner.context.peers.client(&node.rpc_address).map_err(unreachable_error)?;
+        let mut client = self.inner.context.peers.client(node.id(), &node.rpc_address).map_err(unreachable_error)?;
         self.call_with_timeout(client.activity(ActivityRequest { node: node.id, after_ms, step_ms }))
             .await
             .map(|reply| reply.samples)

@@ -44,6 +44,7 @@ use crate::shard::{ShardReplica, ShardRouter};
 use crate::shared_group::dispatcher::GroupDispatchers;
 use crate::shared_group::inspect::{serve_group_depths, serve_group_messages};
 use crate::transport::forward::InboundLinks;
+use crate::transport::identity;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 use crate::transport::protocol::PROTOCOL_VERSION;
@@ -516,10 +517,7 @@ impl NodeService {
     /// A node that has lost its disk comes back at the same address with a new id, and must not respond for its former
     /// self.
     fn check_recipient(&self, node: NodeId) -> Result<(), Status> {
-        if node != self.replica.node_id() {
-            return Err(Status::failed_precondition("the request is addressed to a different node id"));
-        }
-        Ok(())
+        identity::check_recipient(node, self.replica.node_id())
     }
 
     fn group(&self, group_id: GroupId) -> Result<Arc<RaftGroup>, Status> {
@@ -552,7 +550,7 @@ impl NodeService {
     async fn fetch_events(&self, from: NodeId, address: &str, until: Seq) -> Result<(), Status> {
         let after = self.replica.feed().last();
         if after < until {
-            let mut client = self.peers.dedicated_client(address).map_err(internal_error)?;
+            let mut client = self.peers.dedicated_client(from, address).map_err(internal_error)?;
             let request = wire::EventsRequest { after_seq: after.0, until_seq: until.0, to: from.0 };
             let mut chunks = client.events(request).await?.into_inner();
             while let Some(chunk) = chunks.message().await? {

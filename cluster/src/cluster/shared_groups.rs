@@ -137,9 +137,8 @@ impl Cluster {
         {
             return Some(reply.depths);
         }
-        let (peers, replicas) = self.shards().replica_addresses(shard);
-        for replica in replicas {
-            match peers.client(&replica).ok()?.group_depths(request.clone()).await {
+        for (replica, mut client) in self.shards().replica_clients(shard) {
+            match client.group_depths(request.clone()).await {
                 Ok(reply) => return Some(reply.into_inner().depths),
                 Err(error) => tracing::debug!(%error, %replica, "failed to read backlogs from replica"),
             }
@@ -166,9 +165,7 @@ impl Cluster {
             {
                 return Ok(reply);
             }
-            let (peers, replicas) = self.shards().replica_addresses(shard);
-            for replica in replicas {
-                let Ok(mut client) = peers.client(&replica) else { continue };
+            for (replica, mut client) in self.shards().replica_clients(shard) {
                 match client.group_messages(request.clone()).await {
                     Ok(reply) => return Ok(reply.into_inner()),
                     Err(error) => tracing::debug!(%error, %replica, "failed to read a group's messages from replica"),

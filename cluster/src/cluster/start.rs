@@ -62,6 +62,7 @@ use crate::shared_group::link::GroupLinks;
 use crate::transport::addresses::AddressBook;
 use crate::transport::forward::direct::serve_direct_links;
 use crate::transport::forward::{InboundLinks, OutboundLinks};
+use crate::transport::identity::{RecentCallers, check_recipient_header};
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::{MAX_RPC_MESSAGE_BYTES, PeerConnections};
 use crate::transport::protocol;
@@ -106,7 +107,7 @@ impl Cluster {
         if let StoredData::Repairable { data_dir, cause } = stored {
             // Close the port, so that the other nodes see immediately that this one is down.
             drop(listener);
-            let peers = PeerConnections::new(config.rpc_timeout, tls.clone());
+            let peers = PeerConnections::new(&config, tls.clone());
             set_aside_if_replicated(&config, &peers, data_dir, cause).await?;
             listener = bind(&config)?;
             stored = StoredData::classify(&config)?;
@@ -147,7 +148,7 @@ impl Cluster {
         let feed = EventFeed::new(events, config.max_cached_events, config.max_stored_events);
         let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed));
         let presence = Arc::new(PresenceHistory::new(replica.clone(), data_dir.presence_dir()));
-        let peers = PeerConnections::new(config.rpc_timeout, tls);
+        let peers = PeerConnections::new(&config, tls);
         let rounds = start_rounds(&config, &log);
         let raft_config = build_config(&config.cluster_name, config.heartbeat_interval, config.election_timeout)
             .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
@@ -185,6 +186,7 @@ impl Cluster {
             groups,
             leader_service,
             peers,
+            callers: RecentCallers::default(),
             leases,
             files: Arc::new(files),
             presence,
@@ -459,10 +461,18 @@ fn spawn_servers(server: NodeService, IncomingConnections { grpc, links }: Incom
 
 /// Runs the gRPC server on the accepted connections.
 async fn serve(server: NodeService, connections: ReceiverStream<io::Result<NodeSocket>>) {
+    let me = server.replica.node_id();
+    let callers = server.context.callers.clone();
+    let check_headers = move |request| {
+        let request = protocol::check_protocol_version(request)?;
+        callers.record(request.metadata());
+        check_recipient_header(request.metadata(), me)?;
+        Ok(request)
+    };
     let service = NodeServer::new(server)
         .max_decoding_message_size(MAX_RPC_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_RPC_MESSAGE_BYTES);
-    let service = InterceptedService::new(service, protocol::check_protocol_version);
+    let service = InterceptedService::new(service, check_headers);
     let serving = tonic::transport::Server::builder()
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)

@@ -15,6 +15,7 @@ use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::replica::RosterReplica;
 use crate::replica::presence_history::PresenceHistory;
+use crate::transport::identity::RecentCallers;
 use crate::transport::peers::PeerConnections;
 use crate::transport::relay::RelayService;
 
@@ -25,6 +26,7 @@ pub(crate) struct NodeContext {
     pub groups: Arc<RaftGroups>,
     pub leader_service: Arc<LeaderService>,
     pub peers: PeerConnections,
+    pub callers: RecentCallers,
     pub leases: Arc<NodeLeases>,
     pub files: Arc<FileStore>,
     pub presence: Arc<PresenceHistory>,
@@ -41,6 +43,6 @@ pub(crate) struct NodeContext {
 }
 
 rollcall_util::impl_send_and_sync!(
-    NodeContext: config, replica, groups, leader_service, peers, leases, files, presence, rounds, relay, disk_space,
+    NodeContext: config, replica, groups, leader_service, peers, callers, leases, files, presence, rounds, relay, disk_space,
     disk_health, repair_marker, is_stopping, instance_id
 );

@@ -153,7 +153,7 @@ impl HeartbeatSender {
 
     /// Sends one node-level heartbeat. It asks for a response unless the peer's own heartbeats confirm all `terms`.
     fn send(&self, node: NodeId, address: &str, terms: &GroupTerms, now: BootTime) {
-        let Ok(stream) = self.peers.stream(&self.groups.addresses().lookup_or(node, address)) else { return };
+        let Ok(stream) = self.peers.stream(node, &self.groups.addresses().lookup_or(node, address)) else { return };
         let responses = self.groups.heartbeat_responses();
         let omit_reply = responses.received.lock().get(&node).is_some_and(|last| {
             last.piggybacked_at.is_some_and(|at| self.is_recent(at, now)) && last.followed == *terms

@@ -175,10 +175,10 @@ impl LeaderClient {
         let address = self.address_of(node)?;
         let peers = &self.context.peers;
         if self.context.replica.roster().level() < PEER_CALLS {
-            return timeout(max_wait, Box::pin(call_without_stream(peers, &address, call))).await.ok()?;
+            return timeout(max_wait, Box::pin(call_without_stream(peers, node, &address, call))).await.ok()?;
         }
         let request = PeerRequest { to: node.0, call: Some(call), ..PeerRequest::default() };
-        let reply = timeout(max_wait, peers.stream(&address).ok()?.call(request)).await.ok()?;
+        let reply = timeout(max_wait, peers.stream(node, &address).ok()?.call(request)).await.ok()?;
         reply.inspect_err(|error| tracing::debug!(%error, address, "request to leader failed")).ok()?.result
     }
 

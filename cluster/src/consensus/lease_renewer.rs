@@ -103,7 +103,7 @@ impl LeaseRenewer {
     /// Renews the leases over a gRPC stream for as long as `leader` leads and responds.
     async fn renew_as_follower(&self, leader: NodeId) {
         let Some(address) = self.leader_service.address_of(leader) else { return };
-        let Ok(mut client) = self.peers.client(&address) else { return };
+        let Ok(mut client) = self.peers.client(leader, &address) else { return };
         let (sender, requests) = mpsc::channel(REQUEST_BUFFER_SIZE);
         let opening = client.follow(ReceiverStream::new(requests));
         let mut responses = match timeout(self.config.rpc_timeout, opening).await {

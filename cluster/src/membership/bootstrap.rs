@@ -10,7 +10,7 @@ use rollcall_proto::schema::node::{self as wire, HelloReply, HelloRequest, JoinR
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status};
 
 use crate::consensus::raft::{MemberInfo, Raft};
 use crate::node::blocking::run_blocking;
@@ -183,7 +183,7 @@ impl ClusterBootstrap {
             forwarded: false,
             max_feature_level: MAX_SUPPORTED_LEVEL,
         };
-        let Ok(mut client) = self.peers.client(address) else { return format!("{address} is not a valid address") };
+        let Ok(mut client) = self.peers.client_at(address) else { return format!("{address} is not a valid address") };
         match timeout(self.config.rpc_timeout * 2, client.join(request)).await {
             Ok(Ok(reply)) => match reply.into_inner().result {
                 Some(join_reply::Result::Joined(_)) => {
@@ -205,7 +205,7 @@ impl ClusterBootstrap {
 
     /// Introduces this node to a peer, which responds with its identity and whether it has a cluster.
     async fn hello(&self, address: &str) -> Result<HelloReply, Status> {
-        let mut client = self.peers.client(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let mut client = self.peers.client_at(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let request = HelloRequest {
             cluster: self.config.cluster_name.clone(),
             node: self.replica.node_id().0,
@@ -213,7 +213,13 @@ impl ClusterBootstrap {
             protocol_version: PROTOCOL_VERSION,
         };
         let call = timeout(self.config.rpc_timeout, client.hello(request));
-        call.await.map_err(|_| Status::deadline_exceeded("no answer"))?.map(Response::into_inner)
+        let reply = call.await.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner();
+        if reply.rpc_address != address && self.config.peers.contains(&reply.rpc_address) {
+            let reason = format!("the node of {} responds at this address", reply.rpc_address);
+            self.peers.disconnect(address, &reason);
+            return Err(Status::unavailable(reason));
+        }
+        Ok(reply)
     }
 }
 

@@ -120,8 +120,9 @@ impl JoinHandler {
         if request.forwarded {
             return unknown;
         }
-        let Some(address) = leader.and_then(|leader| self.group.address_of(leader)) else { return unknown };
-        let Ok(mut client) = self.context.peers.client(&address) else { return unknown };
+        let Some(leader) = leader else { return unknown };
+        let Some(address) = self.group.address_of(leader) else { return unknown };
+        let Ok(mut client) = self.context.peers.client(leader, &address) else { return unknown };
         let call = client.join(JoinRequest { forwarded: true, ..request });
         match timeout(self.context.config.rpc_timeout, call).await {
             Ok(Ok(reply)) => reply.into_inner().result.unwrap_or(unknown),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use rollcall_presence::{HistoryOrigin, PresenceError, PresenceExport, PresenceImport, PresenceStore};
+use rollcall_proto::ids::NodeId;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::schema::node::{PresenceChunk, PresenceRequest};
 use tokio::time::error::Elapsed;
@@ -53,10 +54,10 @@ pub(super) async fn fetch_older_history(context: &NodeContext, origin: HistoryOr
     };
     let others =
         roster.nodes().filter(|node| node.id() != replica.node_id() && roster.is_current(node.id(), node.epoch()));
-    let others: Vec<_> = others.map(|node| (node.name.clone(), node.rpc_address.clone())).collect();
+    let others: Vec<_> = others.map(|node| (node.id(), node.name.clone(), node.rpc_address.clone())).collect();
     drop(roster);
-    for (node, address) in others {
-        match fetch_from(context, &address, request).await {
+    for (id, node, address) in others {
+        match fetch_from(context, id, &address, request).await {
             Ok(Some(store)) => {
                 tracing::info!(node, "copied the presence history from another node");
                 return Some(store);
@@ -74,10 +75,11 @@ pub(super) async fn fetch_older_history(context: &NodeContext, origin: HistoryOr
 
 async fn fetch_from(
     context: &NodeContext,
+    node: NodeId,
     address: &str,
     request: PresenceRequest,
 ) -> Result<Option<PresenceStore>, FetchError> {
-    let mut client = context.peers.dedicated_client(address)?;
+    let mut client = context.peers.dedicated_client(node, address)?;
     let mut chunks = timeout(CHUNK_TIMEOUT, client.presence(request)).await??.into_inner();
     let mut next = timeout(CHUNK_TIMEOUT, chunks.message()).await??;
     if next.is_none() {

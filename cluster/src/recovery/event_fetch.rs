@@ -102,7 +102,7 @@ impl<'a> EventCopies<'a> {
             return Some(events);
         }
         let address = self.context.groups.addresses().lookup_or(node, address);
-        let mut client = self.context.peers.dedicated_client(&address).ok()?;
+        let mut client = self.context.peers.dedicated_client(node, &address).ok()?;
         let request = EventsRequest { after_seq: seqs.start - 1, until_seq: seqs.end - 1, to: node.0 };
         let mut chunks = match timeout(CHUNK_TIMEOUT, client.events(request)).await.ok()? {
             Ok(response) => response.into_inner(),

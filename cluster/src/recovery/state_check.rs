@@ -119,7 +119,7 @@ impl StateChecker {
     async fn compare(&self, group: &RaftGroup, nodes: &[NodeId]) -> Option<HashComparison> {
         let time = group.state.clock().now().max(self.0.replica.clock().now()).after(CAPTURE_LEAD_MS);
         let requests = nodes.iter().map(async |node| {
-            let mut client = self.0.peers.client(&group.address_of(*node)?).ok()?;
+            let mut client = self.0.peers.client(*node, &group.address_of(*node)?).ok()?;
             let request = HashStateRequest { to: node.0, group: group.group_id.0, log_time_ms: time.0 };
             let reply = timeout(HASH_REQUEST_TIMEOUT, client.hash_state(request)).await.ok()?.ok()?;
             Some((*node, reply.into_inner()))

@@ -23,7 +23,7 @@ use rollcall_util::clock::boottime;
 use rollcall_util::supervisor::NodeFailure;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic::Code;
+use tonic::{Code, Response};
 
 use super::divergence::{
     Contradictions, contradicted_groups, find_opposing_majority, history_digest, take_out_of_service,
@@ -73,8 +73,16 @@ impl PeerSurvey {
     ) -> Self {
         let others = addresses.iter().filter(|address| **address != config.rpc_advertise);
         let responses = others.map(async |address| {
-            let mut client = peers.client(address).ok()?;
-            timeout(survey_timeout(config), client.survey(request.clone())).await.ok()
+            let mut client = peers.client_at(address).ok()?;
+            let response = timeout(survey_timeout(config), client.survey(request.clone())).await.ok()?;
+            if let Ok(reply) = response.as_ref().map(Response::get_ref) {
+                if reply.is_caller_member == Some(false) {
+                    peers.disconnect(address, "its cluster does not have this node as a member");
+                } else if reply.rpc_address != *address && addresses.contains(&reply.rpc_address) {
+                    peers.disconnect(address, &format!("the node of {} responds at this address", reply.rpc_address));
+                }
+            }
+            Some(response)
         });
         let mut survey = PeerSurvey::default();
         for response in join_all(responses).await.into_iter().flatten() {
@@ -146,10 +154,11 @@ impl SurveyTask {
         let NodeContext { config, replica, groups, leases, peers, instance_id, .. } = &*self.context;
         let start_ends = boottime() + config.election_timeout * STARTUP_PHASE_ELECTION_TIMEOUTS;
         let log_once = LogOnce::default();
+        let mut connections = peers.separate_pool();
         loop {
             let history = Some(history_digest(&self.context).await);
             let request = SurveyRequest { history, ..survey_request(config, replica.node_id(), *instance_id) };
-            let mut survey = PeerSurvey::collect(config, peers, &request, &known_addresses(&self.context)).await;
+            let mut survey = PeerSurvey::collect(config, &connections, &request, &known_addresses(&self.context)).await;
             if let Some(duplicate) = survey.duplicate_node_failure() {
                 return config.supervisor.fail(duplicate);
             }
@@ -182,6 +191,8 @@ impl SurveyTask {
             sleep(if is_starting { config.election_timeout / 3 } else { config.election_timeout }).await;
             let has_doubts = || groups.vote_guard().is_repairing() || groups.vote_guard().has_contradictions();
             while is_settled && leases.has_recent_quorum_contact() && !has_doubts() {
+                // Idle connections would only cost keep-alives.
+                connections = peers.separate_pool();
                 next_tick(config.route_lease / 2).await;
             }
         }
@@ -282,7 +293,8 @@ async fn last_log_id(context: &NodeContext, group: GroupId) -> Option<LogId> {
 pub(crate) async fn handle_survey(context: &NodeContext, request: SurveyRequest) -> SurveyReply {
     let NodeContext { config, replica, groups, leases, peers, .. } = context;
     let caller = request.node();
-    let mut reply = SurveyReply { node: replica.node_id().0, ..SurveyReply::default() };
+    let mut reply =
+        SurveyReply { node: replica.node_id().0, rpc_address: config.rpc_advertise.clone(), ..SurveyReply::default() };
     if let Some(known) = groups.get(GroupId::ROSTER).and_then(|roster| roster.address_of(caller)) {
         let pong = peers.ping(caller, &known, survey_timeout(config) / 2).await;
         if pong.is_some_and(|pong| pong.instance_id != request.instance_id) {

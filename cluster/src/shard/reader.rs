@@ -24,7 +24,7 @@ use super::ShardRouter;
 use super::read::{InboxMessage, InboxState};
 use crate::node::task::spawn_boxed;
 use crate::replica::shard::{InboxWatch, ShardReplica};
-use crate::transport::peers::PeerConnections;
+use crate::transport::peers::PeerClient;
 
 /// How many messages a remote replica may send ahead of the reader.
 const STREAM_WINDOW_MESSAGES: u32 = 256;
@@ -201,9 +201,9 @@ impl RemoteInboxTask {
         let mut opened = Some(opened);
         for attempt in 0.. {
             // Look up the replicas each time, because the shard may move again.
-            let (peers, replicas) = self.shards.replica_addresses(self.locator.shard);
-            if let Some(replica) = replicas.get(attempt % replicas.len().max(1))
-                && let Err(error) = self.stream_from(&peers, replica, &mut opened).await
+            let replicas = self.shards.replica_clients(self.locator.shard);
+            if let Some((replica, client)) = replicas.get(attempt % replicas.len().max(1))
+                && let Err(error) = self.stream_from(client.clone(), &mut opened).await
             {
                 tracing::debug!(%error, %replica, client_id = %self.locator.client_id, "failed to stream inbox from replica");
             }
@@ -214,11 +214,9 @@ impl RemoteInboxTask {
     /// Streams from one replica until the stream fails, and grants it more credit as the reader takes messages.
     async fn stream_from(
         &mut self,
-        peers: &PeerConnections,
-        replica: &str,
+        mut client: PeerClient,
         opened: &mut Option<oneshot::Sender<InboxState>>,
     ) -> Result<(), tonic::Status> {
-        let mut client = peers.client(replica).map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         let (sender, requests) = mpsc::channel(4);
         let mut credit = STREAM_WINDOW_MESSAGES.saturating_sub(self.buffer.messages.lock().len() as u32);
         let open = wire::InboxStreamOpen {

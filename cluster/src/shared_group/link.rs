@@ -162,8 +162,11 @@ impl GroupLink {
         if leader.node == context.replica.node_id() {
             return Ok(ReceiverStream::new(self.links.dispatchers.connect(first, later.boxed())?).boxed());
         }
-        let mut client =
-            self.links.peers.client(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut client = self
+            .links
+            .peers
+            .client(leader.node, &leader.address)
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         let opening = timeout(context.config.rpc_timeout, client.consume_group(tokio_stream::once(first).chain(later)));
         let frames = opening.await.map_err(|_| Status::deadline_exceeded("no response"))??.into_inner();
         Ok(tokio_stream::StreamExt::map_while(frames, Result::ok).boxed())

@@ -177,8 +177,13 @@ impl LinkSender {
     async fn transmit(&self) {
         let Some(address) = self.replica.roster().node(self.node).map(|node| node.rpc_address.clone()) else { return };
         let mut next = self.link.first_unacked();
-        let open = ForwardOpen { node: self.replica.node_id().0, boot_id: self.link_id, first_number: next };
-        let opening = LinkStream::open(&self.peers, &address, open, self.config.rpc_timeout);
+        let open = ForwardOpen {
+            node: self.replica.node_id().0,
+            boot_id: self.link_id,
+            first_number: next,
+            to: Some(self.node.0),
+        };
+        let opening = LinkStream::open(&self.peers, self.node, &address, open, self.config.rpc_timeout);
         let LinkStream { mut frames, mut acks } = match opening.await {
             Ok(stream) => stream,
             Err(error) => return tracing::debug!(%error, %address, "failed to open link"),

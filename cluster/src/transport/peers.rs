@@ -5,19 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::node::{PeerReply, PeerRequest, PingReply, PingRequest};
 use rollcall_rpc::node_client::NodeClient;
 use tokio::time::timeout;
-use tonic::transport::{Channel, Endpoint};
-use tower::service_fn;
 
+use super::channel::{ChannelSettings, PeerChannel};
+use super::log_once::LogOnce;
 use super::peer_stream::{MessageStream, PeerStream};
 use super::socket::{NodeSocket, connect};
+use crate::node::config::ClusterNodeConfig;
 use crate::node::tls::NodeTlsContext;
-use crate::transport::protocol::user_agent;
 
 /// The size limit of a gRPC message. The largest holds one MQTT packet of up to 256 MiB and its metadata.
 pub(crate) const MAX_RPC_MESSAGE_BYTES: usize = 320 << 20;
@@ -31,42 +30,66 @@ pub(crate) fn timeout_for_size(base_timeout: Duration, bytes: usize) -> Duration
     base_timeout + Duration::from_millis(bytes as u64 * 1_000 / MIN_LINK_BYTES_PER_SECOND)
 }
 
-/// One connection per peer address, opened on first use and again whenever it breaks. Clones share their connections.
+/// A gRPC client for one other node.
+pub(crate) type PeerClient = NodeClient<PeerChannel>;
+
+/// Values by the node's id, where the caller knows it, and by address.
+type ByPeer<T> = Arc<Mutex<BTreeMap<Option<NodeId>, BTreeMap<String, T>>>>;
+
+/// One connection per node and address, opened on first use and again whenever it breaks or has reached another node.
+/// Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct PeerConnections {
-    channels: Arc<Mutex<BTreeMap<String, Channel>>>,
-    streams: Arc<Mutex<BTreeMap<String, Arc<PeerStream>>>>,
-    connect_timeout: Duration,
-    tls: Option<Arc<NodeTlsContext>>,
+    channels: ByPeer<PeerChannel>,
+    streams: ByPeer<Arc<PeerStream>>,
+    settings: Arc<ChannelSettings>,
 }
 
 impl PeerConnections {
-    pub(crate) fn new(connect_timeout: Duration, tls: Option<Arc<NodeTlsContext>>) -> Self {
-        PeerConnections { channels: Arc::default(), streams: Arc::default(), connect_timeout, tls }
+    pub(crate) fn new(config: &ClusterNodeConfig, tls: Option<Arc<NodeTlsContext>>) -> Self {
+        let settings = ChannelSettings {
+            own_address: config.rpc_advertise.parse().ok(),
+            connect_timeout: config.rpc_timeout,
+            tls,
+            log_once: LogOnce::default(),
+        };
+        PeerConnections { channels: Arc::default(), streams: Arc::default(), settings: Arc::new(settings) }
     }
 
-    /// Returns a pool with the same settings and its own connections.
+    /// Returns a pool with the same settings and its own connections, which end with it.
     pub(crate) fn separate_pool(&self) -> Self {
-        PeerConnections::new(self.connect_timeout, self.tls.clone())
+        PeerConnections { channels: Arc::default(), streams: Arc::default(), settings: self.settings.clone() }
     }
 
-    /// Returns a client on the shared connection to `address`.
+    /// Returns a client on the shared connection to `node`. Any other node at `address` rejects its requests.
     ///
     /// # Errors
     /// If the address is invalid.
-    pub(crate) fn client(&self, address: &str) -> Result<NodeClient<Channel>, tonic::transport::Error> {
+    pub(crate) fn client(&self, node: NodeId, address: &str) -> Result<PeerClient, tonic::transport::Error> {
+        self.channel(Some(node), address).map(new_client)
+    }
+
+    /// Like [`Self::client`], for whichever node is at `address`.
+    pub(crate) fn client_at(&self, address: &str) -> Result<PeerClient, tonic::transport::Error> {
+        self.channel(None, address).map(new_client)
+    }
+
+    /// Closes the connection of [`Self::client_at`], because a response has shown that it reaches the wrong node.
+    pub(crate) fn disconnect(&self, address: &str, reason: &str) {
+        if let Ok(channel) = self.channel(None, address) {
+            channel.disconnect(reason);
+        }
+    }
+
+    fn channel(&self, node: Option<NodeId>, address: &str) -> Result<PeerChannel, tonic::transport::Error> {
         let mut channels = self.channels.lock();
-        let channel = match channels.get(address) {
-            Some(channel) => channel.clone(),
-            None => {
-                let channel = self.new_channel(address)?;
-                channels.insert(address.to_owned(), channel.clone());
-                channel
-            }
-        };
-        Ok(NodeClient::new(channel)
-            .max_decoding_message_size(MAX_RPC_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_RPC_MESSAGE_BYTES))
+        let by_address = channels.entry(node).or_default();
+        if let Some(channel) = by_address.get(address) {
+            return Ok(channel.clone());
+        }
+        let channel = PeerChannel::new(self.settings.clone(), node, address)?;
+        by_address.insert(address.to_owned(), channel.clone());
+        Ok(channel)
     }
 
     /// Pings a node and returns its status, or `None` if it does not respond within `max_wait`.
@@ -80,7 +103,7 @@ impl PeerConnections {
     }
 
     async fn send_ping(&self, request: PingRequest, address: &str, max_wait: Duration) -> Option<PingReply> {
-        let mut client = self.client(address).ok()?;
+        let mut client = self.client(request.to(), address).ok()?;
         let response = timeout(max_wait, client.ping(request)).await;
         Some(response.ok()?.ok()?.into_inner())
     }
@@ -89,56 +112,39 @@ impl PeerConnections {
     ///
     /// # Errors
     /// If the address is invalid.
-    pub(crate) fn stream(&self, address: &str) -> Result<Arc<PeerStream>, tonic::transport::Error> {
+    pub(crate) fn stream(&self, node: NodeId, address: &str) -> Result<Arc<PeerStream>, tonic::transport::Error> {
         let mut streams = self.streams.lock();
-        if let Some(stream) = streams.get(address).filter(|stream| stream.is_open()) {
+        let by_address = streams.entry(Some(node)).or_default();
+        if let Some(stream) = by_address.get(address).filter(|stream| stream.is_open()) {
             return Ok(stream.clone());
         }
-        let client = self.client(address)?;
-        let connect_timeout = self.connect_timeout;
+        let client = self.client(node, address)?;
+        let connect_timeout = self.settings.connect_timeout;
         let stream = PeerStream::open(|requests| open_append_rpc(client, requests, connect_timeout));
-        streams.insert(address.to_owned(), stream.clone());
+        by_address.insert(address.to_owned(), stream.clone());
         Ok(stream)
     }
 
     /// Returns a client on a new connection, so that a long transfer does not delay urgent requests.
-    pub(crate) fn dedicated_client(&self, address: &str) -> Result<NodeClient<Channel>, tonic::transport::Error> {
-        let channel = self.new_channel(address)?;
-        Ok(NodeClient::new(channel)
-            .max_decoding_message_size(MAX_RPC_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_RPC_MESSAGE_BYTES))
+    pub(crate) fn dedicated_client(&self, node: NodeId, address: &str) -> Result<PeerClient, tonic::transport::Error> {
+        PeerChannel::new(self.settings.clone(), Some(node), address).map(new_client)
     }
 
     /// Opens a socket that is not used for gRPC.
     pub(super) async fn connect_socket(&self, address: &str) -> std::io::Result<NodeSocket> {
-        connect(address.to_owned(), self.tls.clone(), self.connect_timeout).await
+        connect(address.to_owned(), self.settings.tls.clone(), self.settings.connect_timeout).await
     }
+}
 
-    fn new_channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
-        // The scheme is always `http`, because the connector does the encryption.
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-        let tls = self.tls.clone();
-        let address = address.to_owned();
-        let connect_timeout = self.connect_timeout;
-        let connector = service_fn(move |_| {
-            let connecting = connect(address.clone(), tls.clone(), connect_timeout);
-            async move { connecting.await.map(TokioIo::new) }
-        });
-        let endpoint = endpoint
-            .user_agent(user_agent())?
-            .connect_timeout(self.connect_timeout)
-            .http2_keep_alive_interval(Duration::from_secs(1))
-            .keep_alive_timeout(Duration::from_secs(3))
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(4 << 20)
-            .initial_connection_window_size(16 << 20);
-        Ok(endpoint.connect_with_connector_lazy(connector))
-    }
+fn new_client(channel: PeerChannel) -> PeerClient {
+    NodeClient::new(channel)
+        .max_decoding_message_size(MAX_RPC_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_RPC_MESSAGE_BYTES)
 }
 
 /// Starts the `Append` call, and returns its replies, or `None` if that fails.
 async fn open_append_rpc(
-    mut client: NodeClient<Channel>,
+    mut client: PeerClient,
     requests: MessageStream<PeerRequest>,
     connect_timeout: Duration,
 ) -> Option<MessageStream<PeerReply>> {

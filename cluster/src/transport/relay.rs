@@ -64,7 +64,7 @@ impl RelayService {
     ) -> Result<RelayResponse, RelayError> {
         let unreachable = |reason: &dyn ToString| RelayError::Unreachable(reason.to_string());
         // Use a dedicated connection, so that a slow reader cannot block other traffic between the nodes.
-        let mut client = peers.dedicated_client(address).map_err(|error| unreachable(&error))?;
+        let mut client = peers.dedicated_client(node, address).map_err(|error| unreachable(&error))?;
         let request = RelayRequest { node: node.0, path_and_query: path_and_query.to_owned() };
         let call = async {
             let mut chunks = client.relay(request).await?.into_inner();

@@ -14,9 +14,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend, RaftNetworkV2};
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::schema::node::{self as wire, peer_reply};
-use rollcall_rpc::node_client::NodeClient;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 
 use super::heartbeat_acks::HeartbeatAcks;
 use super::heartbeat_client::HeartbeatClient;
@@ -26,6 +24,7 @@ use super::{MemberInfo, RaftSnapshot, TypeConfig, Vote};
 use crate::consensus::groups::GroupEnvironment;
 use crate::node::blocking::run_blocking;
 use crate::transport::peer_stream::StreamClosed;
+use crate::transport::peers::PeerClient;
 
 /// The size of one chunk of a snapshot transfer.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
@@ -69,8 +68,8 @@ impl RaftPeer {
         self.env.addresses.lookup_or(self.id, &self.membership_address)
     }
 
-    fn client(&self) -> Result<NodeClient<Channel>, RPCError<TypeConfig>> {
-        self.env.peers.client(&self.address()).map_err(|error| unreachable_error(&error))
+    fn client(&self) -> Result<PeerClient, RPCError<TypeConfig>> {
+        self.env.peers.client(self.id, &self.address()).map_err(|error| unreachable_error(&error))
     }
 
     async fn request_vote(
@@ -125,7 +124,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         Box::pin(async move {
             let group = self.group;
             let to = self.id;
-            let peer = self.env.peers.stream(&self.address()).map_err(|error| unreachable_error(&error))?;
+            let peer = self.env.peers.stream(to, &self.address()).map_err(|error| unreachable_error(&error))?;
             let Some(heartbeats) = &self.heartbeats else {
                 let replies = peer.open_lane(input.map(move |request| encode_append_request(group, to, &request)));
                 return Ok(replies.map(decode_append_reply).boxed());
@@ -172,7 +171,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         let mut client = self
             .env
             .peers
-            .dedicated_client(&self.address())
+            .dedicated_client(self.id, &self.address())
             .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         let (tx, rx) = tokio::sync::mpsc::channel(MAX_BUFFERED_SNAPSHOT_CHUNKS);
         let env = self.env.clone();

@@ -145,7 +145,7 @@ impl RosterMembership {
 
     /// Asks the leaving node to drain. By now it has neither a vote nor shards, only clients.
     async fn request_drain(&self, leaving: &NodeRecord) {
-        let Ok(mut client) = self.context.peers.client(&leaving.rpc_address) else { return };
+        let Ok(mut client) = self.context.peers.client(leaving.id(), &leaving.rpc_address) else { return };
         let call = client.drain(DrainRequest { node: leaving.id });
         match timeout(self.context.config.rpc_timeout, call).await {
             Ok(Ok(_)) => {}

@@ -12,12 +12,10 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use rollcall_proto::ids::{GroupId, LogIndex, Seq};
 use rollcall_proto::schema::node::{BackupPart, BackupStep, PingRequest};
-use rollcall_rpc::node_client::NodeClient;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
@@ -25,6 +23,7 @@ use crate::consensus::leader_client::LeaderClient;
 use crate::node::blocking::run_blocking;
 use crate::node::task::spawn_boxed;
 use crate::replica::replicated::FrozenState;
+use crate::transport::peers::PeerClient;
 
 /// The longest time for which a group pauses its writes.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -75,7 +74,7 @@ pub(super) struct GroupBackupStream {
 pub(super) struct LeaderConnection {
     group: GroupId,
     /// `None` if this node is the leader.
-    client: Option<NodeClient<Channel>>,
+    client: Option<PeerClient>,
 }
 
 impl LeaderConnection {
@@ -88,7 +87,7 @@ impl LeaderConnection {
         if leader.node == context.replica.node_id() {
             return Ok(LeaderConnection { group, client: None });
         }
-        let client = context.peers.dedicated_client(&leader.address);
+        let client = context.peers.dedicated_client(leader.node, &leader.address);
         let mut client = client.map_err(|error| failed(CaptureFailure::InvalidAddress(error)))?;
         let ping = client.ping(PingRequest { to: leader.node.0, probe_disk: false });
         let response = timeout(context.config.rpc_timeout, ping).await.map_err(|_| failed(CaptureFailure::Timeout))?;

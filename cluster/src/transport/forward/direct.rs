@@ -125,6 +125,10 @@ async fn serve(
     let Some(first) = timeout(config.rpc_timeout, frames.next()).await? else { return Ok(()) };
     let open =
         decode_frame(first)?.open.ok_or_else(|| io::Error::other("the first frame does not identify the link"))?;
+    if open.to.is_some_and(|to| to != replica.node_id().0) {
+        // Acknowledging the messages would lose them. The sender resolves the address again for its next attempt.
+        return Err(io::Error::other("the link is addressed to a different node id"));
+    }
     let (inbound, stream) = links.open(open);
     let mut keep_alive = interval(KEEP_ALIVE_INTERVAL);
     keep_alive.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -42,6 +43,7 @@ impl LinkStream {
     /// Connects to `address` and sends the first frame. Each step may take `max_wait`.
     pub(super) async fn open(
         peers: &PeerConnections,
+        node: NodeId,
         address: &str,
         open: ForwardOpen,
         max_wait: Duration,
@@ -56,13 +58,13 @@ impl LinkStream {
             }
             Err(error) => {
                 tracing::debug!(%error, address, "failed to open direct link; using gRPC");
-                timeout(max_wait, Self::open_grpc(peers, address, first)).await?
+                timeout(max_wait, Self::open_grpc(peers, node, address, first)).await?
             }
         }
     }
 
-    async fn open_grpc(peers: &PeerConnections, address: &str, first: ForwardFrame) -> io::Result<Self> {
-        let mut client = peers.client(address).map_err(io::Error::other)?;
+    async fn open_grpc(peers: &PeerConnections, node: NodeId, address: &str, first: ForwardFrame) -> io::Result<Self> {
+        let mut client = peers.client(node, address).map_err(io::Error::other)?;
         let (frames, later) = mpsc::channel(MAX_BUFFERED_FRAMES);
         let opening = client.forward(tokio_stream::once(first).chain(ReceiverStream::new(later)));
         let acks = opening.await.map_err(io::Error::other)?.into_inner();

@@ -207,7 +207,7 @@ fn frame(messages: std::ops::RangeInclusive<u64>) -> Vec<ForwardedMessage> {
 }
 
 fn forward_open(boot_id: u64, first_number: u64) -> ForwardOpen {
-    ForwardOpen { node: OTHER.0, boot_id, first_number }
+    ForwardOpen { node: OTHER.0, boot_id, first_number, to: None }
 }
 
 #[test]
@@ -322,7 +322,7 @@ async fn new_node_epoch_gets_new_link() {
     let dir = TempDir::new().unwrap();
     let (replica, _) = recording_replica(&dir);
     apply_node_up(&replica, 1, 70);
-    let peers = PeerConnections::new(Duration::from_millis(100), None);
+    let peers = PeerConnections::new(&test_config(Duration::from_secs(2)), None);
     let links = OutboundLinks::new(Arc::new(test_config(Duration::from_secs(2))), replica.clone(), peers);
     assert!(links.link_to(NodeId(9)).is_none(), "no such node is up");
     let old = links.link_to(OTHER).unwrap();
@@ -374,4 +374,16 @@ async fn direct_link_is_not_opened_to_an_http2_server() {
     let settings_frame = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     far.write_all(&settings_frame).await.unwrap();
     assert!(direct::open(NodeSocket::Encrypted(Box::new(near))).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn direct_link_for_another_node_is_closed_without_an_acknowledgement() {
+    let dir = TempDir::new().unwrap();
+    let (replica, _) = recording_replica(&dir);
+    let open = ForwardOpen { to: Some(replica.node_id().0 + 1), ..forward_open(1, 1) };
+    let socket = direct_link_socket(replica, test_config(Duration::from_secs(2)));
+    let (writer, mut acks) = direct::open(socket).await.unwrap();
+    let mut frames = stream::FrameSender::Direct(writer);
+    assert!(frames.send(ForwardFrame { open: Some(open), messages: Vec::new() }).await);
+    assert!(matches!(timeout(Duration::from_secs(1), acks.next()).await, Ok(None)));
 }
