@@ -14,6 +14,7 @@ mod shared_groups;
 pub(crate) mod start;
 mod status;
 mod stopping;
+mod unavailable;
 
 use std::io;
 use std::ops::Deref;

@@ -8,6 +8,7 @@ pub mod recover;
 pub(crate) mod repair;
 pub mod restore;
 pub(crate) mod scrub;
+pub(crate) mod second_cluster;
 pub(crate) mod state_check;
 pub(crate) mod stored_data;
 pub(crate) mod survey;

@@ -51,7 +51,7 @@ pub use ordering::OrderingPermit;
 pub use read::{InboxDepth, InboxMessage, InboxState, ReadLimit, RetainedMessagePage, RetainedReadPoint};
 pub use reader::InboxReader;
 pub use response::{ShardResponse, ShardResponseFuture};
-use rollcall_proto::ids::{GroupId, LogIndex};
+use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
 
 /// The pending response to storing a retained message. It completes when the message may be delivered to subscribers.
 pub type RetainFuture = Pin<Box<dyn Future<Output = Result<ShardResponse, ClusterError>> + Send>>;

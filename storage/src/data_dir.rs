@@ -3,6 +3,7 @@
 
 mod discard;
 mod error;
+mod former_cluster;
 mod meta;
 mod repair;
 
@@ -12,9 +13,11 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{DiskFile, create_dir};
 use crate::set_aside::{SET_ASIDE_DIR, SetAsideDir};
-use discard::{DISCARD_MARKER_FILE, LOST_AND_FOUND, empty_if_discarded};
+use discard::{DISCARD_MARKER_FILE, LOST_AND_FOUND, empty_if_discarded, mark_discarded};
 pub use discard::{discard_if_relocated, record_location};
 pub use error::{DataDirError, DataDirIdentity};
+use former_cluster::FORMER_CLUSTER_FILE;
+pub use former_cluster::FormerCluster;
 use meta::DataDirMeta;
 pub use repair::RepairMarker;
 
@@ -22,8 +25,9 @@ const LOCK_FILE: &str = "lock";
 const META_FILE: &str = "meta";
 const META_TMP_FILE: &str = "meta.tmp";
 /// The files that a directory without a meta file may contain: leftovers of an interrupted first start or discard,
-/// what a discard has set aside, and `lost+found`.
-const ALLOWED_IN_EMPTY_DIR: [&str; 5] = [LOCK_FILE, META_TMP_FILE, DISCARD_MARKER_FILE, SET_ASIDE_DIR, LOST_AND_FOUND];
+/// what a discard has set aside or kept, and `lost+found`.
+const ALLOWED_IN_EMPTY_DIR: [&str; 6] =
+    [LOCK_FILE, META_TMP_FILE, DISCARD_MARKER_FILE, FORMER_CLUSTER_FILE, SET_ASIDE_DIR, LOST_AND_FOUND];
 const RAFT_LOG_DIR: &str = "raft-log";
 
 /// An open data directory. It is locked against other processes until this is dropped.
@@ -117,6 +121,14 @@ impl DataDir {
         write_meta(&self.path, &DataDirMeta { node_id, identity: identity.clone() })?;
         self.node_id = node_id;
         Ok(())
+    }
+
+    /// Releases the directory, and makes the next open set everything in it aside and start with a new node id.
+    ///
+    /// # Errors
+    /// If the disk fails. No data is removed then.
+    pub fn discard(self) -> io::Result<()> {
+        mark_discarded(&self.path)
     }
 
     /// Returns the node's random id, which stays the same for as long as the node keeps this directory.

@@ -27,7 +27,9 @@ mod spill;
 mod worker_signal;
 
 pub use backup::{BackupError, BackupReader, BackupWriter};
-pub use data_dir::{DataDir, DataDirError, DataDirIdentity, RepairMarker, discard_if_relocated, record_location};
+pub use data_dir::{
+    DataDir, DataDirError, DataDirIdentity, FormerCluster, RepairMarker, discard_if_relocated, record_location,
+};
 pub use disk::is_unreadable_content;
 pub use disk_space::{DiskReserve, DiskSpace};
 pub use event_log::{EventLog, EventLogError, EventLogOptions, EventSegmentId};

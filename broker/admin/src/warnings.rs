@@ -41,6 +41,7 @@ pub enum WarningKind {
     ClientIdShared,
     PresenceCut,
     PresenceRetention,
+    PeersMissing,
 }
 
 /// A problem in the cluster that needs an operator's attention, with its description and runbook.
@@ -127,6 +128,7 @@ pub fn collect_warnings(
     warnings.extend(presence::collect_presence_warnings(cluster, roster));
     warnings.extend(client_warnings);
     warnings.extend(zone_loss_majority_warnings(cluster, roster));
+    warnings.extend(missing_peers_warnings(cluster));
     warnings.extend_from_slice(config_warnings);
     warnings
 }
@@ -247,6 +249,23 @@ fn slow_disk_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning>
             "the disk of {name} is much slower than the others. That node leads no Raft group, and may lose its clients"
         ),
         runbook: Some("/docs/runbooks#rollcalldiskslow"),
+        clientid: None,
+    })
+}
+
+/// Returns a warning for each member of a larger cluster whose `cluster.peers` names no other node.
+fn missing_peers_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning> {
+    let others = cluster.peers();
+    let local_node = (cluster.config().lacks_peers() && !others.is_empty()).then(|| cluster.config().node_name.clone());
+    let others = others.into_iter().filter(|peer| peer.lacks_peers).map(|peer| peer.name);
+    local_node.into_iter().chain(others).map(|name| ClusterWarning {
+        about: WarningKind::PeersMissing,
+        since: None,
+        text: format!(
+            "cluster.peers of {name} names no other node. If it loses its disk while the others cannot reach it, it forms a \
+             second cluster. List other nodes there, and restart it"
+        ),
+        runbook: Some("/docs/operations#adding-and-removing-nodes"),
         clientid: None,
     })
 }

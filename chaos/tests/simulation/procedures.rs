@@ -20,7 +20,8 @@ use crate::{clock, logs};
 use messages::MessageLedger;
 pub use nodes::MAX_NODES;
 use nodes::ManagedNodes;
-use steps::{PROCEDURES, Procedure};
+use steps::PROCEDURES;
+pub use steps::Procedure;
 
 const PROCEDURES_PER_SEED: usize = 4;
 /// How often the cluster begins as a single node without `cluster.peers`, and not as three nodes.
@@ -46,9 +47,10 @@ pub struct ProcedureRun<'a> {
 }
 
 impl<'a> ProcedureRun<'a> {
-    /// Starts a cluster and follows some procedures. Returns how often each was done, and what was compared.
-    pub async fn execute(cluster: &'a mut ChaosCluster) -> anyhow::Result<Vec<(String, u64)>> {
-        let size = if rand::random_bool(SINGLE_NODE_PROBABILITY) { 1 } else { 3 };
+    /// Starts a cluster and follows random procedures, or those of `script` from a single node. Returns how often each was
+    /// done, and what was compared.
+    pub async fn execute(cluster: &'a mut ChaosCluster, script: &[Procedure]) -> anyhow::Result<Vec<(String, u64)>> {
+        let size = if !script.is_empty() || rand::random_bool(SINGLE_NODE_PROBABILITY) { 1 } else { 3 };
         let nodes = ManagedNodes::start(cluster, size).await?;
         let messages =
             MessageLedger::start(nodes.mqtt_port(0), *BACKLOG_SIZES.choose(&mut rand::rng()).unwrap()).await?;
@@ -57,8 +59,8 @@ impl<'a> ProcedureRun<'a> {
 
         let mut done: BTreeMap<Procedure, u64> = PROCEDURES.iter().map(|(procedure, _)| (*procedure, 0)).collect();
         let mut healthy_nodes = 0;
-        for _ in 0..PROCEDURES_PER_SEED {
-            let procedure = Procedure::pick(run.nodes.members.len());
+        for step in 0..if script.is_empty() { PROCEDURES_PER_SEED } else { script.len() } {
+            let procedure = script.get(step).copied().unwrap_or_else(|| Procedure::pick(run.nodes.members.len()));
             run.disturbance = run.pick_disturbance();
             let description = format!("{procedure:?} on {:?}, {:?}", run.nodes.members, run.disturbance);
             eprintln!("{:.3?}: {description}", clock::now());

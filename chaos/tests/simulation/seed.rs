@@ -7,6 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use clap::ValueEnum as _;
 use rollcall_chaos::cluster::{ChaosCluster, ClusterLayout};
 use rollcall_chaos::history::{RunHistory, RunRecorder};
 use rollcall_chaos::run::schedule::FaultKind;
@@ -15,7 +16,7 @@ use rollcall_chaos::{check, run};
 use crate::accidents::AccidentRun;
 use crate::hosts::{self, SimulatedHosts};
 use crate::plan::SeedPlan;
-use crate::procedures::{self, ProcedureRun};
+use crate::procedures::{self, Procedure, ProcedureRun};
 use crate::{c_library, clock, logs};
 
 /// Virtual time only passes while all tasks wait. If it stands still for this much real time, one of them never does.
@@ -91,7 +92,10 @@ pub fn simulate_procedures(seed: u64) -> anyhow::Result<SeedSummary> {
     plan.layout.size = procedures::MAX_NODES;
     // With few shards, none would ever leave the first node and return.
     plan.layout.settings.push(format!("cluster.shards={}", 2 + seed % 3));
-    let run = async |_, mut cluster: SimulatedCluster| ProcedureRun::execute(&mut cluster).await;
+    let names = std::env::var("ROLLCALL_PROCEDURES").unwrap_or_default();
+    let script = names.split_terminator(',').map(|name| Procedure::from_str(name, true).map_err(anyhow::Error::msg));
+    let script = script.collect::<anyhow::Result<Vec<_>>>()?;
+    let run = async move |_, mut cluster: SimulatedCluster| ProcedureRun::execute(&mut cluster, &script).await;
     let mut counts = run_on_new_thread(Arc::new(plan), 0, run)?;
     counts.push(("simulated seconds".into(), clock::step_time().as_secs()));
     Ok(SeedSummary { digest: clock::step_time().as_millis() as u64, counts })

@@ -10,6 +10,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeId, Seq};
 use rollcall_proto::schema::node as wire;
+use rollcall_proto::schema::roster::NodeRecord;
 use rollcall_rpc::node_server::Node;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{SnapshotStore, is_unreadable_content};
@@ -105,6 +106,11 @@ impl Node for NodeService {
         }
         let roster = self.group(GroupId::ROSTER)?;
         let formed = roster.raft.is_initialized().await.map_err(internal_error)?;
+        let is_member = roster.member(request.node()).is_some();
+        let state = self.replica.roster();
+        let is_predecessor = |node: &NodeRecord| {
+            node.name == request.name && node.rpc_address == request.rpc_address && node.id != request.node
+        };
         Ok(Response::new(wire::HelloReply {
             cluster: self.config.cluster_name.clone(),
             node: self.replica.node_id().0,
@@ -113,8 +119,11 @@ impl Node for NodeService {
             formed,
             peers_hash: self.peers_hash,
             rpc_address: self.config.rpc_advertise.clone(),
-            is_member: roster.member(request.node()).is_some(),
-            was_removed: self.replica.roster().was_removed(request.node()),
+            is_member,
+            was_removed: state.was_removed(request.node()),
+            has_predecessor: state.nodes().any(is_predecessor),
+            cluster_id: state.cluster_id(),
+            has_quorum: self.leases.has_recent_quorum_contact(),
         }))
     }
 
@@ -157,6 +166,7 @@ impl Node for NodeService {
             wall_clock_ms: wall_ms(),
             is_stopping: self.context.is_stopping.load(Ordering::Acquire),
             low_disk_space: self.disk_space.is_low(),
+            lacks_peers: self.config.lacks_peers(),
         }))
     }
 

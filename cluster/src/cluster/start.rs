@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tracing::Instrument as _;
 
+use super::unavailable::reject_requests;
 use super::{Cluster, ClusterInner, ClusterStartError};
 use crate::cluster::server::NodeService;
 use crate::consensus::context::NodeContext;
@@ -46,6 +47,7 @@ use crate::presence::heartbeat::send_heartbeats;
 use crate::presence::indexer::PresenceIndexer;
 use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, set_aside_if_replicated};
 use crate::recovery::scrub::{DiskScrubber, EVENT_LOG_LABEL};
+use crate::recovery::second_cluster::{discard_second_cluster, watch_for_former_cluster};
 use crate::recovery::state_check::{MAX_CONCURRENT_HASH_REQUESTS, StateChecker};
 use crate::recovery::stored_data::{DiskError, NodeStorage, ReplicatedStores, StoredData, io_error_in};
 use crate::recovery::survey::SurveyTask;
@@ -101,17 +103,11 @@ impl Cluster {
     }
 
     async fn bind_and_open(config: ClusterNodeConfig) -> Result<OpenedCluster, ClusterStartError> {
-        let mut listener = bind(&config)?;
+        let listener = bind(&config)?;
         let tls = config.tls.as_ref().map(NodeTlsContext::load).transpose()?;
-        let mut stored = StoredData::classify(&config)?;
-        if let StoredData::Repairable { data_dir, cause } = stored {
-            // Close the port, so that the other nodes see immediately that this one is down.
-            drop(listener);
-            let peers = PeerConnections::new(&config, tls.clone());
-            set_aside_if_replicated(&config, &peers, data_dir, cause).await?;
-            listener = bind(&config)?;
-            stored = StoredData::classify(&config)?;
-        }
+        let stored = StoredData::classify(&config)?;
+        let mut connections = accept(listener, tls.clone(), config.rpc_timeout, &config.supervisor);
+        let stored = replace_unusable_data(&config, tls.clone(), &mut connections, stored).await?;
         let disk = match stored {
             StoredData::New(disk) => {
                 tracing::info!(path = %config.data_dir.display(), "initialized a new data directory");
@@ -119,13 +115,15 @@ impl Cluster {
             }
             StoredData::Intact(disk) => disk,
             StoredData::Repairable { cause, .. } => return Err(cause.into()),
+            StoredData::SecondCluster { former, .. } => {
+                return Err(DiskError::SecondCluster { address: former.address }.into());
+            }
             StoredData::NotOurs(error) => return Err(DiskError::from(error).into()),
         };
         if let Some(tls) = tls.clone() {
             let reloader = tls.reload_periodically(config.meters.certificate_expiry.clone());
             config.supervisor.spawn("node certificate", reloader);
         }
-        let connections = accept(listener, tls.clone(), config.rpc_timeout, &config.supervisor);
         Self::open_roster(config, disk, tls, connections).await
     }
 
@@ -137,7 +135,7 @@ impl Cluster {
         connections: IncomingConnections,
     ) -> Result<OpenedCluster, ClusterStartError> {
         let config = Arc::new(config);
-        let NodeStorage { data_dir, replicated, spill_store, files, disk_space } = disk;
+        let NodeStorage { data_dir, replicated, spill_store, files, disk_space, former_cluster } = disk;
         let ReplicatedStores { log, had_end_mark, snapshot_indexes, events } = replicated;
         let disk_space = Arc::new(disk_space);
         let budget = config.inbox_memory_bytes / u64::from(config.shards.max(1));
@@ -166,7 +164,7 @@ impl Cluster {
             supervisor: config.supervisor.clone(),
             fleet_load: config.fleet_load.clone(),
         });
-        record_damage_found_at_startup(&groups, &data_dir, &replica);
+        record_damage_found_at_startup(&groups, &data_dir, &replica, former_cluster.is_some());
         let downtime_clock = Arc::new(DowntimeClock::load(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
         let roster = groups.start_roster(replica.clone()).await?;
         record_missing_end_mark(&groups, had_end_mark, &replica);
@@ -195,6 +193,7 @@ impl Cluster {
             disk_space,
             disk_health: watch::Sender::default(),
             repair_marker: data_dir.repair_marker(),
+            former_cluster,
             is_stopping: AtomicBool::new(false),
             instance_id: rand::random::<u64>() | 1,
         });
@@ -282,14 +281,48 @@ impl Cluster {
     }
 }
 
+/// Sets data aside that the node must not serve, once its cluster can replace it. Returns what is stored then.
+async fn replace_unusable_data(
+    config: &ClusterNodeConfig,
+    tls: Option<Arc<NodeTlsContext>>,
+    connections: &mut IncomingConnections,
+    stored: StoredData,
+) -> Result<StoredData, DiskError> {
+    let peers = PeerConnections::new(config, tls);
+    let callers = RecentCallers::default();
+    let replacing: BoxFuture<'_, Result<(), DiskError>> = match stored {
+        StoredData::Repairable { data_dir, cause } => {
+            Box::pin(set_aside_if_replicated(config, &peers, &callers, data_dir, cause))
+        }
+        StoredData::SecondCluster { data_dir, former } => {
+            Box::pin(discard_second_cluster(config, &peers, &callers, data_dir, former))
+        }
+        StoredData::New(_) | StoredData::Intact(_) | StoredData::NotOurs(_) => return Ok(stored),
+    };
+    tokio::select! {
+        replaced = replacing => replaced?,
+        never = reject_requests(connections, callers.clone()) => match never {},
+    }
+    StoredData::classify(config)
+}
+
 /// Reports the damage with which the node has started, and starts the repairs.
-fn record_damage_found_at_startup(groups: &RaftGroups, data_dir: &DataDir, replica: &RosterReplica) {
+fn record_damage_found_at_startup(
+    groups: &RaftGroups,
+    data_dir: &DataDir,
+    replica: &RosterReplica,
+    was_second_cluster: bool,
+) {
     /// The name under which damage to the meta file is reported.
     const META_FILE_LABEL: &str = "the meta file";
     let damage = groups.damage();
     if data_dir.was_meta_corrected() {
         damage.record_damage(META_FILE_LABEL, "a bit has flipped");
         damage.record_repair(META_FILE_LABEL);
+    }
+    if was_second_cluster {
+        damage.record_damage(REPLICATED_DATA_LABEL, "it was that of a second cluster, and is in set-aside/");
+        damage.record_repair(REPLICATED_DATA_LABEL);
     }
     if data_dir.repair_marker().is_set() {
         damage.record_damage(REPLICATED_DATA_LABEL, "it was set aside or rolled back, and is not complete yet");
@@ -427,7 +460,10 @@ fn spawn_join_tasks(
         config: context.config.clone(),
         raft: roster.raft.clone(),
         replica: context.replica.clone(),
-        peers: context.peers.clone(),
+        peers: context.peers.separate_pool(),
+        callers: context.callers.clone(),
+        former_members: context.former_cluster.iter().map(|former| former.address.clone()).collect(),
+        is_repairing: context.groups.vote_guard().is_repairing(),
         log_once: LogOnce::default(),
         drain_requested,
     };
@@ -495,6 +531,7 @@ fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>) {
     supervisor.spawn("disk space", async move { space.run().await });
     supervisor.spawn("disk watchdog", DiskWatchdog(context.clone()).run());
     supervisor.spawn("scrubber", DiskScrubber::run(context.clone()));
+    supervisor.spawn("former cluster", watch_for_former_cluster(context.clone()));
     supervisor.spawn("state check", StateChecker(context.clone()).run());
     supervisor.spawn("repair", RepairTask { context: context.clone(), shards: shards.clone() }.run());
 }

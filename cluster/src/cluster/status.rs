@@ -56,6 +56,8 @@ pub struct PeerStatus {
     pub clock_offset_ms: Option<i64>,
     /// See [`DiskHealth::is_unhealthy`](crate::DiskHealth::is_unhealthy).
     pub has_unhealthy_disk: bool,
+    /// Whether its `cluster.peers` names no other node.
+    pub lacks_peers: bool,
 }
 
 /// The totals over the shards that this node leads.
@@ -156,6 +158,7 @@ impl Cluster {
                 link_stalled_for,
                 clock_offset_ms,
                 has_unhealthy_disk,
+                lacks_peers: self.inner.peer_monitor.lacks_peers(id),
             }
         };
         others.into_iter().map(status).collect()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use rollcall_storage::{FileStore, RepairMarker};
+use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
 use tokio::sync::watch;
 
 use crate::consensus::groups::RaftGroups;
@@ -35,6 +35,8 @@ pub(crate) struct NodeContext {
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub disk_health: watch::Sender<DiskHealth>,
     pub repair_marker: RepairMarker,
+    /// The cluster that this node must rejoin, as of its start.
+    pub former_cluster: Option<FormerCluster>,
     /// Set once the node has been asked to stop.
     pub is_stopping: AtomicBool,
     /// A random id of this process. It distinguishes the node from a duplicate that runs on a copy of its data
@@ -44,5 +46,5 @@ pub(crate) struct NodeContext {
 
 rollcall_util::impl_send_and_sync!(
     NodeContext: config, replica, groups, leader_service, peers, callers, leases, files, presence, rounds, relay, disk_space,
-    disk_health, repair_marker, is_stopping, instance_id
+    disk_health, repair_marker, former_cluster, is_stopping, instance_id
 );

@@ -37,6 +37,8 @@ struct PingResults {
     clocks: BTreeMap<NodeId, ClockOffsets>,
     /// The peers whose last response reported an unhealthy disk.
     unhealthy_disks: BTreeSet<NodeId>,
+    /// The peers whose last response reported that their `cluster.peers` names no other node.
+    without_peers: BTreeSet<NodeId>,
 }
 
 /// The offsets of another node's clocks from the local ones.
@@ -94,6 +96,11 @@ impl PeerMonitor {
         self.0.lock().unhealthy_disks.contains(&node)
     }
 
+    /// Returns whether the peer's last response reported that its `cluster.peers` names no other node.
+    pub(crate) fn lacks_peers(&self, node: NodeId) -> bool {
+        self.0.lock().without_peers.contains(&node)
+    }
+
     /// Returns the peer's clock offsets as of its last response.
     pub(crate) fn clock_offsets(&self, node: NodeId) -> Option<ClockOffsets> {
         self.0.lock().clocks.get(&node).copied()
@@ -118,6 +125,7 @@ impl PeerMonitor {
         let mut results = self.0.lock();
         results.failed_pings.retain(|known, _| roster.node(*known).is_some());
         results.clocks.retain(|known, _| roster.node(*known).is_some());
+        results.without_peers.retain(|known| roster.node(*known).is_some());
         results.unhealthy_disks.retain(|known| found.iter().any(|(node, ..)| node == known));
         drop(roster);
         results.last_response_at.retain(|known, _| {
@@ -146,6 +154,11 @@ impl PeerMonitor {
             results.unhealthy_disks.insert(node);
         } else {
             results.unhealthy_disks.remove(&node);
+        }
+        if reply.lacks_peers {
+            results.without_peers.insert(node);
+        } else {
+            results.without_peers.remove(&node);
         }
         if let Some(clocks) = ClockOffsets::from_reply(&reply, sent_at) {
             results.clocks.insert(node, clocks);

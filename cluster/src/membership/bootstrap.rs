@@ -1,13 +1,16 @@
 //! Makes this node a member: the initial nodes form a new cluster together, and later ones join it. Also notices when
 //! the node has been removed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use openraft::errors::Fatal;
+use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::node::{self as wire, HelloReply, HelloRequest, JoinRequest, join_reply};
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
+use rollcall_storage::FormerCluster;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
@@ -16,7 +19,9 @@ use crate::consensus::raft::{MemberInfo, Raft};
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::fnv::FnvHasher;
+use crate::recovery::repair::NO_MAJORITY_ADVICE;
 use crate::replica::RosterReplica;
+use crate::transport::identity::RecentCallers;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 use crate::transport::protocol::PROTOCOL_VERSION;
@@ -33,6 +38,11 @@ pub(crate) struct ClusterBootstrap {
     pub raft: Raft,
     pub replica: Arc<RosterReplica>,
     pub peers: PeerConnections,
+    pub callers: RecentCallers,
+    /// Members of the cluster to which this node belonged before it lost its disk, as far as they are known.
+    pub former_members: BTreeSet<String>,
+    /// Whether this node has set damaged data aside. It is still a member then.
+    pub is_repairing: bool,
     pub log_once: LogOnce,
     /// Set to shut the node down gracefully, as an operator's drain request does.
     pub drain_requested: watch::Sender<bool>,
@@ -41,15 +51,20 @@ pub(crate) struct ClusterBootstrap {
 impl ClusterBootstrap {
     /// Returns once this node is a member, and never if it has been removed.
     ///
-    /// An empty node forms a cluster only if all initial members respond and none of them has a cluster already.
-    pub(crate) async fn run(self) {
+    /// An empty node forms a cluster only if all initial members respond, none of them has a cluster already, and no
+    /// cluster calls it as a member.
+    pub(crate) async fn run(mut self) {
         let mut last_status = String::new();
         if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {
             return std::future::pending().await;
         }
+        if self.config.lacks_peers() && matches!(self.raft.is_initialized().await, Ok(false)) {
+            // This may be the first node of a larger cluster. Its other nodes call once per election timeout, or more often.
+            sleep(self.config.election_timeout * 3 / 2).await;
+        }
         loop {
             match self.raft.is_initialized().await {
-                Ok(true) => return,
+                Ok(true) => return self.forget_former_cluster().await,
                 Ok(false) => {}
                 Err(Fatal::Stopped) => return,
                 Err(error) => return tracing::error!(%error, "Raft has stopped"),
@@ -88,16 +103,18 @@ impl ClusterBootstrap {
                 Err(_) => None,
             }
         });
-        futures_util::future::join_all(requests).await.into_iter().flatten().next().is_some()
+        join_all(requests).await.into_iter().flatten().next().is_some()
     }
 
     /// Polls for this node's removal while it is not up, and records `node.host_id` once it is up.
-    pub(crate) async fn watch_removal(self) {
+    pub(crate) async fn watch_removal(mut self) {
         let mut is_host_id_recorded = false;
         loop {
             sleep(REMOVAL_POLL_INTERVAL).await;
             let is_up = self.replica.is_up();
             if is_up {
+                // Idle connections would only cost keep-alives.
+                self.peers = self.peers.separate_pool();
                 is_host_id_recorded = is_host_id_recorded || self.record_host_id().await;
             } else if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {
                 return self.discard_data_if_moved().await;
@@ -130,8 +147,38 @@ impl ClusterBootstrap {
         }
     }
 
+    async fn forget_former_cluster(&self) {
+        if self.former_members.is_empty() {
+            return;
+        }
+        let data_dir = self.config.data_dir.clone();
+        if let Err(error) = run_blocking(move || FormerCluster::remove(&data_dir)).await.flatten() {
+            tracing::warn!(%error, "failed to remove the marker of the former cluster");
+        }
+    }
+
+    /// Asks the nodes that have called this one whether it was their member. Returns one that says so and has a
+    /// majority, with its response.
+    async fn find_former_cluster(&mut self) -> Option<(String, HelloReply)> {
+        let mut addresses = self.former_members.clone();
+        addresses.extend(self.callers.addresses());
+        let this = &*self;
+        let replies =
+            join_all(addresses.into_iter().map(async |address| Some((this.hello(&address).await.ok()?, address))));
+        let mut replies: Vec<(HelloReply, String)> = replies.await.into_iter().flatten().collect();
+        replies.retain(|(reply, address)| {
+            reply.formed && (reply.has_predecessor || reply.is_member || self.former_members.contains(address))
+        });
+        self.former_members.extend(replies.iter().map(|(_, address)| address.clone()));
+        let (reply, address) = replies.into_iter().find(|(reply, _)| reply.has_quorum)?;
+        Some((address, reply))
+    }
+
     /// Makes one attempt to form or join a cluster, and returns a status message for the log.
-    async fn try_bootstrap(&self) -> String {
+    async fn try_bootstrap(&mut self) -> String {
+        if let Some((address, reply)) = self.find_former_cluster().await {
+            return self.join(&address, &reply).await;
+        }
         let mut listed = self.config.peers.clone();
         listed.sort();
         listed.dedup();
@@ -146,11 +193,8 @@ impl ClusterBootstrap {
                     continue;
                 }
             };
-            if reply.formed && reply.is_member {
-                return format!("{address} has a cluster already: waiting to be contacted by its leader");
-            }
             if reply.formed {
-                return self.request_join(address).await;
+                return self.join(address, &reply).await;
             }
             if reply.peers_hash != peers_hash(&self.config.peers) {
                 missing.get_or_insert(format!("{address} has another cluster.peers than this node: make them equal"));
@@ -159,6 +203,11 @@ impl ClusterBootstrap {
         }
         if let Some(missing) = missing {
             return missing;
+        }
+        if self.is_repairing || !self.former_members.is_empty() {
+            return format!(
+                "this node has a cluster already: waiting to be contacted by its leader. {NO_MAJORITY_ADVICE}"
+            );
         }
         if members.len() != listed.len().max(1) {
             return "two of cluster.peers are one and the same node: list each once".into();
@@ -173,8 +222,12 @@ impl ClusterBootstrap {
         }
     }
 
-    /// Asks a member of an existing cluster to admit this node, and returns a status message for the log.
-    async fn request_join(&self, address: &str) -> String {
+    /// Asks a member of an existing cluster to admit this node, unless its `hello` says that it has. Returns a status message
+    /// for the log.
+    async fn join(&self, address: &str, hello: &HelloReply) -> String {
+        if hello.is_member {
+            return format!("{address} has a cluster already: waiting to be contacted by its leader");
+        }
         let MemberInfo { rpc_address, name } = self.local_member();
         let request = JoinRequest {
             cluster: self.config.cluster_name.clone(),
@@ -203,24 +256,34 @@ impl ClusterBootstrap {
         MemberInfo { rpc_address: self.config.rpc_advertise.clone(), name: self.config.node_name.clone() }
     }
 
-    /// Introduces this node to a peer, which responds with its identity and whether it has a cluster.
     async fn hello(&self, address: &str) -> Result<HelloReply, Status> {
-        let mut client = self.peers.client_at(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let request = HelloRequest {
-            cluster: self.config.cluster_name.clone(),
-            node: self.replica.node_id().0,
-            name: self.config.node_name.clone(),
-            protocol_version: PROTOCOL_VERSION,
-        };
-        let call = timeout(self.config.rpc_timeout, client.hello(request));
-        let reply = call.await.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner();
-        if reply.rpc_address != address && self.config.peers.contains(&reply.rpc_address) {
-            let reason = format!("the node of {} responds at this address", reply.rpc_address);
-            self.peers.disconnect(address, &reason);
-            return Err(Status::unavailable(reason));
-        }
-        Ok(reply)
+        hello(&self.config, &self.peers, self.replica.node_id(), address).await
     }
+}
+
+/// Introduces this node to a peer, which responds with its identity and whether it has a cluster.
+pub(crate) async fn hello(
+    config: &ClusterNodeConfig,
+    peers: &PeerConnections,
+    me: NodeId,
+    address: &str,
+) -> Result<HelloReply, Status> {
+    let mut client = peers.client_at(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let request = HelloRequest {
+        cluster: config.cluster_name.clone(),
+        node: me.0,
+        name: config.node_name.clone(),
+        protocol_version: PROTOCOL_VERSION,
+        rpc_address: config.rpc_advertise.clone(),
+    };
+    let call = timeout(config.rpc_timeout, client.hello(request));
+    let reply = call.await.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner();
+    if reply.rpc_address != address && config.peers.contains(&reply.rpc_address) {
+        let reason = format!("the node of {} responds at this address", reply.rpc_address);
+        peers.disconnect(address, &reason);
+        return Err(Status::unavailable(reason));
+    }
+    Ok(reply)
 }
 
 /// Formats a gRPC error with its chain of sources. The real cause, such as an untrusted certificate, is far below

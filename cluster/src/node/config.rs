@@ -135,6 +135,11 @@ impl PresenceConfig {
 }
 
 impl ClusterNodeConfig {
+    /// Returns whether `cluster.peers` names no other node.
+    pub fn lacks_peers(&self) -> bool {
+        self.peers.iter().all(|address| *address == self.rpc_advertise)
+    }
+
     /// Returns one shard's share of the limits on retained messages, plus an eighth because topics are not spread
     /// evenly.
     ///

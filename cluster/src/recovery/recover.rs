@@ -15,8 +15,8 @@ use rollcall_proto::ids::{GroupId, LogTime, NodeId};
 use rollcall_proto::schema::roster::{ClusterRecovered, RosterBatch, RosterCommand, roster_command};
 use rollcall_state::roster::SLOT_COUNT;
 use rollcall_storage::{
-    DataDir, DataDirError, DataDirIdentity, GroupState, RaftLog, RaftLogError, RaftLogOptions, SnapshotStore,
-    SnapshotStoreError,
+    DataDir, DataDirError, DataDirIdentity, FormerCluster, GroupState, RaftLog, RaftLogError, RaftLogOptions,
+    SnapshotStore, SnapshotStoreError,
 };
 use rollcall_util::clock::wall_ms;
 
@@ -128,6 +128,7 @@ impl OfflineStorage {
         // There is no other node left to repair this one from.
         self.dir.repair_marker().clear()?;
         self.dir.repair_marker().clear_divergence()?;
+        FormerCluster::remove(self.dir.path())?;
         // Change the id last. Until then the node keeps its old id, which is no longer a voter, so an interrupted
         // recovery cannot serve.
         self.dir.change_node_id(&data_dir_identity(target), me.0)?;

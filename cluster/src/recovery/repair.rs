@@ -24,6 +24,7 @@ use crate::consensus::leader_client::LeaderClient;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
 use crate::shard::ShardRouter;
+use crate::transport::identity::RecentCallers;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 
@@ -31,11 +32,11 @@ use crate::transport::peers::PeerConnections;
 pub(crate) const REPLICATED_DATA_LABEL: &str = "the replicated data";
 
 /// What the operator can do when no majority can tell which data is right.
-pub(super) const NO_MAJORITY_ADVICE: &str = "Start the other nodes. If no majority of them has intact data, stop all nodes, \
+pub(crate) const NO_MAJORITY_ADVICE: &str = "Start the other nodes. If no majority of them has intact data, stop all nodes, \
     and run `rollcall recover` on the one whose data should stay, or `rollcall restore` with a backup";
 
 /// How long a node with corrupt files waits for the others to have a quorum, before it exits.
-const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sets the node's replicated data aside once the other nodes have proved that they have it.
 ///
@@ -44,19 +45,23 @@ const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn set_aside_if_replicated(
     config: &ClusterNodeConfig,
     peers: &PeerConnections,
+    callers: &RecentCallers,
     data_dir: DataDir,
     cause: DiskError,
 ) -> Result<(), DiskError> {
     let mut addresses: BTreeSet<String> = config.peers.iter().cloned().collect();
-    if addresses.iter().all(|address| *address == config.rpc_advertise) {
-        tracing::error!("data on this node is damaged, and cluster.peers names no other node to fetch it from");
-        return Err(cause);
-    }
-    tracing::error!(error = %cause, "data on this node is damaged: waiting until the other nodes have a majority without it");
+    tracing::error!(error = %cause, "data on this node is damaged: waiting until the other nodes have a majority without it. {NO_MAJORITY_ADVICE}");
     let request = survey_request(config, NodeId(data_dir.node_id()), rand::random::<u64>() | 1);
     let log_once = LogOnce::default();
-    let deadline = Instant::now() + MAJORITY_TIMEOUT;
-    while Instant::now() < deadline {
+    let started_at = Instant::now();
+    while started_at.elapsed() < MAJORITY_TIMEOUT {
+        addresses.extend(callers.addresses());
+        if addresses.iter().all(|address| *address == config.rpc_advertise)
+            && started_at.elapsed() > config.node_timeout
+        {
+            tracing::error!("data on this node is damaged, cluster.peers names no other node, and none has called");
+            return Err(cause);
+        }
         let mut survey = PeerSurvey::collect(config, peers, &request, &addresses).await;
         if survey.duplicate_node_failure().is_some() {
             break;

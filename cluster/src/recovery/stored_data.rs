@@ -6,8 +6,9 @@ use std::path::PathBuf;
 
 use rollcall_proto::ids::{GroupId, Seq};
 use rollcall_storage::{
-    DataDir, DataDirError, DataDirIdentity, DiskSpace, EventLog, EventLogError, EventLogOptions, FileStore, RaftLog,
-    RaftLogError, RaftLogOptions, SnapshotStore, SnapshotStoreError, SpillError, SpillOptions, SpillStore,
+    DataDir, DataDirError, DataDirIdentity, DiskSpace, EventLog, EventLogError, EventLogOptions, FileStore,
+    FormerCluster, RaftLog, RaftLogError, RaftLogOptions, SnapshotStore, SnapshotStoreError, SpillError, SpillOptions,
+    SpillStore,
 };
 
 use super::recover::random_node_id;
@@ -43,6 +44,12 @@ pub enum DiskError {
     SnapshotMissing { path: PathBuf, group: String, index: u64 },
     #[error("the data of this node differs from the cluster's: {0}")]
     Diverged(String),
+    #[error(
+        "this node has formed a second cluster after losing its disk, and its former cluster at {address} has no majority, so \
+         nothing was changed. Start that cluster's other nodes, or run `rollcall recover` on one of them. To keep this node's \
+         data instead, stop them for good and run `rollcall recover` here"
+    )]
+    SecondCluster { address: String },
 }
 
 impl DiskError {
@@ -54,7 +61,8 @@ impl DiskError {
             | Self::Events(EventLogError::Io { .. })
             | Self::Snapshot(SnapshotStoreError::Io { .. })
             | Self::DataDir(_)
-            | Self::Bodies(_) => false,
+            | Self::Bodies(_)
+            | Self::SecondCluster { .. } => false,
             Self::Log(error) => error.is_damage(),
             Self::Events(error) => error.is_damage(),
             Self::Snapshot(error) => error.is_damage(),
@@ -71,6 +79,8 @@ pub(crate) enum StoredData {
     Intact(NodeStorage),
     /// The node must not serve this data, and the other nodes may be able to replace it.
     Repairable { data_dir: DataDir, cause: DiskError },
+    /// The data is that of a [second cluster](super::second_cluster), and the node must not serve it.
+    SecondCluster { data_dir: DataDir, former: FormerCluster },
     /// The directory cannot be identified as this node's, or is not available to it. Only an operator can help.
     NotOurs(DataDirError),
 }
@@ -88,6 +98,10 @@ impl StoredData {
             Err(error) => return Ok(StoredData::NotOurs(error)),
         };
         let io_error = |source| io_error_in(config, source);
+        let former = FormerCluster::read(data_dir.path()).map_err(io_error)?;
+        if let Some(former) = former.filter(|former| former.second_node_id == data_dir.node_id()) {
+            return Ok(StoredData::SecondCluster { data_dir, former });
+        }
         let marker = data_dir.repair_marker();
         marker.finish_discarding().map_err(io_error)?;
         if let Some(difference) = marker.divergence().map_err(io_error)? {
@@ -165,6 +179,8 @@ pub(crate) struct NodeStorage {
     pub spill_store: SpillStore,
     pub files: FileStore,
     pub disk_space: DiskSpaceMonitor,
+    /// Set if the node has discarded a second cluster, and has not rejoined its former one yet.
+    pub former_cluster: Option<FormerCluster>,
 }
 
 impl NodeStorage {
@@ -173,7 +189,8 @@ impl NodeStorage {
         let spill_store = SpillStore::open(&data_dir.spill_dir(), SpillOptions::default())?;
         let files = FileStore::open(data_dir.files_dir()).map_err(io_error)?;
         let disk_space = DiskSpaceMonitor::open(&data_dir, config.disk_reserve_bytes).map_err(io_error)?;
-        Ok(NodeStorage { data_dir, replicated, spill_store, files, disk_space })
+        let former_cluster = FormerCluster::read(data_dir.path()).map_err(io_error)?;
+        Ok(NodeStorage { data_dir, replicated, spill_store, files, disk_space, former_cluster })
     }
 }
 

@@ -282,7 +282,12 @@ fn known_addresses(context: &NodeContext) -> BTreeSet<String> {
         let others = roster.members().into_keys().filter(|member| *member != context.replica.node_id());
         others.filter_map(|member| roster.address_of(member)).collect::<Vec<_>>()
     });
-    members.chain(context.config.peers.iter().cloned()).collect()
+    let mut addresses: BTreeSet<String> = members.chain(context.config.peers.iter().cloned()).collect();
+    // A node that was rolled back to when it was alone knows none of the later members.
+    if context.groups.vote_guard().has_contradictions() {
+        addresses.extend(context.callers.addresses());
+    }
+    addresses
 }
 
 async fn last_log_id(context: &NodeContext, group: GroupId) -> Option<LogId> {

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use super::{LOCK_FILE, META_FILE};
+use super::{FORMER_CLUSTER_FILE, LOCK_FILE, META_FILE};
 use crate::disk::{DiskFile, remove_file, sync_dir};
 use crate::set_aside::{SET_ASIDE_DIR, SetAsideDir};
 
@@ -41,9 +41,12 @@ pub fn discard_if_relocated(dir: &Path, location: &str) -> io::Result<bool> {
     if is_recorded_location(dir, location)? {
         return Ok(false);
     }
+    mark_discarded(dir).map(|()| true)
+}
+
+pub(super) fn mark_discarded(dir: &Path) -> io::Result<()> {
     DiskFile::create(&dir.join(DISCARD_MARKER_FILE))?.sync_all()?;
-    sync_dir(dir)?;
-    Ok(true)
+    sync_dir(dir)
 }
 
 fn is_recorded_location(dir: &Path, location: &str) -> io::Result<bool> {
@@ -63,7 +66,7 @@ pub(super) fn empty_if_discarded(dir: &Path) -> io::Result<()> {
     let mut paths = Vec::new();
     for item in std::fs::read_dir(dir)? {
         let item = item?;
-        let staying = [LOCK_FILE, META_FILE, DISCARD_MARKER_FILE, SET_ASIDE_DIR, LOST_AND_FOUND];
+        let staying = [LOCK_FILE, META_FILE, DISCARD_MARKER_FILE, FORMER_CLUSTER_FILE, SET_ASIDE_DIR, LOST_AND_FOUND];
         if !staying.iter().any(|name| item.file_name() == *name) {
             paths.push(item.path());
         }

@@ -14,6 +14,7 @@ use rollcall_tests::wait::until;
 use crate::PROFILE;
 use crate::damage::{publish_numbers, wait_for_repair};
 use crate::disk_faults::{assert_queued, create_offline_session};
+use crate::membership::recover_command;
 
 /// Returns the only folder with files that the node has set aside, after checking that its log names it.
 pub fn set_aside_folder(node: &TestNode) -> PathBuf {
@@ -45,23 +46,22 @@ async fn restore_first_nodes(cluster: &mut TestCluster, restored_count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_diverged_nodes_that_are_majority_of_shard_do_not_wait_for_each_other() {
+async fn diverged_majority_of_a_shard_keeps_its_data_and_names_the_command() {
     let mut cluster = PROFILE.start(5).await;
     restore_first_nodes(&mut cluster, 3).await;
     until("the restored nodes have a leader", HANG_TIMEOUT, || async { cluster.nodes[0].api().leader().await }).await;
     cluster.nodes[3..].iter_mut().for_each(TestNode::spawn);
-    for node in &cluster.nodes[3..] {
-        until("the node sets its data aside", HANG_TIMEOUT, || async {
-            node.log_lines("set files aside").pop().ok_or("not yet".to_owned())
-        })
-        .await;
+    for node in &mut cluster.nodes[3..] {
+        assert!(!node.wait_for_exit(3 * HANG_TIMEOUT).await.success());
+        let advice = node.log_lines("so nothing was changed").pop().expect("the node has not said why it exits");
+        assert!(advice.contains("`rollcall recover`"), "{advice}");
+        assert!(!node.spec.data_dir.join("set-aside").exists());
     }
-    cluster.wait_until_all_ready().await;
-    for node in &cluster.nodes[3..] {
-        wait_for_repair(node).await;
-    }
-    publish_numbers(&cluster, 4, 100..105).await;
-    assert_queued(&cluster, 3, &(100..105).collect::<Vec<_>>()).await;
+
+    cluster.nodes[..3].iter_mut().for_each(TestNode::kill);
+    assert!(recover_command(&cluster, 4, &["--accept-data-loss"]).status().await.unwrap().success());
+    cluster.nodes[4].spawn();
+    cluster.wait_until_ready(4).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -30,6 +30,7 @@ mod event_log;
 mod event_subscriptions;
 mod event_times;
 mod firmware;
+mod first_node;
 mod gateways;
 mod group_metrics;
 mod health;

@@ -33,7 +33,7 @@ fn combined_output(output: &Output) -> String {
 }
 
 /// Waits until every group has exactly these voters, no learners, and a leader among the voters.
-async fn wait_for_voters(cluster: &TestCluster, via_node: usize, names: &[&str]) {
+pub async fn wait_for_voters(cluster: &TestCluster, via_node: usize, names: &[&str]) {
     until("every group has the expected members", REPLICA_MOVE_TIMEOUT, || async {
         let view = cluster.nodes[via_node].api().get("cluster").await?;
         for group in view["groups"].as_array().ok_or("no groups")? {
@@ -272,7 +272,7 @@ async fn rebalance_behind_a_load_balancer_ends_even_and_disturbs_only_the_surplu
     clients.abort_all();
 }
 
-fn recover_command(cluster: &TestCluster, node: usize, extra_arguments: &[&str]) -> tokio::process::Command {
+pub fn recover_command(cluster: &TestCluster, node: usize, extra_arguments: &[&str]) -> tokio::process::Command {
     let mut recover = command(&rollcall_binary().display().to_string(), &["recover"]);
     recover.args(extra_arguments);
     for setting in &cluster.nodes[node].spec.settings {

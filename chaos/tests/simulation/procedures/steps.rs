@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
+use clap::ValueEnum;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rollcall_chaos::api::{Method, StatusCode};
 use rollcall_chaos::disk::damage::truncate_log;
@@ -24,7 +25,7 @@ const MAX_PARTITION_MS: u64 = 12_000;
 /// A part of the message by which a node reports that what it has acknowledged is not in its former cluster.
 const SECOND_CLUSTER_REPORT: &str = "has formed a second cluster";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Procedure {
     Grow,
     Shrink,
