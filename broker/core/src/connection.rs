@@ -56,6 +56,7 @@ use std::time::Duration;
 use rollcall_access::quota::RateQuota;
 use rollcall_access::refusal_events::RefusalReporter;
 use rollcall_access::{ListenerAccessControl, quota};
+use rollcall_cluster::lease::ServicePeriod;
 use rollcall_cluster::{Cluster, HandshakePermit, Settlement, SubscriptionLimits};
 use rollcall_config::{LowSpaceAction, RateLimitAction, RateLimits};
 use rollcall_proto::ids::Epoch;
@@ -150,6 +151,8 @@ pub struct Connection {
     session: Session,
     /// The epoch of the granted claim, or 0 until the claim is granted.
     epoch: Epoch,
+    /// Set when the session is claimed.
+    service_period: Option<ServicePeriod>,
     /// State that is needed only until the session is online.
     connect_state: Option<Box<ConnectState>>,
     authorization: ClientAuthorization,
@@ -243,6 +246,7 @@ impl Connection {
             peername,
             session: Session::new(listener.session_config.clone(), accepted_at),
             epoch: Epoch(0),
+            service_period: None,
             connect_state: Some(Box::new(ConnectState { sockname, connect_received_at: None, handshake_permit })),
             mailbox: Arc::new(Mailbox::new(listener.mailbox_limits).with_certificate(certificate.clone())),
             authorization: ClientAuthorization::new(certificate, host),

@@ -215,7 +215,7 @@ impl Cluster {
     ) -> OpenedCluster {
         let NodeContext { config, replica, groups, leader_service, peers, leases, disk_space, .. } = &*context;
         let links = OutboundLinks::new(config.clone(), replica.clone(), peers.clone());
-        let (queue, proposals) = RosterQueue::open(config.clone(), replica.clone());
+        let (queue, proposals) = RosterQueue::open(config.clone(), replica.clone(), leases.clone());
         let proposer = BatchProposer::new(&context, GroupId::ROSTER, queue);
         let shards = ShardRouter::new(context.clone());
         let barrier = watch::Sender::new(LogIndex(0));

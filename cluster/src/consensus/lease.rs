@@ -8,10 +8,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rollcall_proto::ids::{LogIndex, NodeEpoch, NodeId};
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
 use tokio::sync::watch;
+
+use crate::presence::interruptions::InterruptionTracker;
+pub use crate::presence::interruptions::ServicePeriod;
 
 /// The two leases of the local node: the route lease allows it to match publishes, and the longer node lease to keep
 /// its connections.
@@ -28,6 +32,7 @@ pub struct NodeLeases {
     was_granted: AtomicBool,
     /// The boot time at which the last granted request was sent. Initially, the start of the node.
     last_quorum_contact_ns: AtomicU64,
+    interruptions: Mutex<InterruptionTracker>,
 }
 
 /// The expiry of a lease that is permanently revoked.
@@ -45,6 +50,7 @@ impl NodeLeases {
             lapse_count: AtomicU64::new(0),
             was_granted: AtomicBool::new(false),
             last_quorum_contact_ns: AtomicU64::new(boottime().as_nanos()),
+            interruptions: Mutex::default(),
         }
     }
 
@@ -92,6 +98,26 @@ impl NodeLeases {
         Duration::from_nanos(self.node_expiry_ns.borrow().saturating_sub(boottime().as_nanos()))
     }
 
+    /// Starts the service of a connection. The router must know the connection already, so that a fence closes it.
+    pub fn start_service_period(&self) -> ServicePeriod {
+        self.interruptions().start_period()
+    }
+
+    /// Returns when a closing connection was last served, if it has lost the node lease or a pause has just ended.
+    pub fn served_until(&self, period: &ServicePeriod) -> Option<BootTime> {
+        self.interruptions().served_until(period)
+    }
+
+    /// Returns the record of pauses and expired node leases, brought up to date.
+    pub(crate) fn interruptions(&self) -> MutexGuard<'_, InterruptionTracker> {
+        let mut interruptions = self.interruptions.lock();
+        // Read the clock first, so that a concurrent renewal cannot look like an expiry.
+        let now = boottime();
+        let expiry = Some(*self.node_expiry_ns.borrow()).filter(|ns| is_granted(*ns)).map(BootTime::from_nanos);
+        interruptions.observe(now, expiry.map(|expiry| expiry - self.node_lease..expiry));
+        interruptions
+    }
+
     /// Returns whether this node has had a lease since it started.
     pub(crate) fn was_granted(&self) -> bool {
         self.was_granted.load(Ordering::Acquire)
@@ -110,6 +136,8 @@ impl NodeLeases {
 
     /// Extends both leases for a grant that was requested at `requested_at` and whose index has been applied.
     pub(crate) fn renew(&self, requested_at: BootTime) {
+        // Record an expiry before the renewal hides it.
+        drop(self.interruptions());
         // The first grant is no lapse, because no work can have been queued before it.
         if self.was_granted.swap(true, Ordering::AcqRel) && !self.may_route() {
             self.lapse_count.fetch_add(1, Ordering::AcqRel);
@@ -476,6 +504,14 @@ mod tests {
         assert!(!leases.may_route());
         assert!(leases.may_keep_connections());
         assert!(leases.node_lease_remaining() <= Duration::from_millis(400));
+    }
+
+    #[test]
+    fn renewal_does_not_hide_an_expiry_from_the_fence() {
+        let leases = NodeLeases::new(Duration::from_secs(2), Duration::from_secs(7));
+        leases.renew(boottime() - Duration::from_secs(8));
+        leases.renew(boottime());
+        assert!(leases.interruptions().take_expiry());
     }
 
     #[test]

@@ -17,6 +17,8 @@ use crate::node::task::spawn_boxed;
 
 /// How often each peer is pinged per route lease, so that a lost ping does not make it count as unreachable.
 const PINGS_PER_LEASE: u32 = 2;
+/// A ping that takes longer than this fraction (1/N) of a route lease does not update the offset of the wall clock.
+const MAX_CLOCK_ROUND_TRIP_DIVISOR: u32 = 4;
 
 /// Returns how long a peer must have been silent before its route lease has certainly expired. It may have renewed the
 /// lease up to one ping interval after its last response.
@@ -160,7 +162,12 @@ impl PeerMonitor {
         } else {
             results.without_peers.remove(&node);
         }
-        if let Some(clocks) = ClockOffsets::from_reply(&reply, sent_at) {
+        if let Some(mut clocks) = ClockOffsets::from_reply(&reply, sent_at) {
+            // The wall clock's offset is wrong by up to half the round trip, which includes any pause of either node.
+            let is_slow = boottime().since(sent_at) > context.config.route_lease / MAX_CLOCK_ROUND_TRIP_DIVISOR;
+            if is_slow && let Some(previous) = results.clocks.get(&node) {
+                clocks.wall_clock_ms = previous.wall_clock_ms;
+            }
             results.clocks.insert(node, clocks);
         }
         if let Some(last) = results.last_response_at.get_mut(&(node, epoch)) {

@@ -21,6 +21,7 @@ use crate::consensus::changes::{ChangeStatus, ChangeTracker};
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_client::{BatchPacer, LeaderClient};
+use crate::consensus::lease::NodeLeases;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::replica::pending::{RosterProposal, RosterResponse};
@@ -237,6 +238,7 @@ impl RosterClient {
 pub(crate) struct RosterQueue {
     pub(super) config: Arc<ClusterNodeConfig>,
     pub(super) replica: Arc<RosterReplica>,
+    leases: Arc<NodeLeases>,
     queue: mpsc::Receiver<RosterProposal>,
     /// The commands that have been received for the next batch.
     next_batch: Vec<RosterProposal>,
@@ -244,7 +246,11 @@ pub(crate) struct RosterQueue {
 
 impl RosterQueue {
     /// Creates the queue and the client that feeds it.
-    pub(crate) fn open(config: Arc<ClusterNodeConfig>, replica: Arc<RosterReplica>) -> (Self, RosterClient) {
+    pub(crate) fn open(
+        config: Arc<ClusterNodeConfig>,
+        replica: Arc<RosterReplica>,
+        leases: Arc<NodeLeases>,
+    ) -> (Self, RosterClient) {
         let (sender, queue) = mpsc::channel(config.roster_queue_capacity);
         let proposals = RosterClient {
             queue: sender,
@@ -252,7 +258,7 @@ impl RosterQueue {
             claim_timeout: config.claim_timeout,
             changes: ChangeTracker::default(),
         };
-        (RosterQueue { config, replica, queue, next_batch: Vec::new() }, proposals)
+        (RosterQueue { config, replica, leases, queue, next_batch: Vec::new() }, proposals)
     }
 }
 
@@ -318,8 +324,7 @@ impl ProposalSource for RosterQueue {
         self.config.meters.roster.batch_size.record(commands.len() as f64);
         let node = self.replica.node_id().0;
         let deadline_ms = self.batch_deadline(oldest_proposed_at);
-        let age_ms = boottime().since(oldest_proposed_at).as_millis() as u64;
-        let proposed_at_ms = Some(self.replica.clock().now().0.saturating_sub(age_ms));
+        let proposed_at_ms = Some(self.connections_open_at_ms(oldest_proposed_at));
         let batch =
             RosterBatch { node, node_epoch: epoch.0, number, commands, deadline_ms, proposed_at_ms, wall_time_ms: 0 };
         if *self.replica.epoch().borrow() != epoch {
@@ -334,6 +339,16 @@ impl ProposalSource for RosterQueue {
 }
 
 impl RosterQueue {
+    /// Returns the log time at which a batch confirms that this node's connections were open. While the roster still
+    /// has connections of an expired lease, it is 0, which confirms nothing.
+    fn connections_open_at_ms(&self, oldest_proposed_at: BootTime) -> u64 {
+        if self.leases.interruptions().has_expired_connections() {
+            return 0;
+        }
+        let age_ms = boottime().since(oldest_proposed_at).as_millis() as u64;
+        self.replica.clock().now().0.saturating_sub(age_ms)
+    }
+
     /// Returns the log time at which the batch's oldest caller times out, or 0 if the feature level has no deadlines.
     fn batch_deadline(&self, oldest_proposed_at: BootTime) -> u64 {
         if self.replica.roster().level() < ORDERED_TAKEOVER {

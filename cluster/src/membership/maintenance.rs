@@ -26,13 +26,11 @@ use crate::membership::time_sync::TimeSync;
 use crate::membership::upgrade::FeatureLevelUpgrader;
 use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
+use crate::presence::interruptions::OBSERVE_INTERVAL;
 use crate::replica::RosterReplica;
 
 /// The time between two rounds of maintenance.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest sleep between two checks of the node lease. Tokio's timers stop while the machine is suspended, but
-/// leases keep running.
-const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many roster pages are scanned for expired sessions per tick. A full scan takes about half a minute.
 const PAGES_PER_TICK: usize = PAGE_COUNT / 128;
 /// The maximum number of sessions that one `Expire` command ends.
@@ -185,6 +183,13 @@ pub(crate) async fn fence_on_lease_expiry(leases: Arc<NodeLeases>, replica: Arc<
     let mut granted = leases.watch();
     let mut epoch = replica.epoch();
     loop {
+        let has_expired = leases.interruptions().take_expiry();
+        if has_expired {
+            tracing::warn!("node lease expired without a quorum; closing all connections");
+            fences.increment(1);
+            leases.invalidate();
+            replica.observer().on_fenced();
+        }
         if *epoch.borrow_and_update() == NodeEpoch(0) || !is_granted(*granted.borrow_and_update()) {
             leases.invalidate();
             granted.mark_unchanged();
@@ -194,16 +199,9 @@ pub(crate) async fn fence_on_lease_expiry(leases: Arc<NodeLeases>, replica: Arc<
             }
             continue;
         }
-        let remaining = leases.node_lease_remaining();
-        if remaining.is_zero() {
-            tracing::warn!("node lease expired without a quorum; closing all connections");
-            fences.increment(1);
-            leases.invalidate();
-            replica.observer().on_fenced();
-            continue;
-        }
+        // Timers stand still while the machine is suspended, but the lease does not.
         tokio::select! {
-            () = sleep(remaining.min(LEASE_POLL_INTERVAL)) => {}
+            () = sleep(leases.node_lease_remaining().min(OBSERVE_INTERVAL)) => {}
             closed = granted.changed() => if closed.is_err() { return },
             closed = epoch.changed() => if closed.is_err() { return },
         }

@@ -2,6 +2,7 @@
 
 mod devices;
 mod outages;
+mod pauses;
 mod storage;
 
 use reqwest::{Method, StatusCode};

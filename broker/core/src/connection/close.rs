@@ -168,12 +168,14 @@ impl Connection {
             groups.leave(close.reason, &self.session);
         }
 
+        let service_period = self.service_period.take();
         let Connection { framed, listener, mut requests, mailbox, retained, pending_acks, batch, .. } = self;
         let (transport, output) = framed.into_parts();
         let has_published = batch.is_some();
         pending_acks.detach();
         async move {
             let releasing = async {
+                let _held_until_released = service_period;
                 prepare_release(&listener.cluster, has_published, final_acks).await;
                 let epoch = if close.stage == CloseStage::Claiming {
                     wait_for_granted_epoch(&mut requests).await
@@ -275,18 +277,23 @@ impl Connection {
     /// epoch.
     fn final_times_ms(&self) -> (u64, u64) {
         let cluster = &self.listener.cluster;
-        // This node's clock may be behind, and its estimate of the cluster's may predate a step. A time that is too late
-        // does no harm, because the roster limits it to its own.
-        let now_ms = wall_ms().max(cluster.presence().now_ms());
-        let ms_ago = |elapsed: Duration| now_ms.saturating_sub(elapsed.as_millis() as u64);
+        let now = boottime();
+        let cluster_now_ms = cluster.presence().now_ms();
         let last_input_at = self.mailbox.last_input_at().unwrap_or_else(|| self.session.last_packet_at());
+        let period = self.service_period.as_ref();
+        let (ended_at, now_ms) = match period.and_then(|period| cluster.leases().served_until(period)) {
+            // This node's clock is left out here, because one that is ahead would undo the correction.
+            Some(served_until) => (served_until, cluster_now_ms),
+            // This node's clock may be behind, and its estimate of the cluster's may predate a step. A time that is too
+            // late does no harm, because the roster limits it to its own.
+            None => (now, wall_ms().max(cluster_now_ms)),
+        };
         // Consumers trust the status with the later timestamp, so it must not precede the connect.
         let connected_at_ms = cluster.roster().session(self.session.client_id()).map(|session| session.connected_at_ms);
-        let last_seen_ms = ms_ago(boottime().since(last_input_at)).max(connected_at_ms.unwrap_or(0));
-        // A node that was suspended closes its connections long after it has stopped serving them.
-        let without_lease =
-            cluster.leases().time_without_quorum().unwrap_or_default().saturating_sub(cluster.config().node_lease);
-        (last_seen_ms, ms_ago(without_lease).max(last_seen_ms))
+        let to_wall_ms =
+            |time| now_ms.saturating_sub(now.since(time).as_millis() as u64).max(connected_at_ms.unwrap_or(0));
+        // Input that has waited in the socket during a pause is only read after it.
+        (to_wall_ms(last_input_at.min(ended_at)), to_wall_ms(ended_at))
     }
 
     /// Returns the `detail` field of the disconnect event. It is empty unless the reason alone is ambiguous.

@@ -155,6 +155,7 @@ impl Connection {
         if request.keep_alive_secs == 0 && !self.listener.tcp_keepalive.is_zero() {
             self.framed.enable_tcp_keepalive(self.listener.tcp_keepalive);
         }
+        self.service_period = Some(self.listener.cluster.leases().start_service_period());
         let inherited = self.inherited_subscriptions(&request);
         let automatic = self.automatic_subscriptions(&request);
         let will = request.will.as_ref().map(|will| to_roster_will(will, request.client_id.clone()));

@@ -119,9 +119,7 @@ fn check_disconnect_position(
 /// Returns how wrong the time of an event may be that was logged between two times, or `None` if it may be anything.
 fn timestamp_tolerance(history: &RunHistory, earliest: RunTime, latest: RunTime) -> Option<Duration> {
     let past_spans = || history.spans.iter().filter(|span| span.started_at <= latest);
-    // A node that is paused during a ping misjudges the other nodes' clocks by half of the pause.
-    let skews_clocks = |fault| matches!(fault, FaultKind::ClockJump | FaultKind::Pause | FaultKind::LongPause);
-    if !past_spans().any(|span| skews_clocks(span.fault)) {
+    if !past_spans().any(|span| span.fault == FaultKind::ClockJump) {
         return Some(TIMESTAMP_TOLERANCE);
     }
     // From then on, any fault can change the median of the clocks, or elect a leader with an outdated one.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::check::p15_presence::clients::MatchedConnection;
 use crate::check::verdict::Verdict;
 use crate::history::presence::PresenceHistory;
-use crate::history::{ObservedEnd, RunHistory};
+use crate::history::{FaultSpan, ObservedEnd, RunHistory};
 use crate::run::schedule::FaultKind;
 
 /// How long after the broker has closed a socket its interval may end. A release that is less than a second late keeps
@@ -23,13 +23,13 @@ pub fn check(
     connections: &[MatchedConnection<'_>],
     verdict: &mut Verdict,
 ) {
-    // From the first of these faults on, the cluster's clock may be wrong by any amount.
-    let skews_clocks = |fault| matches!(fault, FaultKind::ClockJump | FaultKind::Pause | FaultKind::LongPause);
-    let skewed_from = history.spans.iter().filter(|span| skews_clocks(span.fault)).map(|span| span.started_at).min();
+    // From the first jump on, the cluster's clock may be wrong by any amount.
+    let jumps = history.spans.iter().filter(|span| span.fault == FaultKind::ClockJump);
+    let skewed_from = jumps.map(|span| span.started_at).min();
     let clock_start_ms = presence.started_at_ms.saturating_add_signed(presence.initial_clock_offset_ms);
     let mut compared = 0;
     let mut backdated = 0;
-    for &MatchedConnection { record, disconnect, .. } in connections {
+    for &MatchedConnection { record, granted_at, disconnect, .. } in connections {
         let Some(disconnect) = disconnect else { continue };
         let logged_at = Duration::from_millis(disconnect.time_ms.saturating_sub(clock_start_ms));
         if skewed_from.is_some_and(|from| from <= logged_at.max(record.ended_at) + MAX_EARLINESS) {
@@ -43,6 +43,14 @@ pub fn check(
         verdict.expect(!was_closed_by_broker || end <= record.ended_at + MAX_LATENESS, || {
             format!("the history has {} online until {end:.3?}: {disconnect:?} for {record:?}", record.client_id)
         });
+        // A socket stays open while its node is paused, but no connection outlasts a pause beyond the node lease.
+        let is_long_pause = |span: &&FaultSpan| span.fault == FaultKind::LongPause && span.nodes.contains(&record.node);
+        let pauses = history.spans.iter().filter(is_long_pause).map(|span| span.started_at);
+        if let Some(paused_at) = pauses.filter(|paused_at| *paused_at >= granted_at).min() {
+            verdict.expect(end <= paused_at + MAX_LATENESS, || {
+                format!("online until {end:.3?} on a node that was paused at {paused_at:.3?}: {disconnect:?}")
+            });
+        }
         verdict.expect(history.deadline_excluding_faults(end, MAX_EARLINESS) >= record.last_alive_at, || {
             format!("the history has {} offline from {end:.3?}: {disconnect:?} for {record:?}", record.client_id)
         });

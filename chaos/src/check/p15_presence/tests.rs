@@ -233,6 +233,17 @@ fn interval_must_end_with_a_socket_that_died_with_its_node() {
 }
 
 #[test]
+fn interval_that_includes_a_long_pause_of_its_node_is_a_violation() {
+    let passes = |node, ended_at_ms| {
+        passes_with(|history| {
+            history.spans.push(fault_span(FaultKind::LongPause, &[node], 51, 60));
+            presence(history).events[12].ended_at_ms = ended_at_ms;
+        })
+    };
+    assert!(passes(0, Some(51_500)) && !passes(0, Some(58_000)) && !passes(0, None) && passes(1, None));
+}
+
+#[test]
 fn missing_or_repeated_settled_event_is_a_violation() {
     for (index, step) in CORRECT_STEPS.into_iter().enumerate().filter(|(_, step)| matches!(step.0, Online | Offline)) {
         assert!(!steps_pass_with(|steps| _ = steps.remove(index)), "without step {index}");

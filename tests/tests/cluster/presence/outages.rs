@@ -11,7 +11,7 @@ const OUTAGE: Duration = Duration::from_secs(7);
 /// How far an end may be from the real one: the precision, and the delays of a busy machine.
 const TOLERANCE_MS: u64 = 4_000;
 
-fn wall_ms() -> u64 {
+pub(super) fn wall_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is before 1970").as_millis() as u64
 }
 

@@ -1,0 +1,89 @@
+//! A pause of a node is no uptime for the clients that lose their connections in it, whatever waits in their sockets.
+
+use std::time::Duration;
+
+use rollcall_proto::packet::{Disconnect, Packet};
+use rollcall_proto::properties::DisconnectProperties;
+
+use super::outages::wall_ms;
+use super::*;
+
+const LEASE: &str = "cluster.lease=7s";
+/// Longer than [`LEASE`].
+const PAUSE: Duration = Duration::from_secs(9);
+/// How far an end may be from the start of the pause on a busy machine.
+const TOLERANCE_MS: u64 = 4_000;
+/// Keeps a paused node from being declared down, which would end its connections without its help.
+const LONG_NODE_TIMEOUT: &str = "cluster.node_timeout=120s";
+/// The clients, by what they do during the pause.
+const CLIENTS: [&str; 5] = ["silent", "pings", "publishes", "disconnects", "closes"];
+
+/// Connects [`CLIENTS`] to the first of `paused`, and pauses these nodes. Returns when the pause began, and the clients
+/// that have not left.
+async fn pause_with_clients(cluster: &mut TestCluster, paused: &[usize]) -> (u64, [RawClient; 3]) {
+    let address = cluster.nodes[paused[0]].mqtt();
+    let connect = async |index: usize| RawClient::connect(address, &ClientOptions::v5(CLIENTS[index])).await;
+    let (silent, mut pings, mut publishes, mut disconnects, closes) =
+        tokio::join!(connect(0), connect(1), connect(2), connect(3), connect(4));
+    wait_until_time(&cluster.nodes[paused[0]].api(), wall_ms() + TOLERANCE_MS + 1_000).await;
+    paused.iter().for_each(|&node| cluster.nodes[node].pause());
+    let paused_at_ms = wall_ms();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    pings.send(&Packet::PingReq).await.expect("failed to send PINGREQ");
+    publishes.publish_without_waiting("level", b"7").await;
+    let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+    disconnects.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send DISCONNECT");
+    drop((disconnects, closes));
+    tokio::time::sleep(PAUSE).await;
+    paused.iter().for_each(|&node| cluster.nodes[node].resume());
+    (paused_at_ms, [silent, pings, publishes])
+}
+
+async fn assert_ended_at(cluster: &TestCluster, client_ids: &[&str], ended_at_ms: u64) {
+    for node in cluster.nodes.iter().filter(|node| node.is_running()) {
+        for client_id in client_ids {
+            let record = wait_for_record(&node.api(), client_id, |record| record["online"] == false).await;
+            let since_ms = u64_field(&record, "since");
+            assert!(since_ms.abs_diff(ended_at_ms) < TOLERANCE_MS, "{record} for {ended_at_ms}");
+            assert!(record["last_seen"].as_u64().is_none_or(|last_seen_ms| last_seen_ms <= since_ms), "{record}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pause_of_the_only_node_is_no_uptime() {
+    let mut cluster = PROFILE.start_with(1, &[LEASE]).await;
+    let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[0]).await;
+    assert_ended_at(&cluster, &CLIENTS, paused_at_ms).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pause_of_all_nodes_is_no_uptime_even_in_the_first_answer_after_it() {
+    let mut cluster = PROFILE.start_with(3, &[LEASE, "presence.precision=1s"]).await;
+    let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[0, 1, 2]).await;
+    let path = format!("presence?online=true&at={}", paused_at_ms + TOLERANCE_MS);
+    let api = cluster.nodes[1].api();
+    let online = until("a node answers", HANG_TIMEOUT, || api.get(&path)).await;
+    assert_eq!(client_ids(&online), Vec::<&str>::new());
+    assert_ended_at(&cluster, &CLIENTS, paused_at_ms).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pause_of_one_node_is_no_uptime() {
+    let mut cluster = PROFILE.start_with(3, &[LEASE, LONG_NODE_TIMEOUT]).await;
+    let follower = cluster.follower().await;
+    let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[follower]).await;
+    assert_ended_at(&cluster, &CLIENTS, paused_at_ms).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pause_within_the_lease_is_uptime_only_for_the_clients_that_outlast_it() {
+    let mut cluster = PROFILE.start_with(1, &["cluster.lease=100s", LONG_NODE_TIMEOUT]).await;
+    let (paused_at_ms, [mut silent, _pings, _publishes]) = pause_with_clients(&mut cluster, &[0]).await;
+    assert_ended_at(&cluster, &["closes", "disconnects"], paused_at_ms).await;
+    wait_until_time(&cluster.nodes[0].api(), wall_ms() + 2_000).await;
+    silent.ping().await;
+    let left_at_ms = wall_ms();
+    silent.disconnect().await;
+    assert_ended_at(&cluster, &["silent"], left_at_ms).await;
+}
