@@ -18,7 +18,7 @@ start_nodes() {
   replicas=3
   [ "$COUNT" -ge 3 ] || replicas=1
   kubectl scale statefulset "$NODES" --replicas="$COUNT" &&
-    kubectl rollout status statefulset "$NODES" --timeout=15m &&
+    kubectl rollout status statefulset "$NODES" --timeout=30m &&
     kubectl exec "$NODES-0" -- rollcall ctl wait --nodes "$COUNT" --replicas "$replicas" --timeout 30m
 }
 

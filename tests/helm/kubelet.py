@@ -116,7 +116,6 @@ class Pod(threading.Thread):
         self.fields = {"metadata.name": name, "metadata.uid": uid, "status.podIP": self.address, **fields}
         self.log = self.folder.with_suffix(".log").open("ab")
         self.is_ready, self.terminating, self.was_killed = False, False, False
-        self.ready_since = None
         self.restarts = 0
         self.process = None
         self.exit_code = None
@@ -227,11 +226,8 @@ class Pod(threading.Thread):
 
     def become(self, ready):
         if ready != self.is_ready:
-            self.is_ready, self.ready_since = ready, time.monotonic()
+            self.is_ready = ready
             self.kubelet.name_hosts()
-
-    def has_been_ready(self, seconds):
-        return self.is_ready and time.monotonic() - self.ready_since >= seconds
 
     def terminate(self):
         """As after `kubectl delete pod`. Whoever has to be killed took longer than it may."""
@@ -270,11 +266,12 @@ class Probe:
         spec = spec or {}
         self.period, self.timeout = spec.get("periodSeconds", 10), spec.get("timeoutSeconds", 1)
         self.threshold = spec.get("failureThreshold", 3)
-        self.failures = 0
+        self.success_threshold = spec.get("successThreshold", 1)
+        self.failures, self.successes = 0, 0
         self.next = time.monotonic() + spec.get("initialDelaySeconds", 0)
 
     def look(self):
-        """True after a success, False after as many failures as it takes, None in between."""
+        """True after as many successes in a row as it takes, False after as many failures, None in between."""
         if not self.url:
             return True
         if time.monotonic() < self.next:
@@ -282,10 +279,15 @@ class Probe:
         self.next = time.monotonic() + self.period
         try:
             with urllib.request.urlopen(self.url, timeout=self.timeout):
-                self.failures, self.has_succeeded = 0, True
-                return True
+                self.failures, self.successes, self.has_succeeded = 0, self.successes + 1, True
+                if self.successes >= self.success_threshold:
+                    return True
+                # The kubelet also probes out of turn when it syncs a pod that is not ready.
+                if self.successes == 1:
+                    self.next = time.monotonic()
+                return None
         except (OSError, urllib.error.URLError):
-            self.failures += 1
+            self.failures, self.successes = self.failures + 1, 0
             return False if self.failures >= self.threshold else None
 
 

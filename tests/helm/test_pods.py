@@ -62,7 +62,7 @@ class Cluster:
         self.wait()
 
     def update(self):
-        """One after the other, the last first, each ready for a while before the next."""
+        """One after the other, the last first. Up to Kubernetes 1.33, the next goes as soon as one is ready."""
         for ordinal in reversed(range(len(self.pods))):
             self.pods[ordinal].terminate()
             assert not self.pods[ordinal].was_killed, f"{self.pods[ordinal].name} took longer than its grace period"
@@ -71,7 +71,7 @@ class Cluster:
 
     def wait(self):
         for pod in self.pods:
-            until(f"{pod.name} is ready", lambda pod=pod: pod.has_been_ready(self.spec["minReadySeconds"]))
+            until(f"{pod.name} is ready", lambda pod=pod: pod.is_ready)
 
 
 def life(cluster, values, with_scaling):

@@ -6,10 +6,13 @@ use axum::{
     http::{HeaderMap, header},
     response::IntoResponse,
 };
-use serde::Serialize;
-use utoipa::ToSchema;
+use rollcall_cluster::Cluster;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
+use super::extract::ApiQuery;
 use super::presence::metrics::render_presence_metrics;
+use super::responses::BadRequest;
 use super::shared_groups::metrics::render_shared_group_metrics;
 use super::{problem::Problem, state::AdminState};
 
@@ -36,19 +39,40 @@ pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<Prob
     }
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ReadinessQuery {
+    /// Also fail while this node, which came back with an empty disk, still copies the replicas of the node that it
+    /// replaces. Until then, no other node may be stopped.
+    replicated: Option<bool>,
+}
+
 /// Readiness probe: succeeds if the node has joined the cluster, has caught up and can serve clients.
 #[utoipa::path(
-    get, path = "/readyz", tag = "health",
+    get, path = "/readyz", tag = "health", params(ReadinessQuery),
     responses(
         (status = 200, description = "The node can serve clients", body = ProbeOkResponse),
+        BadRequest,
         (status = 503, description = "The node cannot serve clients; `detail` has the reason"),
     )
 )]
-pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<ProbeOkResponse>, Problem> {
-    match state.cluster()?.readiness() {
-        Ok(()) => Ok(Json(ProbeOkResponse { status: "ok" })),
-        Err(reason) => Err(Problem::not_ready(reason)),
+pub(super) async fn readyz(
+    State(state): State<AdminState>,
+    ApiQuery(query): ApiQuery<ReadinessQuery>,
+) -> Result<Json<ProbeOkResponse>, Problem> {
+    let cluster = state.cluster()?;
+    cluster.readiness().map_err(Problem::not_ready)?;
+    if query.replicated == Some(true) && is_replacing_a_node(cluster) {
+        return Err(Problem::not_ready("this node still copies the replicas of the node that it replaces"));
     }
+    Ok(Json(ProbeOkResponse { status: "ok" }))
+}
+
+/// Returns whether the roster has an earlier node of this name. It is removed once all of its replicas have moved.
+fn is_replacing_a_node(cluster: &Cluster) -> bool {
+    let roster = cluster.roster();
+    let Some(me) = roster.node(cluster.node_id()) else { return false };
+    roster.nodes().any(|node| node.name == me.name && node.id != me.id)
 }
 
 /// Returns the metrics in the Prometheus text format.

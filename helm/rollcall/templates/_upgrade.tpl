@@ -36,3 +36,19 @@ it ignores disruption budgets. Without a StatefulSet (an install, an orphaned re
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/*
+The `successThreshold` with which a pod becomes ready only after its node has served for `minReadySeconds` without a break.
+
+Up to Kubernetes 1.33, the controller ignores that field with `podManagementPolicy: Parallel`, and the policy is immutable. It deletes
+the next pod as soon as the last is ready, so readiness itself has to wait. This does not depend on the version, which `helm template`
+does not know. It is empty for a single pod, which has no next one.
+
+N successes span N - 1 periods, and one less if the kubelet probes out of turn, as it does after the startup probe.
+*/}}
+{{- define "rollcall.readinessSuccesses" -}}
+{{- $period := dig "readiness" "periodSeconds" "" .Values.probes | default 10 | int }}
+{{- if and .Values.minReadySeconds (gt (int .Values.replicaCount) 1) }}
+{{- add (divf .Values.minReadySeconds $period | ceil | int) 2 }}
+{{- end }}
+{{- end }}

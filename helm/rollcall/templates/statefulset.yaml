@@ -13,6 +13,7 @@ spec:
   serviceName: {{ $name }}-nodes
   # The first nodes form the cluster together: none of them is ready before all have been started.
   podManagementPolicy: Parallel
+  # Ignored up to Kubernetes 1.33, so the readiness probe waits for as long.
   minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
     matchLabels: {{- include "rollcall.podSelector" . | nindent 6 }}
@@ -142,8 +143,12 @@ spec:
             httpGet: { path: /healthz, port: http }
             {{- toYaml .Values.probes.startup | nindent 12 }}
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            # A pod that has lost its volume must not count as available before it has its replicas again.
+            httpGet: { path: "/readyz?replicated=true", port: http }
             {{- toYaml .Values.probes.readiness | nindent 12 }}
+            {{- with include "rollcall.readinessSuccesses" . }}
+            successThreshold: {{ . }}
+            {{- end }}
           livenessProbe:
             httpGet: { path: /healthz, port: http }
             {{- toYaml .Values.probes.liveness | nindent 12 }}

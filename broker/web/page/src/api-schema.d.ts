@@ -4504,7 +4504,9 @@ export interface paths {
         };
         get: {
             parameters: {
-                query?: never;
+                query?: {
+                    replicated?: boolean;
+                };
                 header?: never;
                 path?: never;
                 cookie?: never;
