@@ -1,6 +1,6 @@
 # Each comment below is the description of the key that follows it in README.md.
 
-# The number of nodes. Three survive the loss of one, five the loss of two. On a scale-down, the surplus nodes leave the cluster first.
+# The number of nodes. Three or more survive the loss of one. To survive the loss of two, install five with `config.cluster.replicas: 5`. On a scale-down, the surplus nodes leave the cluster first.
 replicaCount: 3
 # The odd number of nodes, from ordinal 0, that form the cluster at installation; later nodes join through them. Keep it when `replicaCount` changes. If `replicaCount` is lower, that many form it.
 initialMembers: 3
@@ -158,7 +158,7 @@ persistence:
 resources:
   requests: { cpu: 50m, memory: 128Mi }
 
-# How long a new pod must have been ready before the next is restarted.
+# How long a node must have served without a break before its pod is ready, and so before the next pod is restarted or evicted. From Kubernetes 1.34 on, a rolling update then waits as long again.
 minReadySeconds: 10
 # Allows an upgrade that restarts pods while some are not ready, which can end the majority. A number allows it only for that revision of the release, which the refusal names; `true` allows it always.
 allowDegradedUpgrade: false
@@ -167,15 +167,15 @@ preStopSeconds: 5
 probes:
   # The other probes start once this one has succeeded.
   startup: { periodSeconds: 1, failureThreshold: 120 }
-  # Succeeds when the node has joined, caught up, and reaches a majority.
+  # Succeeds when the node has joined, caught up, and reaches a majority. After the loss of its volume, it must also have its replicas again.
   readiness: { periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2 }
   # Succeeds while the process responds. It ignores other nodes, because a restart would not help.
   liveness: { periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
 
 podDisruptionBudget:
-  # Whether a PodDisruptionBudget preserves a majority of every group.
+  # Whether a PodDisruptionBudget preserves a majority of every Raft group. With two pods it allows no eviction, and a single pod has none.
   enabled: true
-  # Maximum pods evicted at the same time. Empty: as many as that allows.
+  # Maximum pods evicted at the same time, as a number or a percentage. It is lowered to what [the groups survive](#failures-and-evictions). Empty: that many, but an upgrade does not raise it above 1.
   maxUnavailable: null
 
 # Pod spreading: `ScheduleAnyway` (preferred), `DoNotSchedule` (required), or empty (off).

@@ -276,6 +276,43 @@ class Values(unittest.TestCase):
             self.assertEqual(manifests.nodes()["spec"]["terminationGracePeriodSeconds"], grace, values)
             self.assertIn(f'drain.timeout = "{drain}"', manifests.toml())
 
+    def test_a_pod_is_ready_only_after_its_node_has_served_for_min_ready_seconds(self):
+        for values, successes in [
+            ({}, 7),
+            ({"replicaCount": 2}, 7),
+            ({"minReadySeconds": 11}, 8),
+            ({"probes": {"readiness": {"periodSeconds": 30}}}, 3),
+            ({"probes": {"readiness": {"periodSeconds": None}}, "minReadySeconds": 30}, 5),
+            ({"minReadySeconds": 0}, 1),
+            ({"replicaCount": 1}, 1),
+        ]:
+            probe = render(values).nodes()["spec"]["containers"][0]["readinessProbe"]
+            self.assertEqual(probe.get("successThreshold", 1), successes, values)
+
+    def test_the_disruption_budget_keeps_the_majority_of_every_group(self):
+        def budget(pods, wanted=None, env=None, **cluster):
+            variables = [{"name": f"ROLLCALL__CLUSTER__{key}", "value": value} for key, value in (env or {}).items()]
+            values = {"replicaCount": pods, "config": {"cluster": cluster}, "extraEnv": variables}
+            if wanted is not None:
+                values["podDisruptionBudget"] = {"maxUnavailable": wanted}
+            manifests = render(values)
+            found = manifests.find("PodDisruptionBudget")
+            return found and found["spec"]["maxUnavailable"]
+
+        self.assertEqual([budget(pods) for pods in range(1, 8)], [None, 0, 1, 1, 1, 1, 1])
+        self.assertEqual([budget(pods, replicas=5) for pods in range(2, 8)], [0, 1, 1, 2, 2, 2])
+        self.assertEqual([budget(7, replicas=7, voters=voters) for voters in (1, 3, 5, 7)], [0, 1, 2, 3])
+        self.assertEqual([budget(7, replicas=7), budget(3, replicas=1)], [2, 0])
+        self.assertEqual([budget(5, env={key: "3"}, replicas=5) for key in ("REPLICAS", "VOTERS")], [1, 1])
+        self.assertEqual([budget(5, wanted) for wanted in (0, 1, 2, "0%", "20%", "21%", "100%")], [0, 1, 1, 0, 1, 1, 1])
+        self.assertEqual([budget(5, wanted, replicas=5) for wanted in (1, 3, "20%", "21%")], [1, 2, 1, 2])
+        self.assertEqual(budget(2, 1), 0)
+
+    def test_the_notes_explain_a_disruption_budget_that_blocks_drains_or_was_lowered(self):
+        self.assertNotIn("podDisruptionBudget", render({"podDisruptionBudget": {"maxUnavailable": 1}}).notes)
+        self.assertIn("No pod may be evicted", render({"replicaCount": 2}).notes)
+        self.assertIn("is 1, not 2", render({"replicaCount": 5, "podDisruptionBudget": {"maxUnavailable": 2}}).notes)
+
     def test_messages_get_a_quarter_of_little_memory(self):
         for limit, memory in [("256Mi", "64MiB"), ("1Gi", None), ("500M", "119MiB"), (None, None)]:
             toml = render({"resources": {"limits": {"memory": limit} if limit else {}}}).toml()

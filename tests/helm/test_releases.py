@@ -189,6 +189,21 @@ class Releases(unittest.TestCase):
             for count, is_fewer in ((3, True), (5, False), (7, False), (1, True)):
                 self.assertEqual(scales_down(render({"replicaCount": count}, cluster=cluster, is_upgrade=True, is_install=False)), is_fewer)
 
+    def test_an_upgrade_does_not_raise_the_disruption_budget_for_replicas_that_may_not_exist(self):
+        five = {"replicaCount": 5, "config": {"cluster": {"replicas": 5}}}
+        with self.server.helm() as cluster:
+            for before, after, expected in [
+                ({"replicaCount": 5}, five, 1),
+                ({**five, "replicaCount": 3}, five, 1),
+                ({**five, "replicaCount": 2}, five, 1),
+                ({"replicaCount": 5}, {**five, "podDisruptionBudget": {"maxUnavailable": 2}}, 2),
+                (five, five, 2),
+                (five, {**five, "replicaCount": 2}, 0),
+            ]:
+                self.server.apply([render(before).get("PodDisruptionBudget")])
+                upgraded = render(after, cluster=cluster, is_upgrade=True, is_install=False)
+                self.assertEqual(upgraded.get("PodDisruptionBudget")["spec"]["maxUnavailable"], expected, (before, after))
+
 
 def without(release, line):
     """As if an earlier chart had installed it."""

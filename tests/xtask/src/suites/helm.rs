@@ -21,13 +21,15 @@ pub const REQUIREMENTS: &[Requirement] = &[
     Requirement::Npm("tests/helm"),
     Requirement::Conda {
         prefix: "tests/helm/.kubernetes",
-        packages: &["etcd=3.4.16", "kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "kubernetes-helm=4.2.0"],
+        // The last version whose StatefulSet controller ignores `minReadySeconds` for parallel pods.
+        packages: &["etcd=3.4.16", "kubernetes-server=1.33.4", "kubernetes-client=1.33.4", "kubernetes-helm=4.2.0"],
     },
 ];
 
 const SHORT_RELEASE_TESTS: &[&str] = &[
     "Releases.test_the_server_accepts_every_value_set_and_warns_of_nothing",
     "Releases.test_a_job_makes_what_pods_need_and_an_upgrade_keeps_it",
+    "Releases.test_an_upgrade_does_not_raise_the_disruption_budget_for_replicas_that_may_not_exist",
 ];
 
 fn steps(form: SuiteForm) -> Vec<Step> {
@@ -36,6 +38,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
             run_script(context, RunAs::Root, "test_pods.py", form.pick(&["--short"], &[]))
         }),
         Step::new("upgrade", CpuLoad::Light, |context| run_script(context, RunAs::Root, "test_upgrade.py", &[])),
+        Step::new("rollout", CpuLoad::Light, |context| run_script(context, RunAs::Root, "test_rollout.py", &[])),
         Step::new("releases", CpuLoad::Heavy, move |context| {
             run_script(context, RunAs::Current, "test_releases.py", form.pick(SHORT_RELEASE_TESTS, &[]))
         }),
