@@ -191,6 +191,8 @@ pub struct Connection {
 /// The part of a connection's state that is freed once its session is online.
 struct ConnectState {
     sockname: SocketAddr,
+    /// The host name from the TLS handshake (SNI), until authentication takes it.
+    host: Option<Box<str>>,
     /// When the CONNECT was received, for the connect latency histogram.
     connect_received_at: Option<Instant>,
     /// Held to limit the number of connections per address that have no session yet.
@@ -247,9 +249,9 @@ impl Connection {
             session: Session::new(listener.session_config.clone(), accepted_at),
             epoch: Epoch(0),
             service_period: None,
-            connect_state: Some(Box::new(ConnectState { sockname, connect_received_at: None, handshake_permit })),
+            connect_state: Some(Box::new(ConnectState { sockname, host, connect_received_at: None, handshake_permit })),
             mailbox: Arc::new(Mailbox::new(listener.mailbox_limits).with_certificate(certificate.clone())),
-            authorization: ClientAuthorization::new(certificate, host),
+            authorization: ClientAuthorization::new(certificate),
             framed: FramedTransport::new(transport, listener.session_config.max_packet_bytes),
             backlog: InputBacklog::default(),
             close_request: None,

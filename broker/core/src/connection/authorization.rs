@@ -25,8 +25,6 @@ use super::restrictions::{AccessGrants, AuthorizationState, PendingDeliveries, P
 /// little memory.
 pub(super) struct ClientAuthorization {
     certificate: Option<Arc<PeerCertificate>>,
-    /// The host name from the TLS handshake (SNI). It is dropped at authentication.
-    host: Option<Box<str>>,
     /// The result of authentication, kept only if it has to be checked again later.
     proof: Option<Box<Proof>>,
     /// The client's entry in the registry, if it has one.
@@ -70,10 +68,9 @@ pub(super) enum LostSubscriptions {
 }
 
 impl ClientAuthorization {
-    pub(super) fn new(certificate: Option<Arc<PeerCertificate>>, host: Option<Box<str>>) -> Self {
+    pub(super) fn new(certificate: Option<Arc<PeerCertificate>>) -> Self {
         ClientAuthorization {
             certificate,
-            host,
             proof: None,
             registered_client: None,
             restrictions: None,
@@ -86,10 +83,6 @@ impl ClientAuthorization {
 
     pub(super) fn certificate(&self) -> Option<Arc<PeerCertificate>> {
         self.certificate.clone()
-    }
-
-    pub(super) fn take_host(&mut self) -> Option<Box<str>> {
-        self.host.take()
     }
 
     pub(super) fn set_enhanced_authentication(&mut self, enhanced: Box<EnhancedAuthentication>) {

@@ -106,7 +106,7 @@ impl Connection {
         let listener = self.listener.clone();
         let source = self.peername.ip();
         let certificate = self.authorization.certificate();
-        let host = self.authorization.take_host();
+        let host = self.connect_state.as_mut().and_then(|connect_state| connect_state.host.take());
         self.requests.push(async move {
             // Without a route lease this node may not know a user that was just added. The client would be admitted as
             // anonymous, and then disconnected once the node has caught up.

@@ -67,7 +67,7 @@ impl SessionlessClient {
             timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().wait_for_route_lease()).await;
         lease.map_err(|_| AdmissionError::NoLease)?;
         let proof = listener.access.authenticate(&request, certificate.as_deref(), None, source).await?;
-        let mut authorization = ClientAuthorization::new(certificate, None);
+        let mut authorization = ClientAuthorization::new(certificate);
         authorization.admit(proof, &mut request, &mut session, &listener.access, source)?;
         if authorization.is_expired() {
             return Err(Refusal::Expired.into());
