@@ -21,41 +21,53 @@ mod seeds;
 mod tools;
 
 use clap::ValueEnum as _;
-use seeds::{RunKind, env_number, run_in_subprocess, run_seeds};
+use seeds::{RunKind, env_number, run_in_subprocess, run_procedures, run_seeds};
 
 /// How many seeds a plain `cargo test` runs: the fewest that compare something for every promise.
 const DEFAULT_SEED_COUNT: u64 = 10;
+/// Procedures take longer, and the most important ones have their own tests.
+const DEFAULT_PROCEDURE_SEED_COUNT: u64 = 2;
 /// A range of at least this many seeds must follow every procedure.
 const SEEDS_FOR_ALL_PROCEDURES: usize = 100;
 
 /// Returns `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
-fn selected_seeds() -> Vec<u64> {
+fn selected_seeds(default_count: u64) -> Vec<u64> {
     let first = env_number("ROLLCALL_FIRST_SEED").unwrap_or(0);
-    (first..first + env_number("ROLLCALL_SEEDS").unwrap_or(DEFAULT_SEED_COUNT)).collect()
+    (first..first + env_number("ROLLCALL_SEEDS").unwrap_or(default_count)).collect()
 }
 
 #[test]
 fn every_seed_keeps_every_promise() {
-    let totals = run_seeds(RunKind::Faults, &selected_seeds());
+    let totals = run_seeds(RunKind::Faults, &selected_seeds(DEFAULT_SEED_COUNT));
     let never: Vec<_> = totals.iter().filter(|(_, count)| *count == 0).collect();
     assert!(never.is_empty(), "these seeds are too few, because they leave out {never:?}");
 }
 
 #[test]
 fn every_seed_survives_or_reports_its_accidents() {
-    let totals = run_seeds(RunKind::Accidents, &selected_seeds());
+    let totals = run_seeds(RunKind::Accidents, &selected_seeds(DEFAULT_SEED_COUNT));
     let mut comparisons = totals.iter().filter(|(name, _)| name.ends_with("compared") || name.ends_with("checked"));
     assert!(comparisons.all(|(_, count)| *count > 0), "these seeds are too few: {totals:?}");
 }
 
 #[test]
 fn every_seed_survives_its_procedures() {
-    let seeds = selected_seeds();
+    let seeds = selected_seeds(DEFAULT_PROCEDURE_SEED_COUNT);
     let totals = run_seeds(RunKind::Procedures, &seeds);
     let is_required =
         |name: &str| name.ends_with("compared") || name.ends_with("checked") || seeds.len() >= SEEDS_FOR_ALL_PROCEDURES;
     let never: Vec<_> = totals.iter().filter(|(name, count)| is_required(name) && *count == 0).collect();
     assert!(never.is_empty(), "these seeds leave out {never:?}");
+}
+
+#[test]
+fn shards_return_to_the_first_node_without_loss() {
+    run_procedures("grow-to-five,shrink-with-starved-first-node", 0).unwrap();
+}
+
+#[test]
+fn nodes_with_swapped_addresses_find_each_other() {
+    run_procedures("grow,swap-addresses,swap-addresses", 1).unwrap();
 }
 
 /// A change to the nodes or the clients can move a seed's history away from its fault. The first has a unit test too.

@@ -26,8 +26,9 @@ pub use steps::Procedure;
 const PROCEDURES_PER_SEED: usize = 4;
 /// How often the cluster begins as a single node without `cluster.peers`, and not as three nodes.
 const SINGLE_NODE_PROBABILITY: f64 = 0.7;
-/// How many messages are stored first. The larger number gives logs that take more than one append to replicate.
-const BACKLOG_SIZES: [u32; 2] = [10, 300];
+/// How many messages are stored first. The long backlog gives logs that take more than one append to replicate.
+const SHORT_BACKLOG: u32 = 10;
+const LONG_BACKLOG: u32 = 300;
 const MAX_PAUSE_MS: u64 = 4_000;
 
 /// What else happens to one node during a procedure.
@@ -52,8 +53,8 @@ impl<'a> ProcedureRun<'a> {
     pub async fn execute(cluster: &'a mut ChaosCluster, script: &[Procedure]) -> anyhow::Result<Vec<(String, u64)>> {
         let size = if !script.is_empty() || rand::random_bool(SINGLE_NODE_PROBABILITY) { 1 } else { 3 };
         let nodes = ManagedNodes::start(cluster, size).await?;
-        let messages =
-            MessageLedger::start(nodes.mqtt_port(0), *BACKLOG_SIZES.choose(&mut rand::rng()).unwrap()).await?;
+        let backlog = if script.is_empty() && rand::random() { SHORT_BACKLOG } else { LONG_BACKLOG };
+        let messages = MessageLedger::start(nodes.mqtt_port(0), backlog).await?;
         let mut run = ProcedureRun { nodes, messages, disturbance: None, damaged: BTreeSet::new() };
         run.publish_on_members();
 

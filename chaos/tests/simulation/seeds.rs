@@ -36,7 +36,17 @@ pub fn print_summary(summary: &SeedSummary) {
 
 /// Simulates one seed. The error has the output, and the command that replays it.
 pub fn run_in_subprocess(kind: RunKind, seed: u64) -> anyhow::Result<SeedSummary> {
+    run_command(Command::new(std::env::current_exe()?), kind, seed)
+}
+
+/// Like [`run_in_subprocess`], but follows these procedures, separated by commas.
+pub fn run_procedures(script: &str, seed: u64) -> anyhow::Result<SeedSummary> {
     let mut command = Command::new(std::env::current_exe()?);
+    command.env("ROLLCALL_PROCEDURES", script);
+    run_command(command, RunKind::Procedures, seed).with_context(|| format!("with ROLLCALL_PROCEDURES={script}"))
+}
+
+fn run_command(mut command: Command, kind: RunKind, seed: u64) -> anyhow::Result<SeedSummary> {
     let kind = format!("{kind:?}").to_lowercase();
     command.env("ROLLCALL_SEED", seed.to_string()).env("ROLLCALL_KIND", &kind);
     let output = command.args(["one_seed", "--nocapture"]).output()?;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rollcall_chaos::disk::damage;
 use rollcall_proto::packet::QoS;
@@ -15,6 +16,9 @@ use crate::PROFILE;
 use crate::damage::{publish_numbers, wait_for_repair};
 use crate::disk_faults::{assert_queued, create_offline_session};
 use crate::membership::recover_command;
+
+/// How long a node waits for a majority that has its data.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the only folder with files that the node has set aside, after checking that its log names it.
 pub fn set_aside_folder(node: &TestNode) -> PathBuf {
@@ -52,7 +56,7 @@ async fn diverged_majority_of_a_shard_keeps_its_data_and_names_the_command() {
     until("the restored nodes have a leader", HANG_TIMEOUT, || async { cluster.nodes[0].api().leader().await }).await;
     cluster.nodes[3..].iter_mut().for_each(TestNode::spawn);
     for node in &mut cluster.nodes[3..] {
-        assert!(!node.wait_for_exit(3 * HANG_TIMEOUT).await.success());
+        assert!(!node.wait_for_exit(MAJORITY_TIMEOUT + 2 * HANG_TIMEOUT).await.success());
         let advice = node.log_lines("so nothing was changed").pop().expect("the node has not said why it exits");
         assert!(advice.contains("`rollcall recover`"), "{advice}");
         assert!(!node.spec.data_dir.join("set-aside").exists());

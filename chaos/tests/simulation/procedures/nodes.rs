@@ -17,7 +17,7 @@ use crate::network::NETWORK;
 
 pub const MAX_NODES: usize = 6;
 /// The default of `cluster.replicas`.
-const REPLICAS: usize = 3;
+pub const REPLICAS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long any wait may take. It allows for a node to be declared down, and for all its shards to move.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);

@@ -11,8 +11,8 @@ use rollcall_chaos::disk::damage::truncate_log;
 use rollcall_chaos::net::LinkCondition;
 use tokio::time::sleep;
 
-use super::nodes::{MAX_NODES, SETTLE_TIMEOUT};
-use super::{ProcedureRun, sleep_up_to};
+use super::nodes::{MAX_NODES, REPLICAS, SETTLE_TIMEOUT};
+use super::{Disturbance, ProcedureRun, sleep_up_to};
 use crate::tools::OfflineTool;
 use crate::{clock, hosts, logs};
 
@@ -29,6 +29,9 @@ const SECOND_CLUSTER_REPORT: &str = "has formed a second cluster";
 pub enum Procedure {
     Grow,
     Shrink,
+    /// This and the next are the case of `Grow` and `Shrink` in which shards return to the node that was their only voter.
+    GrowToFive,
+    ShrinkWithStarvedFirstNode,
     RollingRestart,
     ReloadConfiguration,
     AssignZones,
@@ -46,9 +49,11 @@ pub enum Procedure {
 }
 
 /// Each procedure with its weight.
-pub const PROCEDURES: [(Procedure, u32); 14] = [
-    (Procedure::Grow, 8),
-    (Procedure::Shrink, 8),
+pub const PROCEDURES: [(Procedure, u32); 16] = [
+    (Procedure::Grow, 5),
+    (Procedure::Shrink, 5),
+    (Procedure::GrowToFive, 3),
+    (Procedure::ShrinkWithStarvedFirstNode, 5),
     (Procedure::RollingRestart, 1),
     (Procedure::ReloadConfiguration, 1),
     (Procedure::AssignZones, 2),
@@ -73,6 +78,8 @@ impl Procedure {
     fn is_possible(self, size: usize) -> bool {
         match self {
             Self::Grow => size < MAX_NODES,
+            Self::GrowToFive => size < 5,
+            Self::ShrinkWithStarvedFirstNode => size > REPLICAS,
             Self::Shrink | Self::SwapAddresses | Self::HealPartition | Self::AssignZones | Self::Recover => size > 1,
             Self::ReplaceDisk | Self::ReplaceDiskInIsolation | Self::RepairLog => size >= 3,
             Self::RollingRestart
@@ -86,9 +93,15 @@ impl Procedure {
 
 impl ProcedureRun<'_> {
     pub(super) async fn follow(&mut self, procedure: Procedure) -> anyhow::Result<()> {
+        let size = self.nodes.members.len();
         match procedure {
-            Procedure::Grow => self.grow(),
-            Procedure::Shrink => self.shrink().await,
+            Procedure::Grow => self.grow_to(rand::random_range(size + 1..=MAX_NODES)),
+            Procedure::Shrink => self.shrink_to(rand::random_range(1..size), false).await,
+            Procedure::GrowToFive => self.grow_to(5),
+            Procedure::ShrinkWithStarvedFirstNode => {
+                self.disturbance = self.nodes.members.first().copied().map(Disturbance::Starved);
+                self.shrink_to(REPLICAS, true).await
+            }
             Procedure::RollingRestart => self.restart_each_node().await,
             Procedure::ReloadConfiguration => self.nodes.request(Method::POST, "reload", |_| false).await,
             Procedure::AssignZones => {
@@ -113,11 +126,11 @@ impl ProcedureRun<'_> {
         }
     }
 
-    fn grow(&mut self) -> anyhow::Result<()> {
+    fn grow_to(&mut self, size: usize) -> anyhow::Result<()> {
         self.disturb();
         let existing = self.nodes.any_member();
         let unused: Vec<usize> = (0..MAX_NODES).filter(|node| !self.nodes.members.contains(node)).collect();
-        let count = rand::random_range(1..=unused.len());
+        let count = size - self.nodes.members.len();
         unused[..count].iter().try_for_each(|node| self.join_empty(*node, existing))
     }
 
@@ -129,11 +142,12 @@ impl ProcedureRun<'_> {
         self.nodes.cluster.spawn(node)
     }
 
-    async fn shrink(&mut self) -> anyhow::Result<()> {
+    /// Removes nodes one at a time. Helm always removes the last one.
+    async fn shrink_to(&mut self, size: usize, is_helm: bool) -> anyhow::Result<()> {
         self.disturb();
-        for _ in 0..rand::random_range(1..self.nodes.members.len()) {
-            // Helm removes the last node.
-            let node = if rand::random() { *self.nodes.members.last().unwrap() } else { self.nodes.any_member() };
+        while self.nodes.members.len() > size {
+            let node =
+                if is_helm || rand::random() { *self.nodes.members.last().unwrap() } else { self.nodes.any_member() };
             self.nodes.members.remove(&node);
             // A request that has timed out may have removed it.
             let is_gone = |status| status == StatusCode::NOT_FOUND;
