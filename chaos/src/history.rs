@@ -188,6 +188,26 @@ pub struct PersistedSetting {
     pub actual: String,
 }
 
+/// What a client does while one of its publishes is held back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HeldClientSignal {
+    /// A PUBREC, which is answered with a PUBREL.
+    Acknowledgement,
+    Ping,
+    /// The socket is closed, which publishes the will.
+    Close,
+}
+
+/// How long the broker took to react to a client whose publish it may be holding back (P13).
+#[derive(Debug, Clone)]
+pub struct HeldClientReaction {
+    pub client_id: String,
+    pub signal: HeldClientSignal,
+    pub sent_at: RunTime,
+    /// The time until the reaction came, the wait timed out, or the connection was lost.
+    pub waited: Duration,
+}
+
 /// Everything that was recorded during one run.
 #[derive(Debug, Default)]
 pub struct RunHistory {
@@ -214,6 +234,7 @@ pub struct RunHistory {
     pub refused_by_limit: u64,
     /// How many times a retained message was rejected because the disks were full.
     pub disk_full_count: u64,
+    pub held_client_reactions: Vec<HeldClientReaction>,
     pub persisted_settings: Vec<PersistedSetting>,
     /// The credentials of the clients whose access may be revoked (P10).
     pub credentials: Vec<ClientCredentials>,
@@ -274,6 +295,11 @@ impl RunHistory {
             }
         }
         deadline
+    }
+
+    /// Returns whether any node had a fault between `from` and `to`. Clock jumps do not count.
+    pub fn had_any_fault(&self, from: RunTime, to: RunTime) -> bool {
+        self.deadline_excluding_faults(from, to.saturating_sub(from)) > to.max(from)
     }
 
     /// Returns whether a fault that `is_relevant` accepts affected `node` between `from` and `to`.

@@ -12,6 +12,8 @@ pub mod event_sink;
 pub mod event_stream;
 pub mod filler;
 pub mod firmware;
+pub mod held;
+pub mod impatient;
 pub mod limited_group;
 pub mod limits;
 pub mod list;

@@ -1,6 +1,7 @@
 //! Checks P11: the last write wins.
 //!
 //! - A connection's end is decided before the client's next CONNACK.
+//! - An older connection attempt never displaces a newer one.
 //! - An older value never follows a newer one.
 //! - On every node, the retained value is the one that subscribers received last.
 //! - A rejected change never takes effect.
@@ -10,12 +11,18 @@ use std::time::Duration;
 
 use crate::check::p9_rolling_restart::disconnect_reasons;
 use crate::check::verdict::Verdict;
-use crate::history::{GracefulDisconnect, RunHistory, RunTime, TimeLimit, ValueComparison};
+use crate::history::{
+    ConnectionRecord, GracefulDisconnect, LoggedEventKind, RunHistory, RunTime, TimeLimit, ValueComparison,
+};
 use crate::run::schedule::FaultKind;
 
 /// How long an acknowledged value may take to reach every subscriber, excluding time under faults.
 const MAX_PROPAGATION_DELAY: TimeLimit =
     TimeLimit { simulated: Duration::from_millis(1000), real: Duration::from_secs(5) };
+/// How much later than another a CONNECT must be sent to count as newer.
+const MIN_ATTEMPT_GAP: TimeLimit = TimeLimit { simulated: Duration::from_millis(100), real: Duration::from_secs(5) };
+/// What a fault adds to that. The nodes' estimates of log time are only as exact as a commit is fast.
+const ATTEMPT_GAP_UNDER_FAULTS: Duration = Duration::from_secs(3);
 /// Limits the examples of each sub-check, so that one kind of violation does not crowd out the others.
 const MAX_EXAMPLES_PER_CHECK: usize = 3;
 
@@ -26,6 +33,7 @@ pub fn check(history: &RunHistory) -> Verdict {
         check_disconnect_reasons,
         check_wills_withdrawn,
         check_sessions_ended,
+        check_takeover_order,
         check_value_order,
         check_final_values,
         check_rejected_limits,
@@ -88,6 +96,35 @@ fn check_sessions_ended(history: &RunHistory, verdict: &mut Verdict) {
         verdict.expect(!disconnect.session_survived, || {
             format!("{} with expiry 0, but its session survived", describe(disconnect))
         });
+    }
+}
+
+/// Checks that no connection is taken over by one whose CONNECT was sent before its own.
+fn check_takeover_order(history: &RunHistory, verdict: &mut Verdict) {
+    // A long run reuses addresses, and such attempts are left out.
+    let mut attempts: HashMap<(&str, &str), Option<&ConnectionRecord>> = HashMap::new();
+    for record in &history.connections {
+        attempts.entry((&record.client_id, &record.peer)).and_modify(|known| *known = None).or_insert(Some(record));
+    }
+    let mut taken_over: HashMap<&str, &ConnectionRecord> = HashMap::new();
+    for event in &history.events {
+        let attempt = attempts.get(&(&*event.client, &*event.peer)).copied().flatten();
+        if event.reason == "takeovered" {
+            taken_over.extend(attempt.map(|attempt| (&*event.client, attempt)));
+        } else if event.kind == LoggedEventKind::Connected
+            && let Some((loser, winner)) = taken_over.remove(&*event.client).zip(attempt)
+        {
+            let mut gap = history.time_allowed(MIN_ATTEMPT_GAP);
+            if history.had_any_fault(winner.requested_at, loser.ended_at) {
+                gap += ATTEMPT_GAP_UNDER_FAULTS;
+            }
+            verdict.expect(loser.requested_at < winner.requested_at + gap, || {
+                format!(
+                    "{}: the CONNECT of {:.2?} at node-{} displaced the newer one of {:.2?} at node-{}",
+                    event.client, winner.requested_at, winner.node, loser.requested_at, loser.node
+                )
+            });
+        }
     }
 }
 
@@ -154,8 +191,8 @@ fn check_rejected_limits(history: &RunHistory, verdict: &mut Verdict) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::fixtures::{event, fault_span, secs};
-    use crate::history::{LoggedEvent, LoggedEventKind, RejectedLimitChange, RetainedValue, ValueArrival};
+    use crate::check::fixtures::{connection, event, fault_span, secs};
+    use crate::history::{LoggedEvent, RejectedLimitChange, RetainedValue, ValueArrival};
 
     /// Counts the violations for one graceful disconnect, given its logged reason and what became of its will and
     /// session.
@@ -193,6 +230,20 @@ mod tests {
 
     fn arrival(node: usize, text: &str, at: u64) -> ValueArrival {
         ValueArrival { node, topic: "t".into(), text: text.into(), at: secs(at) }
+    }
+
+    #[test]
+    fn takeover_by_older_attempt_is_a_violation() {
+        let violations = |winner_requested| {
+            let winner = ConnectionRecord { peer: "other".into(), ..connection("a", winner_requested, 40) };
+            let events = vec![
+                LoggedEvent { reason: "takeovered".into(), ..event(2, LoggedEventKind::Disconnected, "a", 1) },
+                LoggedEvent { peer: "other".into(), ..event(3, LoggedEventKind::Connected, "a", 2) },
+            ];
+            let connections = vec![connection("a", 20, 30), winner];
+            check(&RunHistory { connections, events, ..RunHistory::default() }).violations
+        };
+        assert_eq!((violations(10), violations(29)), (1, 0));
     }
 
     #[test]

@@ -401,7 +401,14 @@ impl RecordedConnection {
             .ok_or(ConnectionError::Timeout { expected: "a response", timeout: RESPONSE_TIMEOUT })
     }
 
-    async fn wait_for<T>(
+    /// Sends the packets that `encode` appends, without waiting for an answer.
+    pub async fn send(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), ConnectionError> {
+        encode(self.link.output());
+        self.flush().await
+    }
+
+    /// Waits for a packet for which `select` returns a value. Returns `None` after `max_wait`.
+    pub async fn wait_for<T>(
         &mut self,
         max_wait: Duration,
         select: impl Fn(&InboundPacket) -> Option<T>,

@@ -6,8 +6,9 @@ use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
 use crate::load::{
-    LoadContext, absentee, appliance, barrier, collector, crowd, devices, filler, firmware, limited_group, limits,
-    list, meter, one_shot, operator, presence_reader, probe, retained, rivals, shared, sleeper, takeover, wills,
+    LoadContext, absentee, appliance, barrier, collector, crowd, devices, filler, firmware, held, impatient,
+    limited_group, limits, list, meter, one_shot, operator, presence_reader, probe, retained, rivals, shared, sleeper,
+    takeover, wills,
 };
 use crate::shared_groups;
 
@@ -60,12 +61,21 @@ pub enum ClientKind {
     EventSink,
     /// Subscribe, publish and disconnect without waiting for any answer.
     Firmware,
+    /// Give up a CONNECT whose authentication is slow, and try again.
+    Impatient,
+    /// Acknowledge, ping and close while a publish is held back.
+    Held,
 }
 
 impl ClientKind {
     /// Whether these clients only make sense with a broker that keeps a presence history.
     pub fn needs_presence(self) -> bool {
         matches!(self, Self::Absentees | Self::LimitedGroup | Self::PresenceReaders | Self::EventSink)
+    }
+
+    /// Whether these clients rely on the slow authenticator and authorizer, which only the simulator has.
+    pub fn needs_slow_access_control(self) -> bool {
+        matches!(self, Self::Impatient | Self::Held)
     }
 
     /// Returns the promise whose checker must compare something if these clients run.
@@ -82,7 +92,7 @@ impl ClientKind {
             Self::Firmware => Some("P17"),
             // Every run checks the promises of these, or one fault can excuse all their rounds.
             Self::Devices | Self::Takeovers | Self::Crowd | Self::EventSink => None,
-            Self::Shared | Self::Collectors | Self::Fillers | Self::Limits => None,
+            Self::Shared | Self::Collectors | Self::Fillers | Self::Limits | Self::Impatient | Self::Held => None,
         }
     }
 
@@ -98,7 +108,7 @@ impl ClientKind {
             Self::Collectors | Self::Fillers => 1,
             Self::Limits => return nodes,
             Self::Crowd => 50,
-            Self::Absentees => 9,
+            Self::Absentees | Self::Impatient | Self::Held => 9,
             // Fewer would not reach the limit of their group.
             Self::LimitedGroup => return 6,
             Self::PresenceReaders => 1,
@@ -113,6 +123,8 @@ impl ClientKind {
         match self {
             Self::Devices | Self::Takeovers | Self::Appliances | Self::Meters => 1,
             Self::Collectors | Self::Fillers | Self::LimitedGroup | Self::Firmware => 1,
+            Self::Impatient => 1,
+            Self::Held => 2,
             Self::Shared => 3,
             Self::Consumers => shared_groups::AVERAGE_CONNECTIONS,
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
@@ -153,6 +165,8 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Rivals => start!(count, rivals::run),
             ClientKind::OneShots => start!(count, one_shot::run),
             ClientKind::Firmware => start!(count, firmware::run),
+            ClientKind::Impatient => start!(count, impatient::run),
+            ClientKind::Held => start!(count, held::run),
             ClientKind::Shared => start!(count, shared::run),
             ClientKind::Collectors => start!(count, collector::run),
             ClientKind::Fillers => start!(count, filler::run),

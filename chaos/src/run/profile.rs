@@ -175,6 +175,7 @@ fn select_clients(arguments: &RunArgs, loses_power: bool) -> Vec<ClientKind> {
         return vec![ClientKind::Streams];
     }
     let mut clients = ClientKind::value_variants().to_vec();
+    clients.retain(|kind| !kind.needs_slow_access_control());
     if loses_power || !SmallDisk::is_supported() {
         println!("chaos: no client fills the disks: small disks need root, and do not support power cuts");
         clients.retain(|kind| *kind != ClientKind::Fillers);

@@ -205,7 +205,8 @@ async fn run_process(plan: Arc<SeedPlan>, node: usize, spec: NodeSpec) -> turmoi
             return tool.run(&effective.config).await;
         }
         plan.shrink_limits(&mut effective.config);
-        let server = Server::start(effective, ServerOptions { sources, ..ServerOptions::default() }).await?;
+        let access = crate::access::plugins(plan.has_slow_authorizer());
+        let server = Server::start(effective, ServerOptions { sources, access, ..ServerOptions::default() }).await?;
         anyhow::Ok(server.run_until(stop.notified()).await?)
     };
     let exit = serve.await.map_or_else(|error| NodeExit::Failed(error.to_string()), |()| NodeExit::Clean);

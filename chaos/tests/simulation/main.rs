@@ -7,6 +7,7 @@
 #![cfg(target_os = "linux")]
 #![cfg(test)]
 
+mod access;
 mod accidents;
 mod c_library;
 mod clock;

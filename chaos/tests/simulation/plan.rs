@@ -25,6 +25,10 @@ const SEEDS_PER_FILLED_DISK: u64 = 24;
 const FILLED_DISK_SEED_OFFSET: u64 = 17;
 /// One in this many seeds also has firmware clients, whichever other kinds it draws.
 const SEEDS_PER_FIRMWARE: u64 = 3;
+/// Every second seed has clients that give up a slow login, whichever other kinds it draws.
+const SEEDS_PER_SLOW_LOGIN: u64 = 2;
+/// In one of this many seeds, an authorizer holds publishes back. So do full disks.
+const SEEDS_PER_SLOW_AUTHORIZER: u64 = 5;
 /// No fault begins later than this.
 const FAULT_PHASE: Duration = Duration::from_secs(8);
 /// Long enough for a node to be declared down.
@@ -62,6 +66,9 @@ impl SeedPlan {
         let fills_disks = (seed + FILLED_DISK_SEED_OFFSET).is_multiple_of(SEEDS_PER_FILLED_DISK);
         let mut scenario = pick_scenario(fills_disks, rng);
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_FIRMWARE).then_some(ClientKind::Firmware));
+        scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_SLOW_LOGIN).then_some(ClientKind::Impatient));
+        let holds_publishes = fills_disks || seed.is_multiple_of(SEEDS_PER_SLOW_AUTHORIZER);
+        scenario.clients.extend(holds_publishes.then_some(ClientKind::Held));
         let pick_limit = |(key, values): (&str, &[&str])| format!("{key}={}", pick(values, rng));
         let limits = LIMIT_CHOICES.map(pick_limit).to_vec();
         let mut layout = scenario.layout();
@@ -110,6 +117,10 @@ impl SeedPlan {
         }
     }
 
+    pub fn has_slow_authorizer(&self) -> bool {
+        self.scenario.clients.contains(&ClientKind::Held) && !self.fills_disks()
+    }
+
     pub fn fills_disks(&self) -> bool {
         self.scenario.clients.contains(&ClientKind::Fillers)
     }
@@ -131,7 +142,8 @@ fn pick<T: Copy>(values: &[T], rng: &mut SmallRng) -> T {
 
 fn pick_scenario(fills_disks: bool, rng: &mut SmallRng) -> Scenario {
     let nodes = pick(&CLUSTER_SIZES, rng);
-    let kinds: Vec<_> = ClientKind::value_variants().iter().filter(|kind| **kind != ClientKind::Firmware).collect();
+    let is_drawn = |kind: &&ClientKind| **kind != ClientKind::Firmware && !kind.needs_slow_access_control();
+    let kinds: Vec<_> = ClientKind::value_variants().iter().filter(is_drawn).collect();
     let mut clients: Vec<_> = kinds.choose_multiple(rng, CLIENT_KINDS_PER_SEED).map(|kind| **kind).collect();
     clients.retain(|kind| *kind != ClientKind::Fillers);
     clients.extend(fills_disks.then_some(ClientKind::Fillers));
