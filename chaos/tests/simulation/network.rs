@@ -61,6 +61,7 @@ struct Socket {
     /// How many of the sent bytes the peer has not read.
     unread_bytes: usize,
     received: VecDeque<u8>,
+    last_data_at: Duration,
     is_established: bool,
     has_sent_end: bool,
     has_received_end: bool,
@@ -123,7 +124,10 @@ impl Network {
             Segment::Syn => self.answer_syn(id),
             Segment::SynAck => self.socket(id).is_established = true,
             Segment::Data(_) if is_closed => self.send(id, Segment::Reset),
-            Segment::Data(bytes) => self.socket(id).received.extend(bytes),
+            Segment::Data(bytes) => {
+                self.socket(id).received.extend(bytes);
+                self.socket(id).last_data_at = clock::step_time();
+            }
             Segment::Fin => self.socket(id).has_received_end = true,
             Segment::Reset => {
                 self.socket(id).is_reset = true;
@@ -259,6 +263,16 @@ impl SimulatedStream for Stream {
         let mut network = NETWORK.lock();
         let socket = network.socket(self.0);
         !socket.received.is_empty() || socket.has_received_end || socket.is_reset
+    }
+
+    fn has_peer_closed(&self) -> bool {
+        let mut network = NETWORK.lock();
+        let socket = network.socket(self.0);
+        socket.has_received_end || socket.is_reset
+    }
+
+    fn time_since_last_data(&self) -> Duration {
+        clock::step_time().saturating_sub(NETWORK.lock().socket(self.0).last_data_at)
     }
 
     fn poll_peek(&self, cx: &mut Context<'_>, max_bytes: usize) -> Poll<io::Result<Vec<u8>>> {

@@ -159,6 +159,44 @@ impl TcpStream {
         }
     }
 
+    /// Returns whether the peer has closed or reset the connection, even if there is unread input before that.
+    pub fn has_peer_closed(&self) -> bool {
+        match &self.socket {
+            Socket::System(stream) => rollcall_platform::has_peer_closed(stream.as_fd()),
+            Socket::Simulated(stream) => stream.has_peer_closed(),
+        }
+    }
+
+    /// Returns a lower bound of the time since data last arrived, whenever that data was read.
+    pub fn time_since_last_data(&self) -> Duration {
+        match &self.socket {
+            Socket::System(stream) => rollcall_platform::time_since_last_data(stream.as_fd()),
+            Socket::Simulated(stream) => stream.time_since_last_data(),
+        }
+    }
+
+    /// Discards all input until the stream ends or fails.
+    pub async fn discard_input(&self) {
+        while poll_fn(|cx| self.poll_read_ready(cx)).await.is_ok() {
+            match self.try_discard() {
+                Ok(1..) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Ok(0) | Err(_) => return,
+            }
+        }
+    }
+
+    fn try_discard(&self) -> io::Result<usize> {
+        const CHUNK_BYTES: usize = 16 << 10;
+        match &self.socket {
+            Socket::System(stream) => stream.try_read(&mut [0; CHUNK_BYTES]),
+            Socket::Simulated(stream) => match stream.poll_peek(&mut Context::from_waker(Waker::noop()), CHUNK_BYTES) {
+                Poll::Ready(bytes) => bytes.map(|bytes| bytes.len()).inspect(|count| stream.consume(*count)),
+                Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+            },
+        }
+    }
+
     #[inline]
     pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.socket {

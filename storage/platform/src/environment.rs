@@ -57,6 +57,10 @@ pub trait SimulatedStream: Send + Sync {
     fn local_addr(&self) -> SocketAddr;
     /// Returns whether [`Self::poll_peek`] is ready.
     fn is_readable(&self) -> bool;
+    /// Replaces [`crate::has_peer_closed`].
+    fn has_peer_closed(&self) -> bool;
+    /// Replaces [`crate::time_since_last_data`].
+    fn time_since_last_data(&self) -> Duration;
     /// Polls for a copy of the first received bytes, which is empty at the end of the stream.
     fn poll_peek(&self, cx: &mut Context<'_>, max_bytes: usize) -> Poll<io::Result<Vec<u8>>>;
     /// Removes the first received bytes.

@@ -18,7 +18,10 @@ use rustix::time::{ClockId, clock_gettime};
 use linux as selected;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 use portable as selected;
-pub use selected::{WriteWatcher, boot_id, drop_cached_pages, open_descriptors, preallocate, process_status};
+pub use selected::{
+    WriteWatcher, boot_id, drop_cached_pages, has_peer_closed, open_descriptors, preallocate, process_status,
+    time_since_last_data,
+};
 
 /// Memory and threads of this process. A value is `None` where the system does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

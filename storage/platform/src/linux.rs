@@ -1,13 +1,14 @@
-//! The implementation for Linux: `CLOCK_BOOTTIME`, `fallocate`, inotify and `/proc`.
+//! The implementation for Linux: `CLOCK_BOOTTIME`, `fallocate`, inotify, `TCP_INFO` and `/proc`.
 
 use std::fs::{self, File};
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use rustix::event::PollFlags;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::Errno;
@@ -66,6 +67,27 @@ pub fn open_descriptors() -> Option<u64> {
     // Since Linux 6.2 it is the size of the directory. Listing the directory is slow with a million connections.
     let size = fs::metadata("/proc/self/fd").ok()?.size();
     if size > 0 { Some(size) } else { Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64) }
+}
+
+/// Returns whether the peer has closed or reset a TCP connection, even if there is unread input before that.
+pub fn has_peer_closed(socket: BorrowedFd<'_>) -> bool {
+    portable::has_event(socket, PollFlags::RDHUP)
+}
+
+/// Returns a lower bound of the time since data last arrived on a TCP socket, whenever that data was read.
+#[expect(unsafe_code, reason = "neither rustix nor socket2 has `TCP_INFO`")]
+pub fn time_since_last_data(socket: BorrowedFd<'_>) -> Duration {
+    /// The kernel counts in ticks of at most this length.
+    const MAX_TICK: Duration = Duration::from_millis(10);
+    let mut info = MaybeUninit::<libc::tcp_info>::zeroed();
+    let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
+    // SAFETY: The kernel writes at most `len` bytes. The struct has only integers, so what it leaves zeroed is valid,
+    // also if the call fails.
+    let info = unsafe {
+        libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, info.as_mut_ptr().cast(), &raw mut len);
+        info.assume_init()
+    };
+    Duration::from_millis(info.tcpi_last_data_recv.into()).saturating_sub(MAX_TICK)
 }
 
 /// Detects whether a program has written to a file and not closed it yet.

@@ -2,9 +2,11 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::time::ClockId;
 
 use crate::{ProcessStatus, read_clock};
@@ -43,6 +45,21 @@ pub fn process_status() -> ProcessStatus {
 /// The number of open file descriptors. The cost grows with that number.
 pub fn open_descriptors() -> Option<u64> {
     Some(fs::read_dir("/dev/fd").ok()?.count() as u64)
+}
+
+/// Returns whether a TCP connection was reset. POSIX cannot report an orderly close that is behind unread input.
+pub fn has_peer_closed(socket: BorrowedFd<'_>) -> bool {
+    has_event(socket, PollFlags::HUP)
+}
+
+/// Returns whether a socket has one of `events`, an error or a hangup, without waiting.
+pub(crate) fn has_event(socket: BorrowedFd<'_>, events: PollFlags) -> bool {
+    poll(&mut [PollFd::from_borrowed_fd(socket, events)], Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+}
+
+/// Returns zero, because POSIX does not say when data arrived on a TCP socket. It counts as new when it is read.
+pub fn time_since_last_data(_socket: BorrowedFd<'_>) -> Duration {
+    Duration::ZERO
 }
 
 /// Never detects a writer. Callers also wait until a file has stopped changing, which is all that is possible here.
