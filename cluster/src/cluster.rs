@@ -3,6 +3,7 @@
 //! This file has the roster commands for subscriptions, the registry and draining. The submodules add claims, inboxes,
 //! the queues of shared subscriptions, membership operations, presence, readiness and status, and start the node.
 
+mod attempt;
 mod claim;
 pub(crate) mod durable;
 pub(crate) mod files;
@@ -60,6 +61,7 @@ use crate::shared_group::link::GroupLinks;
 use crate::shared_group::room::BacklogEstimates;
 use crate::transport::forward::OutboundLinks;
 
+pub use attempt::ConnectAttempt;
 pub use claim::ClaimOutcome;
 pub use members::OperationError;
 pub use readiness::NotReadyReason;

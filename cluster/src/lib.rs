@@ -34,8 +34,8 @@ mod transport;
 pub use cluster::files::FileFetchError;
 pub use cluster::start::OpenedCluster;
 pub use cluster::{
-    ClaimOutcome, Cluster, ClusterStartError, GroupStatus, NotReadyReason, OperationError, PeerStatus, ShardTotals,
-    SubscribeOutcome, SubscriptionLimits,
+    ClaimOutcome, Cluster, ClusterStartError, ConnectAttempt, GroupStatus, NotReadyReason, OperationError, PeerStatus,
+    ShardTotals, SubscribeOutcome, SubscriptionLimits,
 };
 pub use consensus::changes::ChangeStatus;
 pub use consensus::error::ClusterError;

@@ -27,6 +27,7 @@ use prost::Message as _;
 use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, RosterOutcome, roster_command, roster_outcome};
+use rollcall_proto::time::BootTime;
 use rollcall_state::message::{self, from_body};
 use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS};
 use rollcall_state::roster::{PendingWill, Roster, RosterEffects, RouteChange};
@@ -65,6 +66,8 @@ pub struct RosterReplica {
     wills_delivered: watch::Sender<u64>,
     /// This node's epoch, or 0 while it is not up.
     epoch: watch::Sender<NodeEpoch>,
+    /// The boot time at which that epoch began.
+    up_since_ns: AtomicU64,
     pub(crate) pending: PendingProposals,
     /// Set before the node registers or serves other nodes. Until then it only replays its log.
     observer: OnceLock<Weak<dyn ClusterObserver>>,
@@ -86,6 +89,7 @@ impl RosterReplica {
             wills_fired: Notify::new(),
             wills_delivered: watch::Sender::new(0),
             epoch: watch::Sender::new(NodeEpoch(0)),
+            up_since_ns: AtomicU64::new(0),
             pending: PendingProposals::default(),
             observer: OnceLock::new(),
         }
@@ -145,6 +149,11 @@ impl RosterReplica {
     /// Watches this node's epoch, which is 0 while it is not up.
     pub fn epoch(&self) -> watch::Receiver<NodeEpoch> {
         self.epoch.subscribe()
+    }
+
+    /// Returns when this node's latest epoch began.
+    pub(crate) fn up_since(&self) -> BootTime {
+        BootTime::from_nanos(self.up_since_ns.load(Ordering::Acquire))
     }
 
     /// Returns whether this node has an epoch.
@@ -277,6 +286,7 @@ impl RosterReplica {
         }
         for outcome in outcomes {
             if let Some(roster_outcome::Kind::NodeEpoch(granted)) = &outcome.kind {
+                self.up_since_ns.store(boottime().as_nanos(), Ordering::Release);
                 self.epoch.send_replace(granted.epoch());
             }
         }

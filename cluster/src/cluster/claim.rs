@@ -2,19 +2,23 @@
 //!
 //! A claim has three steps: close the connection that owns the session now, commit the claim in the roster, and wait
 //! until the old connection's will and the session's subscriptions have reached every node.
+//!
+//! A CONNECT may have waited for any time before its claim. It closes no connection if its client has given up, or if
+//! that connection's CONNECT is newer.
 
 use std::time::Duration;
 
-use rollcall_proto::ids::{Epoch, LogIndex, NodeId};
+use rollcall_proto::ids::{Epoch, LogIndex, LogTime, NodeId};
 use rollcall_proto::schema::node::TakeOverRequest;
 use rollcall_proto::schema::roster::{
     Claim, ClaimGranted, Reason, Release, RosterCommand, SessionWill, roster_command, roster_outcome,
 };
 use rollcall_state::roster::level::{ORDERED_TAKEOVER, REGISTERED_DEVICES};
 use rollcall_state::roster::{ReplacedConnection, RosterSession};
+use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Cluster, unexpected_outcome};
+use super::{Cluster, ConnectAttempt, unexpected_outcome};
 use crate::consensus::error::ClusterError;
 use crate::consensus::peer_monitor::silence_until_lease_expiry;
 use crate::replica::pending::{ClaimGuard, RosterResponse};
@@ -23,6 +27,11 @@ use crate::shard::InboxReader;
 /// The attempt from which a claim that keeps losing the race against other connections takes the session without
 /// closing its owner first.
 const MAX_TAKEOVER_ATTEMPTS: usize = 4;
+/// How often the roster is asked whether a connection that looks newer really is, before it is taken over. It cannot tell
+/// from a claim that was slow to commit, as during an election.
+const MAX_ORDER_CHECKS: usize = 2;
+/// How far log time and an age can be off together, because both are in whole milliseconds.
+const ROUNDING_MS: u64 = 2;
 /// How many takeover requests must fail immediately before the other node counts as dead.
 const MAX_IMMEDIATE_FAILURES: u32 = 3;
 /// The delay between takeover requests. A request that fails sooner than this counts as an immediate failure.
@@ -36,7 +45,8 @@ const MAX_WILL_BYTES_ON_LOW_DISK: usize = 4 << 10;
 pub enum ClaimOutcome {
     /// The connection owns the session. `inbox` is set if the session is persistent.
     Granted { epoch: Epoch, session_present: bool, inbox: Option<Box<InboxReader>> },
-    /// The roster has rejected the connection, for example because of a limit.
+    /// The roster has rejected the connection, for example because of a limit. The reason is `Takeovered` if a newer
+    /// CONNECT was faster, and `TcpClosed` if the attempt was abandoned.
     Refused(Reason),
 }
 
@@ -57,10 +67,24 @@ impl Cluster {
     /// [`ClusterError`] if the cluster does not respond. If the claim is granted later, it is released automatically.
     pub fn claim(&self, claim: Claim) -> impl Future<Output = Result<ClaimOutcome, ClusterError>> + use<> {
         let cluster = self.clone();
-        async move { cluster.run_claim(claim).await }
+        async move { cluster.run_claim(claim, None).await }
     }
 
-    async fn run_claim(&self, mut claim: Claim) -> Result<ClaimOutcome, ClusterError> {
+    /// Like [`Self::claim`], for a client's CONNECT, which may be outdated by now.
+    pub fn claim_for_attempt(
+        &self,
+        claim: Claim,
+        attempt: ConnectAttempt,
+    ) -> impl Future<Output = Result<ClaimOutcome, ClusterError>> + use<> {
+        let cluster = self.clone();
+        async move { cluster.run_claim(claim, Some(&attempt)).await }
+    }
+
+    async fn run_claim(
+        &self,
+        mut claim: Claim,
+        attempt: Option<&ConnectAttempt>,
+    ) -> Result<ClaimOutcome, ClusterError> {
         // Below this level, the roster cannot record that the session belongs to a device.
         if claim.device && !self.wait_for_feature_level(REGISTERED_DEVICES).await {
             return Err(ClusterError::FeatureLevelTooLow);
@@ -69,15 +93,34 @@ impl Cluster {
             return Err(ClusterError::DiskFull);
         }
         let mut last_replaced = Epoch(0);
-        for attempt in 1.. {
+        let mut takeovers = 0;
+        let mut order_checks = 0;
+        loop {
+            if let Some(attempt) = attempt.filter(|attempt| attempt.is_abandoned())
+                && !Box::pin(self.wait_for_free_session(&claim, attempt)).await
+            {
+                return Ok(ClaimOutcome::Refused(Reason::TcpClosed));
+            }
             let replaced = self.roster().connections_to_take_over(&claim, self.node_id());
-            if let Some(epoch) = replaced.first().map(|first| first.epoch) {
+            let has_owner = !replaced.is_empty();
+            let looks_older = |attempt| self.roster().has_connect_after(&claim, self.earliest_arrival(attempt));
+            if has_owner && order_checks < MAX_ORDER_CHECKS && attempt.is_some_and(looks_older) {
+                // This node's estimate of log time lags, so only the roster can decide. Without a takeover, it either
+                // refuses the claim or reports the session as occupied.
+                order_checks += 1;
+            } else if let Some(epoch) = replaced.first().map(|first| first.epoch) {
+                takeovers += 1;
+                order_checks = 0;
                 let is_same_connection = std::mem::replace(&mut last_replaced, epoch) == epoch;
-                let method = match attempt < MAX_TAKEOVER_ATTEMPTS {
+                let method = match takeovers < MAX_TAKEOVER_ATTEMPTS {
                     true => TakeoverMethod::Ask,
                     false => TakeoverMethod::Force { is_node_lost: is_same_connection },
                 };
                 Box::pin(self.close_previous_connections_before_claim(&mut claim, replaced, method)).await;
+            }
+            if let Some(attempt) = attempt {
+                claim.received_at_ms = self.earliest_arrival(attempt).0;
+                claim.age_ms = self.comparable_age(attempt, has_owner).as_millis() as u64;
             }
             let command = Box::new(RosterCommand { kind: Some(roster_command::Kind::Claim(claim.clone())) });
             let response = self.inner.proposals.propose_boxed(command).await?;
@@ -94,7 +137,29 @@ impl Cluster {
                 other => return Err(unexpected_outcome(&other)),
             }
         }
-        Err(ClusterError::Timeout)
+    }
+
+    /// Returns a lower bound of the log time at which the CONNECT arrived.
+    fn earliest_arrival(&self, attempt: &ConnectAttempt) -> LogTime {
+        let now = self.inner.replica.clock().now();
+        LogTime(now.0.saturating_sub(attempt.age().as_millis() as u64 + ROUNDING_MS))
+    }
+
+    /// Returns the part of the CONNECT's age during which log time has certainly been running.
+    ///
+    /// Log time can miss a short stop of all nodes, so a CONNECT that has waited for the start would look older than those
+    /// before the stop. If the session has a connection on a running node, there was no such stop.
+    fn comparable_age(&self, attempt: &ConnectAttempt, has_owner: bool) -> Duration {
+        if has_owner { attempt.age() } else { attempt.age().min(boottime().since(self.inner.replica.up_since())) }
+    }
+
+    /// Returns whether an abandoned attempt may be claimed, because it displaces nobody. The release of the client's
+    /// previous connection may be under way, and is waited for.
+    async fn wait_for_free_session(&self, claim: &Claim, attempt: &ConnectAttempt) -> bool {
+        let mut applied = self.inner.replica.applied();
+        let is_free = |_: &LogIndex| self.roster().connections_to_take_over(claim, self.node_id()).is_empty();
+        let became_free = matches!(timeout(attempt.remaining_grace(), applied.wait_for(is_free)).await, Ok(Ok(_)));
+        became_free && !attempt.is_expired()
     }
 
     /// Returns whether there may be no space to store this will. It is checked at connect time, because a will cannot

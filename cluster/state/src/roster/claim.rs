@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, NodeId};
+use rollcall_proto::ids::{Epoch, LogTime, NodeId};
 use rollcall_proto::schema::roster::{
     Claim, ClaimGranted, NodeState, Reason, Release, SessionOccupied, TakeoverKind, roster_outcome,
 };
@@ -23,6 +23,12 @@ impl Roster {
         claim: &Claim,
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
+        // The claim was made before this entry was stamped, so its CONNECT arrived no later than this.
+        let latest_arrival = LogTime(self.time.0.saturating_sub(claim.age_ms));
+        if self.has_connect_after(claim, latest_arrival) {
+            // It gets no event, which consumers would take for the end of the newer connection.
+            return roster_outcome::Kind::Refused(Reason::Takeovered.into());
+        }
         if let Some(reason) = self.check_admission(proposer.node, claim) {
             self.emit_refused(effects, proposer, claim, reason);
             return roster_outcome::Kind::Refused(reason.into());
@@ -56,6 +62,9 @@ impl Roster {
         session.registered &= self.level() >= level::REGISTERED_CLIENTS;
         session.device &= self.level() >= level::REGISTERED_DEVICES;
         session.visitor &= self.level() >= level::DEVICE_PRESENCE;
+        if self.level() >= level::ORDERED_CONNECTS {
+            session.connect_received_at = LogTime(claim.received_at_ms).min(latest_arrival);
+        }
         let visitor = session.visitor;
         let granted = ClaimGranted {
             epoch: epoch.0,
@@ -81,6 +90,13 @@ impl Roster {
             self.announce_online(proposer, &claim.client_id, effects);
         }
         roster_outcome::Kind::Granted(granted)
+    }
+
+    /// Returns whether a session that the claim would replace was granted to a CONNECT that arrived after `time`.
+    pub fn has_connect_after(&self, claim: &Claim, time: LogTime) -> bool {
+        let other = self.other_session_of_device(claim);
+        let replaced = [Some(&*claim.client_id), other.as_deref()].into_iter().flatten();
+        replaced.filter_map(|client_id| self.sessions.get(client_id)).any(|session| session.connect_received_at > time)
     }
 
     /// Returns the client id of the claiming device's existing session, if it differs from the claimed one.

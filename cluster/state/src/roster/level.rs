@@ -63,8 +63,10 @@ pub const DEVICE_PRESENCE: u32 = 12;
 /// The feature level from which proposals and read index requests use the peer stream, and nobody waits for the barrier
 /// after the end of a connection.
 pub const PEER_CALLS: u32 = 13;
+/// The feature level from which a claim is refused if the session's latest CONNECT arrived after its own.
+pub const ORDERED_CONNECTS: u32 = 14;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
-pub const MAX_SUPPORTED_LEVEL: u32 = PEER_CALLS;
+pub const MAX_SUPPORTED_LEVEL: u32 = ORDERED_CONNECTS;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";

@@ -45,6 +45,8 @@ pub struct RosterSession {
     pub owner: Option<SessionOwner>,
     /// When its latest connection was granted, in milliseconds since the Unix epoch.
     pub connected_at_ms: u64,
+    /// The earliest log time at which the CONNECT of its latest connection can have arrived.
+    pub connect_received_at: LogTime,
     /// When the session went offline, in log time. [`super::Roster::wall_time_ms_at`] converts that to wall-clock time.
     pub disconnected_at: Option<LogTime>,
     /// How long the session outlives its connection. 0 ends it with the connection, and [`NEVER_EXPIRES`] keeps it
@@ -95,6 +97,7 @@ impl RosterSession {
             durable: claim.session_expiry_secs > 0 || resumed.is_some_and(|old| old.durable),
             owner: Some(owner),
             connected_at_ms: wall_time_ms,
+            connect_received_at: LogTime(0),
             disconnected_at: None,
             session_expiry_secs: claim.session_expiry_secs,
             protocol_level: claim.protocol_level as u8,

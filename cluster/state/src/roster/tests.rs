@@ -4,6 +4,7 @@
 mod batches;
 mod claims;
 mod clients;
+mod connect_order;
 mod devices;
 mod durable;
 mod level;
