@@ -8,6 +8,7 @@ mod server;
 mod template;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -135,7 +136,7 @@ impl RequestFormat {
 
 /// Authenticates clients by sending their credentials to an HTTP server.
 pub struct HttpAuthenticator {
-    pub server: AuthServerClient,
+    pub server: Arc<AuthServerClient>,
     format: RequestFormat,
     cache_ttl: Duration,
     /// Keys the cache, which holds hashes instead of passwords. It is random for each run.

@@ -23,7 +23,7 @@ const MAX_CACHED_DECISIONS: usize = 4_096;
 
 /// Authorizes publishes, subscriptions and deliveries by sending a request to an HTTP server.
 pub struct HttpAuthorizer {
-    pub server: AuthServerClient,
+    pub server: Arc<AuthServerClient>,
     template: RequestTemplate,
     /// The response format of a mosquitto-go-auth server, or `None` for EMQX's format.
     go_auth: Option<GoAuthResponseMode>,

@@ -1,5 +1,6 @@
 //! The HTTP client for the operator's authentication server, with a concurrency limit and a circuit breaker.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -54,7 +55,7 @@ pub struct AuthServerClient {
     timeout: Duration,
     /// How long the circuit breaker stays open.
     open_duration: Duration,
-    request_permits: Semaphore,
+    request_permits: Arc<Semaphore>,
     breaker: Mutex<CircuitBreaker>,
     client_error_logged_at: Mutex<Option<Instant>>,
 }
@@ -77,8 +78,8 @@ pub struct AuthServerResponse {
 }
 
 impl AuthServerClient {
-    pub fn new(config: &config::HttpAuthSection, follows_redirects: bool) -> Self {
-        AuthServerClient {
+    pub fn new(config: &config::HttpAuthSection, follows_redirects: bool) -> Arc<Self> {
+        Arc::new(AuthServerClient {
             agent: if follows_redirects {
                 web::agent(config.timeout)
             } else {
@@ -86,10 +87,10 @@ impl AuthServerClient {
             },
             timeout: config.timeout,
             open_duration: config.circuit_breaker_timeout,
-            request_permits: Semaphore::new(config.max_concurrent_requests),
+            request_permits: Arc::new(Semaphore::new(config.max_concurrent_requests)),
             breaker: Mutex::default(),
             client_error_logged_at: Mutex::default(),
-        }
+        })
     }
 
     /// Sends `request` and converts the response with `parse`. Logs show `config_key` instead of the URL, which may
@@ -98,7 +99,7 @@ impl AuthServerClient {
     /// # Errors
     /// Returns [`Refusal::Busy`] if the server is unavailable or `parse` fails.
     pub async fn request<T>(
-        &self,
+        self: &Arc<Self>,
         config_key: &'static str,
         request: Request<Vec<u8>>,
         parse: impl FnOnce(AuthServerResponse) -> Result<T, ResponseError>,
@@ -107,33 +108,38 @@ impl AuthServerClient {
             return Err(Refusal::Busy);
         }
         // The semaphore is never closed.
-        let Ok(Ok(_permit)) = timeout(self.timeout, self.request_permits.acquire()).await else {
+        let Ok(Ok(permit)) = timeout(self.timeout, self.request_permits.clone().acquire_owned()).await else {
             return Err(Refusal::Busy);
         };
-        let agent = self.agent.clone();
+        let server = self.clone();
         let has_unusual_input = has_unusual_input(&request);
-        let result = match spawn_blocking(move || send_blocking(&agent, config_key, request)).await {
-            Ok(Ok(AuthServerResponse { status: 429, .. })) => {
-                self.log_client_error(config_key, &AuthServerError::Response(ResponseError::Status(429)));
-                return Err(Refusal::Busy);
-            }
-            Ok(Ok(reply)) => parse(reply).map_err(AuthServerError::Response),
-            Ok(Err(error)) => Err(AuthServerError::Web(error)),
-            Err(error) => Err(AuthServerError::Task(error)),
-        };
-        match result {
-            Ok(parsed) => {
-                *self.breaker.lock() = CircuitBreaker::default();
-                Ok(parsed)
-            }
-            // An unauthenticated client must not be able to open the circuit breaker for everyone by sending input that
-            // the server cannot handle.
-            Err(error) if has_unusual_input => {
-                self.log_client_error(config_key, &error);
-                Err(Refusal::Busy)
-            }
-            Err(error) => Err(self.record_failure(config_key, &error)),
+        // The caller is cancelled when its client disconnects. The request still counts towards the limit until it ends,
+        // and its failure towards the circuit breaker.
+        let sending = spawn_blocking(move || {
+            let _permit = permit;
+            send_blocking(&server.agent, config_key, request)
+                .map_err(|error| server.on_error(config_key, &AuthServerError::Web(error), has_unusual_input))
+        });
+        let on_error = |error| self.on_error(config_key, &error, has_unusual_input);
+        let response = sending.await.map_err(|error| on_error(AuthServerError::Task(error)))??;
+        if response.status == 429 {
+            self.log_client_error(config_key, &AuthServerError::Response(ResponseError::Status(429)));
+            return Err(Refusal::Busy);
         }
+        let parsed = parse(response).map_err(|error| on_error(AuthServerError::Response(error)))?;
+        *self.breaker.lock() = CircuitBreaker::default();
+        Ok(parsed)
+    }
+
+    /// Records a failed request, and returns the refusal for the client.
+    fn on_error(&self, config_key: &str, error: &AuthServerError, has_unusual_input: bool) -> Refusal {
+        // An unauthenticated client must not be able to open the circuit breaker for everyone by sending input that the
+        // server cannot handle.
+        if has_unusual_input {
+            self.log_client_error(config_key, error);
+            return Refusal::Busy;
+        }
+        self.record_failure(config_key, error)
     }
 
     /// Returns since when all requests have failed, in milliseconds since the Unix epoch.
