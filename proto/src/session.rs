@@ -287,6 +287,11 @@ impl Session {
         self.stage == SessionStage::Closed
     }
 
+    /// Returns whether the session waits for the caller to accept or refuse the connection.
+    pub fn is_claiming(&self) -> bool {
+        self.stage == SessionStage::Claiming
+    }
+
     pub fn is_online(&self) -> bool {
         self.stage == SessionStage::Online
     }

@@ -115,7 +115,7 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["session.receive_maximum"],
-        effect: "Reading pauses. A 5.0 client with more unfinished QoS 2 messages is disconnected with 0x93.",
+        effect: "Further publishes wait. A 5.0 client with more unfinished QoS 2 messages is disconnected with 0x93.",
         signals: "the event's `detail`",
     },
     LimitEffect {

@@ -1,18 +1,19 @@
 //! The event loop of one client connection. It does the I/O for the client's [`Session`] and executes the session's
 //! actions.
 //!
-//! Each connection has one task. One iteration of its loop is called a *turn*. The task reads only while the session
-//! accepts packets, so TCP applies backpressure to a client that floods, and it writes all output of a turn in one
+//! Each connection has one task. One iteration of its loop is called a *turn*. The task reads only while its backlog
+//! has room, so TCP applies backpressure to a client that floods, and it writes all output of a turn in one
 //! call. An idle connection holds no buffers. At the log level `debug`, the task runs in a span (see `span`).
 //!
 //! The submodules fall into three groups:
 //!
 //! - state: `framed`, `backlog`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `inbox_progress`, `groups`,
 //!   `events`, `retained`, `requests`
-//! - handlers: `input`, `connect`, `subscribe`, `publish`, `deliver`, `group_delivery`, `group_exactly_once`,
-//!   `group_timeouts`, `external_authorization`, `inherited`, `system`, `drops`, `close`
+//! - handlers: `input`, `connect`, `attempt`, `subscribe`, `publish`, `deliver`, `group_delivery`,
+//!   `group_exactly_once`, `group_timeouts`, `external_authorization`, `inherited`, `system`, `drops`, `close`
 //! - interfaces for other crates: `client_handle`, `sessionless`, `reader`
 
+mod attempt;
 mod authorization;
 mod backlog;
 mod client_handle;
@@ -78,6 +79,7 @@ use crate::plugin::{Dialect, LoopDetector, StatusFormat};
 use crate::router::mailbox::{Mailbox, MailboxLimits};
 use crate::router::{PublishBatch, Router, mailbox};
 use crate::system_topics::SystemTopics;
+use attempt::PendingConnect;
 use authorization::ClientAuthorization;
 use backlog::InputBacklog;
 use drops::UnchargedDrops;
@@ -195,6 +197,8 @@ struct ConnectState {
     host: Option<Box<str>>,
     /// When the CONNECT was received, for the connect latency histogram.
     connect_received_at: Option<Instant>,
+    /// Set once a valid CONNECT has arrived.
+    pending: Option<PendingConnect>,
     /// Held to limit the number of connections per address that have no session yet.
     handshake_permit: HandshakePermit,
 }
@@ -249,7 +253,13 @@ impl Connection {
             session: Session::new(listener.session_config.clone(), accepted_at),
             epoch: Epoch(0),
             service_period: None,
-            connect_state: Some(Box::new(ConnectState { sockname, host, connect_received_at: None, handshake_permit })),
+            connect_state: Some(Box::new(ConnectState {
+                sockname,
+                host,
+                connect_received_at: None,
+                pending: None,
+                handshake_permit,
+            })),
             mailbox: Arc::new(Mailbox::new(listener.mailbox_limits).with_certificate(certificate.clone())),
             authorization: ClientAuthorization::new(certificate),
             framed: FramedTransport::new(transport, listener.session_config.max_packet_bytes),
@@ -330,6 +340,9 @@ impl Connection {
 
     fn handle_wakeup(&mut self, wake_reason: WakeReason) -> Option<Box<SessionClose>> {
         match wake_reason {
+            WakeReason::Transport(TransportReady::Readable(_)) if self.session.is_claiming() => {
+                self.continue_attempt();
+            }
             WakeReason::Transport(TransportReady::Readable(Ok(()))) => self.read_input(),
             WakeReason::Transport(TransportReady::Readable(Err(_))) => self.on_end_of_stream(EndOfStream::SocketClosed),
             WakeReason::Transport(TransportReady::Writable(Err(_))) => self.framed.mark_write_failed(),
@@ -345,6 +358,7 @@ impl Connection {
                 self.timer_deadline = TIMER_UNSET;
                 let now = boottime();
                 self.answer_overdue_pings(now);
+                self.check_stalled_input(now);
                 self.session.handle_timeout(now);
                 self.handle_group_timeout(now);
                 if self.authorization.is_expired() {

@@ -56,6 +56,7 @@ pub struct DropCounters {
     pub outdated: Counter,
     pub disk_low: Counter,
     pub retained_full: Counter,
+    pub publisher_closed: Counter,
 }
 
 /// A counter for each [`DisconnectReason`].
@@ -117,6 +118,7 @@ impl DropCounters {
             outdated: dropped("outdated"),
             disk_low: dropped("disk_low"),
             retained_full: dropped("retained_full"),
+            publisher_closed: dropped("publisher_closed"),
         }
     }
 }

@@ -42,6 +42,7 @@ const DROP_REASON_LABEL: LabelSpec = label(
         "outdated",
         "disk_low",
         "retained_full",
+        "publisher_closed",
     ]),
 );
 const HOLD_REASON_LABEL: LabelSpec =
@@ -162,7 +163,8 @@ table! {
         member left, or its queue was deleted. \
         `forbidden`: publishing or receiving was denied, or `access.http.acl_url` did not respond. `outdated`: \
         after a loss of contact, a retained message arrived later than a newer one. `disk_low`: refused by \
-        `disk.low_space_action`. `retained_full`: refused by `retained.max_messages`.";
+        `disk.low_space_action`. `retained_full`: refused by `retained.max_messages`. \
+        `publisher_closed`: unacknowledged, and still held back when the publisher's connection ended.";
     PUBLISHES_HELD: "rollcall_publishes_held_total", Counter, "times", [HOLD_REASON_LABEL],
         "Publishes delayed by backpressure. `lease`: no contact with a majority. `link_full`: a slow node. \
         `shard_busy`: a slow shard. `disk_low`: free space below `disk.reserve`.";

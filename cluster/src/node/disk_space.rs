@@ -168,7 +168,7 @@ impl DiskSpaceMonitor {
     }
 
     /// Returns whether the disk of any node in the cluster is almost full.
-    pub(crate) fn is_low_anywhere(&self) -> bool {
+    pub fn is_low_anywhere(&self) -> bool {
         !self.low_nodes.borrow().is_empty()
     }
 

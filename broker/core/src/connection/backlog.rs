@@ -1,6 +1,7 @@
 //! The input of a client that waits until its earlier packets have taken effect and are answered.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use rollcall_proto::codec::{DecodeError, OversizedPublish, encoded_len};
 use rollcall_proto::packet::{Packet, Version};
@@ -12,6 +13,8 @@ use super::framed::EndOfStream;
 const MAX_BACKLOG_ITEMS: usize = 256;
 /// Reading stops when the waiting packets take this many bytes.
 const MAX_BACKLOG_BYTES: usize = 1 << 20;
+/// How often a backlog that is full or has the end of the stream is checked for progress.
+pub(super) const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One item of a client's stream.
 pub(super) enum ClientInput {
@@ -42,6 +45,10 @@ impl ClientInput {
         matches!(self, Self::Packet(Packet::Publish(_) | Packet::PubRel(_))) || self.is_acknowledgement()
     }
 
+    fn is_publish(&self) -> bool {
+        matches!(self, Self::Packet(Packet::Publish(_)) | Self::Oversized(_))
+    }
+
     fn size_bytes(&self) -> usize {
         match self {
             Self::Packet(packet) => encoded_len(packet, Version::V5).unwrap_or_default(),
@@ -61,6 +68,22 @@ struct WaitingInput {
     size_bytes: usize,
     /// Whether the last item of the stream has passed its deadline.
     is_close_overdue: bool,
+    /// No item has an earlier deadline than this.
+    next_deadline: Option<BootTime>,
+    /// Set while reading is stopped.
+    next_stall_check_at: Option<BootTime>,
+    /// The number of checks since the input last advanced. They are counted, so that a pause of the process is no stall.
+    stalled_checks: u32,
+}
+
+impl WaitingInput {
+    fn is_full(&self) -> bool {
+        self.items.len() >= MAX_BACKLOG_ITEMS || self.size_bytes >= MAX_BACKLOG_BYTES || self.has_end()
+    }
+
+    fn has_end(&self) -> bool {
+        self.items.back().is_some_and(|(input, _)| input.is_last())
+    }
 }
 
 impl InputBacklog {
@@ -74,21 +97,48 @@ impl InputBacklog {
 
     /// Returns whether reading must stop, because a limit is reached or the stream is over.
     pub(super) fn is_full(&self) -> bool {
-        self.0.as_ref().is_some_and(|waiting| {
-            waiting.items.len() >= MAX_BACKLOG_ITEMS
-                || waiting.size_bytes >= MAX_BACKLOG_BYTES
-                || waiting.items.back().is_some_and(|(input, _)| input.is_last())
-        })
+        self.0.as_ref().is_some_and(|waiting| waiting.is_full())
+    }
+
+    /// Returns whether the last item of the stream is waiting.
+    pub(super) fn has_end(&self) -> bool {
+        self.0.as_ref().is_some_and(|waiting| waiting.has_end())
     }
 
     pub(super) fn is_close_overdue(&self) -> bool {
         self.0.as_ref().is_some_and(|waiting| waiting.is_close_overdue)
     }
 
-    pub(super) fn push(&mut self, input: ClientInput, deadline: Option<BootTime>) {
+    /// Appends an item, which stops waiting for answers after `max_wait`.
+    pub(super) fn push(&mut self, input: ClientInput, max_wait: Option<Duration>, now: BootTime) {
+        let deadline = max_wait.map(|max_wait| now + max_wait);
         let waiting = self.0.get_or_insert_default();
         waiting.size_bytes += input.size_bytes();
         waiting.items.push_back((input, deadline));
+        waiting.next_deadline = waiting.next_deadline.into_iter().chain(deadline).min();
+        if waiting.is_full() {
+            waiting.next_stall_check_at = Some(now + STALL_CHECK_INTERVAL);
+            waiting.stalled_checks = 0;
+        }
+    }
+
+    /// Notes that input before the backlog has taken effect.
+    pub(super) fn record_progress(&mut self) {
+        if let Some(waiting) = &mut self.0 {
+            waiting.stalled_checks = 0;
+        }
+    }
+
+    /// If a check is due, returns for how long the input has not advanced while reading was stopped.
+    pub(super) fn poll_stall(&mut self, now: BootTime) -> Option<Duration> {
+        let waiting = self.0.as_mut()?;
+        waiting.next_stall_check_at.take_if(|at| *at <= now)?;
+        if !waiting.is_full() {
+            return None;
+        }
+        waiting.next_stall_check_at = Some(now + STALL_CHECK_INTERVAL);
+        waiting.stalled_checks += 1;
+        Some(STALL_CHECK_INTERVAL * waiting.stalled_checks)
     }
 
     pub(super) fn front(&self) -> Option<&ClientInput> {
@@ -99,12 +149,14 @@ impl InputBacklog {
         let waiting = self.0.as_mut()?;
         let (input, _) = waiting.items.pop_front()?;
         waiting.size_bytes -= input.size_bytes();
+        waiting.stalled_checks = 0;
         self.0.take_if(|waiting| waiting.items.is_empty());
         Some(input)
     }
 
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
-        self.0.as_ref()?.items.iter().filter_map(|(_, deadline)| *deadline).min()
+        let waiting = self.0.as_ref()?;
+        waiting.next_deadline.into_iter().chain(waiting.next_stall_check_at).min()
     }
 
     /// Clears the deadlines that have passed. Removes their PINGREQs, and returns how many they were.
@@ -116,16 +168,20 @@ impl InputBacklog {
             waiting.is_close_overdue |= is_overdue && input.is_last();
             !(is_overdue && input.is_ping())
         });
+        waiting.next_deadline = waiting.items.iter().filter_map(|(_, deadline)| *deadline).min();
         let ping_count = count_before - waiting.items.len();
         waiting.size_bytes -= ping_count * ClientInput::Packet(Packet::PingReq).size_bytes();
         self.0.take_if(|waiting| waiting.items.is_empty());
         ping_count
     }
 
-    /// Discards all input, and returns the last item if it is a DISCONNECT.
-    pub(super) fn take_disconnect(&mut self) -> Option<Packet> {
-        let (ClientInput::Packet(last), _) = self.0.take()?.items.pop_back()? else { return None };
-        matches!(last, Packet::Disconnect(_)).then_some(last)
+    pub(super) fn publish_count(&self) -> usize {
+        self.0.as_ref().map_or(0, |waiting| waiting.items.iter().filter(|(input, _)| input.is_publish()).count())
+    }
+
+    /// Discards all input, and returns the last item of the stream if that was among it.
+    pub(super) fn take_end(&mut self) -> Option<ClientInput> {
+        self.0.take()?.items.pop_back().map(|(input, _)| input).filter(ClientInput::is_last)
     }
 }
 
@@ -136,26 +192,42 @@ mod tests {
 
     use super::*;
 
+    fn at(ms: u64) -> BootTime {
+        BootTime::from_nanos(ms * 1_000_000)
+    }
+
+    #[test]
+    fn stall_is_counted_in_checks_while_reading_is_stopped() {
+        let mut backlog = InputBacklog::default();
+        backlog.push(ClientInput::Packet(Packet::PingReq), None, at(0));
+        assert_eq!(backlog.next_deadline(), None);
+        backlog.push(ClientInput::EndOfStream(EndOfStream::SocketClosed), None, at(0));
+        let mut stalled_secs = |ms| backlog.poll_stall(at(ms)).map(|stalled_for| stalled_for.as_secs());
+        assert_eq!([999, 1_000, 60_000].map(&mut stalled_secs), [None, Some(1), Some(2)]);
+        backlog.pop();
+        assert_eq!(backlog.poll_stall(at(61_000)), Some(STALL_CHECK_INTERVAL));
+    }
+
     #[test]
     fn overdue_pings_leave_and_overdue_disconnect_stays_last() {
-        let at = |ms: u64| BootTime::from_nanos(ms * 1_000_000);
+        let after = |ms| Some(Duration::from_millis(ms));
         let disconnect = Box::new(Disconnect { reason: ReasonCode::Success, properties: Default::default() });
         let mut backlog = InputBacklog::default();
-        backlog.push(ClientInput::Packet(Packet::PingReq), Some(at(10)));
-        backlog.push(ClientInput::Packet(Packet::PingReq), Some(at(30)));
+        backlog.push(ClientInput::Packet(Packet::PingReq), after(10), at(0));
+        backlog.push(ClientInput::Packet(Packet::PingReq), after(30), at(0));
         assert!(!backlog.is_full());
-        backlog.push(ClientInput::Packet(Packet::Disconnect(disconnect)), Some(at(20)));
+        backlog.push(ClientInput::Packet(Packet::Disconnect(disconnect)), after(20), at(0));
         assert!(backlog.is_full());
         assert_eq!((backlog.expire(at(10)), backlog.is_close_overdue()), (1, false));
         assert_eq!((backlog.expire(at(20)), backlog.is_close_overdue()), (0, true));
         assert_eq!(backlog.next_deadline(), Some(at(30)));
-        assert!(backlog.take_disconnect().is_some() && backlog.is_empty());
+        assert!(backlog.take_end().is_some() && backlog.is_empty());
     }
 
     #[test]
     fn reading_stops_at_the_limit_and_resumes_below_it() {
         let mut backlog = InputBacklog::default();
-        (0..MAX_BACKLOG_ITEMS).for_each(|_| backlog.push(ClientInput::Packet(Packet::PingReq), None));
+        (0..MAX_BACKLOG_ITEMS).for_each(|_| backlog.push(ClientInput::Packet(Packet::PingReq), None, at(0)));
         assert!(backlog.is_full());
         assert!(backlog.pop().is_some() && !backlog.is_full());
     }

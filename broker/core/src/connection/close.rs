@@ -3,12 +3,13 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use futures_util::future::Either;
 use rollcall_access::Refusal;
 use rollcall_cluster::{ClaimOutcome, Cluster};
 use rollcall_proto::ids::GroupId;
 use rollcall_proto::message::Delivery;
-use rollcall_proto::packet::QoS;
+use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::{ConnectionRefused, Reason, Release};
 use rollcall_proto::schema::shard::Acknowledge;
@@ -16,12 +17,14 @@ use rollcall_proto::session::{CloseStage, SessionClose};
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use super::backlog::ClientInput;
+use super::framed::FramedTransport;
 use super::requests::{ConnectionResponse, PendingRequests};
 use super::retained::OfflineSession;
-use super::{Connection, WakeReason};
+use super::{ConnectState, Connection, WakeReason};
 use crate::events::ADDRESS_BLOCKED;
 use crate::listener::open_sockets::OpenSocketGuard;
-use crate::listener::transport::Transport;
+use crate::listener::transport::{HasSocket as _, Transport};
 
 /// How long the client's input is still handled after a close request. A limit is needed because the client may keep
 /// sending, or its publishes may be blocked.
@@ -33,6 +36,8 @@ const MAX_TAKEOVER_INPUT_ROUNDS: usize = 3;
 const REMAINING_PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long writing the last packets may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a socket stays open after the server's last packet, unless the client closes it.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the final commit of acknowledgements may take before the session is released without it. The sum of this
 /// and [`REMAINING_PUBLISH_TIMEOUT`] is less than `cluster.claim_timeout`, which is how long a takeover waits.
 const FINAL_ACK_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -93,7 +98,7 @@ impl Connection {
         }
         let close = handled.flatten().unwrap_or_else(|| {
             // Publishes can be blocked by a full disk or a network partition. A DISCONNECT behind them still counts.
-            if let Some(disconnect) = self.backlog.take_disconnect().or_else(|| self.framed.find_disconnect()) {
+            if let Some(ClientInput::Packet(disconnect @ Packet::Disconnect(_))) = self.skip_to_end() {
                 self.session.handle_packet(disconnect, boottime());
             } else if let Some(request) = &self.close_request {
                 self.session.disconnect(request.reason, request.server_reference.clone());
@@ -147,6 +152,9 @@ impl Connection {
     /// network failure closes many connections together.
     fn close_and_release(mut self, close: Box<SessionClose>, socket: OpenSocketGuard) -> impl Future<Output = ()> {
         self.count_and_log_close(&close);
+        self.cancel_attempt();
+        self.discard_publish_queue();
+        self.count_discarded_publishes(self.backlog.publish_count());
         self.update_queued_gauge(0);
         let client_id = self.session.client_id().clone();
         // The roster may have released the session since the mailbox was last checked.
@@ -156,7 +164,8 @@ impl Connection {
         // Check the roster too: a snapshot that predates the claim may have closed the connection as released while the
         // claim was being granted. Nothing else would release that session.
         let is_still_owner = || self.listener.cluster.roster().is_owned_at(&client_id, self.epoch);
-        let owned = close.stage == CloseStage::Online && (!released || is_still_owner());
+        let owned = self.has_claimed() && (!released || is_still_owner());
+        let is_claim_pending = close.stage == CloseStage::Claiming && !self.has_claimed();
         let release = self.release_command(&close);
         let inbox = self.inbox.as_ref().map(|inbox| (inbox.shard(), inbox.incarnation()));
         let final_acks = self.inbox.take().map(|inbox| (inbox.shard(), inbox.into_final_acks(&client_id, self.epoch)));
@@ -169,15 +178,17 @@ impl Connection {
         }
 
         let service_period = self.service_period.take();
-        let Connection { framed, listener, mut requests, mailbox, retained, pending_acks, batch, .. } = self;
-        let (transport, output) = framed.into_parts();
+        let Connection {
+            framed, listener, mut requests, mailbox, retained, pending_acks, batch, connect_state, ..
+        } = self;
+        let socket = ClosingSocket::new(framed, &close, socket, connect_state);
         let has_published = batch.is_some();
         pending_acks.detach();
         async move {
             let releasing = async {
                 let _held_until_released = service_period;
                 prepare_release(&listener.cluster, has_published, final_acks).await;
-                let epoch = if close.stage == CloseStage::Claiming {
+                let epoch = if is_claim_pending {
                     wait_for_granted_epoch(&mut requests).await
                 } else {
                     owned.then_some(release.epoch)
@@ -210,23 +221,24 @@ impl Connection {
             } else {
                 false
             };
-            if released {
-                close_transport(transport, socket, &output).await;
-            } else {
-                tokio::join!(close_transport(transport, socket, &output), releasing);
-            }
-            // Redeliver only after the release, when the session has left its shared subscriptions. The router
-            // redelivers messages that arrive at the closed mailbox.
-            listener.router.redeliver(undelivered.into_iter().chain(mailbox.close()).collect());
-            if let Some((shard, incarnation)) = inbox {
-                let session = OfflineSession { client_id: &client_id, shard, incarnation };
-                if timeout(OFFLINE_RETAINED_TIMEOUT, Box::pin(retained.finish_offline(&listener.cluster, session)))
-                    .await
-                    .is_err()
-                {
-                    tracing::warn!(%client_id, "timed out enqueuing retained messages for offline session");
+            let cleaning_up = async {
+                if !released {
+                    releasing.await;
                 }
-            }
+                // Redeliver only after the release, when the session has left its shared subscriptions. The router
+                // redelivers messages that arrive at the closed mailbox.
+                listener.router.redeliver(undelivered.into_iter().chain(mailbox.close()).collect());
+                if let Some((shard, incarnation)) = inbox {
+                    let session = OfflineSession { client_id: &client_id, shard, incarnation };
+                    if timeout(OFFLINE_RETAINED_TIMEOUT, Box::pin(retained.finish_offline(&listener.cluster, session)))
+                        .await
+                        .is_err()
+                    {
+                        tracing::warn!(%client_id, "timed out enqueuing retained messages for offline session");
+                    }
+                }
+            };
+            tokio::join!(socket.close(), cleaning_up);
         }
     }
 
@@ -250,7 +262,7 @@ impl Connection {
                 meters.refused.increment(close.reason)
             }
         }
-        if close.reason == DisconnectReason::TakenOver {
+        if close.reason == DisconnectReason::TakenOver && close.stage != CloseStage::Refused {
             meters.session_takenover.increment(1);
         }
     }
@@ -366,11 +378,39 @@ fn clear_takeover_reason(release: Release) -> Release {
     Release { reason: reason.into(), ..release }
 }
 
-/// Writes the remaining output and closes the transport. Output that is not sent within [`CLOSE_TIMEOUT`] is discarded.
-async fn close_transport(mut transport: Transport, _socket: OpenSocketGuard, output: &[u8]) {
-    match timeout(CLOSE_TIMEOUT, transport.close(output)).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::trace!(%error, "failed to write final packets"),
-        Err(_) => tracing::trace!("timed out writing final packets"),
+/// The socket of a connection that has ended. It counts towards the listener's limits until it is closed.
+struct ClosingSocket {
+    transport: Transport,
+    output: BytesMut,
+    /// Whether the client may still be sending, and has a reply to read.
+    lingers: bool,
+    _guard: OpenSocketGuard,
+    _connect_state: Option<Box<ConnectState>>,
+}
+
+impl ClosingSocket {
+    fn new(
+        framed: FramedTransport,
+        close: &SessionClose,
+        guard: OpenSocketGuard,
+        connect_state: Option<Box<ConnectState>>,
+    ) -> Self {
+        let has_client_ended =
+            matches!((close.reason, close.detail), (DisconnectReason::Normal | DisconnectReason::TcpClosed, None));
+        let lingers = framed.has_replied() && !has_client_ended;
+        let (transport, output) = framed.into_parts();
+        ClosingSocket { transport, output, lingers, _guard: guard, _connect_state: connect_state }
+    }
+
+    /// Writes the remaining output and closes the socket. Output that is not sent within [`CLOSE_TIMEOUT`] is discarded.
+    async fn close(mut self) {
+        match timeout(CLOSE_TIMEOUT, self.transport.close(&self.output)).await {
+            // A closed socket answers unread or late input with a reset. That discards the output that is not delivered
+            // yet, and fails the client's next write, so that it never reads the DISCONNECT or CONNACK.
+            Ok(Ok(())) if self.lingers => drop(timeout(LINGER_TIMEOUT, self.transport.socket().discard_input()).await),
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::trace!(%error, "failed to write final packets"),
+            Err(_) => tracing::trace!("timed out writing final packets"),
+        }
     }
 }

@@ -14,6 +14,7 @@ use rollcall_proto::schema::roster::{self, Claim};
 use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::time::BootTime;
 use rollcall_state::message::to_body;
+use rollcall_state::roster::level::ORDERED_CONNECTS;
 use rollcall_state::routes::is_events_filter;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, timeout};
@@ -52,6 +53,10 @@ impl Connection {
                 return self.session.give_way();
             }
         }
+        self.begin_attempt(&request);
+        if !self.continue_attempt() {
+            return;
+        }
         // A node that lags behind may have outdated credentials and rules.
         match self.listener.cluster.readiness() {
             Ok(()) => self.authenticate(request),
@@ -69,11 +74,14 @@ impl Connection {
 
     /// Continues a CONNECT that has waited for the node to become ready.
     pub(super) fn on_readiness_wait_ended(&mut self, request: Box<ConnectRequest>) {
-        // A client that timed out may have connected elsewhere by now, and must not take over its own session. Read
-        // twice, because the first read may return only the data sent before the close.
-        let has_disconnected = self.framed.read().and_then(|()| self.framed.read()).is_err();
+        if !self.continue_attempt() {
+            return;
+        }
+        // Below this level, the roster cannot tell whether a client that has sent its packets and left is back elsewhere.
+        let may_be_outdated = self.pending_connect().is_some_and(|pending| pending.has_stream_ended)
+            && self.listener.cluster.roster().level() < ORDERED_CONNECTS;
         match self.listener.cluster.readiness() {
-            Ok(()) if !has_disconnected => self.authenticate(request),
+            Ok(()) if !may_be_outdated => self.authenticate(request),
             Err(cause) if !self.listener.cluster.should_client_wait(&cause) => self.refuse_not_ready(cause),
             Ok(()) | Err(_) => self.session.handle_closed(),
         }
@@ -148,6 +156,12 @@ impl Connection {
 
     /// Asks the cluster for ownership of the client's session.
     pub(super) fn claim(&mut self, request: ConnectRequest) {
+        if !self.continue_attempt() {
+            return;
+        }
+        let Some(pending) = self.pending_connect_mut() else { return };
+        pending.is_claiming = true;
+        let attempt = pending.attempt.clone();
         if request.username.is_some() && !self.authorization.is_proven() {
             self.mailbox.mark_username_unproven();
         }
@@ -173,10 +187,10 @@ impl Connection {
             registered: self.authorization.is_registered(),
             max_sessions: self.listener.access.max_sessions_per_client,
             device: self.authorization.device().is_some(),
-            replaced_connections: Vec::new(),
             assigned_id: request.client_id_assigned,
+            ..Claim::default()
         };
-        let claiming = self.listener.cluster.claim(claim);
+        let claiming = self.listener.cluster.claim_for_attempt(claim, attempt);
         if inherited.is_none() && automatic.is_none() {
             return self.requests.push(claiming.map(ConnectionResponse::Claimed));
         }
@@ -194,6 +208,9 @@ impl Connection {
         match claimed {
             Ok(ClaimOutcome::Granted { epoch, session_present, inbox }) => {
                 self.epoch = epoch;
+                if !self.continue_attempt() {
+                    return;
+                }
                 if self.framed.recorder.is_off() {
                     // Authentication may have changed the client id from the one in the CONNECT.
                     self.refresh_recordings();
@@ -212,6 +229,10 @@ impl Connection {
             }
             Ok(ClaimOutcome::Refused(reason)) => {
                 let reason = DisconnectReason::from(reason);
+                if reason == DisconnectReason::TakenOver {
+                    let publishes = self.framed.peek_packets().filter(|packet| matches!(packet, Packet::Publish(_)));
+                    self.count_discarded_publishes(publishes.count());
+                }
                 let code = match reason {
                     DisconnectReason::TooManyConnections => ReasonCode::QuotaExceeded,
                     DisconnectReason::NotAuthorized => ReasonCode::NotAuthorized,

@@ -44,6 +44,15 @@ impl Connection {
         }
     }
 
+    /// Counts publishes that are discarded because their connection ends before they could be routed.
+    pub(super) fn count_discarded_publishes(&self, count: usize) {
+        if count > 0 {
+            let client_id = self.session.client_id();
+            tracing::info!(%client_id, count, "discarding held publishes of a connection that has ended");
+            self.listener.meters.dropped.publisher_closed.increment(count as u64);
+        }
+    }
+
     /// Charges the drops that were counted since the last call to the client.
     pub(super) fn charge_drops(&mut self) {
         if let Some(UnchargedDrops { cause, count }) = self.uncharged_drops {

@@ -30,7 +30,7 @@ const LARGE_PAYLOAD_ALLOWANCE_BYTES: usize = 4 << 20;
 /// Reading stops while more than this many bytes of replies (packets other than PUBLISH) are unsent.
 const MAX_UNSENT_REPLY_BYTES: usize = 1 << 20;
 /// The maximum number of reads when searching the remaining input for a DISCONNECT.
-const MAX_FINAL_READS: usize = 64;
+const MAX_FINAL_READS: usize = 128;
 
 /// How a client's stream ended when there was no DISCONNECT: with its transport's closing handshake, or without one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +59,7 @@ pub(super) struct FramedTransport {
     /// The remaining bytes of an oversized packet that is being skipped.
     bytes_to_skip: u32,
     has_received: bool,
+    has_replied: bool,
     /// The socket's count of bytes at the last call of [`Self::take_received_bytes`].
     reported_bytes: u32,
     /// Whether `input` may contain complete packets.
@@ -82,6 +83,7 @@ impl FramedTransport {
             input: BytesMut::new(),
             bytes_to_skip: 0,
             has_received: false,
+            has_replied: false,
             reported_bytes: 0,
             has_undecoded: false,
             next_read_bytes: INITIAL_READ_BYTES,
@@ -104,6 +106,21 @@ impl FramedTransport {
     /// Returns whether the client has sent any bytes.
     pub(super) fn has_received(&self) -> bool {
         self.has_received
+    }
+
+    /// Returns whether any reply, such as a CONNACK, has been written.
+    pub(super) fn has_replied(&self) -> bool {
+        self.has_replied
+    }
+
+    /// Returns whether the client has closed the socket, even if there is unread input before that.
+    pub(super) fn has_peer_closed(&self) -> bool {
+        self.transport.socket().has_peer_closed()
+    }
+
+    /// Returns a lower bound of the time since the client's last bytes arrived on this machine.
+    pub(super) fn time_since_last_data(&self) -> Duration {
+        self.transport.socket().time_since_last_data()
     }
 
     /// Returns how many bytes have arrived on the socket since the last call.
@@ -194,6 +211,13 @@ impl FramedTransport {
         decoded
     }
 
+    /// Decodes a copy of the buffered input, up to the first packet that is incomplete or invalid.
+    pub(super) fn peek_packets(&self) -> impl Iterator<Item = Packet> + use<> {
+        let mut decoder = self.decoder.clone();
+        let mut input = self.input.clone();
+        std::iter::from_fn(move || decoder.decode(&mut input).ok().flatten())
+    }
+
     /// Starts to skip an oversized PUBLISH and returns its header fields, or `None` if these are not buffered yet.
     ///
     /// # Errors
@@ -220,13 +244,15 @@ impl FramedTransport {
         self.decoder.version()
     }
 
-    /// Searches the remaining input for a DISCONNECT, and discards all packets before it.
-    pub(super) fn find_disconnect(&mut self) -> Option<Packet> {
+    /// Searches the remaining input for a DISCONNECT, and discards all packets before it. Adds the publishes among them
+    /// to `discarded_publishes`.
+    pub(super) fn find_disconnect(&mut self, discarded_publishes: &mut usize) -> Option<Packet> {
         for _ in 0..MAX_FINAL_READS {
             while let Some(packet) = self.decode().ok()? {
                 if matches!(packet, Packet::Disconnect(_)) {
                     return Some(packet);
                 }
+                *discarded_publishes += usize::from(matches!(packet, Packet::Publish(_)));
             }
             if self.transport.try_read(&mut self.input, MAX_READ_BYTES as usize).ok()? == 0 {
                 return None;
@@ -244,6 +270,7 @@ impl FramedTransport {
         if !self.recorder.is_off() {
             self.recorder.record_sent(packet);
         }
+        self.has_replied = true;
         let before = self.output.len();
         codec::encode(packet, version, &mut self.output)?;
         self.unsent_reply_bytes = self.unsent_reply_bytes.saturating_add((self.output.len() - before) as u32);
@@ -364,6 +391,6 @@ mod tests {
         assert!(framed.skip_oversized().unwrap().is_some());
         client.write_all(&[0xE0, 0x00].repeat(58)).await.unwrap();
         drop(client);
-        assert_eq!(framed.find_disconnect(), None);
+        assert_eq!(framed.find_disconnect(&mut 0), None);
     }
 }

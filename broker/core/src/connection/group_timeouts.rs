@@ -186,8 +186,8 @@ impl Connection {
         let Some(timeout) = groups.current_timeout().filter(|timeout| now >= groups.timer.started_at + *timeout) else {
             return;
         };
-        // The client's acknowledgements may be waiting behind a publish that the broker holds up.
-        if self.publish_queue.blocks_reading() {
+        // The client may acknowledge only after a publish that the broker holds up, and a full backlog stops reading.
+        if self.publish_queue.blocks_input() || self.publish_queue.is_rate_limited() || self.backlog.is_full() {
             return groups.timer.restart(now);
         }
         groups.time_out_oldest(timeout, now);

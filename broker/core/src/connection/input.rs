@@ -1,8 +1,9 @@
 //! Passes a client's input to its session, so that it takes effect and is answered in the order sent (P17).
 //!
 //! A run of publishes, of SUBSCRIBEs or of UNSUBSCRIBEs is handled without waiting. Any other item waits in the
-//! [backlog](super::backlog) until all before it are finished. Reading goes on meanwhile, because acknowledgements of
-//! the server's messages never wait, and a PINGREQ not for long.
+//! [backlog](super::backlog) until all before it are finished, and so does any item while the client is held back.
+//! Reading goes on meanwhile, because acknowledgements of the server's messages never wait, and a PINGREQ or the end of
+//! the stream not for long.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
 
 use super::Connection;
-use super::backlog::ClientInput;
+use super::backlog::{ClientInput, STALL_CHECK_INTERVAL};
 use super::framed::EndOfStream;
 use crate::accounting::drop_cause::DropCause;
 
@@ -22,8 +23,14 @@ use crate::accounting::drop_cause::DropCause;
 const MAX_PACKETS_PER_TURN: usize = 256;
 /// A PINGRESP overtakes earlier answers after this fraction (1/N) of the keep alive. Some clients give up after half.
 const PING_WAIT_DIVISOR: u32 = 3;
-/// How long the end of the stream waits for the confirmation of publishes that have been routed.
+/// How long a PINGREQ waits instead if the client has no keep alive.
+const MAX_PING_WAIT_WITHOUT_KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// How long the end of the stream waits for rate limits, and for the confirmation of publishes that have been routed.
 const MAX_CLOSE_WAIT: Duration = Duration::from_secs(2);
+/// How long the input before the end of the stream may stand still until it is discarded. It outlasts a failover.
+const MAX_STALL: Duration = Duration::from_secs(5);
+/// The same while a disk is almost full, which does not pass in seconds.
+const MAX_STALL_ON_LOW_DISK: Duration = Duration::from_secs(2);
 
 impl Connection {
     /// Reads once from the transport.
@@ -103,7 +110,7 @@ impl Connection {
             }
             Err(error) => self.skip_or_reject(error)?,
         };
-        if input.is_acknowledgement() || (self.backlog.is_empty() && self.may_handle(&input)) {
+        if input.is_acknowledgement() || (self.backlog.is_empty() && self.may_pass(&input)) {
             return Some(input);
         }
         self.session.record_packet(now);
@@ -123,17 +130,24 @@ impl Connection {
     }
 
     fn hold_back(&mut self, input: ClientInput, now: BootTime) {
-        let keep_alive = Duration::from_secs(self.session.keep_alive_secs().into());
-        let max_wait = if input.is_last() {
-            Some(MAX_CLOSE_WAIT)
-        } else {
-            (input.is_ping() && !keep_alive.is_zero()).then(|| keep_alive / PING_WAIT_DIVISOR)
-        };
-        self.backlog.push(input, max_wait.map(|max_wait| now + max_wait));
+        let max_ping_wait =
+            || self.keep_alive().map_or(MAX_PING_WAIT_WITHOUT_KEEP_ALIVE, |keep_alive| keep_alive / PING_WAIT_DIVISOR);
+        let max_wait = if input.is_last() { Some(MAX_CLOSE_WAIT) } else { input.is_ping().then(max_ping_wait) };
+        self.backlog.push(input, max_wait, now);
+    }
+
+    fn keep_alive(&self) -> Option<Duration> {
+        Some(Duration::from_secs(self.session.keep_alive_secs().into())).filter(|keep_alive| !keep_alive.is_zero())
     }
 
     fn may_pop_backlog(&self) -> bool {
-        self.backlog.front().is_some_and(|input| (input.is_last() || self.accepts_input()) && self.may_handle(input))
+        self.backlog.front().is_some_and(|input| self.may_pass(input))
+    }
+
+    /// Returns whether the next item can be passed to the session now. Backpressure applies only to items that cause work.
+    #[inline]
+    fn may_pass(&self, input: &ClientInput) -> bool {
+        (self.accepts_input() || input.is_last() || input.is_ping()) && self.may_handle(input)
     }
 
     /// Returns whether the next item would not overtake an earlier one.
@@ -179,20 +193,63 @@ impl Connection {
         }
     }
 
+    /// Ends the connection of a client that has left while its input stands still, so that its will is not held up.
+    pub(super) fn check_stalled_input(&mut self, now: BootTime) {
+        let Some(stalled_for) = self.backlog.poll_stall(now) else { return };
+        if !self.backlog.has_end() && !self.framed.has_peer_closed() {
+            // Pings are not read now, so only TCP can find out whether the client is dead.
+            if let Some(keep_alive) = self.keep_alive().filter(|_| stalled_for == STALL_CHECK_INTERVAL) {
+                self.framed.enable_tcp_keepalive(keep_alive * 3 / 2);
+            }
+            return;
+        }
+        // A rate limit and a subscription end by themselves.
+        let will_advance = self.may_pop_backlog()
+            || (self.publish_queue.is_idle() && (self.is_throttled() || self.session.has_pending_requests()));
+        let is_disk_low = self.listener.cluster.disk_space().is_low_anywhere();
+        let max_stall = if is_disk_low { MAX_STALL_ON_LOW_DISK } else { MAX_STALL };
+        if will_advance || stalled_for < max_stall {
+            return;
+        }
+        self.discard_publish_queue();
+        let end = self.skip_to_end().unwrap_or(ClientInput::EndOfStream(EndOfStream::SocketClosed));
+        self.pass_to_session(end, now);
+    }
+
+    /// Discards and counts the input that has not reached the session. Returns the last item of the stream if it is in the
+    /// backlog, or a DISCONNECT if one has arrived.
+    pub(super) fn skip_to_end(&mut self) -> Option<ClientInput> {
+        let mut publishes = self.backlog.publish_count();
+        let end =
+            self.backlog.take_end().or_else(|| self.framed.find_disconnect(&mut publishes).map(ClientInput::Packet));
+        self.count_discarded_publishes(publishes);
+        end
+    }
+
+    /// Returns whether a rate limit holds the client back. It does not hold up the end of the stream for long: the backlog
+    /// before that is bounded, and still charged.
+    fn is_throttled(&self) -> bool {
+        self.publish_queue.is_rate_limited() && !self.backlog.is_close_overdue()
+    }
+
     /// Returns whether no backpressure applies to the client.
     fn accepts_input(&self) -> bool {
-        !self.publish_queue.blocks_reading()
+        !self.publish_queue.blocks_input()
+            && !self.is_throttled()
             && self.session.accepts_packets()
             && !self.framed.has_too_many_unsent_replies()
     }
 
+    /// Returns whether input is read and decoded. That goes on while the client is held back, until the backlog is full.
     pub(super) fn may_read(&self) -> bool {
-        self.accepts_input() && !self.backlog.is_full()
+        (self.session.is_online() || self.session.accepts_packets())
+            && !self.framed.has_too_many_unsent_replies()
+            && !self.backlog.is_full()
     }
 
     /// Pauses the keep alive while the client's input is not read because the broker makes it wait.
     pub(super) fn update_keep_alive(&mut self) {
-        match (self.publish_queue.blocks_reading() || self.backlog.is_full(), self.session.is_keep_alive_paused()) {
+        match (self.backlog.is_full(), self.session.is_keep_alive_paused()) {
             (true, false) => self.session.pause_keep_alive(boottime()),
             (false, true) => self.session.resume_keep_alive(boottime()),
             (true, true) | (false, false) => {}

@@ -116,12 +116,16 @@ impl Connection {
         self.publish_queue.defer(DeferredInput::Publish(publish, commit));
     }
 
-    /// Continues the publish, deferred input or reading that has become unblocked.
+    /// Continues the publish, deferred input or paused input that has become unblocked.
     pub(super) fn on_unblocked(&mut self, unblocked: Unblocked) {
+        let waiting_before = self.publish_queue.len();
         match unblocked {
             Unblocked::BlockedPublish => self.retry_blocked_publish(),
             Unblocked::PauseElapsed => self.publish_queue.end_pause(),
             Unblocked::Deferred(result) => self.handle_first_deferred(result),
+        }
+        if self.publish_queue.len() < waiting_before {
+            self.backlog.record_progress();
         }
     }
 
@@ -129,7 +133,9 @@ impl Connection {
         match (self.publish_queue.pop_front(), result) {
             (None, _) => {}
             (Some(DeferredInput::Publish(publish, CommitState::NotSubmitted)), _) => {
-                if !self.has_lost_session() {
+                if self.has_lost_session() {
+                    self.count_discarded_publishes(1);
+                } else {
                     let response = self.listener.cluster.retain(&publish.message, self.connection_number);
                     self.publish_queue.push_front(DeferredInput::Publish(publish, CommitState::Submitted(response)));
                 }
@@ -164,7 +170,7 @@ impl Connection {
     fn retry_blocked_publish(&mut self) {
         let Some(publish) = self.publish_queue.take_blocked() else { return };
         if self.has_lost_session() {
-            return;
+            return self.count_discarded_publishes(1);
         }
         self.route(publish);
         self.route_deferred();
@@ -250,12 +256,21 @@ impl Connection {
         if !self.mailbox.is_released() {
             return false;
         }
-        self.publish_queue.drop_deferred();
+        self.discard_publish_queue();
         if let Some(request) = self.mailbox.close_request() {
             self.session.disconnect(request.reason, request.server_reference.clone());
             self.close_request = Some(Box::new(request));
         }
         true
+    }
+
+    /// Discards and counts the publishes that are blocked or deferred.
+    pub(super) fn discard_publish_queue(&mut self) {
+        // While a SUBSCRIBE is pending, the queue has only requests to the authorizer about filters.
+        if !self.session.has_pending_requests() {
+            self.count_discarded_publishes(self.publish_queue.len());
+        }
+        self.publish_queue.clear();
     }
 
     /// Returns whether a publish that needs an almost full disk is refused instead of blocked. MQTT 3 has no error

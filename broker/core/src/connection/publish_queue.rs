@@ -23,9 +23,9 @@ use tokio::time::{Sleep, sleep};
 use super::lazy_queue::LazyQueue;
 use crate::router::RoutedPublish;
 
-/// Reading stops when this many items are deferred.
+/// Further input waits in the backlog when this many items are deferred.
 const MAX_DEFERRED_PACKETS: usize = 256;
-/// Reading stops when the deferred items take this many bytes.
+/// Further input waits in the backlog when the deferred items take this many bytes.
 const MAX_DEFERRED_BYTES: usize = 4 << 20;
 
 /// A PUBLISH received from the client, on its way to the router.
@@ -103,7 +103,7 @@ pub(super) struct PublishQueue {
     blocked: Option<Box<BlockedPublish>>,
     /// The client's own rate limit, if the listener sets one.
     quota: Option<Box<RateQuota>>,
-    /// Set while reading is paused because a rate limit was exceeded.
+    /// Set while input is paused because a rate limit was exceeded.
     rate_limit_pause: Option<Pin<Box<Sleep>>>,
 }
 
@@ -123,9 +123,18 @@ impl PublishQueue {
         self.blocked.is_none() && self.deferred.is_empty()
     }
 
-    /// Returns whether reading from the client must stop for now.
-    pub(super) fn blocks_reading(&self) -> bool {
-        self.blocked.is_some() || self.rate_limit_pause.is_some() || (!self.deferred.is_empty() && self.is_full())
+    /// Returns the number of blocked and deferred items.
+    pub(super) fn len(&self) -> usize {
+        usize::from(self.blocked.is_some()) + self.deferred.len()
+    }
+
+    /// Returns whether the queue can take no further input for now.
+    pub(super) fn blocks_input(&self) -> bool {
+        self.blocked.is_some() || (!self.deferred.is_empty() && self.is_full())
+    }
+
+    pub(super) fn is_rate_limited(&self) -> bool {
+        self.rate_limit_pause.is_some()
     }
 
     /// Returns whether no more input may be deferred: a limit is reached, or the last item is an authorizer request.
@@ -154,7 +163,7 @@ impl PublishQueue {
         }
     }
 
-    /// Charges a message to the client's own rate limit and to the shared ones, and pauses reading while one is exceeded.
+    /// Charges a message to the client's own rate limit and to the shared ones, and pauses input while one is exceeded.
     /// Returns `false` if the client must be disconnected instead.
     pub(super) fn charge_quotas(
         &mut self,
@@ -222,7 +231,9 @@ impl PublishQueue {
         }
     }
 
-    pub(super) fn drop_deferred(&mut self) {
+    /// Discards the blocked and the deferred items.
+    pub(super) fn clear(&mut self) {
+        self.blocked = None;
         self.deferred = LazyQueue::default();
         self.deferred_bytes = 0;
     }
@@ -336,24 +347,24 @@ mod tests {
         assert_eq!(next_topic(&mut queue), None);
         let Some(DeferredInput::Publish(retained, _)) = queue.pop_front() else { panic!("not a publish") };
         queue.block(retained, pending());
-        assert!(queue.blocks_reading() && next_topic(&mut queue).is_none());
+        assert!(queue.blocks_input() && next_topic(&mut queue).is_none());
         queue.take_blocked();
         assert_eq!(next_topic(&mut queue).as_deref(), Some("plain"));
         assert!(queue.is_idle());
     }
 
     #[test]
-    fn reading_stops_at_either_limit_and_resumes_below_it() {
+    fn input_stops_at_either_limit_and_resumes_below_it() {
         for (count, payload_bytes) in [(MAX_DEFERRED_PACKETS, 1), (4, MAX_DEFERRED_BYTES / 4)] {
             let mut queue = PublishQueue::new(None);
             let defer = |_| {
                 queue.defer(DeferredInput::Publish(publish("t", payload_bytes), CommitState::NotNeeded));
-                queue.blocks_reading()
+                queue.blocks_input()
             };
             assert_eq!((1..=count).map(defer).position(|is_full| is_full), Some(count - 1));
-            assert!(queue.blocks_reading());
+            assert!(queue.blocks_input());
             queue.pop_front();
-            assert!(!queue.blocks_reading());
+            assert!(!queue.blocks_input());
         }
     }
 }

@@ -16,7 +16,7 @@ const WAKE_SOURCE_COUNT: u8 = 6;
 impl Connection {
     /// Waits until the connection has work to do, and returns what it is.
     pub(super) async fn wait_for_wakeup(&mut self, mut timer: Pin<&mut Sleep>) -> WakeReason {
-        let reading = self.may_read();
+        let reading = self.may_read() || self.may_read_ahead();
         if self.has_ready_input() {
             // Yield, so that a client that floods cannot starve the other tasks on this thread.
             tokio::task::yield_now().await;

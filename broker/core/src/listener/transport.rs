@@ -260,7 +260,9 @@ impl LayeredTransport {
             // Part of a record or frame has arrived, which counts for the keep alive.
             return Poll::Ready(Ok(()));
         }
-        read.map_ok(|count| self.is_eof = count == 0)
+        // The layer may not report an error again.
+        self.is_eof = matches!(read, Poll::Ready(Ok(0) | Err(_)));
+        read.map_ok(drop)
     }
 
     fn try_read(&mut self, buffer: &mut BytesMut, max_bytes: usize) -> io::Result<usize> {

@@ -6907,7 +6907,7 @@ export interface components {
              * @description The `reason` label of `rollcall_messages_dropped_total`.
              * @enum {string}
              */
-            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full";
+            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full" | "publisher_closed";
             /** @description The configuration key to change. Null if none would help. */
             setting?: string | null;
         };
