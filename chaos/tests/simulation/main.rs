@@ -77,7 +77,9 @@ fn seeds_that_have_found_faults_pass() {
     // 2: a persistent subscriber of events never waited while its window was full.
     // 103: a drain ended before the retained messages of a disconnected subscriber were in its inbox.
     // 1302: without a majority, an MQTT 3 client got an UNSUBACK although its subscription stayed.
-    run_seeds(RunKind::Faults, &[2, 103, 1302]);
+    // 2 also: a CONNECT that its client had given up displaced the next one.
+    // 5: the acknowledgements, pings and close of a client were not read behind its held publish.
+    run_seeds(RunKind::Faults, &[2, 5, 103, 1302]);
 }
 
 #[test]

@@ -93,10 +93,14 @@ impl Roster {
     }
 
     /// Returns whether a session that the claim would replace was granted to a CONNECT that arrived after `time`.
+    ///
+    /// A connection that was already closed for this claim does not count, or the client would be left with neither.
     pub fn has_connect_after(&self, claim: &Claim, time: LogTime) -> bool {
         let other = self.other_session_of_device(claim);
         let replaced = [Some(&*claim.client_id), other.as_deref()].into_iter().flatten();
-        replaced.filter_map(|client_id| self.sessions.get(client_id)).any(|session| session.connect_received_at > time)
+        replaced.filter_map(|client_id| self.sessions.entry(client_id)).any(|entry| {
+            entry.value.connect_received_at > time && reported_release(claim, &entry.key, entry.value.epoch).is_none()
+        })
     }
 
     /// Returns the client id of the claiming device's existing session, if it differs from the claimed one.

@@ -2,7 +2,7 @@
 
 use rollcall_proto::schema::roster::{Claim, Reason, roster_outcome};
 
-use super::{A, B, RosterHarness, persistent_claim, snapshot_round_trip};
+use super::{A, B, RosterHarness, persistent_claim, release, snapshot_round_trip};
 use crate::roster::level::ORDERED_CONNECTS;
 
 const SUPERSEDED: roster_outcome::Kind = roster_outcome::Kind::Refused(Reason::Takeovered as i32);
@@ -29,6 +29,14 @@ fn wrong_estimates_of_log_time_refuse_no_newer_connect() {
     let epoch = harness.claim_granted(A, Claim { received_at_ms: u64::MAX, ..claim_of_age(&harness, 100) });
     harness.release(A, "x", epoch);
     harness.claim_granted(B, Claim { received_at_ms: 1, ..claim_of_age(&harness, 99) });
+}
+
+#[test]
+fn claim_that_has_already_closed_the_newer_connection_is_granted() {
+    let mut harness = RosterHarness::at_level(ORDERED_CONNECTS);
+    let epoch = harness.claim_granted(A, claim_of_age(&harness, 100));
+    let replaced_connections = vec![release("x", epoch)];
+    harness.claim_granted(B, Claim { replaced_connections, ..claim_of_age(&harness, 101) });
 }
 
 #[test]
