@@ -148,23 +148,33 @@ impl Connection {
         }
     }
 
-    /// Closes the transport and releases the session. The returned future captures as little as possible, because a
-    /// network failure closes many connections together.
-    fn close_and_release(mut self, close: Box<SessionClose>, socket: OpenSocketGuard) -> impl Future<Output = ()> {
-        self.count_and_log_close(&close);
+    /// Counts the close, ends what the connection has not finished, and counts what is lost with it.
+    fn record_close(&mut self, close: &SessionClose) {
+        self.count_and_log_close(close);
         self.cancel_attempt();
         self.discard_publish_queue();
         self.count_discarded_publishes(self.backlog.publish_count());
         self.update_queued_gauge(0);
-        let client_id = self.session.client_id().clone();
         // The roster may have released the session since the mailbox was last checked.
         self.process_mailbox();
         self.charge_drops();
+    }
+
+    /// Returns whether this connection has a session that it must release.
+    fn owns_session(&self) -> bool {
         let released = self.close_request.as_ref().is_some_and(|request| request.released);
         // Check the roster too: a snapshot that predates the claim may have closed the connection as released while the
         // claim was being granted. Nothing else would release that session.
-        let is_still_owner = || self.listener.cluster.roster().is_owned_at(&client_id, self.epoch);
-        let owned = self.has_claimed() && (!released || is_still_owner());
+        let is_still_owner = || self.listener.cluster.roster().is_owned_at(self.session.client_id(), self.epoch);
+        self.has_claimed() && (!released || is_still_owner())
+    }
+
+    /// Closes the transport and releases the session. The returned future captures as little as possible, because a
+    /// network failure closes many connections together.
+    fn close_and_release(mut self, close: Box<SessionClose>, socket: OpenSocketGuard) -> impl Future<Output = ()> {
+        self.record_close(&close);
+        let client_id = self.session.client_id().clone();
+        let owned = self.owns_session();
         let is_claim_pending = close.stage == CloseStage::Claiming && !self.has_claimed();
         let release = self.release_command(&close);
         let inbox = self.inbox.as_ref().map(|inbox| (inbox.shard(), inbox.incarnation()));
