@@ -148,9 +148,6 @@ impl ClusterBootstrap {
     }
 
     async fn forget_former_cluster(&self) {
-        if self.former_members.is_empty() {
-            return;
-        }
         let data_dir = self.config.data_dir.clone();
         if let Err(error) = run_blocking(move || FormerCluster::remove(&data_dir)).await.flatten() {
             tracing::warn!(%error, "failed to remove the marker of the former cluster");
@@ -166,6 +163,8 @@ impl ClusterBootstrap {
         let replies =
             join_all(addresses.into_iter().map(async |address| Some((this.hello(&address).await.ok()?, address))));
         let mut replies: Vec<(HelloReply, String)> = replies.await.into_iter().flatten().collect();
+        // If the whole cluster is emptied one node after the other, it may form again.
+        self.former_members.retain(|member| !replies.iter().any(|(reply, address)| address == member && !reply.formed));
         replies.retain(|(reply, address)| {
             reply.formed && (reply.has_predecessor || reply.is_member || self.former_members.contains(address))
         });

@@ -34,7 +34,7 @@ async fn grow_from_one_node() -> TestCluster {
 /// Kills all nodes, and lets the first form a cluster on an empty disk.
 async fn form_second_cluster(cluster: &mut TestCluster) {
     cluster.kill_all();
-    fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).unwrap();
+    fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("failed to remove data dir");
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
 }
@@ -52,8 +52,9 @@ async fn assert_first_node_is_back(cluster: &mut TestCluster) {
 }
 
 async fn missing_peers_warnings(node: &TestNode) -> Vec<String> {
-    let view = node.api().get("cluster?hash=false").await.unwrap();
-    let warnings = view["warnings"].as_array().unwrap().iter().filter(|warning| warning["about"] == "peers_missing");
+    let view = node.api().get("cluster?hash=false").await.expect("failed to get the status");
+    let warnings =
+        view["warnings"].as_array().expect("no warnings").iter().filter(|warning| warning["about"] == "peers_missing");
     warnings.map(|warning| warning["text"].to_string()).collect()
 }
 
@@ -78,7 +79,7 @@ async fn member_without_peers_is_a_warning_on_every_node_once_it_is_not_alone() 
 async fn empty_node_without_peers_rejoins_the_cluster_that_calls_it() {
     let mut cluster = grow_from_one_node().await;
     cluster.nodes[0].kill();
-    fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).unwrap();
+    fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("failed to remove data dir");
     cluster.nodes[0].spawn();
     assert_first_node_is_back(&mut cluster).await;
 }
