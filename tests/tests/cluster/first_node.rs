@@ -1,4 +1,4 @@
-//! The node with which a cluster began, and whose `cluster.peers` is still empty, loses its data.
+//! The node with which a cluster began, and whose `cluster.peers` is still empty, leaves or loses its data.
 
 use std::fs;
 
@@ -73,6 +73,19 @@ async fn member_without_peers_is_a_warning_on_every_node_once_it_is_not_alone() 
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_voter_of_two_nodes_can_be_removed() {
+    let mut cluster = PROFILE.start(1).await;
+    create_offline_session(&cluster).await;
+    publish_numbers(&cluster, 0, 0..5).await;
+    cluster.join(&PROFILE.prepare(&[]));
+    cluster.wait_until_all_ready().await;
+    assert!(cluster.ctl(1, &["node", "remove", "node-0"], "").await.status.success());
+    wait_for_voters(&cluster, 1, &["node-1"]).await;
+    assert!(cluster.nodes[0].wait_for_exit(HANG_TIMEOUT).await.success());
+    assert_queued(&cluster, 1, &[0, 1, 2, 3, 4]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -114,6 +114,13 @@ impl RosterMembership {
 
     /// Takes the vote from a leaving node, and gives it to a learner if there is one.
     async fn demote_voter(&self, id: NodeId, metrics: &RaftMetrics) {
+        if metrics.membership_config.voter_ids().eq([id]) {
+            // The only voter has no successor yet, as in a cluster of two nodes.
+            if let Some(next) = self.promotion_candidates(metrics).first() {
+                self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([*next]))).await;
+            }
+            return;
+        }
         if id == self.context.replica.node_id() {
             // A leader does not remove itself. It transfers the leadership, and the next leader does it.
             if let Some(next) = self.context.leader_service.successor()
