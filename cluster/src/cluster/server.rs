@@ -108,9 +108,9 @@ impl Node for NodeService {
         let formed = roster.raft.is_initialized().await.map_err(internal_error)?;
         let is_member = roster.member(request.node()).is_some();
         let state = self.replica.roster();
-        let is_predecessor = |node: &NodeRecord| {
-            node.name == request.name && node.rpc_address == request.rpc_address && node.id != request.node
-        };
+        // A node that has been removed keeps the members of that time, and no longer speaks for the cluster.
+        let stays = state.node(self.replica.node_id()).is_some_and(|node| !node.leaving);
+        let is_predecessor = |node: &NodeRecord| node.rpc_address == request.rpc_address && node.id != request.node;
         Ok(Response::new(wire::HelloReply {
             cluster: self.config.cluster_name.clone(),
             node: self.replica.node_id().0,
@@ -121,7 +121,7 @@ impl Node for NodeService {
             rpc_address: self.config.rpc_advertise.clone(),
             is_member,
             was_removed: state.was_removed(request.node()),
-            has_predecessor: state.nodes().any(is_predecessor),
+            has_predecessor: stays && state.nodes().any(is_predecessor),
             cluster_id: state.cluster_id(),
             has_quorum: self.leases.has_recent_quorum_contact(),
         }))

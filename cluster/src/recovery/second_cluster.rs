@@ -17,31 +17,36 @@ use tokio::time::{Instant, sleep};
 use super::repair::MAJORITY_TIMEOUT;
 use super::stored_data::{DiskError, io_error_in};
 use crate::consensus::context::NodeContext;
+use crate::consensus::groups::RaftGroup;
 use crate::membership::bootstrap::hello;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
 use crate::transport::identity::RecentCallers;
+use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 
-/// Takes this node out of service if it is a cluster by itself, and another cluster calls it as a member.
+/// Takes this node out of service if another cluster calls it as a member, and its own cluster is that second one.
 pub(crate) async fn watch_for_former_cluster(context: Arc<NodeContext>) {
-    let NodeContext { config, replica, groups, peers, callers, leases, .. } = &*context;
+    let NodeContext { config, replica, groups, callers, leases, .. } = &*context;
     let mut calls = callers.watch();
+    let log_once = LogOnce::default();
     let address = loop {
-        let is_alone =
-            groups.get(GroupId::ROSTER).is_some_and(|roster| roster.members().keys().eq([&replica.node_id()]));
-        let cluster_id = replica.roster().cluster_id();
-        if is_alone && cluster_id != 0 {
-            // A recovered or restored cluster keeps its id, and the nodes that it has left behind may still call.
-            let is_former = |reply: &HelloReply| reply.has_predecessor && reply.cluster_id != cluster_id;
-            let addresses = callers.addresses().into_iter().collect();
-            if let Some(address) =
-                find_peer(config, &peers.separate_pool(), replica.node_id(), addresses, is_former).await
-            {
+        let Some(roster) = groups.get(GroupId::ROSTER) else { return };
+        // A cluster with several voters, or one that was recovered or has shrunk, is an operator's work, and keeps its nodes.
+        let may_be_second = roster.voters().len() <= 1 && !replica.roster().has_removed_nodes();
+        if let Some(address) = find_former_cluster(&context, &roster).await {
+            if may_be_second {
                 break address;
+            } else if log_once.is_new(&address, "") {
+                tracing::error!(
+                    address,
+                    "another cluster of the same name has a member at this node's address. Stop one of the two clusters, and \
+                     let its nodes join the other with empty disks"
+                );
             }
         }
-        sleep(if is_alone || cluster_id == 0 { config.election_timeout } else { config.node_timeout }).await;
+        drop(roster);
+        sleep(if may_be_second { config.election_timeout } else { config.node_timeout }).await;
         if calls.changed().await.is_err() {
             return;
         }
@@ -58,6 +63,20 @@ pub(crate) async fn watch_for_former_cluster(context: Arc<NodeContext>) {
         Ok(()) => NodeFailure::Diverged(difference),
         Err(error) => NodeFailure::Disk(format!("{error}, while recording that {difference}")),
     });
+}
+
+/// Returns the address of a caller that belongs to another cluster, in which this node has a predecessor.
+async fn find_former_cluster(context: &NodeContext, roster: &RaftGroup) -> Option<String> {
+    let NodeContext { config, replica, peers, callers, .. } = context;
+    let cluster_id = Some(replica.roster().cluster_id()).filter(|id| *id != 0)?;
+    let members: Vec<String> = roster.members().into_keys().filter_map(|member| roster.address_of(member)).collect();
+    let strangers = callers.addresses().into_iter().filter(|address| !members.contains(address)).collect();
+    // A recovered or restored cluster keeps its id, and the nodes that it has left behind may still call. Several nodes give
+    // way only to a majority.
+    let is_former = |reply: &HelloReply| {
+        reply.has_predecessor && reply.cluster_id != cluster_id && (members.len() == 1 || reply.has_quorum)
+    };
+    find_peer(config, &peers.separate_pool(), replica.node_id(), strangers, is_former).await
 }
 
 /// Discards the data of the second cluster, once the former one has shown that it has a majority.

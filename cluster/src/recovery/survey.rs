@@ -78,7 +78,7 @@ impl PeerSurvey {
             if let Ok(reply) = response.as_ref().map(Response::get_ref) {
                 if reply.is_caller_member == Some(false) {
                     peers.disconnect(address, "its cluster does not have this node as a member");
-                } else if reply.rpc_address != *address && addresses.contains(&reply.rpc_address) {
+                } else if reply.rpc_address != *address && config.peers.contains(&reply.rpc_address) {
                     peers.disconnect(address, &format!("the node of {} responds at this address", reply.rpc_address));
                 }
             }
@@ -163,6 +163,15 @@ impl SurveyTask {
                 return config.supervisor.fail(duplicate);
             }
             let members = roster_members(&self.context);
+            // This disk may have been rolled back to when the node was alone. Only its peers can tell, so they get some time.
+            if members.iter().eq([&replica.node_id()])
+                && !config.lacks_peers()
+                && !survey.has_response
+                && boottime() < start_ends
+            {
+                sleep(config.election_timeout / 3).await;
+                continue;
+            }
             if !members.is_empty() {
                 survey.remove_strangers(&members, &log_once);
                 if !members.contains(&replica.node_id()) {

@@ -310,6 +310,11 @@ impl Roster {
         self.removed_nodes.contains(&id)
     }
 
+    /// Returns whether any node has been removed, also by a recovery or a restore.
+    pub fn has_removed_nodes(&self) -> bool {
+        !self.removed_nodes.is_empty()
+    }
+
     /// Returns a node that is being removed from the cluster, if there is one.
     pub fn leaving_node(&self) -> Option<&NodeRecord> {
         self.nodes.values().find(|node| node.leaving)

@@ -115,6 +115,19 @@ async fn second_cluster_stops_when_called_and_is_set_aside_only_for_a_majority()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_node_rejoins_although_another_has_joined_its_second_cluster() {
+    let mut cluster = grow_from_one_node().await;
+    form_second_cluster(&mut cluster).await;
+    cluster.join(&PROFILE.prepare(&SHORT_LEASES));
+    cluster.wait_until_ready(3).await;
+    cluster.nodes[3].kill();
+
+    cluster.nodes[1..3].iter_mut().for_each(TestNode::spawn);
+    wait_for_log_line(&cluster.nodes[0], SECOND_CLUSTER_REPORT).await;
+    assert_first_node_is_back(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_node_without_peers_is_repaired_by_the_nodes_that_call_it() {
     let mut cluster = grow_from_one_node().await;
     cluster.nodes[0].kill();

@@ -205,7 +205,8 @@ impl Connection {
         }
         // A rate limit and a subscription end by themselves.
         let will_advance = self.may_pop_backlog()
-            || (self.publish_queue.is_idle() && (self.is_throttled() || self.session.has_pending_requests()));
+            || (self.publish_queue.is_idle()
+                && (self.publish_queue.is_rate_limited() || self.session.has_pending_requests()));
         let is_disk_low = self.listener.cluster.disk_space().is_low_anywhere();
         let max_stall = if is_disk_low { MAX_STALL_ON_LOW_DISK } else { MAX_STALL };
         if will_advance || stalled_for < max_stall {
@@ -226,16 +227,10 @@ impl Connection {
         end
     }
 
-    /// Returns whether a rate limit holds the client back. It does not hold up the end of the stream for long: the backlog
-    /// before that is bounded, and still charged.
-    fn is_throttled(&self) -> bool {
-        self.publish_queue.is_rate_limited() && !self.backlog.is_close_overdue()
-    }
-
     /// Returns whether no backpressure applies to the client.
     fn accepts_input(&self) -> bool {
         !self.publish_queue.blocks_input()
-            && !self.is_throttled()
+            && !self.publish_queue.is_rate_limited()
             && self.session.accepts_packets()
             && !self.framed.has_too_many_unsent_replies()
     }

@@ -23,7 +23,9 @@ use crate::router::{Backpressure, Qos2Receipt, RoutedPublish};
 impl Connection {
     /// Applies the rate limits and permissions to a publish, and passes it on if it is allowed.
     pub(super) fn handle_publish(&mut self, publish: InboundPublish) {
-        if !self.publish_queue.charge_quotas(&publish.message, &self.listener.quotas, self.listener.rate_limit_action) {
+        let action = self.listener.rate_limit_action;
+        let has_left = self.backlog.is_close_overdue();
+        if !self.publish_queue.charge_quotas(&publish.message, &self.listener.quotas, action, has_left) {
             self.session.disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
         } else if !self.may_publish(&publish.message) {
             self.reject_forbidden_publish(&publish);

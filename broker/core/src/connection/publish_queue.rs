@@ -165,11 +165,15 @@ impl PublishQueue {
 
     /// Charges a message to the client's own rate limit and to the shared ones, and pauses input while one is exceeded.
     /// Returns `false` if the client must be disconnected instead.
+    ///
+    /// The own limit does not pause a client that `has_left`, whose remaining input is bounded. The shared ones do, because
+    /// other clients would have to wait instead.
     pub(super) fn charge_quotas(
         &mut self,
         message: &Message,
         shared: &quota::SharedQuotas,
         rate_limit_action: RateLimitAction,
+        has_left: bool,
     ) -> bool {
         if self.quota.is_none() && shared.is_unlimited() {
             return true;
@@ -179,7 +183,8 @@ impl PublishQueue {
         if client_wait_ms > 0 && rate_limit_action == RateLimitAction::Disconnect {
             return false;
         }
-        let wait_ms = client_wait_ms.max(shared.charge_publish(message, now));
+        let shared_wait_ms = shared.charge_publish(message, now);
+        let wait_ms = if has_left { shared_wait_ms } else { shared_wait_ms.max(client_wait_ms) };
         if wait_ms > 0 {
             self.rate_limit_pause = Some(Box::pin(sleep(Duration::from_millis(wait_ms))));
         }
