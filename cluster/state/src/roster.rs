@@ -310,9 +310,9 @@ impl Roster {
         self.removed_nodes.contains(&id)
     }
 
-    /// Returns whether any node has been removed, also by a recovery or a restore.
+    /// Returns whether any node is leaving or has been removed, also by a recovery or a restore.
     pub fn has_removed_nodes(&self) -> bool {
-        !self.removed_nodes.is_empty()
+        !self.removed_nodes.is_empty() || self.leaving_node().is_some()
     }
 
     /// Returns a node that is being removed from the cluster, if there is one.
