@@ -71,12 +71,13 @@ impl PeerSurvey {
         request: &SurveyRequest,
         addresses: &BTreeSet<String>,
     ) -> Self {
+        let is_joining = request.history.as_ref().is_some_and(|history| history.entries.is_empty());
         let others = addresses.iter().filter(|address| **address != config.rpc_advertise);
         let responses = others.map(async |address| {
             let mut client = peers.client_at(address).ok()?;
             let response = timeout(survey_timeout(config), client.survey(request.clone())).await.ok()?;
             if let Ok(reply) = response.as_ref().map(Response::get_ref) {
-                if reply.is_caller_member == Some(false) {
+                if reply.is_caller_member == Some(false) && !is_joining {
                     peers.disconnect(address, "its cluster does not have this node as a member");
                 } else if reply.rpc_address != *address && config.peers.contains(&reply.rpc_address) {
                     peers.disconnect(address, &format!("the node of {} responds at this address", reply.rpc_address));

@@ -27,7 +27,11 @@ async fn grow_from_one_node() -> TestCluster {
         cluster.join(&PROFILE.prepare(&SHORT_LEASES));
     }
     cluster.wait_until_all_ready().await;
-    wait_for_voters(&cluster, 1, &ALL_NODES).await;
+    // Only the first node has every shard from the start, and so knows the real voters of each.
+    wait_for_voters(&cluster, 0, &ALL_NODES).await;
+    for node in &cluster.nodes {
+        assert_eq!(node.log_lines("reached the wrong node"), [""; 0]);
+    }
     cluster
 }
 

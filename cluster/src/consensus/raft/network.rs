@@ -198,6 +198,11 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<openraft::raft::TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        // openraft tells every voter. The others would take the request for one that has reached the wrong node, and learn
+        // of the transfer from the vote request anyway.
+        if *req.to_node_id() != self.id {
+            return Ok(Ok(()));
+        }
         let request = wire::TransferLeaderRequest {
             group: self.group.0,
             from: Some(encode_vote(req.from_leader())),
