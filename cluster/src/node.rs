@@ -9,6 +9,7 @@ pub(crate) mod disk_space;
 pub(crate) mod downtime;
 pub(crate) mod fleet_load;
 pub(crate) mod fnv;
+pub(crate) mod interruptions;
 pub mod meters;
 pub(crate) mod task;
 pub mod tls;

@@ -14,8 +14,8 @@ use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
 use tokio::sync::watch;
 
-use crate::presence::interruptions::InterruptionTracker;
-pub use crate::presence::interruptions::ServicePeriod;
+use crate::node::interruptions::InterruptionTracker;
+pub use crate::node::interruptions::ServicePeriod;
 
 /// The two leases of the local node: the route lease allows it to match publishes, and the longer node lease to keep
 /// its connections.

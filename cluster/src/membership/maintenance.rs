@@ -26,7 +26,7 @@ use crate::membership::time_sync::TimeSync;
 use crate::membership::upgrade::FeatureLevelUpgrader;
 use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
-use crate::presence::interruptions::OBSERVE_INTERVAL;
+use crate::node::interruptions::OBSERVE_INTERVAL;
 use crate::replica::RosterReplica;
 
 /// The time between two rounds of maintenance.

@@ -8,6 +8,10 @@ use parking_lot::Mutex;
 use rollcall_util::clock::wall_ms;
 use tokio::sync::Notify;
 
+/// What the operator can do when no majority can tell which data is right.
+pub(crate) const NO_MAJORITY_ADVICE: &str = "Start the other nodes. If no majority of them has intact data, stop all nodes, \
+    and run `rollcall recover` on the one whose data should stay, or `rollcall restore` with a backup";
+
 /// The disk corruption that has been found since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DamageStatus {

@@ -23,6 +23,7 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::leader_client::LeaderClient;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
+use crate::node::damage::NO_MAJORITY_ADVICE;
 use crate::shard::ShardRouter;
 use crate::transport::identity::RecentCallers;
 use crate::transport::log_once::LogOnce;
@@ -30,10 +31,6 @@ use crate::transport::peers::PeerConnections;
 
 /// The name of the part that is reported as damaged during a repair.
 pub(crate) const REPLICATED_DATA_LABEL: &str = "the replicated data";
-
-/// What the operator can do when no majority can tell which data is right.
-pub(crate) const NO_MAJORITY_ADVICE: &str = "Start the other nodes. If no majority of them has intact data, stop all nodes, \
-    and run `rollcall recover` on the one whose data should stay, or `rollcall restore` with a backup";
 
 /// How long a node with corrupt files waits for the others to have a quorum, before it exits.
 pub(super) const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);

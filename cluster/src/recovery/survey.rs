@@ -28,7 +28,7 @@ use tonic::{Code, Response};
 use super::divergence::{
     Contradictions, contradicted_groups, find_opposing_majority, history_digest, take_out_of_service,
 };
-use super::repair::{NO_MAJORITY_ADVICE, REPLICATED_DATA_LABEL};
+use super::repair::REPLICATED_DATA_LABEL;
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::group_name;
 use crate::consensus::raft::LogId;
@@ -36,6 +36,7 @@ use crate::consensus::raft::wire::{decode_log_id, encode_log_id};
 use crate::consensus::vote_guard::{BestPeerLog, BestPeerLogs};
 use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
+use crate::node::damage::NO_MAJORITY_ADVICE;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 
