@@ -4,6 +4,7 @@
 mod discard;
 mod error;
 mod former_cluster;
+mod marker;
 mod meta;
 mod repair;
 

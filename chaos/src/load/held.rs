@@ -17,7 +17,7 @@ pub const HELD_TOPIC_PREFIX: &str = "held/status/";
 const KEEP_ALIVE_SECS: u16 = 3;
 /// More publishes than a node reads ahead.
 const FLOOD_PUBLISHES: u16 = 300;
-const VERSION: MqttVersion = MqttVersion::V311;
+const HELD_CLIENT_VERSION: MqttVersion = MqttVersion::V311;
 
 /// Runs one client after another until the workload stops.
 pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
@@ -50,7 +50,7 @@ impl HeldClient<'_> {
         let mut observer = RecordedConnection::open(self.context, self.node, &observer).await?;
         observer.subscribe(&will_topic, 0).await?;
         let will = WillMessage { qos: 0, retain: false, topic: will_topic, payload: Vec::new(), delay_secs: 0 };
-        let connect = clean_connect(self.client_id.clone(), VERSION);
+        let connect = clean_connect(self.client_id.clone(), HELD_CLIENT_VERSION);
         let connect = ConnectPacket { will: Some(will), keep_alive_secs: KEEP_ALIVE_SECS, ..connect };
         let mut client = RecordedConnection::open(self.context, self.node, &connect).await?;
         let Some(job_id) = self.receive_job(&mut client).await? else { return Ok(()) };
@@ -79,14 +79,14 @@ impl HeldClient<'_> {
         let topic = format!("held/job/{}", self.client_id);
         client.subscribe(&topic, 2).await?;
         let job = PublishPacket { qos: 2, duplicate: false, retain: false, packet_id: 100, topic, payload: Vec::new() };
-        client.send(|output| wire::publish(output, VERSION, &job)).await?;
+        client.send(|output| wire::publish(output, HELD_CLIENT_VERSION, &job)).await?;
         client.find_message(RESPONSE_TIMEOUT, |message| Some(message.packet_id)).await
     }
 
     async fn publish_status(&self, client: &mut RecordedConnection) -> Result<(), ConnectionError> {
         let topic = format!("{HELD_TOPIC_PREFIX}{}", self.worker);
         let status = PublishPacket { qos: 1, duplicate: false, retain: true, packet_id: 101, topic, payload: vec![1] };
-        client.send(|output| wire::publish(output, VERSION, &status)).await
+        client.send(|output| wire::publish(output, HELD_CLIENT_VERSION, &status)).await
     }
 
     /// Publishes messages without a subscriber, which wait behind the held one.
@@ -94,7 +94,9 @@ impl HeldClient<'_> {
         let topic = "h".to_owned();
         let filler =
             PublishPacket { qos: 0, duplicate: false, retain: false, packet_id: 0, topic, payload: Vec::new() };
-        client.send(|output| (0..FLOOD_PUBLISHES).for_each(|_| wire::publish(output, VERSION, &filler))).await
+        client
+            .send(|output| (0..FLOOD_PUBLISHES).for_each(|_| wire::publish(output, HELD_CLIENT_VERSION, &filler)))
+            .await
     }
 
     /// Records how long it takes until `connection` receives the reaction to what the client has just done.

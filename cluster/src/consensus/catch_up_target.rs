@@ -47,30 +47,31 @@ mod tests {
     use super::*;
     use crate::consensus::raft::wire::{decode_log_id, decode_vote};
 
-    const LEADER: NodeId = NodeId(7);
-    const OTHER: NodeId = NodeId(1);
+    const LEADER_ID: NodeId = NodeId(7);
+    const OTHER_NODE_ID: NodeId = NodeId(1);
 
     fn entry(term: u64, index: u64) -> Option<LogId> {
-        Some(decode_log_id(&wire::LogId { term, node: LEADER.0, index }))
+        Some(decode_log_id(&wire::LogId { term, node: LEADER_ID.0, index }))
     }
 
     #[test]
     fn log_without_a_committed_entry_gets_no_vote() {
         let target = CatchUpTarget::default();
-        assert!(target.is_reached_by(OTHER, None));
+        assert!(target.is_reached_by(OTHER_NODE_ID, None));
         target.raise(entry(3, 543));
         target.raise(entry(1, 20));
         target.raise(None);
         let logs = [None, entry(1, 11), entry(3, 542), entry(3, 543), entry(4, 544)];
-        assert_eq!(logs.map(|last| target.is_reached_by(LEADER, last)), [false, false, false, true, true]);
+        assert_eq!(logs.map(|last| target.is_reached_by(LEADER_ID, last)), [false, false, false, true, true]);
     }
 
     #[test]
     fn only_the_new_leader_itself_may_lack_entries_of_its_term() {
         let target = CatchUpTarget::default();
-        target.raise_to_term_of(&decode_vote(Some(wire::Vote { term: 3, node: LEADER.0, committed: true })).unwrap());
-        assert!(!target.is_reached_by(OTHER, entry(2, 500)));
-        assert!(target.is_reached_by(LEADER, entry(2, 500)));
-        assert!(target.is_reached_by(OTHER, entry(3, 501)));
+        target
+            .raise_to_term_of(&decode_vote(Some(wire::Vote { term: 3, node: LEADER_ID.0, committed: true })).unwrap());
+        assert!(!target.is_reached_by(OTHER_NODE_ID, entry(2, 500)));
+        assert!(target.is_reached_by(LEADER_ID, entry(2, 500)));
+        assert!(target.is_reached_by(OTHER_NODE_ID, entry(3, 501)));
     }
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::errors::Fatal;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::{self as wire, HelloReply, HelloRequest, JoinRequest, join_reply};
+use rollcall_proto::schema::node::{self as wire, HelloReply, JoinRequest, join_reply};
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::FormerCluster;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
+use super::hello::{hello, hello_all};
 use crate::consensus::raft::{MemberInfo, Raft};
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
@@ -54,6 +54,7 @@ impl ClusterBootstrap {
     /// An empty node forms a cluster only if all initial members respond, none of them has a cluster already, and no
     /// cluster calls it as a member.
     pub(crate) async fn run(mut self) {
+        let has_former_cluster_marker = !self.former_members.is_empty();
         let mut last_status = String::new();
         if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {
             return std::future::pending().await;
@@ -64,7 +65,8 @@ impl ClusterBootstrap {
         }
         loop {
             match self.raft.is_initialized().await {
-                Ok(true) => return self.forget_former_cluster().await,
+                Ok(true) if has_former_cluster_marker => return self.forget_former_cluster().await,
+                Ok(true) => return,
                 Ok(false) => {}
                 Err(Fatal::Stopped) => return,
                 Err(error) => return tracing::error!(%error, "Raft has stopped"),
@@ -159,18 +161,14 @@ impl ClusterBootstrap {
     async fn find_former_cluster(&mut self) -> Option<(String, HelloReply)> {
         let mut addresses = self.former_members.clone();
         addresses.extend(self.callers.addresses());
-        let this = &*self;
-        let replies =
-            join_all(addresses.into_iter().map(async |address| Some((this.hello(&address).await.ok()?, address))));
-        let mut replies: Vec<(HelloReply, String)> = replies.await.into_iter().flatten().collect();
+        let mut replies = hello_all(&self.config, &self.peers, self.replica.node_id(), addresses).await;
         // If the whole cluster is emptied one node after the other, it may form again.
-        self.former_members.retain(|member| !replies.iter().any(|(reply, address)| address == member && !reply.formed));
-        replies.retain(|(reply, address)| {
+        self.former_members.retain(|member| replies.get(member).is_none_or(|reply| reply.formed));
+        replies.retain(|address, reply| {
             reply.formed && (reply.has_predecessor || reply.is_member || self.former_members.contains(address))
         });
-        self.former_members.extend(replies.iter().map(|(_, address)| address.clone()));
-        let (reply, address) = replies.into_iter().find(|(reply, _)| reply.has_quorum)?;
-        Some((address, reply))
+        self.former_members.extend(replies.keys().cloned());
+        replies.into_iter().find(|(_, reply)| reply.has_quorum)
     }
 
     /// Makes one attempt to form or join a cluster, and returns a status message for the log.
@@ -258,31 +256,6 @@ impl ClusterBootstrap {
     async fn hello(&self, address: &str) -> Result<HelloReply, Status> {
         hello(&self.config, &self.peers, self.replica.node_id(), address).await
     }
-}
-
-/// Introduces this node to a peer, which responds with its identity and whether it has a cluster.
-pub(crate) async fn hello(
-    config: &ClusterNodeConfig,
-    peers: &PeerConnections,
-    me: NodeId,
-    address: &str,
-) -> Result<HelloReply, Status> {
-    let mut client = peers.client_at(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let request = HelloRequest {
-        cluster: config.cluster_name.clone(),
-        node: me.0,
-        name: config.node_name.clone(),
-        protocol_version: PROTOCOL_VERSION,
-        rpc_address: config.rpc_advertise.clone(),
-    };
-    let call = timeout(config.rpc_timeout, client.hello(request));
-    let reply = call.await.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner();
-    if reply.rpc_address != address && config.peers.contains(&reply.rpc_address) {
-        let reason = format!("the node of {} responds at this address", reply.rpc_address);
-        peers.disconnect(address, &reason);
-        return Err(Status::unavailable(reason));
-    }
-    Ok(reply)
 }
 
 /// Formats a gRPC error with its chain of sources. The real cause, such as an untrusted certificate, is far below

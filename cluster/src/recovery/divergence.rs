@@ -51,10 +51,19 @@ pub(super) fn find_opposing_majority(
 
 /// Stops the node, and makes its next start replace its data with the cluster's.
 pub(super) async fn take_out_of_service(context: &NodeContext, difference: String) {
-    context.leases.revoke_permanently();
     let marker = context.repair_marker.clone();
     let recorded = difference.clone();
-    let failure = match run_blocking(move || marker.mark_diverged(&recorded)).await.flatten() {
+    record_and_stop(context, difference, move || marker.mark_diverged(&recorded)).await;
+}
+
+/// Stops serving, writes the marker that `record` creates, and ends the node so that it restarts.
+pub(super) async fn record_and_stop(
+    context: &NodeContext,
+    difference: String,
+    record: impl FnOnce() -> io::Result<()> + Send + 'static,
+) {
+    context.leases.revoke_permanently();
+    let failure = match run_blocking(record).await.flatten() {
         Ok(()) => NodeFailure::Diverged(difference),
         Err(error) => NodeFailure::Disk(format!("{error}, while recording that {difference}")),
     };
@@ -140,13 +149,13 @@ async fn event_time_ms(context: &NodeContext, seq: Seq) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const SHARD: GroupId = GroupId(1);
+    const SHARD_GROUP: GroupId = GroupId(1);
 
     /// Returns whether a node with `own_voters` gives way to node 1, which leads `voters` and has these followers.
     fn gives_way(own_voters: &[u64], voters: &[u64], followers: &[u64]) -> bool {
         let reply = |node: &u64| {
             let position = LogPosition {
-                group: SHARD.0,
+                group: SHARD_GROUP.0,
                 has_quorum: *node == 1,
                 leader: Some(1),
                 voters: voters.to_vec(),
@@ -155,7 +164,7 @@ mod tests {
             SurveyReply { node: *node, log_positions: vec![position], ..SurveyReply::default() }
         };
         let replies: Vec<_> = followers.iter().chain(&[1]).map(reply).collect();
-        let contradictions = Contradictions::from([(NodeId(1), vec![SHARD])]);
+        let contradictions = Contradictions::from([(NodeId(1), vec![SHARD_GROUP])]);
         find_opposing_majority(&replies, &contradictions, |_| own_voters.iter().copied().map(NodeId).collect())
             .is_some()
     }

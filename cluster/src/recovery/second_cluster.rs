@@ -4,22 +4,19 @@
 //! call in time, it forms one of its own. When that call comes, it stops serving and restarts. Once a majority of the former
 //! cluster is running, it sets the second cluster's data aside and joins as a new node.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::schema::node::HelloReply;
 use rollcall_storage::{DataDir, FormerCluster};
-use rollcall_util::supervisor::NodeFailure;
 use tokio::time::{Instant, sleep};
 
+use super::divergence::record_and_stop;
 use super::repair::MAJORITY_TIMEOUT;
 use super::stored_data::{DiskError, io_error_in};
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
-use crate::membership::bootstrap::hello;
-use crate::node::blocking::run_blocking;
+use crate::membership::hello::hello_all;
 use crate::node::config::ClusterNodeConfig;
 use crate::transport::identity::RecentCallers;
 use crate::transport::log_once::LogOnce;
@@ -27,7 +24,7 @@ use crate::transport::peers::PeerConnections;
 
 /// Takes this node out of service if another cluster calls it as a member, and its own cluster is that second one.
 pub(crate) async fn watch_for_former_cluster(context: Arc<NodeContext>) {
-    let NodeContext { config, replica, groups, callers, leases, .. } = &*context;
+    let NodeContext { config, replica, groups, callers, .. } = &*context;
     let mut calls = callers.watch();
     let log_once = LogOnce::default();
     let address = loop {
@@ -52,17 +49,13 @@ pub(crate) async fn watch_for_former_cluster(context: Arc<NodeContext>) {
         }
     };
 
-    leases.revoke_permanently();
     let difference = format!(
         "it has formed a second cluster after losing its disk, and is still a member of that of {address}. What it has \
          acknowledged since is not in that cluster"
     );
     let former = FormerCluster { second_node_id: replica.node_id().0, address };
     let data_dir = config.data_dir.clone();
-    config.supervisor.fail(match run_blocking(move || former.write(&data_dir)).await.flatten() {
-        Ok(()) => NodeFailure::Diverged(difference),
-        Err(error) => NodeFailure::Disk(format!("{error}, while recording that {difference}")),
-    });
+    record_and_stop(&context, difference, move || former.write(&data_dir)).await;
 }
 
 /// Returns the address of a caller that belongs to another cluster, in which this node has a predecessor.
@@ -76,7 +69,9 @@ async fn find_former_cluster(context: &NodeContext, roster: &RaftGroup) -> Optio
     let is_former = |reply: &HelloReply| {
         reply.has_predecessor && reply.cluster_id != cluster_id && (members.len() == 1 || reply.has_quorum)
     };
-    find_peer(config, &peers.separate_pool(), replica.node_id(), strangers, is_former).await
+    // The pool is dropped after this poll, so that no connection to a stranger stays open.
+    let replies = hello_all(config, &peers.separate_pool(), replica.node_id(), strangers).await;
+    replies.into_iter().find(|(_, reply)| is_former(reply)).map(|(address, _)| address)
 }
 
 /// Discards the data of the second cluster, once the former one has shown that it has a majority.
@@ -98,7 +93,8 @@ pub(crate) async fn discard_second_cluster(
     let deadline = Instant::now() + MAJORITY_TIMEOUT;
     while Instant::now() < deadline {
         let addresses = callers.addresses().into_iter().chain([former.address.clone()]).collect();
-        if let Some(address) = find_peer(config, peers, me, addresses, has_majority).await {
+        let replies = hello_all(config, peers, me, addresses).await;
+        if let Some((address, _)) = replies.into_iter().find(|(_, reply)| has_majority(reply)) {
             tracing::warn!(
                 address,
                 "discarding the data of the second cluster, and joining the former one as a new node"
@@ -109,16 +105,4 @@ pub(crate) async fn discard_second_cluster(
         sleep(config.election_timeout).await;
     }
     Err(DiskError::SecondCluster { address: former.address })
-}
-
-/// Returns one of `addresses` whose response to a hello is accepted.
-async fn find_peer(
-    config: &ClusterNodeConfig,
-    peers: &PeerConnections,
-    me: NodeId,
-    addresses: BTreeSet<String>,
-    accept: impl Fn(&HelloReply) -> bool,
-) -> Option<String> {
-    let replies = join_all(addresses.iter().map(|address| hello(config, peers, me, address))).await;
-    addresses.into_iter().zip(replies).find(|(_, reply)| reply.as_ref().is_ok_and(&accept)).map(|(address, _)| address)
 }

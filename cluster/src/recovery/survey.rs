@@ -34,6 +34,7 @@ use crate::consensus::groups::group_name;
 use crate::consensus::raft::LogId;
 use crate::consensus::raft::wire::{decode_log_id, encode_log_id};
 use crate::consensus::vote_guard::{BestPeerLog, BestPeerLogs};
+use crate::membership::hello::disconnect_if_other_peer;
 use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::NO_MAJORITY_ADVICE;
@@ -80,8 +81,8 @@ impl PeerSurvey {
             if let Ok(reply) = response.as_ref().map(Response::get_ref) {
                 if reply.is_caller_member == Some(false) && !is_joining {
                     peers.disconnect(address, "its cluster does not have this node as a member");
-                } else if reply.rpc_address != *address && config.peers.contains(&reply.rpc_address) {
-                    peers.disconnect(address, &format!("the node of {} responds at this address", reply.rpc_address));
+                } else {
+                    disconnect_if_other_peer(config, peers, address, &reply.rpc_address);
                 }
             }
             Some(response)

@@ -51,10 +51,12 @@ impl RecentCallers {
         let Some(address) = headers.get(CALLER_HEADER).and_then(|address| address.to_str().ok()) else { return };
         let now = boottime();
         self.0.send_modify(|callers| {
-            callers.retain(|_, called_at| now < *called_at + CALLER_TTL);
             if let Some(called_at) = callers.get_mut(address) {
                 *called_at = now;
-            } else if callers.len() < MAX_RECENT_CALLERS {
+                return;
+            }
+            callers.retain(|_, called_at| now < *called_at + CALLER_TTL);
+            if callers.len() < MAX_RECENT_CALLERS {
                 callers.insert(address.to_owned(), now);
             }
         });

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::disk::{DiskFile, remove_file, sync_dir};
+use super::marker;
 
 pub(super) const FORMER_CLUSTER_FILE: &str = "former-cluster";
 
@@ -23,11 +23,7 @@ impl FormerCluster {
     /// # Errors
     /// If the disk fails.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
-        match std::fs::read(dir.join(FORMER_CLUSTER_FILE)) {
-            Ok(bytes) => Ok(Self::parse(&String::from_utf8_lossy(&bytes))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(marker::read(&dir.join(FORMER_CLUSTER_FILE))?.and_then(|text| Self::parse(&text)))
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -40,10 +36,7 @@ impl FormerCluster {
     /// # Errors
     /// If the disk fails.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        let file = DiskFile::create(&dir.join(FORMER_CLUSTER_FILE))?;
-        file.write_all_at(format!("{:016x} {}\n", self.second_node_id, self.address).as_bytes(), 0)?;
-        file.sync_all()?;
-        sync_dir(dir)
+        marker::write(&dir.join(FORMER_CLUSTER_FILE), &format!("{:016x} {}\n", self.second_node_id, self.address))
     }
 
     /// Durably removes the marker, if there is one.
@@ -51,8 +44,7 @@ impl FormerCluster {
     /// # Errors
     /// If the disk fails.
     pub fn remove(dir: &Path) -> io::Result<()> {
-        let path = dir.join(FORMER_CLUSTER_FILE);
-        if path.try_exists()? { remove_file(&path) } else { Ok(()) }
+        marker::remove(&dir.join(FORMER_CLUSTER_FILE))
     }
 }
 

@@ -4,8 +4,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::DataDir;
-use crate::disk::{DiskFile, remove_file, sync_dir};
+use super::{DataDir, marker};
+use crate::disk::remove_file;
 use crate::set_aside::SetAsideDir;
 
 /// The name of the marker file that exists while the node is being repaired.
@@ -41,7 +41,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn set(&self) -> io::Result<()> {
-        self.create_file(REPAIRING_FILE, "")
+        marker::write(&self.dir.join(REPAIRING_FILE), "")
     }
 
     /// Durably removes the marker, if it is set.
@@ -49,7 +49,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn clear(&self) -> io::Result<()> {
-        self.remove_if_present(REPAIRING_FILE)
+        marker::remove(&self.dir.join(REPAIRING_FILE))
     }
 
     /// Returns whether the node's data has been set aside, and nothing has been stored since.
@@ -62,7 +62,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn mark_diverged(&self, difference: &str) -> io::Result<()> {
-        self.create_file(DIVERGED_FILE, difference)
+        marker::write(&self.dir.join(DIVERGED_FILE), difference)
     }
 
     /// Returns the difference that [`Self::mark_diverged`] has recorded, if any.
@@ -70,11 +70,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn divergence(&self) -> io::Result<Option<String>> {
-        match std::fs::read(self.dir.join(DIVERGED_FILE)) {
-            Ok(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        marker::read(&self.dir.join(DIVERGED_FILE))
     }
 
     /// Durably undoes [`Self::mark_diverged`].
@@ -82,7 +78,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn clear_divergence(&self) -> io::Result<()> {
-        self.remove_if_present(DIVERGED_FILE)
+        marker::remove(&self.dir.join(DIVERGED_FILE))
     }
 
     /// Sets the Raft log, the snapshots, the event log and the presence history aside, and marks the node as being
@@ -91,7 +87,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn discard_replicated_data(&self) -> io::Result<()> {
-        self.create_file(DISCARDING_FILE, "")?;
+        marker::write(&self.dir.join(DISCARDING_FILE), "")?;
         self.finish_discarding()
     }
 
@@ -107,17 +103,5 @@ impl RepairMarker {
         self.set()?;
         self.clear_divergence()?;
         remove_file(&self.dir.join(DISCARDING_FILE))
-    }
-
-    fn create_file(&self, name: &str, text: &str) -> io::Result<()> {
-        let file = DiskFile::create(&self.dir.join(name))?;
-        file.write_all_at(text.as_bytes(), 0)?;
-        file.sync_all()?;
-        sync_dir(&self.dir)
-    }
-
-    fn remove_if_present(&self, name: &str) -> io::Result<()> {
-        let path = self.dir.join(name);
-        if path.try_exists()? { remove_file(&path) } else { Ok(()) }
     }
 }

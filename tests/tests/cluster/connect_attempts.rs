@@ -136,15 +136,15 @@ async fn connect_that_waited_in_the_socket_of_a_paused_node_loses_to_a_newer_one
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passwords_of_closed_sockets_are_not_checked() {
-    const ATTEMPTS: u16 = 20;
+    const ATTEMPT_COUNT: u16 = 20;
     let mut cluster = PROFILE.start_with(1, &["listeners.tcp.anonymous=false"]).await;
     cluster.nodes[0].pause();
-    for number in 0..ATTEMPTS {
+    for number in 0..ATTEMPT_COUNT {
         drop(send_connect(cluster.nodes[0].mqtt(), &device(&format!("stranger-{number}"))).await);
     }
     cluster.nodes[0].resume();
     // A checked password would be counted as wrong instead.
-    wait_for_closed_attempts(&cluster, ATTEMPTS.into()).await;
+    wait_for_closed_attempts(&cluster, ATTEMPT_COUNT.into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

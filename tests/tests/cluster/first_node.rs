@@ -14,6 +14,7 @@ use crate::damage::{publish_numbers, wait_for_repair};
 use crate::disk_faults::{assert_queued, create_offline_session};
 use crate::divergence::set_aside_folder;
 use crate::membership::wait_for_voters;
+use crate::node_links::wait_for_log_line;
 
 const ALL_NODES: [&str; 3] = ["node-0", "node-1", "node-2"];
 const SECOND_CLUSTER_REPORT: &str = "has formed a second cluster";
@@ -41,10 +42,6 @@ async fn form_second_cluster(cluster: &mut TestCluster) {
     fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("failed to remove data dir");
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
-}
-
-async fn wait_for_log_line(node: &TestNode, text: &str) {
-    until(text, HANG_TIMEOUT, || async { node.log_lines(text).pop().ok_or("not yet".to_owned()) }).await;
 }
 
 /// Waits until the first node is a voter again, and checks that its messages join the earlier ones.

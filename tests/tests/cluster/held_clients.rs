@@ -48,10 +48,10 @@ async fn worker_with_a_held_publish_acknowledges_and_pings_until_it_falls_silent
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn end_behind_held_publishes_is_noticed_even_beyond_the_backlog() {
-    const COUNTS: [u32; 2] = [1, 1_000];
+    const PUBLISH_COUNTS: [u32; 2] = [1, 1_000];
     let (cluster, _server) = start_with_hanging_authorizer().await;
     let mut endings = Vec::new();
-    for (count, is_graceful) in COUNTS.into_iter().flat_map(|count| [(count, false), (count, true)]) {
+    for (count, is_graceful) in PUBLISH_COUNTS.into_iter().flat_map(|count| [(count, false), (count, true)]) {
         let client_id = format!("device-{count}-{is_graceful}");
         let mut device = connect(&cluster, ClientOptions::v311(&client_id)).await;
         for _ in 0..count {
@@ -65,22 +65,22 @@ async fn end_behind_held_publishes_is_noticed_even_beyond_the_backlog() {
     for (client_id, reason) in endings {
         assert_eq!(string_field(&wait_for_disconnect_event(&cluster, &client_id).await, "reason"), reason);
     }
-    let sent = 2 * COUNTS.iter().sum::<u32>();
+    let sent = 2 * PUBLISH_COUNTS.iter().sum::<u32>();
     assert_eq!(cluster.nodes[0].api().metric(DISCARDED_PUBLISHES).await, f64::from(sent));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rate_limit_neither_holds_up_the_will_nor_loses_the_publishes_before_it() {
-    const READINGS: usize = 200;
+    const READING_COUNT: usize = 200;
     let cluster = PROFILE.start_with(1, &["listeners.tcp.client_publish_rate=1"]).await;
     let mut server = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("server")).await;
     server.subscribe("meter", QoS::AtMostOnce).await;
     let options = ClientOptions::v311("meter").will("meter", b"offline");
     let mut meter = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
-    for _ in 0..READINGS {
+    for _ in 0..READING_COUNT {
         meter.publish("meter", b"1", QoS::AtMostOnce).await;
     }
     drop(meter);
     wait_for_disconnect_event(&cluster, "meter").await;
-    assert_eq!(server.messages_before(b"offline").await.len(), READINGS);
+    assert_eq!(server.messages_before(b"offline").await.len(), READING_COUNT);
 }

@@ -63,7 +63,7 @@ fn start_extra_node(cluster: &TestCluster, name: &str, settings: &[String]) -> T
     })
 }
 
-async fn wait_for_log_line(node: &TestNode, part: &str) {
+pub(crate) async fn wait_for_log_line(node: &TestNode, part: &str) {
     until(&format!("{} says {part:?}", node.spec.name), HANG_TIMEOUT, || {
         let lines = node.log_lines(part);
         async move { if lines.is_empty() { Err("not yet".to_owned()) } else { Ok(()) } }

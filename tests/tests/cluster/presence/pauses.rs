@@ -8,21 +8,21 @@ use rollcall_proto::properties::DisconnectProperties;
 use super::outages::wall_ms;
 use super::*;
 
-const LEASE: &str = "cluster.lease=7s";
-/// Longer than [`LEASE`].
-const PAUSE: Duration = Duration::from_secs(9);
+const LEASE_SETTING: &str = "cluster.lease=7s";
+/// Longer than [`LEASE_SETTING`].
+const PAUSE_DURATION: Duration = Duration::from_secs(9);
 /// How far an end may be from the start of the pause on a busy machine.
 const TOLERANCE_MS: u64 = 4_000;
 /// Keeps a paused node from being declared down, which would end its connections without its help.
 const LONG_NODE_TIMEOUT: &str = "cluster.node_timeout=120s";
 /// The clients, by what they do during the pause.
-const CLIENTS: [&str; 5] = ["silent", "pings", "publishes", "disconnects", "closes"];
+const CLIENT_IDS: [&str; 5] = ["silent", "pings", "publishes", "disconnects", "closes"];
 
-/// Connects [`CLIENTS`] to the first of `paused`, and pauses these nodes. Returns when the pause began, and the clients
+/// Connects [`CLIENT_IDS`] to the first of `paused`, and pauses these nodes. Returns when the pause began, and the clients
 /// that have not left.
 async fn pause_with_clients(cluster: &mut TestCluster, paused: &[usize]) -> (u64, [RawClient; 3]) {
     let address = cluster.nodes[paused[0]].mqtt();
-    let connect = async |index: usize| RawClient::connect(address, &ClientOptions::v5(CLIENTS[index])).await;
+    let connect = async |index: usize| RawClient::connect(address, &ClientOptions::v5(CLIENT_IDS[index])).await;
     let (silent, mut pings, mut publishes, mut disconnects, closes) =
         tokio::join!(connect(0), connect(1), connect(2), connect(3), connect(4));
     wait_until_time(&cluster.nodes[paused[0]].api(), wall_ms() + TOLERANCE_MS + 1_000).await;
@@ -34,7 +34,7 @@ async fn pause_with_clients(cluster: &mut TestCluster, paused: &[usize]) -> (u64
     let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
     disconnects.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send DISCONNECT");
     drop((disconnects, closes));
-    tokio::time::sleep(PAUSE).await;
+    tokio::time::sleep(PAUSE_DURATION).await;
     paused.iter().for_each(|&node| cluster.nodes[node].resume());
     (paused_at_ms, [silent, pings, publishes])
 }
@@ -52,28 +52,28 @@ async fn assert_ended_at(cluster: &TestCluster, client_ids: &[&str], ended_at_ms
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pause_of_the_only_node_is_no_uptime() {
-    let mut cluster = PROFILE.start_with(1, &[LEASE]).await;
+    let mut cluster = PROFILE.start_with(1, &[LEASE_SETTING]).await;
     let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[0]).await;
-    assert_ended_at(&cluster, &CLIENTS, paused_at_ms).await;
+    assert_ended_at(&cluster, &CLIENT_IDS, paused_at_ms).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pause_of_all_nodes_is_no_uptime_even_in_the_first_answer_after_it() {
-    let mut cluster = PROFILE.start_with(3, &[LEASE, "presence.precision=1s"]).await;
+    let mut cluster = PROFILE.start_with(3, &[LEASE_SETTING, "presence.precision=1s"]).await;
     let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[0, 1, 2]).await;
     let path = format!("presence?online=true&at={}", paused_at_ms + TOLERANCE_MS);
     let api = cluster.nodes[1].api();
     let online = until("a node answers", HANG_TIMEOUT, || api.get(&path)).await;
     assert_eq!(client_ids(&online), Vec::<&str>::new());
-    assert_ended_at(&cluster, &CLIENTS, paused_at_ms).await;
+    assert_ended_at(&cluster, &CLIENT_IDS, paused_at_ms).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pause_of_one_node_is_no_uptime() {
-    let mut cluster = PROFILE.start_with(3, &[LEASE, LONG_NODE_TIMEOUT]).await;
+    let mut cluster = PROFILE.start_with(3, &[LEASE_SETTING, LONG_NODE_TIMEOUT]).await;
     let follower = cluster.follower().await;
     let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[follower]).await;
-    assert_ended_at(&cluster, &CLIENTS, paused_at_ms).await;
+    assert_ended_at(&cluster, &CLIENT_IDS, paused_at_ms).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,7 +5,7 @@ use rollcall_proto::schema::roster::{Claim, Reason, roster_outcome};
 use super::{A, B, RosterHarness, persistent_claim, release, snapshot_round_trip};
 use crate::roster::level::ORDERED_CONNECTS;
 
-const SUPERSEDED: roster_outcome::Kind = roster_outcome::Kind::Refused(Reason::Takeovered as i32);
+const REFUSED_AS_SUPERSEDED: roster_outcome::Kind = roster_outcome::Kind::Refused(Reason::Takeovered as i32);
 
 fn claim_of_age(harness: &RosterHarness, age_ms: u64) -> Claim {
     Claim { received_at_ms: harness.now - age_ms, age_ms, ..persistent_claim("x") }
@@ -17,9 +17,9 @@ fn older_connect_is_refused_without_an_event_even_after_the_newer_one_has_ended(
     let epoch = harness.claim_granted(A, claim_of_age(&harness, 100));
     harness.roster = snapshot_round_trip(&harness.roster);
     let (outcome, effects) = harness.claim(B, claim_of_age(&harness, 101));
-    assert_eq!((outcome, effects.events.len()), (SUPERSEDED, 0));
+    assert_eq!((outcome, effects.events.len()), (REFUSED_AS_SUPERSEDED, 0));
     harness.release(A, "x", epoch);
-    assert_eq!(harness.claim(B, claim_of_age(&harness, 101)).0, SUPERSEDED);
+    assert_eq!(harness.claim(B, claim_of_age(&harness, 101)).0, REFUSED_AS_SUPERSEDED);
     harness.claim_granted(B, claim_of_age(&harness, 100));
 }
 
