@@ -38,6 +38,8 @@ static DISKS: Mutex<BTreeMap<usize, NodeDisk>> = Mutex::new(BTreeMap::new());
 struct NodeDisk {
     condition: DiskCondition,
     sync_count: u64,
+    /// The free space that other programs have left, if they have filled the disk.
+    free_bytes_limit: Option<u64>,
     workers: Vec<DiskWorker>,
     /// The files that the node has written, by inode.
     files: BTreeMap<u64, WrittenFile>,
@@ -65,6 +67,10 @@ fn disk_of(node: usize) -> MappedMutexGuard<'static, NodeDisk> {
 
 pub fn set_condition(node: usize, condition: DiskCondition) {
     disk_of(node).condition = condition;
+}
+
+pub fn limit_free_bytes(node: usize, limit: Option<u64>) {
+    disk_of(node).free_bytes_limit = limit;
 }
 
 pub fn sync_count(node: usize) -> u64 {
@@ -192,7 +198,8 @@ fn undo_writes(path: &Path, writes: &[UnsyncedWrite]) -> io::Result<()> {
 pub fn space(data_dir: &Path, can_fill: bool) -> io::Result<DiskSpace> {
     let used = if can_fill { used_bytes(data_dir)? } else { 0 };
     assert!(used <= DISK_BYTES, "P13: {} holds {used} bytes, more than its disk", data_dir.display());
-    Ok(DiskSpace { free_bytes: DISK_BYTES - used, total_bytes: DISK_BYTES })
+    let limit = clock::current_node().and_then(|node| disk_of(node).free_bytes_limit);
+    Ok(DiskSpace { free_bytes: limit.unwrap_or(DISK_BYTES - used), total_bytes: DISK_BYTES })
 }
 
 fn used_bytes(dir: &Path) -> io::Result<u64> {

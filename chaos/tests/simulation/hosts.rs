@@ -79,6 +79,8 @@ struct MachineState {
     settings: Vec<String>,
     /// What the next start runs instead of the node.
     tool: Option<OfflineTool>,
+    /// The feature level of the installed version, if that is an older one.
+    feature_level_limit: Option<u32>,
 }
 
 fn with_machine<T>(node: usize, access: impl FnOnce(&mut MachineState) -> T) -> T {
@@ -92,6 +94,11 @@ pub fn set_cpu_share(node: usize, share: CpuShare) {
 /// Changes a key in a node's configuration, from its next start.
 pub fn configure(node: usize, key: &str, value: impl fmt::Display) {
     with_machine(node, |machine| machine.settings.push(format!("{key}={value}")));
+}
+
+/// Makes a node offer only the features of an older version, or with `None` all. It still runs the current code.
+pub fn limit_feature_level(node: usize, level: Option<u32>) {
+    with_machine(node, |machine| machine.feature_level_limit = level);
 }
 
 /// Makes a node's next process run `tool` on its data directory.
@@ -321,6 +328,10 @@ impl Simulator for SimulatedMachines {
 
     fn disk_space(&self, path: &Path) -> io::Result<DiskSpace> {
         disk::space(path, self.disks_can_fill)
+    }
+
+    fn feature_level_limit(&self) -> Option<u32> {
+        with_machine(clock::current_node()?, |machine| machine.feature_level_limit)
     }
 
     fn run_blocking(&self, work: BlockingWork) -> BoxFuture<BlockingOutput> {

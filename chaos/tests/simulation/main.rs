@@ -29,7 +29,7 @@ const DEFAULT_SEED_COUNT: u64 = 10;
 /// Procedures take longer, and the most important ones have their own tests.
 const DEFAULT_PROCEDURE_SEED_COUNT: u64 = 2;
 /// A range of at least this many seeds must follow every procedure.
-const SEEDS_FOR_ALL_PROCEDURES: usize = 100;
+const SEEDS_FOR_ALL_PROCEDURES: usize = 200;
 
 /// Returns `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
 fn selected_seeds(default_count: u64) -> Vec<u64> {
@@ -69,6 +69,11 @@ fn shards_return_to_the_first_node_without_loss() {
 #[test]
 fn nodes_with_swapped_addresses_find_each_other() {
     run_procedures("grow,swap-addresses,swap-addresses", 1).unwrap();
+}
+
+#[test]
+fn cluster_with_tls_is_upgraded_after_a_rollback() {
+    run_procedures("grow,roll-back,replace-certificates,enlarge-full-disks,upgrade", 2).unwrap();
 }
 
 /// A change to the nodes or the clients can move a seed's history away from its fault. The first has a unit test too.

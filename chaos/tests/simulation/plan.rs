@@ -55,6 +55,8 @@ pub struct SeedPlan {
     pub layout: ClusterLayout,
     /// How many unread bytes one direction of a connection holds.
     pub socket_buffer_bytes: usize,
+    /// Replaces `disk.reserve`, unless clients fill the disks.
+    pub disk_reserve_bytes: u64,
     limits: Vec<String>,
     snapshot_threshold_bytes: u64,
     inbox_memory_bytes: u64,
@@ -77,6 +79,7 @@ impl SeedPlan {
             seed,
             scenario,
             layout,
+            disk_reserve_bytes: 0,
             limits,
             socket_buffer_bytes: if fills_disks { 4 << 20 } else { pick(&[4 << 10, 256 << 10], rng) },
             snapshot_threshold_bytes: pick(&[2 << 10, 4 << 10, 16 << 10], rng),
@@ -113,7 +116,7 @@ impl SeedPlan {
         config.cluster.snapshot_threshold = self.snapshot_threshold_bytes;
         config.inbox.max_memory = self.inbox_memory_bytes;
         if !self.fills_disks() {
-            config.disk.reserve = 0;
+            config.disk.reserve = self.disk_reserve_bytes;
         }
     }
 

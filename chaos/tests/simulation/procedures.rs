@@ -4,9 +4,11 @@
 //! After each procedure, the nodes must form one cluster with all its replicas, and no node with intact data may have
 //! called itself diverged or set data aside. At the end, every acknowledged message must have arrived.
 
+mod certificates;
 mod messages;
 mod nodes;
 mod steps;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,15 +19,20 @@ use rollcall_chaos::cluster::ChaosCluster;
 
 use crate::hosts::{self, CpuShare};
 use crate::{clock, logs};
+use certificates::NodeCertificates;
 use messages::MessageLedger;
 pub use nodes::MAX_NODES;
 use nodes::ManagedNodes;
-use steps::PROCEDURES;
+use steps::PROCEDURE_WEIGHTS;
 pub use steps::Procedure;
 
+pub const DISK_RESERVE_BYTES: u64 = 64 << 10;
 const PROCEDURES_PER_SEED: usize = 4;
 /// How often the cluster begins as a single node without `cluster.peers`, and not as three nodes.
 const SINGLE_NODE_PROBABILITY: f64 = 0.7;
+/// How often the nodes use TLS, and how often they begin with an older version.
+const TLS_PROBABILITY: f64 = 0.15;
+const OLD_VERSION_PROBABILITY: f64 = 0.25;
 /// How many messages are stored first. The long backlog gives logs that take more than one append to replicate.
 const SHORT_BACKLOG: u32 = 10;
 const LONG_BACKLOG: u32 = 300;
@@ -45,6 +52,9 @@ pub struct ProcedureRun<'a> {
     disturbance: Option<Disturbance>,
     /// The nodes whose data the current procedure has damaged or deleted.
     damaged: BTreeSet<usize>,
+    certificates: Option<NodeCertificates>,
+    /// The feature level of the nodes' version, until they are upgraded.
+    old_level: Option<u32>,
 }
 
 impl<'a> ProcedureRun<'a> {
@@ -52,16 +62,27 @@ impl<'a> ProcedureRun<'a> {
     /// done, and what was compared.
     pub async fn execute(cluster: &'a mut ChaosCluster, script: &[Procedure]) -> anyhow::Result<Vec<(String, u64)>> {
         let size = if !script.is_empty() || rand::random_bool(SINGLE_NODE_PROBABILITY) { 1 } else { 3 };
+        let is_wanted = |procedures: &[Procedure], probability| {
+            procedures.iter().any(|wanted| script.contains(wanted))
+                || script.is_empty() && rand::random_bool(probability)
+        };
+        let uses_tls = is_wanted(&[Procedure::ReplaceCertificates], TLS_PROBABILITY);
+        let tls_dir = cluster.data_dir(0).with_file_name("tls");
+        let certificates = uses_tls.then(|| NodeCertificates::install(tls_dir)).transpose()?;
+        let is_old = is_wanted(&[Procedure::Upgrade, Procedure::RollBack], OLD_VERSION_PROBABILITY);
+        let old_level = is_old.then(versions::install_old_version);
         let nodes = ManagedNodes::start(cluster, size).await?;
         let backlog = if script.is_empty() && rand::random() { SHORT_BACKLOG } else { LONG_BACKLOG };
         let messages = MessageLedger::start(nodes.mqtt_port(0), backlog).await?;
-        let mut run = ProcedureRun { nodes, messages, disturbance: None, damaged: BTreeSet::new() };
+        let mut run =
+            ProcedureRun { nodes, messages, disturbance: None, damaged: BTreeSet::new(), certificates, old_level };
         run.publish_on_members();
 
-        let mut done: BTreeMap<Procedure, u64> = PROCEDURES.iter().map(|(procedure, _)| (*procedure, 0)).collect();
+        let mut done: BTreeMap<Procedure, u64> =
+            PROCEDURE_WEIGHTS.iter().map(|(procedure, _)| (*procedure, 0)).collect();
         let mut healthy_nodes = 0;
         for step in 0..if script.is_empty() { PROCEDURES_PER_SEED } else { script.len() } {
-            let procedure = script.get(step).copied().unwrap_or_else(|| Procedure::pick(run.nodes.members.len()));
+            let procedure = script.get(step).copied().unwrap_or_else(|| run.pick_procedure());
             run.disturbance = run.pick_disturbance();
             let description = format!("{procedure:?} on {:?}, {:?}", run.nodes.members, run.disturbance);
             eprintln!("{:.3?}: {description}", clock::now());

@@ -90,6 +90,7 @@ pub fn simulate_procedures(seed: u64) -> anyhow::Result<SeedSummary> {
     rollcall_telemetry::init_metrics()?;
     let mut plan = SeedPlan::for_accidents(seed);
     plan.layout.size = procedures::MAX_NODES;
+    plan.disk_reserve_bytes = procedures::DISK_RESERVE_BYTES;
     // With few shards, none would ever leave the first node and return.
     plan.layout.settings.push(format!("cluster.shards={}", 2 + seed % 3));
     let names = std::env::var("ROLLCALL_PROCEDURES").unwrap_or_default();

@@ -12,7 +12,6 @@ use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeId, Seq};
 use rollcall_proto::schema::node as wire;
 use rollcall_proto::schema::roster::NodeRecord;
 use rollcall_rpc::node_server::Node;
-use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{SnapshotStore, is_unreadable_content};
 use rollcall_util::clock::wall_ms;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -30,6 +29,7 @@ use crate::consensus::raft::machine::SnapshotFile;
 use crate::consensus::raft::wire::{decode_log_id, decode_snapshot_meta, decode_vote, encode_log_id, encode_vote};
 use crate::consensus::raft::{LogId, RaftSnapshot, TypeConfig};
 use crate::membership::join::JoinHandler;
+use crate::membership::upgrade::announced_feature_level;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
@@ -158,7 +158,7 @@ impl Node for NodeService {
             self.groups.log_store(GroupId::ROSTER).probe_disk().await.map_err(internal_error)?;
         }
         Ok(Response::new(wire::PingReply {
-            max_feature_level: MAX_SUPPORTED_LEVEL,
+            max_feature_level: announced_feature_level(),
             fenced: !self.may_lead(),
             instance_id: self.context.instance_id,
             unhealthy_disk: self.context.disk_health.borrow().is_unhealthy,

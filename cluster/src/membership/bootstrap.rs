@@ -8,13 +8,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::errors::Fatal;
 use rollcall_proto::schema::node::{self as wire, HelloReply, JoinRequest, join_reply};
-use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::FormerCluster;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::hello::{hello, hello_all};
+use super::upgrade::announced_feature_level;
 use crate::consensus::raft::{MemberInfo, Raft};
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
@@ -231,7 +231,7 @@ impl ClusterBootstrap {
             protocol_version: PROTOCOL_VERSION,
             member: Some(wire::RaftMember { id: self.replica.node_id().0, rpc_address, name }),
             forwarded: false,
-            max_feature_level: MAX_SUPPORTED_LEVEL,
+            max_feature_level: announced_feature_level(),
         };
         let Ok(mut client) = self.peers.client_at(address) else { return format!("{address} is not a valid address") };
         match timeout(self.config.rpc_timeout * 2, client.join(request)).await {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use rollcall_platform::environment::simulator;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{RaiseLevel, roster_command};
 use rollcall_state::roster::level::{INITIAL_LEVEL, MAX_SUPPORTED_LEVEL};
@@ -14,6 +15,11 @@ use crate::consensus::raft::MemberInfo;
 
 /// The members are asked for their levels once per this many maintenance ticks.
 const TICKS_PER_CHECK: u32 = 4;
+
+/// Returns the highest feature level that this node offers to the cluster. A simulator lowers it to model an older version.
+pub(crate) fn announced_feature_level() -> u32 {
+    simulator().and_then(|simulator| simulator.feature_level_limit()).unwrap_or(MAX_SUPPORTED_LEVEL)
+}
 
 /// Asks all members which feature level they support, and raises the cluster's level accordingly.
 pub(crate) struct FeatureLevelUpgrader {
@@ -38,7 +44,7 @@ impl FeatureLevelUpgrader {
     pub(crate) async fn tick(&mut self) {
         let level = self.context.replica.roster().level();
         self.ticks = self.ticks.wrapping_add(1);
-        if level >= MAX_SUPPORTED_LEVEL || !self.ticks.is_multiple_of(TICKS_PER_CHECK) {
+        if level >= announced_feature_level() || !self.ticks.is_multiple_of(TICKS_PER_CHECK) {
             return;
         }
         let members = self.group.members();
@@ -62,7 +68,7 @@ impl FeatureLevelUpgrader {
             return;
         }
         let levels = supported_levels.iter().map(|(_, supported)| *supported);
-        let highest = levels.fold(MAX_SUPPORTED_LEVEL, u32::min);
+        let highest = levels.fold(announced_feature_level(), u32::min);
         for next in level + 1..=highest {
             if let Err(error) =
                 self.proposals.propose(roster_command::Kind::RaiseLevel(RaiseLevel { level: next })).await

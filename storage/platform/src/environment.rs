@@ -38,6 +38,9 @@ pub trait Simulator: Sync {
     /// If `path` cannot be read.
     fn disk_space(&self, path: &Path) -> io::Result<DiskSpace>;
 
+    /// Returns the feature level of the older version that the node stands for, if it stands for one.
+    fn feature_level_limit(&self) -> Option<u32>;
+
     /// Replaces the pool of threads for blocking work.
     fn run_blocking(&self, work: BlockingWork) -> BoxFuture<BlockingOutput>;
 

@@ -18,7 +18,7 @@ use crate::network::NETWORK;
 pub const MAX_NODES: usize = 6;
 /// The default of `cluster.replicas`.
 pub const REPLICAS: usize = 3;
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long any wait may take. It allows for a node to be declared down, and for all its shards to move.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The ports that nodes bind, and those that they advertise in place of host names, are numbered from these.
@@ -126,6 +126,14 @@ impl<'a> ManagedNodes<'a> {
             ensure!(Instant::now() < deadline, "{method} {path} keeps failing: {response:?}");
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Stops a node gracefully, calls `change`, and waits until the node is ready again.
+    pub async fn restart(&mut self, node: usize, change: impl FnOnce()) -> anyhow::Result<()> {
+        self.cluster.drain(node).await?;
+        change();
+        self.cluster.spawn(node)?;
+        self.cluster.wait_until_ready(node).await
     }
 
     pub async fn download_backup(&self) -> anyhow::Result<Vec<u8>> {

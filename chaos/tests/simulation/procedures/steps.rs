@@ -12,9 +12,9 @@ use rollcall_chaos::net::LinkCondition;
 use tokio::time::sleep;
 
 use super::nodes::{MAX_NODES, REPLICAS, SETTLE_TIMEOUT};
-use super::{Disturbance, ProcedureRun, sleep_up_to};
+use super::{DISK_RESERVE_BYTES, Disturbance, ProcedureRun, sleep_up_to};
 use crate::tools::OfflineTool;
-use crate::{clock, hosts, logs};
+use crate::{clock, disk, hosts, logs};
 
 const MAX_DOWNTIME_MS: u64 = 3_000;
 const MAX_STALE_DNS_MS: u64 = 15_000;
@@ -22,6 +22,8 @@ const MAX_STALE_DNS_MS: u64 = 15_000;
 const ISOLATION_TIME: Duration = Duration::from_secs(4);
 /// Longer than a node keeps its clients without a lease, and than it takes to declare it down.
 const MAX_PARTITION_MS: u64 = 12_000;
+/// Longer than a node takes to notice a full disk, even after a pause.
+const FULL_DISK_TIME: Duration = Duration::from_secs(8);
 /// A part of the message by which a node reports that what it has acknowledged is not in its former cluster.
 const SECOND_CLUSTER_REPORT: &str = "has formed a second cluster";
 
@@ -33,6 +35,9 @@ pub enum Procedure {
     GrowToFive,
     ShrinkWithStarvedFirstNode,
     RollingRestart,
+    Upgrade,
+    RollBack,
+    ReplaceCertificates,
     ReloadConfiguration,
     AssignZones,
     ChangeAddresses,
@@ -42,6 +47,7 @@ pub enum Procedure {
     ReplaceDisk,
     /// Like `ReplaceDisk`, but the other nodes cannot reach the empty one at first.
     ReplaceDiskInIsolation,
+    EnlargeFullDisks,
     RepairLog,
     Recover,
     Restore,
@@ -49,12 +55,15 @@ pub enum Procedure {
 }
 
 /// Each procedure with its weight.
-pub const PROCEDURES: [(Procedure, u32); 16] = [
+pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 20] = [
     (Procedure::Grow, 5),
     (Procedure::Shrink, 5),
     (Procedure::GrowToFive, 3),
     (Procedure::ShrinkWithStarvedFirstNode, 5),
     (Procedure::RollingRestart, 1),
+    (Procedure::Upgrade, 5),
+    (Procedure::RollBack, 5),
+    (Procedure::ReplaceCertificates, 8),
     (Procedure::ReloadConfiguration, 1),
     (Procedure::AssignZones, 2),
     (Procedure::ChangeAddresses, 2),
@@ -62,36 +71,44 @@ pub const PROCEDURES: [(Procedure, u32); 16] = [
     (Procedure::HealPartition, 1),
     (Procedure::ReplaceDisk, 3),
     (Procedure::ReplaceDiskInIsolation, 2),
+    (Procedure::EnlargeFullDisks, 1),
     (Procedure::RepairLog, 3),
     (Procedure::Recover, 1),
     (Procedure::Restore, 1),
     (Procedure::MoveToAnotherPlace, 1),
 ];
 
-impl Procedure {
-    /// Returns a random procedure that the manual allows for a cluster of `size` nodes.
-    pub fn pick(size: usize) -> Self {
-        let weight = |(procedure, weight): &(Self, u32)| if procedure.is_possible(size) { *weight } else { 0 };
-        PROCEDURES.choose_weighted(&mut rand::rng(), weight).unwrap().0
+impl ProcedureRun<'_> {
+    /// Returns a random procedure that the manual allows for the cluster.
+    pub(super) fn pick_procedure(&self) -> Procedure {
+        let weight = |(procedure, weight): &(Procedure, u32)| if self.allows(*procedure) { *weight } else { 0 };
+        PROCEDURE_WEIGHTS.choose_weighted(&mut rand::rng(), weight).unwrap().0
     }
 
-    fn is_possible(self, size: usize) -> bool {
-        match self {
-            Self::Grow => size < MAX_NODES,
-            Self::GrowToFive => size < 5,
-            Self::ShrinkWithStarvedFirstNode => size > REPLICAS,
-            Self::Shrink | Self::SwapAddresses | Self::HealPartition | Self::AssignZones | Self::Recover => size > 1,
-            Self::ReplaceDisk | Self::ReplaceDiskInIsolation | Self::RepairLog => size >= 3,
-            Self::RollingRestart
-            | Self::ReloadConfiguration
-            | Self::ChangeAddresses
-            | Self::Restore
-            | Self::MoveToAnotherPlace => true,
+    fn allows(&self, procedure: Procedure) -> bool {
+        let size = self.nodes.members.len();
+        match procedure {
+            Procedure::Grow => size < MAX_NODES,
+            Procedure::GrowToFive => size < 5,
+            Procedure::ShrinkWithStarvedFirstNode => size > REPLICAS,
+            Procedure::Shrink
+            | Procedure::SwapAddresses
+            | Procedure::HealPartition
+            | Procedure::AssignZones
+            | Procedure::Recover => size > 1,
+            Procedure::ReplaceDisk | Procedure::ReplaceDiskInIsolation | Procedure::RepairLog => size >= 3,
+            Procedure::Upgrade => self.old_level.is_some(),
+            Procedure::RollBack => self.old_level.is_some() && size > 1,
+            Procedure::ReplaceCertificates => self.certificates.is_some() && size > 1,
+            Procedure::RollingRestart
+            | Procedure::ReloadConfiguration
+            | Procedure::ChangeAddresses
+            | Procedure::EnlargeFullDisks
+            | Procedure::Restore
+            | Procedure::MoveToAnotherPlace => true,
         }
     }
-}
 
-impl ProcedureRun<'_> {
     pub(super) async fn follow(&mut self, procedure: Procedure) -> anyhow::Result<()> {
         let size = self.nodes.members.len();
         match procedure {
@@ -103,6 +120,9 @@ impl ProcedureRun<'_> {
                 self.shrink_to(REPLICAS, true).await
             }
             Procedure::RollingRestart => self.restart_each_node().await,
+            Procedure::Upgrade => self.upgrade().await,
+            Procedure::RollBack => self.upgrade_some_and_roll_back().await,
+            Procedure::ReplaceCertificates => self.replace_certificates().await,
             Procedure::ReloadConfiguration => self.nodes.request(Method::POST, "reload", |_| false).await,
             Procedure::AssignZones => {
                 let zone = |node: usize| format!("zone-{}", (node + rand::random_range(0..2)) % 3);
@@ -119,6 +139,7 @@ impl ProcedureRun<'_> {
             }
             Procedure::ReplaceDisk => self.replace_disk(false).await,
             Procedure::ReplaceDiskInIsolation => self.replace_disk(true).await,
+            Procedure::EnlargeFullDisks => self.fill_and_enlarge_disks().await,
             Procedure::RepairLog => self.damage_log().await,
             Procedure::Recover => self.recover().await,
             Procedure::Restore => self.restore(false).await,
@@ -161,15 +182,13 @@ impl ProcedureRun<'_> {
     async fn restart_each_node(&mut self) -> anyhow::Result<()> {
         self.disturb();
         for node in self.nodes.members.clone() {
-            self.nodes.cluster.drain(node).await?;
-            self.nodes.cluster.spawn(node)?;
-            self.nodes.cluster.wait_until_ready(node).await?;
+            self.nodes.restart(node, || ()).await?;
         }
         self.nodes.request(Method::POST, "rebalance", |_| false).await
     }
 
     /// Returns at least `min_count` members, in random order.
-    fn some_members(&self, min_count: usize) -> Vec<usize> {
+    pub(super) fn some_members(&self, min_count: usize) -> Vec<usize> {
         let mut nodes: Vec<usize> = self.nodes.members.iter().copied().collect();
         nodes.shuffle(&mut rand::rng());
         nodes.truncate(rand::random_range(min_count..=nodes.len()));
@@ -229,6 +248,17 @@ impl ProcedureRun<'_> {
             sleep(ISOLATION_TIME).await;
         }
         self.nodes.cluster.heal_network()
+    }
+
+    async fn fill_and_enlarge_disks(&mut self) -> anyhow::Result<()> {
+        self.disturb();
+        let full = self.some_members(1);
+        full.iter().for_each(|node| disk::limit_free_bytes(*node, Some(DISK_RESERVE_BYTES - 1)));
+        sleep(FULL_DISK_TIME).await;
+        let warned = logs::take_nodes_that_logged(&["the disk is almost full"]);
+        ensure!(warned == BTreeSet::from_iter(full), "the nodes {warned:?} have reported a full disk");
+        (0..MAX_NODES).for_each(|node| disk::limit_free_bytes(node, None));
+        Ok(())
     }
 
     async fn damage_log(&mut self) -> anyhow::Result<()> {
