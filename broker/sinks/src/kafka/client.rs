@@ -1,89 +1,36 @@
-//! The interface to the Kafka client library, which the crate `rollcall-kafka` implements.
+//! The Kafka client of sinks and sources, built on librdkafka. A program gets Kafka support by linking this crate.
+//!
+//! - `brokers`: client settings; `check`: tests them; `token`: OAuth tokens; `ffi`: calls that the Rust wrapper lacks
+//! - `producer`: sends a sink's records to Kafka
+//! - `fetcher`: reads a source's records
 
-use std::collections::{BTreeMap, VecDeque};
+mod brokers;
+mod check;
+mod fetcher;
+mod ffi;
+mod producer;
+mod token;
+
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use rollcall_sinks::definition::Sink;
+use rollcall_sinks::destination::Destination;
+use rollcall_sinks::format::RecordFormatter;
+use rollcall_sinks::kafka::{KafkaClient, KafkaDefinitionError, KafkaReader};
 
-use super::error::KafkaDefinitionError;
-use crate::definition::Sink;
-use crate::destination::Destination;
-use crate::format::RecordFormatter;
-use crate::journal::PartitionOffsets;
-use crate::outcome::{SendOutcome, SharedIngressStatus};
-use crate::record::SinkRecord;
+use crate::fetcher::SourceTopics;
+use crate::producer::KafkaDestination;
 
-/// Creates the producers of Kafka sinks and the consumers of Kafka sources, without connecting.
-///
-/// The implementation registers itself with `inventory::submit!`, so a program supports Kafka exactly if it links that
-/// crate. A Cargo feature would apply to the whole workspace, and every test build would compile OpenSSL.
-pub trait KafkaClient: Sync {
-    /// Creates the destination of the sink in `format`.
-    ///
-    /// # Errors
-    /// Fails if a template or a connection setting is invalid.
-    fn destination(&self, format: RecordFormatter) -> Result<Arc<dyn Destination>, KafkaDefinitionError>;
+struct Librdkafka;
 
-    /// Creates the reader of a source, which commits to `default_group` unless it names a consumer group.
-    ///
-    /// # Errors
-    /// Fails if the topics, the group or the connection settings are invalid.
-    fn reader(&self, source: &Sink, default_group: String) -> Result<Box<dyn KafkaReader>, KafkaDefinitionError>;
-}
+inventory::submit!(&Librdkafka as &dyn KafkaClient);
 
-inventory::collect!(&'static dyn KafkaClient);
+impl KafkaClient for Librdkafka {
+    fn destination(&self, format: RecordFormatter) -> Result<Arc<dyn Destination>, KafkaDefinitionError> {
+        Ok(Arc::new(KafkaDestination::new(format)?))
+    }
 
-/// Returns the Kafka client, or `None` if this program was built without it.
-pub(crate) fn linked_client() -> Option<&'static dyn KafkaClient> {
-    inventory::iter::<&'static dyn KafkaClient>.into_iter().next().copied()
-}
-
-/// Reads the committed records of a Kafka source's topics.
-pub trait KafkaReader: Send {
-    /// Checks that all topics can be reached.
-    fn check_reachable(self: Box<Self>) -> BoxFuture<'static, Result<(), SendOutcome>>;
-
-    /// Fetches records and reconnects, until the receiver of the batches is dropped. This blocks.
-    fn fetch(self: Box<Self>, context: FetchContext);
-}
-
-/// Where a [`KafkaReader`] starts, and where it reports.
-pub struct FetchContext {
-    /// The stored read positions.
-    pub cursors: PartitionCursors,
-    pub batches: mpsc::Sender<FetchedBatch>,
-    pub offsets: Arc<Mutex<SharedOffsets>>,
-    pub ingress: SharedIngressStatus,
-}
-
-/// How far a partition has been read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PartitionCursor {
-    /// The offset of the next record to read.
-    pub next: i64,
-    /// The highest timestamp of its records so far.
-    pub max_timestamp: Option<i64>,
-}
-
-/// Cursors by `TOPIC/PARTITION`.
-pub type PartitionCursors = BTreeMap<String, PartitionCursor>;
-
-/// A batch of records from the fetcher thread for the worker.
-#[derive(Default)]
-pub struct FetchedBatch {
-    /// The records, each with its `TOPIC/PARTITION`.
-    pub records: VecDeque<(Arc<str>, SinkRecord)>,
-    /// The cursors that have moved, with their values after these records.
-    pub cursors: PartitionCursors,
-}
-
-/// The offsets that the worker and the monitor thread exchange.
-#[derive(Default)]
-pub struct SharedOffsets {
-    /// The offsets that the worker has stored in the registry.
-    pub stored: PartitionOffsets,
-    /// The end of the committed records in each partition.
-    pub ends: PartitionOffsets,
+    fn reader(&self, source: &Sink, default_group: String) -> Result<Box<dyn KafkaReader>, KafkaDefinitionError> {
+        Ok(Box::new(SourceTopics::new(source, default_group)?))
+    }
 }
