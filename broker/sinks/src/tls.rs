@@ -1,14 +1,11 @@
 //! Server addresses and TLS client settings for Kafka, PostgreSQL and bridges.
 
-#[cfg(feature = "postgres")]
-mod unverified;
-
 use std::sync::Arc;
 
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::SYSTEM_TRUST_STORE;
-use rollcall_util::pem::{PemError, PemFile};
-use rollcall_x509::{CertificateProfile, ChainVerifier, ServerVerifier};
+use rollcall_x509::pem::{PemError, PemFile};
+use rollcall_x509::{CertificateProfile, ChainVerifier, ServerCheck, ServerVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DEFAULT_VERSIONS};
 
@@ -45,7 +42,8 @@ pub fn client_config(sink: &Sink) -> Result<ClientConfig, ServerSettingsError> {
     };
     let profile = CertificateProfile::from_setting(sink.legacy_certificates);
     let chain = ChainVerifier { profile, ..ChainVerifier::new(trusted) };
-    let verifier = ServerVerifier { chain, verify_hostname: sink.verify_hostname != Some(false) };
+    let check = if sink.verify_hostname == Some(false) { ServerCheck::Chain } else { ServerCheck::ChainAndHost };
+    let verifier = ServerVerifier { chain, check };
     let builder = verifier.into_client_config(DEFAULT_VERSIONS)?;
     let mut config = match (sink.cert.as_deref(), sink.cert_key.as_deref()) {
         (None, None) => builder.with_no_client_auth(),
@@ -68,7 +66,8 @@ pub fn client_config(sink: &Sink) -> Result<ClientConfig, ServerSettingsError> {
 /// Turns off certificate verification, so that the connection is encrypted but the server is not authenticated.
 #[cfg(feature = "postgres")]
 pub fn accept_any_certificate(config: &mut ClientConfig) {
-    config.dangerous().set_certificate_verifier(Arc::new(unverified::AcceptAnyCertificate));
+    let verifier = ServerVerifier { chain: ChainVerifier::default(), check: ServerCheck::Nothing };
+    config.dangerous().set_certificate_verifier(Arc::new(verifier));
 }
 
 /// Parses a sink's URL, such as `kafka://a,b:9093`, into `host:port` addresses, with a TLS configuration if the scheme

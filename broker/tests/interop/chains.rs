@@ -68,11 +68,7 @@ fn openssl_error(chain: &GeneratedChain, dir: &Path) -> Option<String> {
 
 /// Returns whether `docs/migration.md` lists the cause as one that OpenSSL accepts.
 fn is_documented(refusal: &Refusal) -> bool {
-    matches!(
-        refusal,
-        Refusal::Chain(ChainError::UnsupportedKey { .. } | ChainError::UnsupportedSignature { .. })
-            | Refusal::Lists(RevocationError::UnsupportedKey { .. })
-    )
+    matches!(refusal, Refusal::Chain(ChainError::WeakKey { .. } | ChainError::WeakSignature { .. }))
 }
 
 /// Returns the name of the error's variant.

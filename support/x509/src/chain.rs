@@ -1,25 +1,22 @@
-//! Searches for a valid path from a peer's certificate to a trusted one.
+//! Decides whether a peer's certificate is trusted.
 //!
-//! A path goes through the certificates that the peer has sent, and then through trusted ones for as long as one has
-//! issued the previous. So a root's limits also apply to an intermediate that is listed with it.
+//! OpenSSL verifies the chain up to the nearest listed certificate. If that one's issuers are listed too, it then checks the
+//! chain against each of them, so that a root's limits also apply below an intermediate that is listed with it.
 
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::Certificate;
-use crate::constraints::SubjectName;
 use crate::error::ChainError;
-use crate::path::{PathRules, PeerRole};
 use crate::revocation::{IssuedSerial, RevocationLists};
-use crate::signature::{SignatureError, verify_signed};
 use crate::trusted::TrustedCertificates;
+use crate::verification::{PeerRole, Signatures, Verdict, Verification};
 
 /// How many of the certificates that a peer sends after its own are considered.
-const MAX_SENT_CERTIFICATES: usize = 16;
-/// The limit on candidate issuers plus signature checks for one chain. A peer can send certificates that form very many
-/// paths.
-const MAX_SEARCH_STEPS: usize = 100;
+pub(crate) const MAX_SENT_CERTIFICATES: usize = 16;
+/// How many listed authorities are tried for one chain. Only those with the same name and without key identifiers add up.
+pub(crate) const MAX_TRIED_AUTHORITIES: usize = 1_000;
 
 /// Which forms of end-entity certificates are accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +32,16 @@ impl CertificateProfile {
     /// Returns the profile that the setting `legacy_certificates` selects.
     pub fn from_setting(legacy_certificates: bool) -> Self {
         if legacy_certificates { CertificateProfile::Legacy } else { CertificateProfile::Strict }
+    }
+
+    fn check(self, certificate: &Certificate) -> Result<(), ChainError> {
+        match self {
+            Self::Strict if !certificate.is_version_3 => Err(ChainError::LegacyForm { form: "of X.509 version 1" }),
+            Self::Strict if certificate.issued.is_authority => {
+                Err(ChainError::LegacyForm { form: "that of an authority" })
+            }
+            Self::Strict | Self::Legacy => Ok(()),
+        }
     }
 }
 
@@ -64,138 +71,129 @@ impl ChainVerifier {
     /// Verifies the certificate of a TLS client. `sent` are the certificates that followed it, in any order.
     pub fn verify_client(&self, certificate: &[u8], sent: &[CertificateDer<'_>], now: UnixTime) -> CheckedChain<'_> {
         match Certificate::parse(certificate) {
-            Ok(certificate) => self.verify(&certificate, sent, PeerRole::Client, None, now),
+            Ok(certificate) => {
+                self.verify(&Verification { certificate: &certificate, role: PeerRole::Client, now }, sent)
+            }
             Err(error) => CheckedChain { path: Err(error), authority: None },
         }
     }
 
-    pub(crate) fn verify(
-        &self,
-        certificate: &Certificate,
-        sent: &[CertificateDer<'_>],
-        role: PeerRole,
-        host: Option<SubjectName>,
-        now: UnixTime,
-    ) -> CheckedChain<'_> {
+    pub(crate) fn verify(&self, verification: &Verification<'_>, sent: &[CertificateDer<'_>]) -> CheckedChain<'_> {
+        if let Some(position) = self.trusted.position_of(verification.certificate) {
+            return self.verify_with_authority(verification, &[], position);
+        }
         let sent = sent.iter().take(MAX_SENT_CERTIFICATES).filter_map(|der| Certificate::parse(der).ok());
         let sent: Vec<_> = sent.filter(|issuer| self.trusted.position_of(issuer).is_none()).collect();
-        let mut search = PathSearch {
-            trusted: &self.trusted,
-            sent: &sent,
-            rules: PathRules { role, host, now, profile: self.profile, revoked: &self.revoked },
-            path: Vec::new(),
-            steps: 0,
-            error: ChainError::UnknownIssuer,
-            authority: None,
-        };
-        let is_valid = match self.trusted.position_of(certificate) {
-            Some(position) => search.continue_with_trusted(position, position),
-            None => search.continue_with_sent(certificate),
-        };
-        CheckedChain {
-            path: if is_valid { Ok(IssuedSerial::of_path(&search.path)) } else { Err(search.error) },
-            authority: search.authority.map(|position| &*self.trusted.get(position).der),
+        let presented: Vec<_> = [verification.certificate].into_iter().chain(&sent).collect();
+        let authorities = self.trusted.possible_issuers(&presented);
+        let is_truncated = authorities.len() > MAX_TRIED_AUTHORITIES;
+        let error = if is_truncated { ChainError::TooManyCandidates } else { ChainError::UnknownIssuer };
+        let mut best = CheckedChain { path: Err(error), authority: None };
+        for position in authorities.into_iter().take(MAX_TRIED_AUTHORITIES) {
+            let checked = self.verify_with_authority(verification, &presented[1..], position);
+            if rank(&checked.path) > rank(&best.path) {
+                best = checked;
+            }
+            if best.path.is_ok() {
+                break;
+            }
         }
+        best
+    }
+
+    /// Verifies a chain that ends at the listed certificate at `position`, or at its listed issuers.
+    fn verify_with_authority(
+        &self,
+        verification: &Verification<'_>,
+        sent: &[&Certificate],
+        position: usize,
+    ) -> CheckedChain<'_> {
+        let authority = self.trusted.get(position);
+        let mut verdict = verification.run(sent, authority, Signatures::Unverified);
+        if let Err(error) = extend_refused_chain(&mut verdict, authority) {
+            return CheckedChain { path: Err(error), authority: None };
+        }
+        let mut best = Err(ChainError::UnknownIssuer);
+        for above in self.trusted.chains_above(position) {
+            let path = self.check_path(verification, &verdict, &above);
+            if rank(&path) > rank(&best) {
+                best = path;
+            }
+            if best.is_ok() {
+                break;
+            }
+        }
+        CheckedChain { path: best, authority: Some(&authority.der) }
+    }
+
+    /// Checks the path that consists of a verdict's chain and the listed certificates `above` it.
+    fn check_path(
+        &self,
+        verification: &Verification<'_>,
+        verdict: &Verdict<'_>,
+        above: &[&Certificate],
+    ) -> Result<Vec<IssuedSerial>, ChainError> {
+        let path = [&verdict.chain[..], above].concat();
+        // Revocation comes first, because it also refuses a certificate that is trusted by its thumbprint.
+        let serials = self.revoked.check(&path)?;
+        verdict.result.clone()?;
+        for depth in verdict.chain.len()..path.len() {
+            check_listed_issuer(verification, &path[..depth], path[depth])?;
+        }
+        self.profile.check(verification.certificate)?;
+        Ok(serials)
     }
 }
 
-/// A depth-first search. Its methods return whether `path` is now valid, and otherwise leave it as it was.
-struct PathSearch<'a> {
-    trusted: &'a TrustedCertificates,
-    sent: &'a [Certificate],
-    rules: PathRules<'a>,
-    path: Vec<&'a Certificate>,
-    steps: usize,
-    /// The most relevant error so far.
-    error: ChainError,
-    /// The position of the first trusted certificate in the valid path, or in the one that `error` is about.
-    authority: Option<usize>,
+/// Applies the limits of a listed certificate to the path `below` it, which ends with a listed one that it has issued.
+fn check_listed_issuer(
+    verification: &Verification<'_>,
+    below: &[&Certificate],
+    issuer: &Certificate,
+) -> Result<(), ChainError> {
+    let issued = below[below.len() - 1];
+    // Both are trusted, so a weak signature does no harm.
+    if !issuer.has_signed(issued) {
+        return Err(ChainError::BadSignature { name: issued.name.clone() });
+    }
+    if issuer.is_ruled_out_by(issued) {
+        return Err(ChainError::OtherAuthorityCertificate { name: issued.name.clone() });
+    }
+    // A certificate that only changes an authority's key is exempt from its issuers' limits [RFC 5280 §6.1].
+    let intermediates: Vec<_> = below[1..].iter().copied().filter(|other| !other.is_self_issued()).collect();
+    verification.run(&intermediates, issuer, Signatures::Verified).result
 }
 
-impl<'a> PathSearch<'a> {
-    fn continue_with_sent(&mut self, certificate: &'a Certificate) -> bool {
-        self.path.push(certificate);
-        let issuer_name = &certificate.issuer;
-        for &position in self.trusted.with_subject(issuer_name) {
-            if self.verify_signatures(self.trusted.get(position)) && self.continue_with_trusted(position, position) {
-                return true;
-            }
-        }
-        for issuer in self.sent.iter().filter(|issuer| issuer.subject == *issuer_name) {
-            if !self.is_in_path(issuer) && self.take_step() && self.continue_with_sent(issuer) {
-                return true;
-            }
-        }
-        self.path.pop();
-        false
-    }
+/// Orders results by how much they tell: a valid path is first.
+fn rank<T>(result: &Result<T, ChainError>) -> u8 {
+    result.as_ref().map_or_else(ChainError::relevance, |_| u8::MAX)
+}
 
-    /// `authority` is the position of the first trusted certificate in the path.
-    fn continue_with_trusted(&mut self, position: usize, authority: usize) -> bool {
-        let Ok(mut issuers) = self.trusted.issuers_of(position).map_err(|error| self.note_error(error, None)) else {
-            return false;
-        };
-        self.path.push(self.trusted.get(position));
-        issuers.retain(|issuer| !self.is_in_path(self.trusted.get(*issuer)));
-        let is_valid = if issuers.is_empty() {
-            self.check_path(authority)
-        } else {
-            issuers.into_iter().any(|issuer| self.take_step() && self.continue_with_trusted(issuer, authority))
-        };
-        if !is_valid {
-            self.path.pop();
+/// Makes the chain of a refusal end at `authority`. Fails if its signatures do not lead there.
+///
+/// OpenSSL stops at the first fault, often before it has checked any signature. Without this, a forged certificate could be
+/// reported as a faulty one of `authority`.
+fn extend_refused_chain<'a>(verdict: &mut Verdict<'a>, authority: &'a Certificate) -> Result<(), ChainError> {
+    let Err(error) = &mut verdict.result else { return Ok(()) };
+    let unlinked = verdict.chain.last().copied().filter(|last| *last != authority);
+    verdict.chain.extend(unlinked.map(|_| authority));
+    // Begin at the trusted end, so that only keys that are known to be certified are used.
+    let forged = verdict.chain.windows(2).rfind(|pair| !pair[1].has_signed(pair[0]));
+    match (forged, unlinked) {
+        (Some(pair), None) => Err(ChainError::BadSignature { name: pair[0].name.clone() }),
+        // OpenSSL checks the peer's key before it builds a chain.
+        (Some(_), Some(_)) if matches!(error, ChainError::WeakKey { .. }) => Err(error.clone()),
+        (Some(_), Some(_)) => Err(ChainError::UnknownIssuer),
+        (None, Some(last)) if *error == ChainError::UnknownIssuer => {
+            *error = if authority.is_ruled_out_by(last) {
+                ChainError::OtherAuthorityCertificate { name: last.name.clone() }
+            } else if last.looks_self_signed() {
+                ChainError::NameOfIssuer { name: last.name.clone() }
+            } else {
+                ChainError::BadExtension { name: authority.name.clone() }
+            };
+            Ok(())
         }
-        is_valid
-    }
-
-    /// Verifies the signatures from `authority` downwards, so that no key is used before it is known to be certified.
-    fn verify_signatures(&mut self, authority: &'a Certificate) -> bool {
-        let mut issuer = authority;
-        for certificate in self.path.clone().into_iter().rev() {
-            if !self.take_step() {
-                return false;
-            }
-            if let Err(error) = verify_signed(&certificate.der, issuer.key.as_ref()) {
-                let name = certificate.name.clone();
-                let error = match error {
-                    SignatureError::Invalid => ChainError::BadSignature { name },
-                    SignatureError::UnsupportedAlgorithm => ChainError::UnsupportedSignature { name },
-                    SignatureError::UnsupportedKey => ChainError::UnsupportedKey { name: issuer.name.clone() },
-                };
-                self.note_error(error, None);
-                return false;
-            }
-            issuer = certificate;
-        }
-        true
-    }
-
-    fn check_path(&mut self, authority: usize) -> bool {
-        let checked = self.rules.check(&self.path);
-        let is_valid = checked.is_ok();
-        match checked {
-            Ok(()) => self.authority = Some(authority),
-            Err(error) => self.note_error(error, Some(authority)),
-        }
-        is_valid
-    }
-
-    fn is_in_path(&self, certificate: &Certificate) -> bool {
-        self.path.iter().any(|earlier| earlier.der == certificate.der)
-    }
-
-    fn take_step(&mut self) -> bool {
-        self.steps += 1;
-        if self.steps > MAX_SEARCH_STEPS {
-            self.note_error(ChainError::TooManyCandidates, None);
-        }
-        self.steps <= MAX_SEARCH_STEPS
-    }
-
-    fn note_error(&mut self, error: ChainError, authority: Option<usize>) {
-        if error.relevance() > self.error.relevance() {
-            self.error = error;
-            self.authority = authority;
-        }
+        (None, _) => Ok(()),
     }
 }

@@ -5,23 +5,27 @@ use std::sync::Arc;
 use rustls::pki_types::UnixTime;
 use rustls::{CertificateError, OtherError};
 
+use crate::certificate::MAX_CERTIFICATE_BYTES;
+
 /// Why a certificate chain is refused. `name` is the subject of the certificate at fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
     #[error("not a valid X.509 certificate")]
     Malformed,
+    #[error("a certificate is larger than {MAX_CERTIFICATE_BYTES} bytes")]
+    TooLarge,
     #[error("unknown issuer")]
     UnknownIssuer,
-    #[error("too many certificates have the name of an issuer in the chain")]
+    #[error("too many trusted authorities have the name of its issuer: it needs an authorityKeyIdentifier")]
     TooManyCandidates,
     #[error("{name} has not been signed by the authority that it names")]
     BadSignature { name: String },
-    #[error(
-        "{name} is signed with an unsupported algorithm: use SHA-256, SHA-384 or SHA-512, and for RSA-PSS a salt as long as the hash"
-    )]
-    UnsupportedSignature { name: String },
-    #[error("{name} has an unsupported key: use RSA with 2,048 to 8,192 bits, P-256, P-384, P-521 or Ed25519")]
-    UnsupportedKey { name: String },
+    #[error("{name} is signed with a weak algorithm: use SHA-256, SHA-384 or SHA-512")]
+    WeakSignature { name: String },
+    #[error("{name} has a weak or unsupported key: use RSA with at least 2,048 bits, P-256, P-384, P-521 or Ed25519")]
+    WeakKey { name: String },
+    #[error("{name} has the name of its issuer, and lacks the key identifiers that would tell them apart")]
+    NameOfIssuer { name: String },
     #[error("expired")]
     Expired { now: UnixTime, not_after: UnixTime },
     #[error("not valid yet")]
@@ -42,10 +46,12 @@ pub enum ChainError {
     PathTooLong { name: String },
     #[error("the {extension} of {name} does not allow {usage}")]
     UsageNotAllowed { name: String, extension: &'static str, usage: &'static str },
-    #[error("{name} has a name outside the nameConstraints of {authority}")]
-    NameNotPermitted { name: String, authority: String },
-    #[error("{name} has the extension {oid}, which is damaged, repeated, or critical and unsupported")]
-    BadExtension { name: String, oid: String },
+    #[error("{name} has a name outside the nameConstraints of an authority above it")]
+    NameNotPermitted { name: String },
+    #[error("{name} has an extension that is damaged, repeated, or critical and unsupported")]
+    BadExtension { name: String },
+    #[error("{name}: {reason}")]
+    Other { name: String, reason: &'static str },
     #[error("the certificate is {form}, which needs the setting legacy_certificates")]
     LegacyForm { form: &'static str },
 }

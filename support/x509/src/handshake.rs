@@ -1,31 +1,61 @@
 //! Verifies the signature by which a TLS peer proves that it has the key of its certificate.
+//!
+//! OpenSSL does this too, because rustls' own verifier refuses certificates of version 1 and the curve P-521.
 
-use std::sync::LazyLock;
-
-use rustls::SignatureScheme::{
-    ECDSA_NISTP256_SHA256, ECDSA_NISTP384_SHA384, ECDSA_NISTP521_SHA512, RSA_PKCS1_SHA256, RSA_PKCS1_SHA384,
-    RSA_PKCS1_SHA512,
-};
+use openssl::error::ErrorStack;
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::pkey::{Id, PKey, Public};
+use openssl::rsa::Padding;
+use openssl::sign::{RsaPssSaltlen, Verifier};
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring};
-use rustls::pki_types::alg_id::{ECDSA_P256, ECDSA_P384, ECDSA_P521, ECDSA_SHA256, ECDSA_SHA384, ECDSA_SHA512};
-use rustls::pki_types::{AlgorithmIdentifier, CertificateDer};
+use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, SignatureScheme};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::signature::{ALGORITHMS, Algorithm, PublicKey};
+use crate::certificate::parse_with_openssl;
 
-static RING_ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| ring::default_provider().signature_verification_algorithms);
+/// The strength that chains need too. A certificate that is trusted by its thumbprint has no chain.
+const MIN_KEY_SECURITY_BITS: u32 = 112;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SignatureAlgorithm {
+    /// The curve is binding only in TLS 1.3.
+    Ecdsa {
+        curve: Nid,
+        hash: Nid,
+    },
+    Ed25519,
+    RsaPss {
+        hash: Nid,
+    },
+    RsaPkcs1 {
+        hash: Nid,
+    },
+}
+
+/// The schemes that a peer may use, in order of preference.
+const SIGNATURE_SCHEMES: [(SignatureScheme, SignatureAlgorithm); 10] = {
+    use SignatureAlgorithm::{Ecdsa, Ed25519, RsaPkcs1, RsaPss};
+    [
+        (SignatureScheme::ECDSA_NISTP384_SHA384, Ecdsa { curve: Nid::SECP384R1, hash: Nid::SHA384 }),
+        (SignatureScheme::ECDSA_NISTP256_SHA256, Ecdsa { curve: Nid::X9_62_PRIME256V1, hash: Nid::SHA256 }),
+        (SignatureScheme::ED25519, Ed25519),
+        (SignatureScheme::RSA_PSS_SHA512, RsaPss { hash: Nid::SHA512 }),
+        (SignatureScheme::RSA_PSS_SHA384, RsaPss { hash: Nid::SHA384 }),
+        (SignatureScheme::RSA_PSS_SHA256, RsaPss { hash: Nid::SHA256 }),
+        (SignatureScheme::RSA_PKCS1_SHA512, RsaPkcs1 { hash: Nid::SHA512 }),
+        (SignatureScheme::RSA_PKCS1_SHA384, RsaPkcs1 { hash: Nid::SHA384 }),
+        (SignatureScheme::RSA_PKCS1_SHA256, RsaPkcs1 { hash: Nid::SHA256 }),
+        (SignatureScheme::ECDSA_NISTP521_SHA512, Ecdsa { curve: Nid::SECP521R1, hash: Nid::SHA512 }),
+    ]
+};
 
 /// Returns the signature schemes that a peer may use, in order of preference.
 pub fn signature_schemes() -> Vec<SignatureScheme> {
-    let mut schemes = RING_ALGORITHMS.supported_schemes();
-    schemes.push(ECDSA_NISTP521_SHA512);
-    schemes
+    SIGNATURE_SCHEMES.iter().map(|(scheme, _)| *scheme).collect()
 }
 
-/// Verifies a TLS 1.2 handshake signature. An ECDSA scheme determines only the hash there, and not the curve.
+/// Verifies a TLS 1.2 handshake signature.
 ///
 /// # Errors
 /// Fails if the signature was not made with the certificate's key.
@@ -34,7 +64,7 @@ pub fn verify_tls12_signature(
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    verify(algorithms_of(signature.scheme), message, certificate, signature)
+    SignatureAlgorithm::of(signature.scheme)?.verify(&public_key(certificate)?, message, signature.signature())
 }
 
 /// Verifies a TLS 1.3 handshake signature, which may not use PKCS #1 padding [RFC 8446 §4.4.3].
@@ -46,45 +76,53 @@ pub fn verify_tls13_signature(
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let mut algorithms = algorithms_of(signature.scheme);
-    if let Some((curve, _)) = ecdsa_curve_and_id(signature.scheme) {
-        algorithms.retain(|algorithm| algorithm.public_key_alg_id() == curve);
-    } else if matches!(signature.scheme, RSA_PKCS1_SHA256 | RSA_PKCS1_SHA384 | RSA_PKCS1_SHA512) {
-        algorithms.clear();
-    }
-    verify(algorithms, message, certificate, signature)
-}
-
-fn verify(
-    algorithms: Vec<Algorithm>,
-    message: &[u8],
-    certificate: &[u8],
-    signature: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    if algorithms.is_empty() {
-        return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
-    }
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let is_valid = PublicKey::new(parsed.public_key())
-        .is_some_and(|key| key.has_signed(algorithms.into_iter(), message, signature.signature()));
-    if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
-}
-
-fn algorithms_of(scheme: SignatureScheme) -> Vec<Algorithm> {
-    match ecdsa_curve_and_id(scheme) {
-        Some((_, id)) => ALGORITHMS.iter().copied().filter(|algorithm| algorithm.signature_alg_id() == id).collect(),
-        None => {
-            let found = RING_ALGORITHMS.mapping.iter().find(|(known, _)| *known == scheme);
-            found.map_or_else(Vec::new, |(_, algorithms)| algorithms.to_vec())
+    let key = public_key(certificate)?;
+    match SignatureAlgorithm::of(signature.scheme)? {
+        SignatureAlgorithm::RsaPkcs1 { .. } => Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into()),
+        SignatureAlgorithm::Ecdsa { curve, .. } if curve_of(&key) != Some(curve) => {
+            Err(CertificateError::BadSignature.into())
         }
+        algorithm => algorithm.verify(&key, message, signature.signature()),
     }
 }
 
-fn ecdsa_curve_and_id(scheme: SignatureScheme) -> Option<(AlgorithmIdentifier, AlgorithmIdentifier)> {
-    match scheme {
-        ECDSA_NISTP256_SHA256 => Some((ECDSA_P256, ECDSA_SHA256)),
-        ECDSA_NISTP384_SHA384 => Some((ECDSA_P384, ECDSA_SHA384)),
-        ECDSA_NISTP521_SHA512 => Some((ECDSA_P521, ECDSA_SHA512)),
-        _ => None,
+fn public_key(certificate: &[u8]) -> Result<PKey<Public>, Error> {
+    Ok(parse_with_openssl(certificate)?.public_key().map_err(|_| CertificateError::BadEncoding)?)
+}
+
+fn curve_of(key: &PKey<Public>) -> Option<Nid> {
+    key.ec_key().ok()?.group().curve_name()
+}
+
+impl SignatureAlgorithm {
+    fn of(scheme: SignatureScheme) -> Result<Self, PeerMisbehaved> {
+        let found = SIGNATURE_SCHEMES.iter().find(|(known, _)| *known == scheme);
+        found.map(|(_, algorithm)| *algorithm).ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)
+    }
+
+    fn verify(self, key: &PKey<Public>, message: &[u8], signature: &[u8]) -> Result<HandshakeSignatureValid, Error> {
+        let is_valid = key.security_bits() >= MIN_KEY_SECURITY_BITS
+            && self.verify_with_openssl(key, message, signature).unwrap_or(false);
+        if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
+    }
+
+    fn verify_with_openssl(self, key: &PKey<Public>, message: &[u8], signature: &[u8]) -> Result<bool, ErrorStack> {
+        let (key_type, hash) = match self {
+            Self::Ecdsa { hash, .. } => (Id::EC, Some(hash)),
+            Self::Ed25519 => (Id::ED25519, None),
+            Self::RsaPss { hash } | Self::RsaPkcs1 { hash } => (Id::RSA, Some(hash)),
+        };
+        if key.id() != key_type {
+            return Ok(false);
+        }
+        let mut verifier = match hash.and_then(MessageDigest::from_nid) {
+            Some(digest) => Verifier::new(digest, key)?,
+            None => Verifier::new_without_digest(key)?,
+        };
+        if let Self::RsaPss { .. } = self {
+            verifier.set_rsa_padding(Padding::PKCS1_PSS)?;
+            verifier.set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH)?;
+        }
+        verifier.verify_oneshot(signature, message)
     }
 }

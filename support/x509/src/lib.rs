@@ -1,27 +1,29 @@
-//! Verification of X.509 certificate chains [RFC 5280 §6], for every TLS connection except those to Kafka.
+//! Certificates for every TLS connection except those to Kafka: PEM files, and the verification of chains.
 //!
-//! The rules are those of OpenSSL, because devices and their authorities were set up for brokers that use it. webpki,
-//! which rustls comes with, ignores what a trusted certificate says about itself, and refuses much that such devices
-//! have. Parsing is done by x509-parser, and the cryptography by ring and RustCrypto.
+//! rustls runs TLS, but OpenSSL verifies chains and signatures, because devices and their authorities were set up for brokers
+//! that use it. This crate adds the policy of `docs/authentication.md`: where a chain may end (`trusted`), and which
+//! revocation lists apply (`revocation`).
 
 mod certificate;
 mod chain;
-mod constraints;
-mod ecdsa;
 mod error;
 mod handshake;
+mod known_path;
 mod names;
-mod path;
 mod peer;
+pub mod pem;
 mod revocation;
 mod signature;
+#[cfg(test)]
+mod tests;
 mod trusted;
+mod verification;
 
 pub use chain::{CertificateProfile, ChainVerifier, CheckedChain};
 pub use error::ChainError;
 pub use handshake::{signature_schemes, verify_tls12_signature, verify_tls13_signature};
 pub use names::{attribute_text, distinguished_name};
-pub use peer::{ClientVerifier, ServerVerifier};
+pub use peer::{ClientVerifier, ServerCheck, ServerVerifier};
 pub use revocation::{IssuedSerial, RevocationError, RevocationLists};
-pub use signature::is_signed_by;
+pub use signature::{is_ocsp_response_signed_by, is_signed_by};
 pub use trusted::TrustedCertificates;

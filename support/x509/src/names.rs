@@ -48,15 +48,6 @@ impl NormalizedName {
         });
         NormalizedName(parts.collect())
     }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns whether this name begins with all parts of `base`.
-    pub fn is_within(&self, base: &NormalizedName) -> bool {
-        self.0.starts_with(&base.0)
-    }
 }
 
 impl NormalizedAttribute {

@@ -12,24 +12,34 @@ use rustls::{
     CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     SupportedProtocolVersion,
 };
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::certificate::Certificate;
-use crate::constraints::SubjectName;
-use crate::path::PeerRole;
+use crate::names::attribute_text;
+use crate::verification::{PeerRole, Verification};
 use crate::{CertificateProfile, ChainVerifier, signature_schemes, verify_tls12_signature, verify_tls13_signature};
 
 /// Verifies the certificate of a TLS server.
 #[derive(Debug)]
 pub struct ServerVerifier {
     pub chain: ChainVerifier,
-    /// If false, any certificate from the trusted authorities is accepted, whichever server it names.
-    pub verify_hostname: bool,
+    pub check: ServerCheck,
+}
+
+/// What a server must prove, beyond that it has the key of its certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerCheck {
+    ChainAndHost,
+    /// Any certificate from the trusted authorities is accepted, whichever server it names.
+    Chain,
+    /// The connection is encrypted, but the server is not authenticated.
+    Nothing,
 }
 
 impl ServerVerifier {
     /// Creates a verifier that also checks the server's name.
     pub fn new(chain: ChainVerifier) -> Self {
-        ServerVerifier { chain, verify_hostname: true }
+        ServerVerifier { chain, check: ServerCheck::ChainAndHost }
     }
 
     /// Begins the configuration of a TLS client that uses this verifier.
@@ -54,17 +64,18 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.check == ServerCheck::Nothing {
+            return Ok(ServerCertVerified::assertion());
+        }
         let certificate = Certificate::parse(certificate)?;
-        let has_name = certificate.is_valid_for(name, self.chain.profile == CertificateProfile::Legacy);
-        let host = match name {
-            _ if !has_name || !self.verify_hostname => None,
-            ServerName::IpAddress(address) => Some(IpAddr::from(*address).into()),
-            _ => Some(SubjectName::Dns(name.to_str().trim_end_matches('.').to_owned())),
-        };
-        self.chain.verify(&certificate, intermediates, PeerRole::Server, host, now).path?;
-        if self.verify_hostname && !has_name {
-            let presented = certificate.describe_hosts();
-            return Err(CertificateError::NotValidForNameContext { expected: name.to_owned(), presented }.into());
+        let verification = Verification { certificate: &certificate, role: PeerRole::Server, now };
+        let path = self.chain.verify(&verification, intermediates).path?;
+        if self.check == ServerCheck::ChainAndHost {
+            // OpenSSL applies name constraints only to a common name that is a host name with a dot.
+            let is_constrained = path.iter().any(|issued| issued.has_name_constraints);
+            let is_checked = !is_constrained
+                || matches!(name, ServerName::DnsName(host) if host.as_ref().trim_end_matches('.').contains('.'));
+            check_host(&certificate.der, name, self.chain.profile == CertificateProfile::Legacy && is_checked)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -89,6 +100,54 @@ impl ServerCertVerifier for ServerVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         signature_schemes()
+    }
+}
+
+/// Checks that a server's certificate names `host`. With `uses_common_name`, that name counts if there is no DNS name.
+fn check_host(certificate: &[u8], host: &ServerName<'_>, uses_common_name: bool) -> Result<(), CertificateError> {
+    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let mut dns_names = Vec::new();
+    let mut addresses = Vec::new();
+    for name in parsed.subject_alternative_name().ok().flatten().iter().flat_map(|names| &names.value.general_names) {
+        match name {
+            GeneralName::DNSName(name) => dns_names.push(*name),
+            GeneralName::IPAddress(bytes) => addresses.extend(to_address(bytes)),
+            _ => {}
+        }
+    }
+    let common_name = parsed.subject().iter_common_name().find_map(attribute_text);
+    let common_name = common_name.as_deref().filter(|_| uses_common_name && dns_names.is_empty());
+    let is_named = match host {
+        ServerName::DnsName(host) => {
+            dns_names.iter().copied().chain(common_name).any(|pattern| matches_host_pattern(pattern, host.as_ref()))
+        }
+        ServerName::IpAddress(address) => {
+            let address = IpAddr::from(*address);
+            addresses.contains(&address) || common_name.is_some_and(|name| name.parse() == Ok(address))
+        }
+        _ => false,
+    };
+    let dns_names = dns_names.iter().map(|name| name.escape_debug().to_string());
+    let presented = dns_names.chain(addresses.iter().map(IpAddr::to_string)).collect();
+    if is_named {
+        Ok(())
+    } else {
+        Err(CertificateError::NotValidForNameContext { expected: host.to_owned(), presented })
+    }
+}
+
+fn to_address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+/// Compares a host with a DNS name, whose first label may be `*` if at least two labels follow [RFC 9525 §6.3].
+fn matches_host_pattern(pattern: &str, host: &str) -> bool {
+    let host = host.strip_suffix('.').unwrap_or(host);
+    match pattern.strip_prefix("*.") {
+        Some(parent) => {
+            parent.contains('.') && host.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent))
+        }
+        None => pattern.eq_ignore_ascii_case(host),
     }
 }
 

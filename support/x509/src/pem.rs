@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use metrics::Gauge;
-use rollcall_x509::{ChainError, TrustedCertificates};
 use rustls::CertificateError;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject as _};
@@ -14,9 +13,11 @@ use rustls::sign::CertifiedKey;
 use tokio::time::{MissedTickBehavior, interval};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::blocking::spawn_blocking;
-use crate::clock::wall_ms;
-use crate::text::{TextEncodingError, decode};
+use crate::{ChainError, TrustedCertificates};
+
+use rollcall_util::blocking::spawn_blocking;
+use rollcall_util::clock::wall_ms;
+use rollcall_util::text::{TextEncodingError, decode};
 
 /// Why a certificate or a key could not be loaded.
 #[derive(Debug, thiserror::Error)]

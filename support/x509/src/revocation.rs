@@ -1,14 +1,21 @@
-//! Certificate revocation lists.
+//! Decides which revocation lists apply to a certificate.
+//!
+//! OpenSSL's own check is not used. It refuses everybody if a list is missing or outdated, verifies the list's signature in
+//! every handshake, and cannot check an open connection against a new list.
 
-use std::collections::{HashMap, HashSet};
+mod list;
 
+use std::collections::HashMap;
+
+use openssl::x509::X509Crl;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, ParsedExtension, X509Certificate};
 
-use crate::certificate::{Certificate, without_leading_zeros};
+use crate::certificate::{Certificate, KeyId};
+use crate::error::ChainError;
 use crate::names::{NormalizedName, distinguished_name};
-use crate::signature::{PublicKey, is_signed_by};
+use list::{RevocationList, directory_name, locations_of, minimal_serial};
 
 /// A file of certificate revocation lists is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -19,8 +26,6 @@ pub enum RevocationError {
     Malformed,
     #[error("the revocation list of {issuer} is not signed by that authority")]
     BadSignature { issuer: String },
-    #[error("the revocation list of {issuer} cannot be verified, because that authority has an unsupported key")]
-    UnsupportedKey { issuer: String },
     #[error(
         "the revocation list of {issuer} applies to no trusted authority; if that is an intermediate, trust its \
          certificate too"
@@ -31,32 +36,36 @@ pub enum RevocationError {
 /// Identifies a certificate as revocation lists do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IssuedSerial {
-    issuer: NormalizedName,
+    pub(crate) issuer: NormalizedName,
     /// `None` if the issuer's certificate is not known.
-    issuer_key: Option<PublicKey>,
+    issuer_key: Option<KeyId>,
     serial: Vec<u8>,
+    pub(crate) is_authority: bool,
+    pub(crate) has_name_constraints: bool,
+    /// The distribution points that the certificate names, and the other issuers of lists that may revoke it.
+    list_locations: Vec<String>,
+    list_issuers: Vec<NormalizedName>,
 }
 
 impl IssuedSerial {
-    /// Identifies each certificate of a path, in which the next one is its issuer.
-    pub(crate) fn of_path(path: &[&Certificate]) -> Vec<Self> {
-        let identify = |(depth, certificate): (usize, &&Certificate)| {
-            let issuer = path.get(depth + 1).or(certificate.is_self_issued().then_some(certificate));
-            let issuer_key = issuer.and_then(|issuer| issuer.key.clone());
-            IssuedSerial { issuer: certificate.issuer.clone(), issuer_key, serial: certificate.serial.clone() }
-        };
-        path.iter().enumerate().map(identify).collect()
+    pub(crate) fn new(certificate: &X509Certificate<'_>) -> Self {
+        let points = certificate.extensions().iter().flat_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::CRLDistributionPoints(points) => &points.points[..],
+            _ => &[],
+        });
+        IssuedSerial {
+            issuer: NormalizedName::new(certificate.issuer()),
+            issuer_key: None,
+            serial: minimal_serial(certificate.raw_serial()),
+            is_authority: certificate.is_ca(),
+            has_name_constraints: !matches!(certificate.name_constraints(), Ok(None)),
+            list_locations: points.clone().flat_map(|point| &point.distribution_point).flat_map(locations_of).collect(),
+            list_issuers: points.flat_map(|point| &point.crl_issuer).flatten().filter_map(directory_name).collect(),
+        }
     }
 }
 
-#[derive(Debug)]
-struct RevocationList {
-    /// `None` if the signature could not be verified.
-    signer: Option<PublicKey>,
-    serials: HashSet<Vec<u8>>,
-}
-
-/// Revocation lists by the name of their issuer. Expired lists still apply.
+/// Revocation lists by the issuer of the certificates that they are about. Expired lists still apply.
 #[derive(Debug, Default)]
 pub struct RevocationLists(HashMap<NormalizedName, Vec<RevocationList>>);
 
@@ -69,33 +78,35 @@ impl RevocationLists {
     /// # Errors
     /// Fails if a list is malformed or has a bad signature, or if none is from one of `authorities`.
     pub fn parse(pem: &str, authorities: &[CertificateDer<'_>]) -> Result<Self, RevocationError> {
-        let parsed = authorities.iter().filter_map(|der| X509Certificate::from_der(der).ok());
-        let authorities: Vec<_> = parsed.map(|(_, parsed)| (NormalizedName::new(parsed.subject()), parsed)).collect();
+        let authorities: Vec<_> = authorities.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
         let mut lists = RevocationLists::default();
         let mut unknown_issuers = Vec::new();
         let mut has_known_issuer = false;
         for der in CertificateRevocationListDer::pem_slice_iter(pem.as_bytes()) {
             let der = der.map_err(|_| RevocationError::Malformed)?;
             let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| RevocationError::Malformed)?;
+            let signed = X509Crl::from_der(&der);
+            let has_signed = |authority: &&Certificate| match &signed {
+                Ok(signed) => authority.x509.public_key().and_then(|key| signed.verify(&key)).unwrap_or(false),
+                // OpenSSL 4 rejects a whole list for one entry in an outdated form. Its revocations must still count.
+                Err(_) => X509Certificate::from_der(&authority.der)
+                    .is_ok_and(|(_, authority)| list.verify_signature(authority.public_key()).is_ok()),
+            };
             let issuer = NormalizedName::new(list.issuer());
-            let named = authorities.iter().filter(|(subject, _)| *subject == issuer).map(|(_, authority)| authority);
-            let signer = named.clone().find(|authority| is_signed_by(&der, authority));
-            let name = distinguished_name(list.issuer());
-            match (signer, named.clone().next()) {
+            let mut named = authorities.iter().filter(|authority| authority.subject == issuer);
+            let signer = named.clone().find(has_signed).map(|authority| authority.key_id);
+            match (signer, named.next()) {
                 (Some(_), _) => has_known_issuer = true,
-                (None, None) => unknown_issuers.push(name),
-                (None, Some(authority)) if PublicKey::new(authority.public_key()).is_none() => {
-                    return Err(RevocationError::UnsupportedKey { issuer: name });
+                (None, None) => unknown_issuers.push(distinguished_name(list.issuer())),
+                (None, Some(_)) => {
+                    return Err(RevocationError::BadSignature { issuer: distinguished_name(list.issuer()) });
                 }
-                (None, Some(_)) => return Err(RevocationError::BadSignature { issuer: name }),
             }
-            let serials = list.iter_revoked_certificates().map(|revoked| without_leading_zeros(revoked.raw_serial()));
-            let signer = signer.and_then(|authority| PublicKey::new(authority.public_key()));
-            lists.0.entry(issuer).or_default().push(RevocationList { signer, serials: serials.collect() });
+            for (issuer, part) in RevocationList::by_issuer(&list, signer) {
+                lists.0.entry(issuer).or_default().push(part);
+            }
         }
-        let allows_intermediates = authorities.iter().any(|(_, authority)| {
-            authority.basic_constraints().ok().flatten().is_none_or(|own| own.value.path_len_constraint != Some(0))
-        });
+        let allows_intermediates = authorities.iter().any(|authority| authority.x509.pathlen() != Some(0));
         for issuer in unknown_issuers {
             if !has_known_issuer || !allows_intermediates {
                 return Err(RevocationError::UnknownIssuer { issuer });
@@ -115,17 +126,47 @@ impl RevocationLists {
 
     /// Returns whether the certificate is revoked.
     ///
-    /// An authority that has changed its key may keep one list for both keys. So all lists with the issuer's name apply,
-    /// unless the issuer's key has signed one of its own.
+    /// An authority may keep one list for its old and its new key, or move its lists. So all lists with the issuer's name
+    /// apply, unless the issuer's key has signed a complete one for this certificate.
     pub fn contains(&self, certificate: &IssuedSerial) -> bool {
         let Some(lists) = self.0.get(&certificate.issuer) else { return false };
+        let may_revoke =
+            |list: &&RevocationList| list.delegate.as_ref().is_none_or(|name| certificate.list_issuers.contains(name));
+        let mut lists: Vec<&RevocationList> = lists.iter().filter(may_revoke).collect();
         let is_own = |list: &RevocationList| list.signer.is_some() && list.signer == certificate.issuer_key;
-        let has_own = lists.iter().any(is_own);
-        let mut applicable = lists.iter().filter(|list| !has_own || is_own(list) || list.signer.is_none());
-        applicable.any(|list| list.serials.contains(&certificate.serial))
+        if lists.iter().any(|list| is_own(list) && !list.is_delta && list.scope.covers(certificate)) {
+            let is_of_other_key =
+                |list: &RevocationList| list.signer.is_some() && list.delegate.is_none() && !is_own(list);
+            lists.retain(|list| !is_of_other_key(list) && !list.scope.excludes(certificate));
+        }
+        lists.iter().any(|list| list.revokes(&certificate.serial, &lists))
     }
 
-    pub(crate) fn has_list_of(&self, issuer: &NormalizedName) -> bool {
-        self.0.contains_key(issuer)
+    /// Checks a path, in which each certificate is followed by its issuer. Returns what identifies them in later lists.
+    pub(crate) fn check(&self, path: &[&Certificate]) -> Result<Vec<IssuedSerial>, ChainError> {
+        let mut serials = Vec::new();
+        for (depth, certificate) in path.iter().enumerate() {
+            let issuer = path.get(depth + 1).or(certificate.is_self_issued().then_some(certificate));
+            let issued = IssuedSerial { issuer_key: issuer.map(|issuer| issuer.key_id), ..certificate.issued.clone() };
+            if self.contains(&issued) {
+                let name = certificate.name.clone();
+                return Err(if depth == 0 { ChainError::Revoked } else { ChainError::AuthorityRevoked { name } });
+            }
+            serials.push(issued);
+        }
+        match path[1..].iter().find(|authority| self.has_forbidden_list_of(authority)) {
+            Some(Certificate { name, .. }) => {
+                Err(ChainError::UsageNotAllowed { name: name.clone(), extension: "keyUsage", usage: "cRLSign" })
+            }
+            None => Ok(serials),
+        }
+    }
+
+    /// Returns whether an authority has signed a list, although its certificate forbids that.
+    fn has_forbidden_list_of(&self, authority: &Certificate) -> bool {
+        let is_own =
+            |list: &RevocationList| list.delegate.is_none() && list.signer.is_none_or(|key| key == authority.key_id);
+        authority.key_usage.is_some_and(|usage| !usage.crl_sign())
+            && self.0.get(&authority.subject).is_some_and(|lists| lists.iter().any(is_own))
     }
 }

@@ -7,7 +7,11 @@ use rustls::pki_types::CertificateDer;
 use crate::certificate::Certificate;
 use crate::error::ChainError;
 use crate::names::NormalizedName;
-use crate::signature::{SignatureError, verify_signed};
+
+/// How many authorities are tried although a key identifier rules them out. They only improve the error message.
+const MAX_RULED_OUT_AUTHORITIES: usize = 2;
+/// How many chains are tried above a listed certificate. Renewed and cross-signed authorities give several.
+const MAX_LISTED_CHAINS: usize = 16;
 
 /// The certificates at which a chain may end: roots, intermediates, or the peers' own certificates.
 #[derive(Debug, Default)]
@@ -15,13 +19,13 @@ pub struct TrustedCertificates {
     certificates: Vec<Certificate>,
     /// Positions in `certificates`.
     by_subject: HashMap<NormalizedName, Vec<usize>>,
-    /// For each certificate, the positions of those that have issued it. A self-issued one has none.
-    issuers: Vec<Result<Vec<usize>, ChainError>>,
+    /// For each certificate, the positions of those that have issued it. A self-signed one has none.
+    issuers: Vec<Vec<usize>>,
 }
 
 impl TrustedCertificates {
     /// # Errors
-    /// Returns [`ChainError::Malformed`] if one of them cannot be parsed.
+    /// Fails if one of them cannot be parsed.
     pub fn parse(certificates: &[CertificateDer<'_>]) -> Result<Self, ChainError> {
         certificates.iter().map(|der| Certificate::parse(der)).collect::<Result<_, _>>().map(Self::new)
     }
@@ -40,36 +44,65 @@ impl TrustedCertificates {
         trusted
     }
 
-    /// Fails if the authority that a certificate names is listed, but has not signed it.
-    fn find_issuers(&self, certificate: &Certificate) -> Result<Vec<usize>, ChainError> {
-        if certificate.is_self_issued() {
-            return Ok(Vec::new());
+    /// Returns the listed certificates that have signed `certificate`. If none has, it returns those that should have, so that
+    /// the chain is refused.
+    fn find_issuers(&self, certificate: &Certificate) -> Vec<usize> {
+        let named = self.with_subject(&certificate.issued.issuer).filter(|issuer| self.get(*issuer) != certificate);
+        if named.clone().next().is_none() || (certificate.is_self_issued() && certificate.has_signed(certificate)) {
+            return Vec::new();
         }
-        // Both certificates are trusted, so a signature that cannot be verified does not separate them.
-        let has_signed = |position: &usize| {
-            verify_signed(&certificate.der, self.get(*position).key.as_ref()) != Err(SignatureError::Invalid)
-        };
-        let named = self.with_subject(&certificate.issuer);
-        let issuers: Vec<usize> = named.iter().copied().filter(has_signed).collect();
-        if issuers.is_empty() && named.iter().any(|position| certificate.may_be_issued_by(self.get(*position))) {
-            return Err(ChainError::BadSignature { name: certificate.name.clone() });
+        let signers: Vec<usize> = named.clone().filter(|issuer| self.get(*issuer).has_signed(certificate)).collect();
+        if !signers.is_empty() || certificate.is_self_issued() {
+            return signers;
         }
-        Ok(issuers)
+        named.filter(|issuer| !self.get(*issuer).is_ruled_out_by(certificate)).collect()
     }
 
     pub(crate) fn get(&self, position: usize) -> &Certificate {
         &self.certificates[position]
     }
 
-    pub(crate) fn with_subject(&self, subject: &NormalizedName) -> &[usize] {
-        self.by_subject.get(subject).map_or(&[], Vec::as_slice)
-    }
-
-    pub(crate) fn issuers_of(&self, position: usize) -> Result<Vec<usize>, ChainError> {
-        self.issuers[position].clone()
+    fn with_subject(&self, subject: &NormalizedName) -> impl Iterator<Item = usize> + Clone {
+        self.by_subject.get(subject).into_iter().flatten().copied()
     }
 
     pub(crate) fn position_of(&self, certificate: &Certificate) -> Option<usize> {
-        self.with_subject(&certificate.subject).iter().copied().find(|found| self.get(*found).der == certificate.der)
+        self.with_subject(&certificate.subject).find(|found| self.get(*found) == certificate)
+    }
+
+    /// Returns the listed certificates that may have issued one of a peer's, the nearest and likeliest first.
+    pub(crate) fn possible_issuers(&self, presented: &[&Certificate]) -> Vec<usize> {
+        let mut likely = Vec::new();
+        let mut ruled_out = Vec::new();
+        for certificate in presented {
+            for position in self.with_subject(&certificate.issued.issuer) {
+                if self.get(position).is_ruled_out_by(certificate) { &mut ruled_out } else { &mut likely }
+                    .push(position);
+            }
+        }
+        likely.extend(ruled_out.into_iter().take(MAX_RULED_OUT_AUTHORITIES));
+        likely
+    }
+
+    /// Returns the chains of listed issuers above a listed certificate. If it has no issuer, that is one empty chain.
+    pub(crate) fn chains_above(&self, position: usize) -> Vec<Vec<&Certificate>> {
+        let mut complete = Vec::new();
+        // Authorities that have certified each other form a cycle. It counts only if no chain leads out of it.
+        let mut cyclic = Vec::new();
+        let mut pending = vec![(position, vec![position])];
+        while complete.len() + cyclic.len() < MAX_LISTED_CHAINS
+            && let Some((last, chain)) = pending.pop()
+        {
+            let pending_before = pending.len();
+            let issuers = self.issuers[last].iter().rev().filter(|issuer| !chain.contains(issuer));
+            pending.extend(issuers.map(|issuer| (*issuer, [&chain[..], &[*issuer]].concat())));
+            if self.issuers[last].is_empty() {
+                complete.push(chain);
+            } else if pending.len() == pending_before {
+                cyclic.push(chain);
+            }
+        }
+        let chains = if complete.is_empty() { cyclic } else { complete };
+        chains.iter().map(|chain| chain[1..].iter().map(|issuer| self.get(*issuer)).collect()).collect()
     }
 }

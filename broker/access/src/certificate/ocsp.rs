@@ -8,6 +8,7 @@ use rollcall_config as config;
 use rollcall_outbound::web::{self, WebError};
 use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::cache::{LruCache, lru_cache};
+use rollcall_x509::is_ocsp_response_signed_by;
 use ureq::Agent;
 use x509_cert::der::asn1::{ObjectIdentifier, OctetString};
 use x509_cert::der::{Decode as _, Encode as _, Error as DerError};
@@ -111,13 +112,13 @@ fn build_cert_id(sn: &str, issuer: &X509Certificate<'_>) -> Result<CertId, OcspE
 
 /// Verifies a response. Returns whether the certificate is revoked, and how long the result may be cached.
 fn parse_response(
-    ocsp_response: &[u8],
+    signed: &[u8],
     cert_id: &CertId,
     issuer: &X509Certificate<'_>,
 ) -> Result<(bool, Duration), OcspError> {
-    let ocsp_response = OcspResponse::from_der(ocsp_response)?.response_bytes.ok_or(OcspError::NoStatus)?;
+    let ocsp_response = OcspResponse::from_der(signed)?.response_bytes.ok_or(OcspError::NoStatus)?;
     let ocsp_response = BasicOcspResponse::from_der(ocsp_response.response.as_bytes())?;
-    if !is_signed_by_issuer_or_delegate(&ocsp_response, issuer)? {
+    if !is_signed_by_issuer_or_delegate(signed, &ocsp_response, issuer)? {
         return Err(OcspError::Unsigned);
     }
     let is_requested = |serial: &SerialNumber| *serial == cert_id.serial_number;
@@ -137,11 +138,11 @@ fn parse_response(
 
 /// Returns whether the response is signed by the CA, or by a certificate that the CA issued for OCSP signing.
 fn is_signed_by_issuer_or_delegate(
+    signed: &[u8],
     ocsp_response: &BasicOcspResponse,
     issuer: &X509Certificate<'_>,
 ) -> Result<bool, OcspError> {
-    let signed = ocsp_response.to_der()?;
-    if is_signed_by(&signed, issuer) {
+    if is_ocsp_response_signed_by(signed, issuer) {
         return Ok(true);
     }
     for delegate in ocsp_response.certs.iter().flatten() {
@@ -149,7 +150,7 @@ fn is_signed_by_issuer_or_delegate(
         let Ok(delegate) = parse(&delegate_der) else { continue };
         let purposes = delegate.extended_key_usage().ok().flatten();
         let may_sign = purposes.is_some_and(|purposes| purposes.value.ocsp_signing) && delegate.validity().is_valid();
-        if may_sign && is_signed_by(&delegate_der, issuer) && is_signed_by(&signed, &delegate) {
+        if may_sign && is_signed_by(&delegate_der, issuer) && is_ocsp_response_signed_by(signed, &delegate) {
             return Ok(true);
         }
     }

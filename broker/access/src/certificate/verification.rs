@@ -2,7 +2,7 @@
 
 use rollcall_cluster::OperationError;
 use rollcall_config as config;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, SetRegistryEntry,
 };
 use rollcall_util::clock::wall_ms;
@@ -166,7 +166,7 @@ impl AccessDirectory {
             source: RegistrationSource::Jitp,
         };
         let status =
-            match self.cluster.set_registry_entry(registration_command(&peer_certificate, &device, peername)).await {
+            match self.cluster.registry().set_entry(registration_command(&peer_certificate, &device, peername)).await {
                 Ok(_) => status,
                 // It was registered in the meantime, by another node or by an operator.
                 Err(OperationError::Rejected(_)) => self
