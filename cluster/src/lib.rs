@@ -3,7 +3,9 @@
 //!
 //! The modules, from the top layer to the bottom:
 //!
-//! - `cluster`: [`Cluster`], the handle that the broker uses, and the gRPC service for other nodes
+//! - `start`: opens the data, builds the components and spawns their tasks
+//! - `service`: the gRPC service for other nodes
+//! - `handle`: [`Cluster`] and its parts, which the broker uses
 //! - `recovery`: backups, rebuilding a cluster from a backup or from one disk, and repairing a corrupt node
 //! - `membership`: joining and leaving, shard placement, and the roster leader's maintenance work
 //! - `presence`: keeps the local presence history up to date, and copies it between nodes
@@ -18,29 +20,30 @@
 //!
 //! The pure state machines in `rollcall-state` define what the log entries mean.
 
-mod cluster;
 mod consensus;
+mod handle;
 mod membership;
 mod node;
 mod presence;
 mod recovery;
 mod replica;
+mod service;
 mod shard;
 mod shared_group;
+mod start;
 #[cfg(test)]
 mod testing;
 mod transport;
 
-pub use cluster::files::FileFetchError;
-pub use cluster::start::OpenedCluster;
-pub use cluster::{
-    ClaimOutcome, Cluster, ClusterStartError, ConnectAttempt, GroupStatus, NotReadyReason, OperationError, PeerStatus,
-    ShardTotals, SubscribeOutcome, SubscriptionLimits,
-};
 pub use consensus::changes::ChangeStatus;
 pub use consensus::error::ClusterError;
-pub use consensus::groups::GroupError;
+pub use consensus::groups::RaftGroupError;
 pub use consensus::lease;
+pub use handle::{
+    ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, FileExchange, FileFetchError, Inboxes, Members,
+    NodeLifecycle, NotReadyReason, OperationError, PeerStatus, RaftGroupStatus, Registry, RetainedStore, Sessions,
+    ShardTotals, SharedQueues, SubscribeOutcome, SubscriptionLimits,
+};
 pub use membership::balance;
 pub use node::clock::next_tick;
 pub use node::config::{ClusterNodeConfig, PresenceConfig};
@@ -48,6 +51,7 @@ pub use node::damage::DamageStatus;
 pub use node::disk_health::DiskHealth;
 pub use node::disk_space::DiskSpaceMonitor;
 pub use node::fleet_load::FleetLoad;
+pub use node::supervisor::{NodeFailure, Supervisor};
 pub use node::{meters, tls};
 pub use recovery::{backup, recover, restore};
 pub use replica::feed;
@@ -56,12 +60,12 @@ pub use replica::presence_history::{HistoryError, PresenceHistory};
 pub use replica::retained_watermarks::RetainedWatermarks;
 pub use replica::ticker::AdaptiveTicker;
 pub use rollcall_storage::{DiskSpace, FileStore, FileStoreError, PendingFile, RaftLogStats, is_sha256};
-pub use rollcall_util::supervisor::{NodeFailure, Supervisor};
 pub use shard::{
     InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, ReadLimit, RetainFuture, RetainedMessagePage,
     RetainedReadPoint, ShardResponse, ShardResponseFuture,
 };
-pub use shared_group::{GroupMember, GroupMemberOptions, GroupMessage, QueueRoom, Settlement};
+pub use shared_group::{QueueRoom, Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
+pub use start::{ClusterStartError, OpenedCluster};
 pub use transport::forward;
 pub use transport::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 pub use transport::relay::{RelayError, RelayHandler, RelayResponse};

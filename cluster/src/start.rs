@@ -1,26 +1,23 @@
 //! Starts a node: opens its storage, builds its components and spawns their background tasks.
 
+mod unavailable;
+
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
-use rollcall_proto::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
-use rollcall_rpc::node_server::NodeServer;
+use rollcall_schema::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
 use rollcall_state::roster::level;
 use rollcall_storage::{DataDir, RaftLog};
 use rollcall_util::net::TcpListener;
-use rollcall_util::supervisor::NodeFailure;
 use tokio::sync::{Semaphore, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tracing::Instrument as _;
 
-use super::unavailable::reject_requests;
-use super::{Cluster, ClusterInner, ClusterStartError};
-use crate::cluster::server::NodeService;
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::{GroupEnvironment, RaftGroup, RaftGroups, group_span};
+use crate::consensus::groups::{RaftGroup, RaftGroupEnvironment, RaftGroupError, RaftGroups, group_span};
 use crate::consensus::heartbeat::HeartbeatSender;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
@@ -31,6 +28,11 @@ use crate::consensus::raft::build_config;
 use crate::consensus::rounds::ProposalRounds;
 use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::consensus::vote_guard::VoteGuard;
+use crate::handle::commands::RosterCommands;
+use crate::handle::{
+    Cluster, ClusterParts, ClusterStatus, FileExchange, Inboxes, Members, NodeLifecycle, Registry, RetainedStore,
+    Sessions, SharedQueues,
+};
 use crate::membership::bootstrap::{ClusterBootstrap, peers_hash};
 use crate::membership::join::JoinHandler;
 use crate::membership::maintenance::{MaintenanceTask, fence_on_lease_expiry, wait_for_presence_grace};
@@ -42,7 +44,8 @@ use crate::membership::watchdog::DiskWatchdog;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::DamageTracker;
 use crate::node::downtime::DowntimeClock;
-use crate::node::tls::NodeTlsContext;
+use crate::node::supervisor::NodeFailure;
+use crate::node::tls::{NodeTlsContext, NodeTlsError};
 use crate::presence::heartbeat::send_heartbeats;
 use crate::presence::indexer::PresenceIndexer;
 use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, set_aside_if_replicated};
@@ -57,10 +60,11 @@ use crate::replica::observer::ClusterObserver;
 use crate::replica::presence_history::PresenceHistory;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::replica::spill::SpillManager;
+use crate::service::NodeService;
 use crate::shard::ShardRouter;
 use crate::shard::wills::WillPublisher;
-use crate::shared_group::dispatcher::GroupDispatchers;
-use crate::shared_group::link::GroupLinks;
+use crate::shared_group::dispatcher::SharedGroupDispatchers;
+use crate::shared_group::link::SharedGroupLinks;
 use crate::transport::addresses::AddressBook;
 use crate::transport::forward::direct::serve_direct_links;
 use crate::transport::forward::{InboundLinks, OutboundLinks};
@@ -69,11 +73,28 @@ use crate::transport::log_once::LogOnce;
 use crate::transport::peers::{MAX_RPC_MESSAGE_BYTES, PeerConnections};
 use crate::transport::protocol;
 use crate::transport::relay::RelayService;
+use crate::transport::rpc::node_server::NodeServer;
 use crate::transport::socket::{IncomingConnections, NodeSocket, accept};
+use unavailable::reject_requests;
 
 /// How many requests a peer may cancel before this node has accepted them. It is high so that a node that was paused
 /// does not close the connections of its peers when it resumes.
 const MAX_PENDING_RESET_STREAMS: usize = 65_536;
+
+/// Why [`Cluster::open`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterStartError {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error("{key} {address} cannot be bound: {source}; free the port, or set {key} to another")]
+    Bind { key: &'static str, address: String, source: io::Error },
+    #[error("cluster.heartbeat_interval and cluster.election_timeout do not fit together: {0}")]
+    InvalidTiming(String),
+    #[error(transparent)]
+    Group(#[from] RaftGroupError),
+    #[error("cluster.tls: {0}")]
+    Tls(#[from] NodeTlsError),
+}
 
 /// A node that has opened its data, but has not joined its cluster or served another node yet. The broker is built on
 /// [`Self::cluster`], and then passed to [`Self::start`].
@@ -84,7 +105,7 @@ pub struct OpenedCluster {
 }
 
 impl OpenedCluster {
-    /// Serves the other nodes, and joins the cluster in the background: see [`Cluster::readiness`].
+    /// Serves the other nodes, and joins the cluster in the background: see [`NodeLifecycle::readiness`].
     pub fn start(self, observer: Weak<dyn ClusterObserver>) -> Cluster {
         self.cluster.replica().set_observer(observer);
         (self.spawn_remaining_tasks)();
@@ -150,7 +171,7 @@ impl Cluster {
         let rounds = start_rounds(&config, &log);
         let raft_config = build_config(&config.cluster_name, config.heartbeat_interval, config.election_timeout)
             .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
-        let groups = RaftGroups::new(GroupEnvironment {
+        let groups = RaftGroups::new(RaftGroupEnvironment {
             me: replica.node_id(),
             log,
             snapshot_dir: data_dir.snapshots_dir(),
@@ -214,7 +235,6 @@ impl Cluster {
         may_register: watch::Receiver<bool>,
     ) -> OpenedCluster {
         let NodeContext { config, replica, groups, leader_service, peers, leases, disk_space, .. } = &*context;
-        let links = OutboundLinks::new(config.clone(), replica.clone(), peers.clone());
         let (queue, proposals) = RosterQueue::open(config.clone(), replica.clone(), leases.clone());
         let proposer = BatchProposer::new(&context, GroupId::ROSTER, queue);
         let shards = ShardRouter::new(context.clone());
@@ -222,28 +242,18 @@ impl Cluster {
         let drain_requested = watch::Sender::new(false);
         spawn_disk_tasks(&context, &shards);
         let peer_monitor = PeerMonitor::default();
-        let group_dispatchers = GroupDispatchers::new(context.clone(), shards.clone(), peer_monitor.clone());
-        let inner = ClusterInner {
-            config: config.clone(),
-            replica: replica.clone(),
-            leases: leases.clone(),
-            links,
-            leader_service: leader_service.clone(),
-            proposals: proposals.clone(),
-            barrier: barrier.subscribe(),
-            groups: groups.clone(),
-            shards: shards.clone(),
-            backlog_estimates: Default::default(),
-            group_links: GroupLinks::new(context.clone(), group_dispatchers.clone()),
-            readiness_poll: tokio::sync::Mutex::default(),
-            draining: AtomicBool::new(false),
-            caught_up: spawn_catch_up(&context, shards.clone(), &downtime_clock),
-            drain_requested: drain_requested.clone(),
+        let group_dispatchers = SharedGroupDispatchers::new(context.clone(), shards.clone(), peer_monitor.clone());
+        let commands =
+            RosterCommands { context: context.clone(), proposals: proposals.clone(), barrier: barrier.subscribe() };
+        let lifecycle = NodeLifecycle {
             context: context.clone(),
-            peer_monitor: peer_monitor.clone(),
-            retained_watermarks: RetainedWatermarks::new(config.node_timeout),
-            _data_dir: data_dir,
+            commands: commands.clone(),
+            caught_up: spawn_catch_up(&context, shards.clone(), &downtime_clock),
+            draining: AtomicBool::new(false),
+            readiness_poll: tokio::sync::Mutex::default(),
         };
+        let cluster =
+            Cluster::from_parts(lifecycle, &shards, &peer_monitor, &group_dispatchers, &drain_requested, data_dir);
         let server = NodeService {
             config: config.clone(),
             peers_hash: peers_hash(&config.peers),
@@ -277,7 +287,56 @@ impl Cluster {
             spawn_servers(server, connections);
             spawn_join_tasks(&context, &roster, proposer, drain_requested, may_register);
         });
-        OpenedCluster { cluster: Cluster { inner: Arc::new(inner) }, spawn_remaining_tasks }
+        OpenedCluster { cluster, spawn_remaining_tasks }
+    }
+
+    fn from_parts(
+        lifecycle: NodeLifecycle,
+        shards: &Arc<ShardRouter>,
+        peer_monitor: &PeerMonitor,
+        group_dispatchers: &Arc<SharedGroupDispatchers>,
+        drain_requested: &watch::Sender<bool>,
+        data_dir: DataDir,
+    ) -> Self {
+        let context = lifecycle.context.clone();
+        let commands = lifecycle.commands.clone();
+        let inboxes = Inboxes { context: context.clone(), shards: shards.clone() };
+        let parts = ClusterParts {
+            sessions: Arc::new(Sessions {
+                context: context.clone(),
+                commands: commands.clone(),
+                inboxes: inboxes.clone(),
+                peer_monitor: peer_monitor.clone(),
+            }),
+            retained: RetainedStore {
+                context: context.clone(),
+                shards: shards.clone(),
+                watermarks: RetainedWatermarks::new(context.config.node_timeout),
+            },
+            shared_queues: SharedQueues {
+                context: context.clone(),
+                shards: shards.clone(),
+                group_links: SharedGroupLinks::new(context.clone(), group_dispatchers.clone()),
+                backlog_estimates: Default::default(),
+            },
+            members: Members {
+                context: context.clone(),
+                commands: commands.clone(),
+                drain_requested: drain_requested.clone(),
+            },
+            files: FileExchange { context: context.clone() },
+            status: ClusterStatus {
+                context: context.clone(),
+                peer_monitor: peer_monitor.clone(),
+                links: OutboundLinks::new(context.config.clone(), context.replica.clone(), context.peers.clone()),
+            },
+            registry: Registry { commands },
+            inboxes,
+            lifecycle,
+            context,
+            _data_dir: data_dir,
+        };
+        Cluster { inner: Arc::new(parts) }
     }
 }
 

@@ -6,11 +6,12 @@
 //! A CONNECT may have waited for any time before its claim. It closes no connection if its client has given up, or if
 //! that connection's CONNECT is newer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::{Epoch, LogIndex, LogTime, NodeId};
-use rollcall_proto::schema::node::TakeOverRequest;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{Epoch, LogIndex, LogTime, NodeId};
+use rollcall_schema::node::TakeOverRequest;
+use rollcall_schema::roster::{
     Claim, ClaimGranted, Reason, Release, RosterCommand, SessionWill, roster_command, roster_outcome,
 };
 use rollcall_state::roster::level::{ORDERED_TAKEOVER, REGISTERED_DEVICES};
@@ -18,7 +19,8 @@ use rollcall_state::roster::{ReplacedConnection, RosterSession};
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Cluster, ConnectAttempt, unexpected_outcome};
+use super::commands::unexpected_outcome;
+use super::{ConnectAttempt, Sessions};
 use crate::consensus::error::ClusterError;
 use crate::consensus::peer_monitor::silence_until_lease_expiry;
 use crate::replica::pending::{ClaimGuard, RosterResponse};
@@ -41,7 +43,7 @@ const MAX_PENDING_WILL_BYTES: u64 = 256 << 20;
 /// The largest will that is accepted while any node is low on disk space.
 const MAX_WILL_BYTES_ON_LOW_DISK: usize = 4 << 10;
 
-/// The result of [`Cluster::claim`].
+/// The result of [`Sessions::claim`].
 pub enum ClaimOutcome {
     /// The connection owns the session. `inbox` is set if the session is persistent.
     Granted { epoch: Epoch, session_present: bool, inbox: Option<Box<InboxReader>> },
@@ -60,24 +62,24 @@ enum TakeoverMethod {
     Force { is_node_lost: bool },
 }
 
-impl Cluster {
+impl Sessions {
     /// Claims the ownership of a session for a local connection.
     ///
     /// # Errors
     /// [`ClusterError`] if the cluster does not respond. If the claim is granted later, it is released automatically.
-    pub fn claim(&self, claim: Claim) -> impl Future<Output = Result<ClaimOutcome, ClusterError>> + use<> {
-        let cluster = self.clone();
-        async move { cluster.run_claim(claim, None).await }
+    pub fn claim(self: &Arc<Self>, claim: Claim) -> impl Future<Output = Result<ClaimOutcome, ClusterError>> + use<> {
+        let sessions = self.clone();
+        async move { sessions.run_claim(claim, None).await }
     }
 
     /// Like [`Self::claim`], for a client's CONNECT, which may be outdated by now.
     pub fn claim_for_attempt(
-        &self,
+        self: &Arc<Self>,
         claim: Claim,
         attempt: ConnectAttempt,
     ) -> impl Future<Output = Result<ClaimOutcome, ClusterError>> + use<> {
-        let cluster = self.clone();
-        async move { cluster.run_claim(claim, Some(&attempt)).await }
+        let sessions = self.clone();
+        async move { sessions.run_claim(claim, Some(&attempt)).await }
     }
 
     async fn run_claim(
@@ -86,7 +88,7 @@ impl Cluster {
         attempt: Option<&ConnectAttempt>,
     ) -> Result<ClaimOutcome, ClusterError> {
         // Below this level, the roster cannot record that the session belongs to a device.
-        if claim.device && !self.wait_for_feature_level(REGISTERED_DEVICES).await {
+        if claim.device && !self.commands.wait_for_feature_level(REGISTERED_DEVICES).await {
             return Err(ClusterError::FeatureLevelTooLow);
         }
         if claim.will.as_ref().is_some_and(|will| self.exceeds_will_budget(will)) {
@@ -101,9 +103,11 @@ impl Cluster {
             {
                 return Ok(ClaimOutcome::Refused(Reason::TcpClosed));
             }
-            let replaced = self.roster().connections_to_take_over(&claim, self.node_id());
+            let replaced =
+                self.context.replica.roster().connections_to_take_over(&claim, self.context.replica.node_id());
             let has_owner = !replaced.is_empty();
-            let looks_older = |attempt| self.roster().has_connect_after(&claim, self.earliest_arrival(attempt));
+            let looks_older =
+                |attempt| self.context.replica.roster().has_connect_after(&claim, self.earliest_arrival(attempt));
             if has_owner && order_checks < MAX_ORDER_CHECKS && attempt.is_some_and(looks_older) {
                 // This node's estimate of log time lags, so only the roster can decide. Without a takeover, it either
                 // refuses the claim or reports the session as occupied.
@@ -123,7 +127,7 @@ impl Cluster {
                 claim.age_ms = self.comparable_age(attempt, has_owner).as_millis() as u64;
             }
             let command = Box::new(RosterCommand { kind: Some(roster_command::Kind::Claim(claim.clone())) });
-            let response = self.inner.proposals.propose_boxed(command).await?;
+            let response = self.commands.proposals.propose_boxed(command).await?;
             match response.outcome {
                 // Another connection was faster. The local roster now shows it as the owner, so try again.
                 roster_outcome::Kind::Occupied(_) => {}
@@ -141,7 +145,7 @@ impl Cluster {
 
     /// Returns a lower bound of the log time at which the CONNECT arrived.
     fn earliest_arrival(&self, attempt: &ConnectAttempt) -> LogTime {
-        let now = self.inner.replica.clock().now();
+        let now = self.context.replica.clock().now();
         LogTime(now.0.saturating_sub(attempt.age().as_millis() as u64 + ROUNDING_MS))
     }
 
@@ -150,14 +154,16 @@ impl Cluster {
     /// Log time can miss a short stop of all nodes, so a CONNECT that has waited for the start would look older than those
     /// before the stop. If the session has a connection on a running node, there was no such stop.
     fn comparable_age(&self, attempt: &ConnectAttempt, has_owner: bool) -> Duration {
-        if has_owner { attempt.age() } else { attempt.age().min(boottime().since(self.inner.replica.up_since())) }
+        if has_owner { attempt.age() } else { attempt.age().min(boottime().since(self.context.replica.up_since())) }
     }
 
     /// Returns whether an abandoned attempt may be claimed, because it displaces nobody. The release of the client's
     /// previous connection may be under way, and is waited for.
     async fn wait_for_free_session(&self, claim: &Claim, attempt: &ConnectAttempt) -> bool {
-        let mut applied = self.inner.replica.applied();
-        let is_free = |_: &LogIndex| self.roster().connections_to_take_over(claim, self.node_id()).is_empty();
+        let mut applied = self.context.replica.applied();
+        let is_free = |_: &LogIndex| {
+            self.context.replica.roster().connections_to_take_over(claim, self.context.replica.node_id()).is_empty()
+        };
         let became_free = matches!(timeout(attempt.remaining_grace(), applied.wait_for(is_free)).await, Ok(Ok(_)));
         became_free && !attempt.is_expired()
     }
@@ -165,8 +171,8 @@ impl Cluster {
     /// Returns whether there may be no space to store this will. It is checked at connect time, because a will cannot
     /// be rejected when it is published.
     fn exceeds_will_budget(&self, will: &SessionWill) -> bool {
-        self.roster().will_bytes() > MAX_PENDING_WILL_BYTES
-            || will.message.len() > MAX_WILL_BYTES_ON_LOW_DISK && self.disk_space().is_low_anywhere()
+        self.context.replica.roster().will_bytes() > MAX_PENDING_WILL_BYTES
+            || will.message.len() > MAX_WILL_BYTES_ON_LOW_DISK && self.context.disk_space.is_low_anywhere()
     }
 
     /// Closes the connections that the claim replaces, and adds their releases to the claim.
@@ -186,7 +192,7 @@ impl Cluster {
             };
             let ended = if let TakeoverMethod::Force { is_node_lost } = method {
                 Some(taken_over(is_node_lost))
-            } else if owner.node == self.node_id() {
+            } else if owner.node == self.context.replica.node_id() {
                 self.close_local_connection(owner.connection).await
             } else {
                 self.close_remote_connection(owner.node, owner.connection)
@@ -199,8 +205,8 @@ impl Cluster {
 
     /// Closes a local connection and returns its release, or `None` if it has released its session already.
     async fn close_local_connection(&self, connection: u64) -> Option<Release> {
-        let release_receiver = self.inner.replica.observer().take_over(connection)?;
-        timeout(self.inner.config.claim_timeout, release_receiver).await.ok()?.ok()
+        let release_receiver = self.context.replica.observer().take_over(connection)?;
+        timeout(self.context.config.claim_timeout, release_receiver).await.ok()?.ok()
     }
 
     /// Like [`Self::close_local_connection`], for a connection on another node.
@@ -208,8 +214,14 @@ impl Cluster {
     /// Fails if that node is down or does not respond in time. A node that is only partitioned is waited for, because
     /// publishes from its clients can take effect until its route lease has expired.
     async fn close_remote_connection(&self, node: NodeId, connection: u64) -> Result<Option<Release>, ClusterError> {
-        let address = self.roster().node(node).map(|node| node.rpc_address.clone()).ok_or(ClusterError::Unreachable)?;
-        let mut client = self.inner.context.peers.client(node, &address).map_err(|_| ClusterError::Unreachable)?;
+        let address = self
+            .context
+            .replica
+            .roster()
+            .node(node)
+            .map(|node| node.rpc_address.clone())
+            .ok_or(ClusterError::Unreachable)?;
+        let mut client = self.context.peers.client(node, &address).map_err(|_| ClusterError::Unreachable)?;
         let request_takeover = async {
             let mut immediate_failures = 0;
             while immediate_failures < MAX_IMMEDIATE_FAILURES {
@@ -227,7 +239,7 @@ impl Cluster {
             Err(ClusterError::Unreachable)
         };
         tokio::select! {
-            reply = timeout(self.inner.config.claim_timeout, request_takeover) => reply.unwrap_or(Err(ClusterError::Timeout)),
+            reply = timeout(self.context.config.claim_timeout, request_takeover) => reply.unwrap_or(Err(ClusterError::Timeout)),
             () = self.wait_for_route_lease_expiry(node) => Err(ClusterError::Unreachable),
         }
     }
@@ -235,8 +247,8 @@ impl Cluster {
     /// Waits until another node has been unreachable for so long that its route lease has certainly expired. After
     /// that, no publish from its clients can take effect.
     async fn wait_for_route_lease_expiry(&self, node: NodeId) {
-        let lease = silence_until_lease_expiry(self.inner.config.route_lease);
-        let silence = || self.inner.peer_monitor.ping_status(node).0;
+        let lease = silence_until_lease_expiry(self.context.config.route_lease);
+        let silence = || self.peer_monitor.ping_status(node).0;
         let mut remaining = lease.saturating_sub(silence().unwrap_or_default());
         while !remaining.is_zero() {
             sleep(remaining).await;
@@ -273,7 +285,7 @@ impl Cluster {
         response: &RosterResponse,
     ) -> Result<Option<InboxReader>, ClusterError> {
         let (has_moved, will) = {
-            let roster = self.roster();
+            let roster = self.context.replica.roster();
             let has_subscriptions = |session: &RosterSession| !session.subscriptions.is_empty();
             let has_moved = granted.session_present && roster.session(client_id).is_some_and(has_subscriptions);
             let will = if roster.level() < ORDERED_TAKEOVER {
@@ -288,24 +300,25 @@ impl Cluster {
                 Box::pin(self.wait_for_earlier_wills(client_id, granted.epoch())).await?;
             }
             // The will may have been published by an entry after the claim, so wait for the latest change.
-            self.wait_for_barrier(LogIndex(u64::MAX)).await?;
+            self.commands.wait_for_barrier(LogIndex(u64::MAX)).await?;
         } else if has_moved {
-            self.wait_for_barrier(response.index).await?;
+            self.commands.wait_for_barrier(response.index).await?;
         }
         if !granted.durable {
             return Ok(None);
         }
-        let opening = self.open_inbox(client_id, granted.incarnation(), granted.epoch(), response.index);
-        let opened = timeout(self.inner.config.claim_timeout, opening).await;
+        let opening = self.inboxes.open_inbox(client_id, granted.incarnation(), granted.epoch(), response.index);
+        let opened = timeout(self.context.config.claim_timeout, opening).await;
         opened.unwrap_or(Err(ClusterError::Timeout)).map(Some)
     }
 
     /// Waits until the wills of the client's earlier connections are in all inboxes [MQTT 5.0 §3.1.4].
     async fn wait_for_earlier_wills(&self, client_id: &str, epoch: Epoch) -> Result<(), ClusterError> {
-        let mut delivered = self.inner.replica.wills_delivered();
-        let is_delivered = |_: &u64| self.roster().earlier_will_delivered(client_id, epoch) != Some(false);
+        let mut delivered = self.context.replica.wills_delivered();
+        let is_delivered =
+            |_: &u64| self.context.replica.roster().earlier_will_delivered(client_id, epoch) != Some(false);
         let waiting = delivered.wait_for(is_delivered);
-        match timeout(self.inner.config.claim_timeout, waiting).await {
+        match timeout(self.context.config.claim_timeout, waiting).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(ClusterError::Timeout),
         }

@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use rollcall_proto::schema::node::{FileChunk, FileRequest};
+use rollcall_schema::node::{FileChunk, FileRequest};
 use rollcall_storage::{FileStore, FileStoreError};
 use tonic::Status;
 
-use crate::cluster::Cluster;
+use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
 
 /// The size of one chunk of a file transfer.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Why [`Cluster::fetch_file`] failed.
+/// Why [`FileExchange::fetch`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FileFetchError {
     #[error("there is no node called {0}")]
@@ -34,25 +34,29 @@ impl From<io::Error> for FileFetchError {
     }
 }
 
-impl Cluster {
+/// This node's files, and downloads from other nodes.
+pub struct FileExchange {
+    pub(crate) context: Arc<NodeContext>,
+}
+
+impl FileExchange {
     /// Returns the local file store.
-    pub fn files(&self) -> &Arc<FileStore> {
-        &self.context().files
+    pub fn store(&self) -> &Arc<FileStore> {
+        &self.context.files
     }
 
     /// Downloads a file from the node with the name `node` into the local store, and verifies its hash.
     ///
     /// # Errors
     /// [`FileFetchError`]. No partial file is left behind.
-    pub async fn fetch_file(&self, sha256: &str, node: &str) -> Result<(), FileFetchError> {
-        let found = self.roster().node_named(node).map(|node| (node.id(), node.rpc_address.clone()));
+    pub async fn fetch(&self, sha256: &str, node: &str) -> Result<(), FileFetchError> {
+        let found = self.context.replica.roster().node_named(node).map(|node| (node.id(), node.rpc_address.clone()));
         let (id, address) = found.ok_or_else(|| FileFetchError::UnknownNode(node.to_owned()))?;
         let transfer_failed = |reason: &dyn ToString| FileFetchError::TransferFailed(reason.to_string());
-        let mut client =
-            self.context().peers.dedicated_client(id, &address).map_err(|error| transfer_failed(&error))?;
+        let mut client = self.context.peers.dedicated_client(id, &address).map_err(|error| transfer_failed(&error))?;
         let request = FileRequest { sha256: sha256.to_owned() };
         let mut chunks = client.file(request).await.map_err(|status| transfer_failed(&status.message()))?.into_inner();
-        let mut file = self.files().begin()?;
+        let mut file = self.store().begin()?;
         while let Some(chunk) = chunks.message().await.map_err(|status| transfer_failed(&status.message()))? {
             file = run_blocking(move || file.write(&chunk.data).map(|()| file)).await??;
         }

@@ -3,16 +3,18 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{ActivityRequest, ActivitySample, DrainRequest, RedirectTarget, SendAwayRequest};
-use rollcall_proto::schema::roster::{NodeLeaving, NodeRecord, NodeState, roster_command, roster_outcome};
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::{ActivityRequest, ActivitySample, DrainRequest, RedirectTarget, SendAwayRequest};
+use rollcall_schema::roster::{NodeLeaving, NodeRecord, NodeState, roster_command, roster_outcome};
 use rollcall_state::roster::Roster;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::Cluster;
+use super::commands::RosterCommands;
+use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::membership::balance::{ConnectionMove, plan_moves};
 use crate::transport::relay::{RelayError, RelayHandler, RelayResponse, RelayService};
@@ -31,19 +33,21 @@ pub enum OperationError {
     Unavailable(#[from] ClusterError),
 }
 
-impl Cluster {
-    /// Returns a flag that becomes true when this node has been asked to shut down gracefully.
-    pub fn watch_drain_requested(&self) -> watch::Receiver<bool> {
-        self.inner.drain_requested.subscribe()
-    }
+/// Sends requests to the nodes of the cluster, including this one.
+pub struct Members {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) commands: RosterCommands,
+    pub(crate) drain_requested: watch::Sender<bool>,
+}
 
+impl Members {
     /// Asks a node to shut down gracefully, and returns without waiting for that.
     ///
     /// # Errors
     /// [`OperationError`] if the node is not up or cannot be reached.
     pub async fn request_drain(&self, node: NodeId) -> Result<(), OperationError> {
         let (state, address) = {
-            let roster = self.roster();
+            let roster = self.context.replica.roster();
             let record = roster.node(node).ok_or_else(|| OperationError::Rejected("there is no such node".into()))?;
             (record.state(), record.rpc_address.clone())
         };
@@ -54,11 +58,11 @@ impl Cluster {
                 return Err(OperationError::Rejected("the node is down".into()));
             }
         }
-        if node == self.node_id() {
-            self.inner.drain_requested.send_replace(true);
+        if node == self.context.replica.node_id() {
+            self.drain_requested.send_replace(true);
             return Ok(());
         }
-        let mut client = self.inner.context.peers.client(node, &address).map_err(unreachable_error)?;
+        let mut client = self.context.peers.client(node, &address).map_err(unreachable_error)?;
         self.call_with_timeout(client.drain(DrainRequest { node: node.0 })).await.map(drop)
     }
 
@@ -71,7 +75,7 @@ impl Cluster {
     /// [`OperationError`] if a node cannot be reached. The other nodes have been asked all the same.
     pub async fn rebalance(&self) -> Result<Vec<ConnectionMove>, OperationError> {
         let (moves, nodes) = {
-            let roster = self.roster();
+            let roster = self.context.replica.roster();
             let open = roster.nodes().filter(|node| node.state() == NodeState::Up && !node.leaving);
             let nodes: Vec<NodeRecord> = open.cloned().collect();
             let connection_counts: Vec<(NodeId, u64)> =
@@ -99,12 +103,12 @@ impl Cluster {
         node: &NodeRecord,
         destinations: Vec<(String, u64)>,
     ) -> Result<(), OperationError> {
-        if node.id() == self.node_id() {
-            self.inner.replica.observer().redirect_clients(destinations);
+        if node.id() == self.context.replica.node_id() {
+            self.context.replica.observer().redirect_clients(destinations);
             return Ok(());
         }
         let targets = destinations.into_iter().map(|(address, count)| RedirectTarget { address, count }).collect();
-        let mut client = self.inner.context.peers.client(node.id(), &node.rpc_address).map_err(unreachable_error)?;
+        let mut client = self.context.peers.client(node.id(), &node.rpc_address).map_err(unreachable_error)?;
         self.call_with_timeout(client.send_away(SendAwayRequest { node: node.id, targets })).await.map(drop)
     }
 
@@ -115,7 +119,7 @@ impl Cluster {
     /// only recent samples and return all of them.
     pub async fn activity(&self, after_ms: u64, step_ms: u64) -> Vec<(String, Option<Vec<ActivitySample>>)> {
         let mut nodes: Vec<NodeRecord> =
-            self.roster().nodes().filter(|node| node.state() != NodeState::Down).cloned().collect();
+            self.context.replica.roster().nodes().filter(|node| node.state() != NodeState::Down).cloned().collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let requests = nodes.into_iter().map(|node| async move {
             let samples = self.activity_of(&node, after_ms, step_ms).await.ok();
@@ -130,10 +134,10 @@ impl Cluster {
         after_ms: u64,
         step_ms: u64,
     ) -> Result<Vec<ActivitySample>, OperationError> {
-        if node.id() == self.node_id() {
-            return Ok(self.inner.replica.observer().activity(after_ms, step_ms));
+        if node.id() == self.context.replica.node_id() {
+            return Ok(self.context.replica.observer().activity(after_ms, step_ms));
         }
-        let mut client = self.inner.context.peers.client(node.id(), &node.rpc_address).map_err(unreachable_error)?;
+        let mut client = self.context.peers.client(node.id(), &node.rpc_address).map_err(unreachable_error)?;
         self.call_with_timeout(client.activity(ActivityRequest { node: node.id, after_ms, step_ms }))
             .await
             .map(|reply| reply.samples)
@@ -141,7 +145,7 @@ impl Cluster {
 
     /// Sets the handler for requests that other nodes relay to this one. Only the first call has an effect.
     pub fn set_relay_handler(&self, handler: RelayHandler) {
-        self.context().relay.set_handler(handler);
+        self.context.relay.set_handler(handler);
     }
 
     /// Sends a GET-style request to another node's relay handler.
@@ -150,8 +154,14 @@ impl Cluster {
     /// [`RelayError`] if the request could not be delivered. If the handler rejects it, that shows in the response's
     /// status.
     pub async fn relay(&self, node: NodeId, path_and_query: &str) -> Result<RelayResponse, RelayError> {
-        let address = self.roster().node(node).map(|node| node.rpc_address.clone()).ok_or(RelayError::UnknownNode)?;
-        RelayService::request(&self.context().peers, node, &address, path_and_query).await
+        let address = self
+            .context
+            .replica
+            .roster()
+            .node(node)
+            .map(|node| node.rpc_address.clone())
+            .ok_or(RelayError::UnknownNode)?;
+        RelayService::request(&self.context.peers, node, &address, path_and_query).await
     }
 
     /// Awaits a gRPC call for at most `cluster.rpc_timeout`.
@@ -159,7 +169,7 @@ impl Cluster {
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, OperationError> {
-        match timeout(self.inner.config.rpc_timeout, call).await {
+        match timeout(self.context.config.rpc_timeout, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(unreachable_error(status.message())),
             Err(_) => Err(unreachable_error("it does not answer")),
@@ -173,17 +183,22 @@ impl Cluster {
     /// # Errors
     /// [`OperationError`] if a group would lose its quorum, or another node is being removed.
     pub async fn remove_node(&self, node: NodeId) -> Result<(), OperationError> {
-        let voters = self.inner.groups.get(GroupId::ROSTER).map(|group| group.voters()).unwrap_or_default();
-        if let Some(reason) = reason_to_refuse_removal(&self.roster(), &voters, node) {
+        let voters = self.context.groups.get(GroupId::ROSTER).map(|group| group.voters()).unwrap_or_default();
+        if let Some(reason) = reason_to_refuse_removal(&self.context.replica.roster(), &voters, node) {
             return Err(OperationError::Rejected(reason));
         }
         let response =
-            self.inner.proposals.propose(roster_command::Kind::NodeLeaving(NodeLeaving { node: node.0 })).await?;
+            self.commands.proposals.propose(roster_command::Kind::NodeLeaving(NodeLeaving { node: node.0 })).await?;
         match &response.outcome {
             roster_outcome::Kind::Done(_) => Ok(()),
             roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason.clone())),
             _ => Err(OperationError::Rejected("there is no such node".into())),
         }
+    }
+
+    /// Returns a flag that becomes true when this node has been asked to shut down gracefully.
+    pub fn watch_drain_requested(&self) -> watch::Receiver<bool> {
+        self.drain_requested.subscribe()
     }
 }
 

@@ -1,13 +1,11 @@
-//! The operations of [`Cluster`] on the presence history.
+//! Gives access to the presence history, and confirms that it is current.
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::GroupId;
-use rollcall_proto::schema::roster::{ErasePresence, roster_command, roster_outcome};
-use rollcall_state::roster::level::DEVICE_PRESENCE;
+use rollcall_schema::ids::GroupId;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Cluster, OperationError, unexpected_outcome};
+use super::Cluster;
 use crate::consensus::leader_client::LeaderClient;
 use crate::replica::presence_history::{HistoryError, PresenceHistory};
 
@@ -23,7 +21,7 @@ impl Cluster {
     /// [`HistoryError::Outdated`] if no majority confirms that, or it is not known yet which connections have
     /// outlasted an outage.
     pub async fn confirm_presence_is_current(&self) -> Result<(), HistoryError> {
-        let replica = &self.inner.replica;
+        let replica = &self.inner.context.replica;
         if self.leases().time_without_quorum().is_some() {
             return Err(HistoryError::Outdated);
         }
@@ -40,22 +38,5 @@ impl Cluster {
         // The clients of a dead node count as online until they are reaped, which usually takes a moment.
         drop(timeout_at(deadline, applied.wait_for(|_| replica.roster().orphans().next().is_none())).await);
         Ok(())
-    }
-
-    /// Erases an offline client from the history of all nodes.
-    ///
-    /// # Errors
-    /// [`OperationError::Rejected`] if it is online, or some node's version cannot do that.
-    /// [`OperationError::Unavailable`] if the cluster did not confirm it.
-    pub async fn erase_presence(&self, erase: ErasePresence) -> Result<(), OperationError> {
-        if !self.wait_for_feature_level(DEVICE_PRESENCE).await {
-            let reason = "not every node's version can erase history: upgrade them all (GET /api/v1/cluster, `level`)";
-            return Err(OperationError::Rejected(reason.into()));
-        }
-        match self.inner.proposals.propose_tracked(roster_command::Kind::ErasePresence(erase)).await?.outcome {
-            roster_outcome::Kind::Done(_) => Ok(()),
-            roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason)),
-            other => Err(unexpected_outcome(&other).into()),
-        }
     }
 }

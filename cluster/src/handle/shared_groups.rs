@@ -1,33 +1,44 @@
-//! The operations of [`Cluster`] on the queues of shared subscriptions.
+//! Joins, reads and changes the queues of shared subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rollcall_proto::ids::GroupId;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::node::{GroupDepth, GroupDepthsRequest, GroupMessagesReply, GroupMessagesRequest};
-use rollcall_proto::schema::shard::{
+use rollcall_schema::ids::GroupId;
+use rollcall_schema::node::{GroupDepth, GroupDepthsRequest, GroupMessagesReply, GroupMessagesRequest};
+use rollcall_schema::shard::{
     CloseInbox, InboxLimits, PurgeGroup, ReleaseClaim, RetryDeadLetters, TakeFromGroup, shard_command,
 };
 use rollcall_state::shared_group::{GroupQueue, dead_letter_inbox_id};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Cluster;
+use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
+use crate::shard::ShardRouter;
 use crate::shared_group::inspect::{serve_group_depths, serve_group_messages};
-use crate::shared_group::{GroupMember, GroupMemberOptions, QueueRoom};
+use crate::shared_group::link::SharedGroupLinks;
+use crate::shared_group::room::BacklogEstimates;
+use crate::shared_group::{QueueRoom, SharedGroupMember, SharedGroupMemberOptions};
 
 /// How long a read of backlogs waits for the shard's leader. Then it accepts figures that may be outdated.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a failed read of a backlog waits before it returns, so that callers can retry in a loop.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-impl Cluster {
+/// The queues and dead letters of shared subscriptions.
+pub struct SharedQueues {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) shards: Arc<ShardRouter>,
+    pub(crate) group_links: Arc<SharedGroupLinks>,
+    pub(crate) backlog_estimates: BacklogEstimates,
+}
+
+impl SharedQueues {
     /// Makes a local connection a member of a group's queue.
-    pub fn join_group(&self, queue: &Arc<GroupQueue>, options: GroupMemberOptions) -> GroupMember {
-        self.inner.group_links.join(queue, options)
+    pub fn join_group(&self, queue: &Arc<GroupQueue>, options: SharedGroupMemberOptions) -> SharedGroupMember {
+        self.group_links.join(queue, options)
     }
 
     /// Reserves a queued message for one member's QoS 2 delivery. The result is `false` if the message is no longer
@@ -39,14 +50,14 @@ impl Cluster {
         shard: GroupId,
         take: TakeFromGroup,
     ) -> impl Future<Output = Result<bool, ClusterError>> + use<> {
-        let response = self.shards().submit(shard, shard_command::Kind::TakeFromGroup(take));
+        let response = self.shards.submit(shard, shard_command::Kind::TakeFromGroup(take));
         async move { Ok(response.await?.count()? > 0) }
     }
 
     /// Undoes the claim on a message that was never sent, in the background.
     pub fn release_group_claim(&self, queue: &GroupQueue, position: u64) {
         let release = ReleaseClaim { inbox_id: queue.inbox_id.to_string(), position };
-        drop(self.shards().submit(queue.shard, shard_command::Kind::ReleaseClaim(release)));
+        drop(self.shards.submit(queue.shard, shard_command::Kind::ReleaseClaim(release)));
     }
 
     /// Deletes the messages and dead letters of a queue that has ended, in the background. If that fails, the shard's
@@ -54,7 +65,7 @@ impl Cluster {
     pub fn delete_ended_queue(&self, queue: &GroupQueue) {
         for client_id in [queue.inbox_id.to_string(), dead_letter_inbox_id(&queue.inbox_id)] {
             let close = CloseInbox { client_id, incarnation: queue.incarnation.0, roster_index: 0 };
-            drop(self.shards().submit(queue.shard, shard_command::Kind::Close(close)));
+            drop(self.shards.submit(queue.shard, shard_command::Kind::Close(close)));
         }
     }
 
@@ -81,30 +92,31 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`] if the shard did not confirm it.
     pub async fn retry_dead_letters(&self, queue: &GroupQueue, position: Option<u64>) -> Result<u64, ClusterError> {
-        let limits = self.config().shared.settings_of(Some(queue)).inbox_limits();
+        let limits = self.context.config.shared.settings_of(Some(queue)).inbox_limits();
         let target = queue.inbox_target(QoS::AtLeastOnce, limits);
         let retry = RetryDeadLetters { inbox_id: dead_letter_inbox_id(&queue.inbox_id), position, queue: Some(target) };
         self.change_queue(queue, shard_command::Kind::RetryDeadLetters(retry)).await
     }
 
     async fn change_queue(&self, queue: &GroupQueue, command: shard_command::Kind) -> Result<u64, ClusterError> {
-        let response = self.shards().submit(queue.shard, command);
-        timeout(self.config().claim_timeout, response).await.map_err(|_| ClusterError::Timeout)??.count()
+        let response = self.shards.submit(queue.shard, command);
+        timeout(self.context.config.claim_timeout, response).await.map_err(|_| ClusterError::Timeout)??.count()
     }
 
     /// Reserves room for a message of `bytes` in a queue, by this node's estimate of its backlog. If that is
     /// [`QueueRoom::Unknown`], call [`Self::estimate_backlog`] and try again.
     pub fn reserve_queue_room(&self, inbox_id: &str, limits: InboxLimits, bytes: u64) -> QueueRoom {
-        let room = self.inner.backlog_estimates.reserve(inbox_id, limits, bytes);
-        self.config().meters.group_rejections.increment((room == QueueRoom::Full).into());
+        let room = self.backlog_estimates.reserve(inbox_id, limits, bytes);
+        self.context.config.meters.group_rejections.increment((room == QueueRoom::Full).into());
         room
     }
 
     /// Reads the backlog of a queue for [`Self::reserve_queue_room`].
     pub async fn estimate_backlog(&self, shard: GroupId, inbox_id: String) {
-        let read = timeout(self.config().rpc_timeout, self.read_group_depths(shard, vec![inbox_id.clone()])).await;
+        let read =
+            timeout(self.context.config.rpc_timeout, self.read_group_depths(shard, vec![inbox_id.clone()])).await;
         match read.ok().flatten().and_then(|mut depths| depths.pop()) {
-            Some(depth) => self.inner.backlog_estimates.update(inbox_id, depth),
+            Some(depth) => self.backlog_estimates.update(inbox_id, depth),
             None => sleep(READ_RETRY_DELAY).await,
         }
     }
@@ -117,7 +129,7 @@ impl Cluster {
         }
         let reads = indexes_by_shard.iter().map(|(shard, indexes)| {
             let inbox_ids = indexes.iter().map(|index| queues[*index].inbox_id.to_string()).collect();
-            timeout(self.config().rpc_timeout, self.read_group_depths(*shard, inbox_ids))
+            timeout(self.context.config.rpc_timeout, self.read_group_depths(*shard, inbox_ids))
         });
         let mut depths = vec![None; queues.len()];
         for (indexes, read) in indexes_by_shard.values().zip(join_all(reads).await) {
@@ -130,14 +142,14 @@ impl Cluster {
 
     /// Reads backlogs from the local replica if there is one, and otherwise from another node.
     async fn read_group_depths(&self, shard: GroupId, inbox_ids: Vec<String>) -> Option<Vec<GroupDepth>> {
-        let index = timeout(READ_INDEX_TIMEOUT, self.shards().read_index(shard)).await.ok().and_then(Result::ok);
+        let index = timeout(READ_INDEX_TIMEOUT, self.shards.read_index(shard)).await.ok().and_then(Result::ok);
         let request = GroupDepthsRequest { shard: shard.0, inbox_ids, index: index.map_or(0, |index| index.0) };
-        if let Some(replica) = self.shards().replica(shard)
+        if let Some(replica) = self.shards.replica(shard)
             && let Ok(reply) = serve_group_depths(&replica, &request).await
         {
             return Some(reply.depths);
         }
-        for (replica, mut client) in self.shards().replica_clients(shard) {
+        for (replica, mut client) in self.shards.replica_clients(shard) {
             match client.group_depths(request.clone()).await {
                 Ok(reply) => return Some(reply.into_inner().depths),
                 Err(error) => tracing::debug!(%error, %replica, "failed to read backlogs from replica"),
@@ -158,14 +170,14 @@ impl Cluster {
         limit: u32,
     ) -> Result<GroupMessagesReply, ClusterError> {
         let reading = async {
-            let index = self.shards().read_index(shard).await?.0;
+            let index = self.shards.read_index(shard).await?.0;
             let request = GroupMessagesRequest { shard: shard.0, inbox_id, index, after, limit };
-            if let Some(replica) = self.shards().replica(shard)
+            if let Some(replica) = self.shards.replica(shard)
                 && let Ok(reply) = serve_group_messages(&replica, &request).await
             {
                 return Ok(reply);
             }
-            for (replica, mut client) in self.shards().replica_clients(shard) {
+            for (replica, mut client) in self.shards.replica_clients(shard) {
                 match client.group_messages(request.clone()).await {
                     Ok(reply) => return Ok(reply.into_inner()),
                     Err(error) => tracing::debug!(%error, %replica, "failed to read a group's messages from replica"),
@@ -173,6 +185,6 @@ impl Cluster {
             }
             Err(ClusterError::Unreachable)
         };
-        timeout(self.config().claim_timeout, reading).await.unwrap_or(Err(ClusterError::Timeout))
+        timeout(self.context.config.claim_timeout, reading).await.unwrap_or(Err(ClusterError::Timeout))
     }
 }

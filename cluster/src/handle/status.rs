@@ -1,23 +1,28 @@
-//! Reports the status of Raft groups and peers for the API and metrics, and transfers leadership when the node drains.
+//! Reports the status of Raft groups and peers for the API and metrics.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{Instant as _, ServerState};
-use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
-use rollcall_proto::schema::roster::NodeState;
+use openraft::Instant as _;
+use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
+use rollcall_schema::roster::NodeState;
 use rollcall_state::roster::Roster;
+use rollcall_storage::RaftLogStats;
 use rollcall_util::clock::boottime;
 
-use super::Cluster;
+use crate::consensus::context::NodeContext;
 use crate::consensus::groups::{RaftGroup, group_name};
+use crate::consensus::peer_monitor::PeerMonitor;
 use crate::consensus::raft::LogId;
+use crate::node::damage::DamageStatus;
+use crate::node::disk_health::DiskHealth;
 use crate::recovery::state_check::hash_state;
+use crate::transport::forward::OutboundLinks;
 
 /// The status of one Raft group, as seen from this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct GroupStatus {
+pub struct RaftGroupStatus {
     /// 0 is the roster, and all others are shards.
     pub group_id: GroupId,
     /// Whether this node runs a replica. Without one, only `voters` is filled in.
@@ -73,13 +78,13 @@ pub struct ShardTotals {
     pub retained: usize,
 }
 
-impl GroupStatus {
+impl RaftGroupStatus {
     /// Returns the group's display name: `roster` or `shard-N`.
     pub fn name(&self) -> String {
         group_name(self.group_id)
     }
 
-    fn from_group(group: &RaftGroup, max_ack_age: Duration) -> GroupStatus {
+    fn from_group(group: &RaftGroup, max_ack_age: Duration) -> RaftGroupStatus {
         let metrics = group.metrics();
         let last = metrics.last_log_index.unwrap_or(0);
         let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != metrics.id);
@@ -90,7 +95,7 @@ impl GroupStatus {
             || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < max_ack_age)
             || group.liveness.last_quorum_ack().is_some_and(|at| boottime() < at + max_ack_age);
         let nodes = metrics.membership_config.membership().nodes().map(|(id, _)| *id);
-        GroupStatus {
+        RaftGroupStatus {
             group_id: group.group_id,
             has_replica: true,
             leader: metrics.current_leader,
@@ -117,17 +122,24 @@ fn spin_until_some<T>(mut poll: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-impl Cluster {
+/// This node's view of the Raft groups, the other nodes and its own disk.
+pub struct ClusterStatus {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) peer_monitor: PeerMonitor,
+    pub(crate) links: Arc<OutboundLinks>,
+}
+
+impl ClusterStatus {
     /// Returns the status of the roster, followed by the shards in order.
-    pub fn groups(&self) -> Vec<GroupStatus> {
-        let running = self.inner.groups.all();
-        let max_ack_age = self.inner.config.route_lease;
-        let mut groups: Vec<GroupStatus> =
-            running.iter().map(|group| GroupStatus::from_group(group, max_ack_age)).collect();
-        for placement in self.roster().placements() {
+    pub fn groups(&self) -> Vec<RaftGroupStatus> {
+        let running = self.context.groups.all();
+        let max_ack_age = self.context.config.route_lease;
+        let mut groups: Vec<RaftGroupStatus> =
+            running.iter().map(|group| RaftGroupStatus::from_group(group, max_ack_age)).collect();
+        for placement in self.context.replica.roster().placements() {
             if groups.iter().all(|group| group.group_id != placement.shard()) {
                 let voters = placement.members().collect();
-                groups.push(GroupStatus { group_id: placement.shard(), voters, ..GroupStatus::default() });
+                groups.push(RaftGroupStatus { group_id: placement.shard(), voters, ..RaftGroupStatus::default() });
             }
         }
         groups.sort_by_key(|group| group.group_id);
@@ -139,17 +151,17 @@ impl Cluster {
         let others = |roster: &Roster| -> Vec<(NodeId, String)> {
             roster
                 .nodes()
-                .filter(|node| node.id() != self.node_id())
+                .filter(|node| node.id() != self.context.replica.node_id())
                 .map(|node| (node.id(), node.name.clone()))
                 .collect()
         };
-        let others = others(&self.roster());
+        let others = others(&self.context.replica.roster());
         let status = |(id, name)| {
-            let (silence, failed_pings) = self.inner.peer_monitor.ping_status(id);
-            let clock_offset_ms = self.inner.peer_monitor.clock_offsets(id).map(|clocks| clocks.wall_clock_ms);
-            let unacked_messages = self.links().unacked_count(id);
-            let link_stalled_for = self.links().stalled_for(id);
-            let has_unhealthy_disk = self.inner.peer_monitor.has_unhealthy_disk(id);
+            let (silence, failed_pings) = self.peer_monitor.ping_status(id);
+            let clock_offset_ms = self.peer_monitor.clock_offsets(id).map(|clocks| clocks.wall_clock_ms);
+            let unacked_messages = self.links.unacked_count(id);
+            let link_stalled_for = self.links.stalled_for(id);
+            let has_unhealthy_disk = self.peer_monitor.has_unhealthy_disk(id);
             PeerStatus {
                 name,
                 silence,
@@ -158,7 +170,7 @@ impl Cluster {
                 link_stalled_for,
                 clock_offset_ms,
                 has_unhealthy_disk,
-                lacks_peers: self.inner.peer_monitor.lacks_peers(id),
+                lacks_peers: self.peer_monitor.lacks_peers(id),
             }
         };
         others.into_iter().map(status).collect()
@@ -166,28 +178,28 @@ impl Cluster {
 
     /// Returns how long a node that is up has not responded to pings, if that is longer than a route lease.
     pub fn silence_of(&self, node: NodeId) -> Option<Duration> {
-        self.inner.peer_monitor.ping_status(node).0.filter(|silence| *silence > self.inner.config.route_lease)
+        self.peer_monitor.ping_status(node).0.filter(|silence| *silence > self.context.config.route_lease)
     }
 
     /// Returns false if a node has not responded to pings for a route lease, or reports an unhealthy disk. A node that
     /// is not up is not pinged, so the result is true for it.
     pub fn is_responsive(&self, node: NodeId) -> bool {
-        self.silence_of(node).is_none() && !self.inner.peer_monitor.has_unhealthy_disk(node)
+        self.silence_of(node).is_none() && !self.peer_monitor.has_unhealthy_disk(node)
     }
 
     /// Returns whether what this node knows about sessions and other nodes is at most one node lease old.
     pub fn has_current_roster(&self) -> bool {
-        self.leases().may_keep_connections()
+        self.context.leases.may_keep_connections()
     }
 
     /// Returns how many more nodes may fail, whichever they are, before a Raft group loses its majority. Returns `None`
     /// if this node reaches no majority.
     pub fn tolerated_failures(&self) -> Option<usize> {
-        if self.leases().time_without_quorum().is_some() {
+        if self.context.leases.time_without_quorum().is_some() {
             return None;
         }
         let groups = self.groups();
-        let roster = self.roster();
+        let roster = self.context.replica.roster();
         let is_available = |id: &&NodeId| {
             roster.node(**id).is_some_and(|node| node.state() == NodeState::Up) && self.silence_of(**id).is_none()
         };
@@ -199,8 +211,8 @@ impl Cluster {
     /// Sums up the contents of the shards that this node leads.
     pub fn shard_totals(&self) -> ShardTotals {
         let mut sum = ShardTotals::default();
-        for group in self.inner.groups.all() {
-            let Some(replica) = self.inner.groups.shard(group.group_id).filter(|_| group.leader_term().is_some())
+        for group in self.context.groups.all() {
+            let Some(replica) = self.context.groups.shard(group.group_id).filter(|_| group.leader_term().is_some())
             else {
                 continue;
             };
@@ -217,39 +229,27 @@ impl Cluster {
     ///
     /// Returns `None` if this node has no replica of the group. It may take long, so call it where blocking is allowed.
     pub fn state_hash(&self, group: GroupId) -> Option<io::Result<(LogIndex, u64)>> {
-        let group = self.inner.groups.get(group)?;
+        let group = self.context.groups.get(group)?;
         Some(hash_state(&spin_until_some(|| group.capture.now())))
     }
 
-    /// Transfers the leadership of every group that this node leads to another voter.
-    pub(super) async fn transfer_all_leadership(&self) {
-        for group in self.inner.groups.all() {
-            if group.leader_term().is_none() {
-                continue;
-            }
-            let next = if group.group_id == GroupId::ROSTER {
-                self.inner.leader_service.successor()
-            } else {
-                self.shard_successor(&group)
-            };
-            if let Some(next) = next
-                && let Err(error) = group.transfer_leader(next).await
-            {
-                tracing::warn!(group = group_name(group.group_id), %error, "failed to transfer leadership");
-            }
-        }
+    /// Returns the Raft term if this node leads the roster. Tasks that must run once per cluster run on that node.
+    pub fn leader_term(&self) -> Option<u64> {
+        self.context.leader_service.leader_term()
     }
 
-    /// Returns the other voter that is up and has replicated the most of the shard's log.
-    fn shard_successor(&self, group: &Arc<RaftGroup>) -> Option<NodeId> {
-        let metrics = group.metrics();
-        if metrics.state != ServerState::Leader {
-            return None;
-        }
-        let roster = self.roster();
-        let up = |id: &NodeId| roster.node(*id).is_some_and(|node| node.state() == NodeState::Up);
-        let matched = metrics.replication?;
-        let others = metrics.membership_config.voter_ids().filter(|id| *id != self.node_id() && up(id));
-        others.max_by_key(|id| matched.get(id).copied().flatten().map(|matched| matched.index))
+    /// Returns how well the local disk keeps up with writes.
+    pub fn disk_health(&self) -> DiskHealth {
+        *self.context.disk_health.borrow()
+    }
+
+    /// Returns the corruption that has been found on the local disk.
+    pub fn damage_status(&self) -> DamageStatus {
+        self.context.groups.damage().status()
+    }
+
+    /// Returns the size and sync statistics of the write-ahead log.
+    pub fn log_stats(&self) -> RaftLogStats {
+        self.context.groups.log().stats()
     }
 }

@@ -1,25 +1,27 @@
-//! Delays a graceful stop while it would end the majority of a Raft group.
+//! Prepares a graceful stop: delays it while it would end the majority of a Raft group, and transfers leaderships.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::roster::NodeState;
+use openraft::ServerState;
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::roster::NodeState;
 use tokio::time::{Instant, sleep};
 
-use super::Cluster;
-use crate::consensus::groups::group_name;
+use super::NodeLifecycle;
+use crate::consensus::groups::{RaftGroup, group_name};
 
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Cluster {
+impl NodeLifecycle {
     /// Announces that this node has been asked to stop, and keeps it serving for up to `max_wait` while a group would lose
     /// its majority without it.
     pub fn wait_until_dispensable(&self, max_wait: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.inner.context.is_stopping.store(true, Ordering::Release);
+            self.context.is_stopping.store(true, Ordering::Release);
             let deadline = Instant::now() + max_wait;
             let Some(group) = self.group_that_needs_this_node().await else { return };
             let group = group_name(group);
@@ -50,22 +52,56 @@ impl Cluster {
         }
         let needs_this_node = |voters: BTreeSet<NodeId>| {
             let staying_count = voters.intersection(&staying).count();
-            voters.contains(&self.node_id()) && voters.len() > 2 && staying_count == voters.len() / 2
+            voters.contains(&self.context.replica.node_id()) && voters.len() > 2 && staying_count == voters.len() / 2
         };
-        self.inner.groups.all().iter().find(|group| needs_this_node(group.voters())).map(|group| group.group_id)
+        self.context.groups.all().iter().find(|group| needs_this_node(group.voters())).map(|group| group.group_id)
     }
 
     /// Returns the other nodes that are serving, and have not been asked to stop.
     async fn staying_nodes(&self) -> BTreeSet<NodeId> {
         let others: Vec<(NodeId, String)> = {
-            let roster = self.roster();
-            let up = roster.nodes().filter(|node| node.id() != self.node_id() && node.state() == NodeState::Up);
+            let roster = self.context.replica.roster();
+            let up = roster
+                .nodes()
+                .filter(|node| node.id() != self.context.replica.node_id() && node.state() == NodeState::Up);
             up.map(|node| (node.id(), node.rpc_address.clone())).collect()
         };
         let pings = others.iter().map(async |(node, address)| {
-            let reply = self.inner.context.peers.ping(*node, address, self.inner.config.route_lease).await?;
+            let reply = self.context.peers.ping(*node, address, self.context.config.route_lease).await?;
             (!reply.fenced && !reply.is_stopping).then_some(*node)
         });
         join_all(pings).await.into_iter().flatten().collect()
+    }
+
+    /// Transfers the leadership of every group that this node leads to another voter.
+    pub(super) async fn transfer_all_leadership(&self) {
+        for group in self.context.groups.all() {
+            if group.leader_term().is_none() {
+                continue;
+            }
+            let next = if group.group_id == GroupId::ROSTER {
+                self.context.leader_service.successor()
+            } else {
+                self.shard_successor(&group)
+            };
+            if let Some(next) = next
+                && let Err(error) = group.transfer_leader(next).await
+            {
+                tracing::warn!(group = group_name(group.group_id), %error, "failed to transfer leadership");
+            }
+        }
+    }
+
+    /// Returns the other voter that is up and has replicated the most of the shard's log.
+    fn shard_successor(&self, group: &Arc<RaftGroup>) -> Option<NodeId> {
+        let metrics = group.metrics();
+        if metrics.state != ServerState::Leader {
+            return None;
+        }
+        let roster = self.context.replica.roster();
+        let up = |id: &NodeId| roster.node(*id).is_some_and(|node| node.state() == NodeState::Up);
+        let matched = metrics.replication?;
+        let others = metrics.membership_config.voter_ids().filter(|id| *id != self.context.replica.node_id() && up(id));
+        others.max_by_key(|id| matched.get(id).copied().flatten().map(|matched| matched.index))
     }
 }

@@ -6,10 +6,11 @@ mod shards;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use rollcall_proto::ids::{Epoch, Seq};
-use rollcall_proto::schema::roster::{Claim, LifecycleEvent, lifecycle_event};
+use rollcall_schema::ids::{Epoch, Seq};
+use rollcall_schema::roster::{Claim, LifecycleEvent, Subscription, lifecycle_event};
 use rollcall_util::retry::retry_until_ok;
 use tempfile::TempDir;
+use tokio::time::timeout;
 
 use super::*;
 use crate::testing::{start_node, test_config};
@@ -23,7 +24,7 @@ async fn start_ready_node(dir: &TempDir) -> Cluster {
     let config = ClusterNodeConfig { data_dir: dir.path().into(), ..test_config(Duration::from_secs(2)) };
     let cluster = start_node(config).await.unwrap();
     let mut lease = cluster.leases().watch();
-    timeout(TEST_TIMEOUT, lease.wait_for(|_| cluster.readiness().is_ok())).await.unwrap().unwrap();
+    timeout(TEST_TIMEOUT, lease.wait_for(|_| cluster.lifecycle().readiness().is_ok())).await.unwrap().unwrap();
     cluster
 }
 
@@ -32,7 +33,7 @@ fn persistent_claim(client_id: &str) -> Claim {
 }
 
 async fn claim_session(cluster: &Cluster, client_id: &str) -> u64 {
-    match cluster.claim(persistent_claim(client_id)).await {
+    match cluster.sessions().claim(persistent_claim(client_id)).await {
         Ok(ClaimOutcome::Granted { epoch, .. }) => epoch.0,
         Ok(ClaimOutcome::Refused(reason)) => panic!("refused: {reason:?}"),
         Err(error) => panic!("{error}"),
@@ -54,7 +55,7 @@ fn count_disconnects(events: &[LifecycleEvent]) -> usize {
 async fn cancelled_claim_is_released_on_idle_node() {
     let dir = TempDir::new().unwrap();
     let cluster = start_ready_node(&dir).await;
-    let mut claiming = Box::pin(cluster.claim(persistent_claim("gone")));
+    let mut claiming = Box::pin(cluster.sessions().claim(persistent_claim("gone")));
     assert!(claiming.as_mut().now_or_never().is_none());
     // Wait until the claim is applied. One that has not left the node yet would just be dropped with its caller.
     assert_eq!(count_disconnects(&wait_for_events(&cluster, 1).await), 0);
@@ -62,28 +63,28 @@ async fn cancelled_claim_is_released_on_idle_node() {
     let events = wait_for_events(&cluster, 2).await;
     assert_eq!((events.len(), count_disconnects(&events)), (2, 1));
     assert_eq!(cluster.roster().connections(), 0);
-    cluster.shutdown().await;
+    cluster.lifecycle().shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn claim_with_unread_response_is_released() {
     let dir = TempDir::new().unwrap();
     let cluster = start_ready_node(&dir).await;
-    let mut claiming = Box::pin(cluster.claim(persistent_claim("gone")));
+    let mut claiming = Box::pin(cluster.sessions().claim(persistent_claim("gone")));
     assert!(claiming.as_mut().now_or_never().is_none());
     let applied = wait_for_events(&cluster, 1).await;
     assert_eq!(count_disconnects(&applied), 0);
     // The response is sent after the event is appended. Once a later command has completed, it has been sent.
-    cluster.kick("nobody", false).await.unwrap();
+    cluster.sessions().kick("nobody", false).await.unwrap();
     drop(claiming);
     assert_eq!(count_disconnects(&wait_for_events(&cluster, 2).await), 1);
     assert_eq!(cluster.roster().connections(), 0);
-    cluster.shutdown().await;
+    cluster.lifecycle().shutdown().await;
 }
 
 /// Returns the current term of each group.
 fn terms(cluster: &Cluster) -> Vec<u64> {
-    cluster.groups().iter().map(|group| group.term).collect()
+    cluster.status().groups().iter().map(|group| group.term).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,19 +94,19 @@ async fn acknowledged_state_survives_restart() {
     let epoch = claim_session(&cluster, "x").await;
     let subscription = Subscription { filter: "a/b".into(), options: None };
     assert_eq!(
-        cluster.subscribe("x", Epoch(epoch), vec![subscription], SubscriptionLimits::UNLIMITED).await,
+        cluster.sessions().subscribe("x", Epoch(epoch), vec![subscription], SubscriptionLimits::UNLIMITED).await,
         Ok(SubscribeOutcome::Accepted { seq: Seq(1), existed: vec![false] })
     );
     let before = wait_for_events(&cluster, 2).await;
     let terms = terms(&cluster);
-    cluster.shutdown().await;
+    cluster.lifecycle().shutdown().await;
     let config = cluster.config().clone();
     drop(cluster);
     // The old node's tasks end asynchronously, and hold the lock on the directory until then.
     let start = || start_node(config.clone());
     let restarted = timeout(TEST_TIMEOUT, retry_until_ok(RESTART_RETRY_INTERVAL, start)).await.unwrap();
     let mut lease = restarted.leases().watch();
-    timeout(TEST_TIMEOUT, lease.wait_for(|_| restarted.readiness().is_ok())).await.unwrap().unwrap();
+    timeout(TEST_TIMEOUT, lease.wait_for(|_| restarted.lifecycle().readiness().is_ok())).await.unwrap().unwrap();
     assert_eq!(wait_for_events(&restarted, 2).await[..2], before[..]);
     let session = restarted.roster().session("x").cloned().unwrap();
     assert_eq!(session.subscriptions.keys().map(|filter| &**filter).collect::<Vec<_>>(), ["a/b"]);
@@ -115,5 +116,5 @@ async fn acknowledged_state_survives_restart() {
     let later = self::terms(&restarted);
     assert!(terms.iter().zip(&later).all(|(old, new)| old < new), "{terms:?} {later:?}");
     assert_eq!(terms.len(), later.len());
-    restarted.shutdown().await;
+    restarted.lifecycle().shutdown().await;
 }

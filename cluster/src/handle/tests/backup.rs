@@ -1,8 +1,8 @@
 //! Tests of pausing groups for a backup, and of restoring one.
 
 use futures_util::{StreamExt as _, stream};
-use rollcall_proto::ids::{Epoch, GroupId};
-use rollcall_proto::schema::node::BackupStep;
+use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_schema::node::BackupStep;
 
 use super::*;
 use crate::recovery::backup::BackupRecords;
@@ -14,17 +14,17 @@ use crate::recovery::restore::restore;
 async fn paused_group_blocks_writes_and_resumes_after_timeout() {
     let dir = TempDir::new().unwrap();
     let cluster = start_ready_node(&dir).await;
-    let group = cluster.inner.groups.get(GroupId::ROSTER).unwrap();
+    let group = cluster.context().groups.get(GroupId::ROSTER).unwrap();
     let mut responses = serve_backup(group.clone(), stream::pending::<Result<BackupStep, _>>());
     responses.next().await.unwrap().unwrap();
     let seen = group.state.last_batch_index();
-    let mut claiming = Box::pin(cluster.claim(persistent_claim("late")));
+    let mut claiming = Box::pin(cluster.sessions().claim(persistent_claim("late")));
     // This is longer than a claim takes, and shorter than the maximum pause.
     assert!(timeout(Duration::from_millis(300), &mut claiming).await.is_err());
     assert_eq!(group.state.last_batch_index(), seen);
     assert!(matches!(claiming.await, Ok(ClaimOutcome::Granted { .. })));
     assert!(responses.next().await.unwrap().unwrap_err().message().contains("for too long"));
-    cluster.shutdown().await;
+    cluster.lifecycle().shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,7 +34,7 @@ async fn backup_restores_sessions_and_events_on_new_node() {
     let cluster = start_ready_node(&dir).await;
     let epoch = claim_session(&cluster, "x").await;
     let to = Subscription { filter: "a/b".into(), options: None };
-    cluster.subscribe("x", Epoch(epoch), vec![to], SubscriptionLimits::UNLIMITED).await.unwrap();
+    cluster.sessions().subscribe("x", Epoch(epoch), vec![to], SubscriptionLimits::UNLIMITED).await.unwrap();
     let before = wait_for_events(&cluster, 2).await;
     let (to, mut chunks) = tokio::sync::mpsc::channel(1);
     tokio::spawn(cluster.backup().await.unwrap().send(to));
@@ -42,7 +42,7 @@ async fn backup_restores_sessions_and_events_on_new_node() {
     while let Some(chunk) = chunks.recv().await {
         file.extend_from_slice(&chunk);
     }
-    cluster.shutdown().await;
+    cluster.lifecycle().shutdown().await;
     let node = RecoveryTarget {
         data_dir: other.path().into(),
         cluster_name: "test".into(),
@@ -57,5 +57,5 @@ async fn backup_restores_sessions_and_events_on_new_node() {
     assert_eq!(after[..2], before[..]);
     assert_eq!(count_disconnects(&after), 1, "the old node's connection has ended");
     assert!(restored.roster().session("x").unwrap().subscriptions.contains_key("a/b"));
-    restored.shutdown().await;
+    restored.lifecycle().shutdown().await;
 }

@@ -3,11 +3,11 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
-use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::node::{FollowerVote, Vote};
-use rollcall_proto::schema::shard::{Enqueue, SetRetained, shard_command, shard_outcome};
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::{FollowerVote, Vote};
+use rollcall_schema::shard::{Enqueue, SetRetained, shard_command, shard_outcome};
 use rollcall_state::message::to_body;
 use rollcall_util::retry::wait_until;
 
@@ -66,7 +66,7 @@ impl InProcessCluster {
     }
 
     async fn wait_until_ready(&self) {
-        wait_for("all nodes are ready", || self.running.iter().all(|node| node.readiness().is_ok())).await;
+        wait_for("all nodes are ready", || self.running.iter().all(|node| node.lifecycle().readiness().is_ok())).await;
         wait_for("all shards are formed", || {
             let roster = self.running[0].roster();
             roster.placements().len() == SHARD_COUNT as usize && roster.placements().iter().all(|shard| shard.formed)
@@ -84,7 +84,7 @@ impl InProcessCluster {
 
     /// Waits until all replicas of each shard have the same applied state.
     async fn wait_until_replicas_agree(&self) {
-        let hash = |node: &Cluster, shard: GroupId| node.state_hash(shard).map(|hashed| hashed.unwrap().1);
+        let hash = |node: &Cluster, shard: GroupId| node.status().state_hash(shard).map(|hashed| hashed.unwrap().1);
         wait_for("all replicas agree", || {
             (1..=SHARD_COUNT).all(|shard| {
                 let mut states: Vec<_> = self.running.iter().filter_map(|node| hash(node, GroupId(shard))).collect();
@@ -97,7 +97,7 @@ impl InProcessCluster {
 
     async fn stop(self) {
         for node in &self.running {
-            node.shutdown().await;
+            node.lifecycle().shutdown().await;
         }
     }
 }
@@ -204,7 +204,7 @@ async fn shard_survives_loss_of_its_leader() {
     submit_retain(&nodes.running[0], GroupId(1), "before").await;
     let leader = nodes.running.iter().position(|node| node.shards().is_leader(GroupId(1))).unwrap();
     let gone = nodes.running.remove(leader);
-    gone.shutdown().await;
+    gone.lifecycle().shutdown().await;
     for node in &nodes.running {
         for shard in 1..=SHARD_COUNT {
             submit_retain(node, GroupId(shard), "after").await;
@@ -221,7 +221,7 @@ async fn new_node_joins_as_learner_and_receives_shards() {
         submit_retain(&nodes.running[0], GroupId(shard), "before").await;
     }
     nodes.add_node().await;
-    let statuses = nodes.running[3].groups();
+    let statuses = nodes.running[3].status().groups();
     assert_eq!((statuses[0].voters.len(), statuses[0].learners.len()), (3, 1), "a fourth does not vote");
     wait_for("three replicas of four shards are on four nodes", || (0..4).all(|node| nodes.shard_count_on(node) == 3))
         .await;
@@ -237,7 +237,7 @@ async fn new_node_joins_as_learner_and_receives_shards() {
         assert!(!files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(&prefix)));
     }
     nodes.add_node().await;
-    wait_for("five nodes vote", || nodes.running[0].groups()[0].voters.len() == 5).await;
+    wait_for("five nodes vote", || nodes.running[0].status().groups()[0].voters.len() == 5).await;
     nodes.stop().await;
 }
 
@@ -255,25 +255,26 @@ async fn shard_state_survives_restart() {
     assert_eq!(count_in_done_outcome(&response), 0, "there is no inbox");
     submit_retain(&cluster, GroupId(1), "kept").await;
     let before = first_shard_fingerprint(&cluster);
-    cluster.shutdown().await;
+    cluster.lifecycle().shutdown().await;
     drop(cluster);
     let restarted = timeout(TEST_TIMEOUT, retry_until_ok(RESTART_RETRY_INTERVAL, start)).await.unwrap();
     wait_for("the shard is led again", || restarted.shards().is_leader(GroupId(1))).await;
     let index = restarted.shards().read_index(GroupId(1)).await.unwrap();
     timeout(TEST_TIMEOUT, restarted.shards().replica(GroupId(1)).unwrap().wait_applied(index)).await.unwrap();
     assert_eq!(first_shard_fingerprint(&restarted), before);
-    restarted.shutdown().await;
+    restarted.lifecycle().shutdown().await;
 }
 
 fn first_shard_fingerprint(cluster: &Cluster) -> u64 {
-    cluster.state_hash(GroupId(1)).unwrap().unwrap().1
+    cluster.status().state_hash(GroupId(1)).unwrap().unwrap().1
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn vote_of_a_follower_confirms_the_leader_only_if_the_two_are_a_quorum() {
     for (node_count, is_quorum) in [(3, true), (5, false)] {
         let nodes = InProcessCluster::start(node_count, 3).await;
-        let rosters: Vec<_> = nodes.running.iter().filter_map(|node| node.inner.groups.get(GroupId::ROSTER)).collect();
+        let rosters: Vec<_> =
+            nodes.running.iter().filter_map(|node| node.context().groups.get(GroupId::ROSTER)).collect();
         let (leaders, followers): (Vec<_>, Vec<_>) = rosters.iter().partition(|group| group.leader_term().is_some());
         let current = followers[0].follower_vote().unwrap();
         // Without followers, no heartbeat can confirm the leader.
@@ -290,7 +291,7 @@ async fn vote_of_a_follower_confirms_the_leader_only_if_the_two_are_a_quorum() {
             Some(FollowerVote { node: leader_id, ..current }),
             Some(FollowerVote { node: current.node ^ 1, ..current }),
         ];
-        let results = join_all(invalid.map(|follower| leaders[0].read_index(follower))).await;
+        let results = futures_util::future::join_all(invalid.map(|follower| leaders[0].read_index(follower))).await;
         assert!(results.iter().all(Result::is_err), "{results:?}");
         nodes.stop().await;
     }

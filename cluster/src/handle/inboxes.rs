@@ -1,0 +1,152 @@
+//! Opens, fills and acknowledges the inboxes of persistent sessions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rollcall_proto::message::{Delivery, Message};
+use rollcall_proto::packet::PacketId;
+use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
+use rollcall_schema::shard::{
+    Acknowledge, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, ShardTargets, shard_command, shard_outcome,
+};
+use rollcall_state::message::{self, QueueStamp, to_stamped_body};
+use rollcall_state::roster::RosterSession;
+use rollcall_util::clock::{boottime, wall_ms};
+
+use crate::consensus::context::NodeContext;
+use crate::consensus::error::ClusterError;
+use crate::shard::nonce::nonce_for;
+use crate::shard::reader::InboxLocator;
+use crate::shard::{InboxDepth, InboxReader, RetainedReadPoint, ShardResponseFuture, ShardRouter};
+
+/// The queues of persistent sessions, in whichever shard they are.
+#[derive(Clone)]
+pub struct Inboxes {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) shards: Arc<ShardRouter>,
+}
+
+impl Inboxes {
+    /// Opens a session's inbox for the connection at `epoch`. Fails with [`ClusterError::Superseded`] if a later
+    /// connection has opened it.
+    pub(crate) async fn open_inbox(
+        &self,
+        client_id: &str,
+        incarnation: Epoch,
+        epoch: Epoch,
+        roster_index: LogIndex,
+    ) -> Result<InboxReader, ClusterError> {
+        let shard = self.context.replica.shard_of(client_id);
+        let is_internal = self.context.replica.roster().session(client_id).is_some_and(RosterSession::is_internal);
+        let limits = Some(if is_internal {
+            self.context.config.internal_inbox_limits
+        } else {
+            self.context.config.inbox_limits
+        });
+        let open = OpenInbox {
+            client_id: client_id.into(),
+            incarnation: incarnation.0,
+            epoch: epoch.0,
+            roster_index: roster_index.0,
+            limits,
+        };
+        let response = self.shards.submit(shard, shard_command::Kind::Open(open)).await?;
+        if !matches!(response.outcome, shard_outcome::Kind::Opened(_)) {
+            return Err(ClusterError::Superseded);
+        }
+        let locator = InboxLocator { shard, client_id: client_id.into(), incarnation, index: response.index };
+        // A replica that was just placed here may lag behind the leader that responded.
+        let reader = match self.shards.replica(shard) {
+            Some(replica) if replica.wait_applied(response.index).await => {
+                InboxReader::local(replica, locator, Some(self.shards.clone()))
+            }
+            Some(_) | None => InboxReader::remote(self.shards.clone(), locator).await,
+        };
+        reader.ok_or(ClusterError::ShardMoving)
+    }
+
+    /// Returns how much is queued for a session after the position `after`, or `None` unless this node leads its shard.
+    pub fn inbox_depth(&self, client_id: &str, after: u64) -> Option<InboxDepth> {
+        let shard = self.context.replica.shard_of(client_id);
+        let is_leader = self.context.groups.get(shard)?.leader_term().is_some();
+        self.shards.replica(shard).filter(|_| is_leader)?.inbox_depth(client_id, after)
+    }
+
+    /// Appends a message to inboxes with one command per shard, and returns a future for each command.
+    pub fn enqueue(&self, message: &Message, targets: Vec<ShardTargets>) -> Vec<ShardResponseFuture> {
+        if targets.is_empty() {
+            return Vec::new();
+        }
+        let body = self.encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets));
+        let expires_in_ms = remaining_lifetime_ms(message);
+        let enqueue = |ShardTargets { shard, targets }| {
+            let enqueue = Enqueue { message: body.clone(), targets, expires_in_ms, origin: None, copy_as_of: 0 };
+            self.shards.publish(GroupId(shard), shard_command::Kind::Enqueue(enqueue))
+        };
+        targets.into_iter().map(enqueue).collect()
+    }
+
+    /// Appends a message to the inbox of a single session.
+    ///
+    /// For a retained message, `read_point` is when it was read. The shard drops it if a newer one on its topic has
+    /// overtaken it.
+    pub fn enqueue_for_session(
+        &self,
+        shard: GroupId,
+        client_id: &str,
+        incarnation: Epoch,
+        delivery: &Delivery,
+        read_point: Option<RetainedReadPoint>,
+    ) -> ShardResponseFuture {
+        let target = InboxTarget::for_delivery(client_id, incarnation, delivery);
+        let message = self.encode_inbox_body(&delivery.message, [&target]);
+        let expires_in_ms = remaining_lifetime_ms(&delivery.message);
+        let copy_as_of = read_point.map_or(0, |read_point| read_point.index.0);
+        let enqueue = Enqueue { message, targets: vec![target], expires_in_ms, origin: None, copy_as_of };
+        self.shards.submit(shard, shard_command::Kind::Enqueue(enqueue))
+    }
+
+    /// Stores a QoS 2 message of a persistent publisher in the publisher's own shard, whose leader hands it off to
+    /// `targets`.
+    pub fn receive_qos2(
+        &self,
+        shard: GroupId,
+        incarnation: Epoch,
+        epoch: Epoch,
+        packet_id: PacketId,
+        message: &Message,
+        targets: Vec<ShardTargets>,
+    ) -> ShardResponseFuture {
+        let receive_qos2 = ReceiveQos2 {
+            client_id: message.publisher.to_string(),
+            incarnation: incarnation.0,
+            epoch: epoch.0,
+            packet_id: packet_id.get().into(),
+            message: self.encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets)),
+            expires_in_ms: remaining_lifetime_ms(message),
+            targets,
+        };
+        self.shards.submit(shard, shard_command::Kind::ReceiveQos2(receive_qos2))
+    }
+
+    /// Encodes a message for storage in inboxes, stamped with the current time.
+    fn encode_inbox_body<'a>(&self, message: &Message, targets: impl IntoIterator<Item = &'a InboxTarget>) -> Bytes {
+        let nonce = nonce_for(&self.context.replica, targets);
+        to_stamped_body(message, QueueStamp { queued_at_ms: wall_ms(), nonce })
+    }
+
+    /// Records in a session's inbox how far its client has acknowledged messages and events.
+    pub fn acknowledge(&self, shard: GroupId, record: Acknowledge) -> ShardResponseFuture {
+        self.shards.submit(shard, shard_command::Kind::Acknowledge(record))
+    }
+
+    /// Like [`Self::acknowledge`], but the record may wait up to 200 ms to share a log entry, and has no response.
+    pub fn acknowledge_lazily(&self, shard: GroupId, record: Acknowledge) {
+        self.shards.submit_lazily(shard, shard_command::Kind::Acknowledge(record));
+    }
+}
+
+/// Returns the time until the message expires, or `None` if it never does.
+pub(super) fn remaining_lifetime_ms(message: &Message) -> Option<u64> {
+    message::expires_in_ms(message, boottime())
+}

@@ -1,0 +1,100 @@
+//! Changes what operators manage in the roster: registry entries, limits and the presence history.
+
+use bytes::Bytes;
+use rollcall_schema::roster::{
+    ConnectionLimits, ErasePresence, ExpectedValue, SetRegistryEntry, roster_command, roster_outcome,
+};
+use rollcall_state::roster::level::{DEVICE_PRESENCE, REGISTERED_CLIENTS, REGISTRY};
+
+use super::OperationError;
+use super::commands::{RosterCommands, unexpected_outcome};
+use crate::consensus::changes::ChangeStatus;
+use crate::consensus::error::ClusterError;
+
+/// Makes operators' changes, and tracks those whose outcome is open.
+pub struct Registry {
+    pub(crate) commands: RosterCommands,
+}
+
+impl Registry {
+    /// Replaces the cluster-wide limits in the roster.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if the cluster did not confirm it.
+    pub async fn set_limits(&self, limits: ConnectionLimits) -> Result<(), ClusterError> {
+        self.commands.proposals.propose_tracked(roster_command::Kind::SetLimits(limits)).await.map(|_| ())
+    }
+
+    /// Creates, updates or deletes a registry entry, and returns whether it existed before.
+    ///
+    /// Returns only after every node that may accept clients has applied the change.
+    ///
+    /// # Errors
+    /// [`OperationError::Rejected`] if some node's version does not support the registry yet, or the entry does not
+    /// have the expected value. [`OperationError::Unavailable`] if the cluster did not confirm it.
+    pub async fn set_entry(&self, command: SetRegistryEntry) -> Result<bool, OperationError> {
+        if !self
+            .commands
+            .wait_for_feature_level(if command.client.is_some() { REGISTERED_CLIENTS } else { REGISTRY })
+            .await
+        {
+            let reason = "not every node's version knows the registry: upgrade them all (GET /api/v1/cluster, `level`)";
+            return Err(OperationError::Rejected(reason.into()));
+        }
+        let response = self.commands.proposals.propose_tracked(roster_command::Kind::SetRegistryEntry(command)).await?;
+        match &response.outcome {
+            roster_outcome::Kind::RegistryUpdated(registered) => {
+                self.commands.wait_for_barrier(response.index).await.map_err(|_| ClusterError::BarrierTimeout)?;
+                Ok(registered.existed)
+            }
+            roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason.clone())),
+            other => Err(unexpected_outcome(other).into()),
+        }
+    }
+
+    /// Like [`Self::set_entry`], but only if the entry still has `expected_value`. `None` stands for a missing
+    /// entry.
+    ///
+    /// # Errors
+    /// As [`Self::set_entry`].
+    pub async fn compare_and_swap(
+        &self,
+        section: &str,
+        name: &str,
+        expected_value: Option<Bytes>,
+        value: Option<Bytes>,
+    ) -> Result<bool, OperationError> {
+        let expected = Some(ExpectedValue { value: expected_value });
+        let command = SetRegistryEntry {
+            section: section.into(),
+            name: name.into(),
+            value,
+            expected,
+            ..SetRegistryEntry::default()
+        };
+        self.set_entry(command).await
+    }
+
+    /// Erases an offline client from the history of all nodes.
+    ///
+    /// # Errors
+    /// [`OperationError::Rejected`] if it is online, or some node's version cannot do that.
+    /// [`OperationError::Unavailable`] if the cluster did not confirm it.
+    pub async fn erase_presence(&self, erase: ErasePresence) -> Result<(), OperationError> {
+        if !self.commands.wait_for_feature_level(DEVICE_PRESENCE).await {
+            let reason = "not every node's version can erase history: upgrade them all (GET /api/v1/cluster, `level`)";
+            return Err(OperationError::Rejected(reason.into()));
+        }
+        match self.commands.proposals.propose_tracked(roster_command::Kind::ErasePresence(erase)).await?.outcome {
+            roster_outcome::Kind::Done(_) => Ok(()),
+            roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason)),
+            other => Err(unexpected_outcome(&other).into()),
+        }
+    }
+
+    /// Returns the status of a change that failed with [`ClusterError::Undecided`] on this node, or `None` if the id is
+    /// unknown.
+    pub fn change_status(&self, change_id: u32) -> Option<ChangeStatus> {
+        self.commands.proposals.change_status(change_id)
+    }
+}

@@ -1,0 +1,185 @@
+//! Changes sessions in the roster: their subscriptions and their end. `claim` has their beginning.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use rollcall_schema::ids::{Epoch, Seq};
+use rollcall_schema::roster::{
+    CertificateRejected, ConnectionRefused, KickSession, Release, SubscribeCommand, Subscription, UnsubscribeCommand,
+    roster_command, roster_outcome,
+};
+use rollcall_state::roster::RosterSession;
+use rollcall_state::roster::level::REGISTRY;
+
+use super::Inboxes;
+use super::commands::{RosterCommands, unexpected_outcome};
+use crate::consensus::context::NodeContext;
+use crate::consensus::error::ClusterError;
+use crate::consensus::peer_monitor::PeerMonitor;
+use crate::replica::pending::RosterResponse;
+
+/// The result of [`Sessions::subscribe`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SubscribeOutcome {
+    /// Every node has applied the subscriptions. They take effect after the event numbered `seq`. `existed` has one
+    /// element per filter: whether the session was subscribed to it already.
+    Accepted { seq: Seq, existed: Vec<bool> },
+    /// The session would exceed its [`SubscriptionLimits`], so nothing was changed.
+    LimitExceeded,
+}
+
+/// Limits on the subscriptions of one session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SubscriptionLimits {
+    /// The maximum number of topic filters. 0 means no limit.
+    pub max_filters: u32,
+    /// The maximum total memory cost of the subscriptions, as the roster computes it. 0 means no limit.
+    pub max_bytes: u64,
+}
+
+impl SubscriptionLimits {
+    pub const UNLIMITED: Self = SubscriptionLimits { max_filters: 0, max_bytes: 0 };
+}
+
+/// Claims, changes and releases sessions.
+pub struct Sessions {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) commands: RosterCommands,
+    pub(crate) inboxes: Inboxes,
+    pub(crate) peer_monitor: PeerMonitor,
+}
+
+impl Sessions {
+    /// Releases the ownership of a session.
+    ///
+    /// Waits without a timeout until the release is applied or this node is declared down, which releases all of its
+    /// sessions.
+    pub async fn release(&self, release: Release) {
+        match self.commands.proposals.propose_without_timeout(roster_command::Kind::Release(release)).await {
+            Ok(_) | Err(ClusterError::NodeNotUp) => {}
+            Err(error) => tracing::warn!(%error, "failed to confirm session release"),
+        }
+    }
+
+    /// Records an event for a connection that this node has rejected.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if the cluster did not confirm it. The event may or may not exist then.
+    pub async fn record_rejected_connection(&self, rejection: ConnectionRefused) -> Result<(), ClusterError> {
+        self.commands.proposals.propose(roster_command::Kind::ConnectionRefused(rejection)).await.map(|_| ())
+    }
+
+    /// Records an event for a device certificate that this node has rejected.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if the cluster did not confirm it. The event may or may not exist then.
+    pub async fn record_rejected_certificate(&self, rejected: CertificateRejected) -> Result<(), ClusterError> {
+        if !self.commands.wait_for_feature_level(REGISTRY).await {
+            return Err(ClusterError::FeatureLevelTooLow);
+        }
+        self.commands.proposals.propose(roster_command::Kind::CertificateRejected(rejected)).await.map(|_| ())
+    }
+
+    /// Adds subscriptions to a session, and waits until every node that may route a publish has applied them.
+    ///
+    /// # Errors
+    /// [`ClusterError::Superseded`] if the session is no longer owned at `epoch`; another [`ClusterError`] if the
+    /// cluster does not respond.
+    pub async fn subscribe(
+        &self,
+        client_id: &str,
+        epoch: Epoch,
+        subscriptions: Vec<Subscription>,
+        limits: SubscriptionLimits,
+    ) -> Result<SubscribeOutcome, ClusterError> {
+        let mut results = self.subscribe_each(client_id, epoch, vec![subscriptions], limits).await;
+        results.pop().unwrap_or(Err(ClusterError::UnexpectedOutcome))
+    }
+
+    /// Like [`Self::subscribe`] for several requests. They are accepted or refused separately and in order, but share
+    /// the wait for the other nodes.
+    pub async fn subscribe_each(
+        &self,
+        client_id: &str,
+        epoch: Epoch,
+        requests: Vec<Vec<Subscription>>,
+        limits: SubscriptionLimits,
+    ) -> Vec<Result<SubscribeOutcome, ClusterError>> {
+        let SubscriptionLimits { max_filters, max_bytes } = limits;
+        let propose = |subscriptions| {
+            let command =
+                SubscribeCommand { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters, max_bytes };
+            self.commands.proposals.propose(roster_command::Kind::Subscribe(command))
+        };
+        let responses = join_all(requests.into_iter().map(propose)).await;
+        let last_accepted = responses
+            .iter()
+            .flatten()
+            .rfind(|response| matches!(response.outcome, roster_outcome::Kind::Subscribed(_)));
+        let is_applied_on_all_nodes = match last_accepted {
+            Some(response) => self.commands.wait_for_barrier(response.index).await.is_ok(),
+            None => true,
+        };
+        let to_outcome = |response: Result<RosterResponse, ClusterError>| match response?.outcome {
+            roster_outcome::Kind::Subscribed(subscribed) if is_applied_on_all_nodes => {
+                Ok(SubscribeOutcome::Accepted { seq: Seq(subscribed.after_seq), existed: subscribed.existed })
+            }
+            roster_outcome::Kind::Subscribed(_) => Err(ClusterError::Timeout),
+            roster_outcome::Kind::TooManySubscriptions(_) => Ok(SubscribeOutcome::LimitExceeded),
+            roster_outcome::Kind::Stale(_) => Err(ClusterError::Superseded),
+            other => Err(unexpected_outcome(&other)),
+        };
+        responses.into_iter().map(to_outcome).collect()
+    }
+
+    /// Removes subscriptions from a session, and waits until no node matches them any more. Returns for each filter
+    /// whether the session was subscribed to it.
+    ///
+    /// # Errors
+    /// As [`Self::subscribe`].
+    pub async fn unsubscribe(
+        &self,
+        client_id: &str,
+        epoch: Epoch,
+        filters: Vec<String>,
+    ) -> Result<Vec<bool>, ClusterError> {
+        let command = UnsubscribeCommand { client_id: client_id.into(), epoch: epoch.0, filters };
+        let response = self.commands.proposals.propose(roster_command::Kind::Unsubscribe(command)).await?;
+        match &response.outcome {
+            roster_outcome::Kind::Unsubscribed(unsubscribed) => {
+                self.commands.wait_for_barrier(response.index).await?;
+                Ok(unsubscribed.existed.clone())
+            }
+            roster_outcome::Kind::Stale(_) => Err(ClusterError::Superseded),
+            other => Err(unexpected_outcome(other)),
+        }
+    }
+
+    /// Closes a client's connection and, with `purge`, also ends its session. Returns whether the session existed.
+    ///
+    /// Internal sessions are treated as missing, because ending the session of a sink would drop its messages.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if the cluster did not confirm it.
+    pub async fn kick(&self, client_id: &str, purge: bool) -> Result<bool, ClusterError> {
+        if self.context.replica.roster().session(client_id).is_some_and(RosterSession::is_internal) {
+            return Ok(false);
+        }
+        self.kick_including_internal(client_id, purge).await
+    }
+
+    /// Ends an internal session, such as that of a sink, and drops its queued messages.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if the cluster did not confirm it.
+    pub async fn end_internal_session(&self, client_id: &str) -> Result<(), ClusterError> {
+        self.kick_including_internal(client_id, true).await.map(drop)
+    }
+
+    /// Kicks a session, whether or not it is internal.
+    async fn kick_including_internal(&self, client_id: &str, purge: bool) -> Result<bool, ClusterError> {
+        let command = KickSession { client_id: client_id.into(), purge };
+        let response = self.commands.proposals.propose_tracked(roster_command::Kind::Kick(command)).await?;
+        Ok(matches!(response.outcome, roster_outcome::Kind::Done(_)))
+    }
+}
