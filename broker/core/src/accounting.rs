@@ -8,8 +8,8 @@ pub mod drop_cause;
 pub mod drops;
 mod log_limiter;
 
-use rollcall_proto::schema::roster::{LifecycleEvent, Reason, TakeoverKind, lifecycle_event};
-use rollcall_state::roster::presence::GroupCandidate;
+use rollcall_schema::roster::{LifecycleEvent, Reason, TakeoverKind, lifecycle_event};
+use rollcall_state::roster::presence::PresenceGroupCandidate;
 use rollcall_telemetry::sketch::{SLOT_DURATION, TopSketch};
 use rollcall_util::clock::boottime;
 use tokio::time::interval;
@@ -57,7 +57,7 @@ impl TrafficAccounting {
             if let Some(lifecycle_event::Body::Disconnected(disconnected)) = &event.body
                 && disconnected.reason() == Reason::Takeovered
                 && disconnected.takeover() == TakeoverKind::Unspecified
-                && let Some(GroupCandidate { client_id, .. }) = GroupCandidate::of_event(event)
+                && let Some(PresenceGroupCandidate { client_id, .. }) = PresenceGroupCandidate::of_event(event)
             {
                 self.takeovers.add(client_id, 1, 0);
                 let takeovers = self.takeovers.events_of(client_id);

@@ -5,23 +5,26 @@
 //! has room, so TCP applies backpressure to a client that floods, and it writes all output of a turn in one
 //! call. An idle connection holds no buffers. At the log level `debug`, the task runs in a span (see `span`).
 //!
-//! The submodules fall into three groups:
+//! [`Connection`] has the transport, and decides what happens when: in this file, `wait`, `input`, `connect` and `close`.
+//! Everything else belongs to a part that owns its state, and that is given only the other parts that it needs:
 //!
-//! - state: `framed`, `backlog`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `inbox_progress`, `groups`,
-//!   `events`, `retained`, `requests`
-//! - handlers: `input`, `connect`, `attempt`, `subscribe`, `publish`, `deliver`, `group_delivery`,
-//!   `group_exactly_once`, `group_timeouts`, `external_authorization`, `inherited`, `system`, `drops`, `close`
-//! - interfaces for other crates: `client_handle`, `sessionless`, `reader`
+//! - `ClientState` (`client`): the session, the permissions and the requests to the cluster
+//! - `PublishState` (`publish`): messages from the client
+//! - `DeliveryState` (`deliver`, `subscribe`): stored messages for the client, from `inbox`, `groups`, `events` and
+//!   `retained`
+//!
+//! `client_handle`, `sessionless` and `reader` are interfaces for other crates.
 
+mod accounting;
 mod attempt;
 mod authorization;
 mod backlog;
+mod client;
 mod client_handle;
 pub mod close;
 mod connect;
 mod deliver;
 mod denial;
-mod drops;
 mod events;
 mod external_authorization;
 mod framed;
@@ -37,6 +40,7 @@ mod lazy_queue;
 mod publish;
 mod publish_queue;
 pub mod reader;
+mod reauthorization;
 pub mod recorder;
 mod requests;
 mod restrictions;
@@ -60,13 +64,11 @@ use rollcall_access::{ListenerAccessControl, quota};
 use rollcall_cluster::lease::ServicePeriod;
 use rollcall_cluster::{Cluster, HandshakePermit, Settlement, SubscriptionLimits};
 use rollcall_config::{LowSpaceAction, RateLimitAction, RateLimits};
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::message::Delivery;
+use rollcall_proto::message::{Delivery, OutgoingPublish};
 use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::session::{Session, SessionAction, SessionClose, SessionConfig};
+use rollcall_proto::session::{SessionAction, SessionClose, SessionConfig};
 use rollcall_proto::time::BootTime;
-use rollcall_telemetry::groups::GroupMembership;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep_until};
@@ -75,22 +77,21 @@ use crate::listener::handshake::AcceptedConnection;
 use crate::listener::open_sockets::OpenSocketGuard;
 use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::{Transport, TransportReady};
+use crate::monitoring::NodeMonitoring;
 use crate::plugin::{Dialect, LoopDetector, StatusFormat};
-use crate::router::mailbox::{Mailbox, MailboxLimits};
-use crate::router::{PublishBatch, Router, mailbox};
+use crate::router::Router;
+use crate::router::mailbox::MailboxLimits;
 use crate::system_topics::SystemTopics;
 use attempt::PendingConnect;
-use authorization::ClientAuthorization;
 use backlog::InputBacklog;
-use drops::UnchargedDrops;
-use events::EventCursor;
+use client::ClientState;
+use deliver::DeliveryState;
 use framed::{EndOfStream, FramedTransport};
-use groups::GroupMemberships;
-use inbox::InboxCursor;
-use lazy_queue::LazyQueue;
-use publish_queue::{InboundPublish, PendingAcks, PublishQueue, Unblocked};
-use requests::{CommittedSubscribe, ConnectionResponse, PendingRequests};
-use retained::RetainedScanQueue;
+use publish::{PublishState, commit_pubrel};
+use publish_queue::{InboundPublish, Unblocked};
+use reauthorization::reauthorize;
+use requests::ConnectionResponse;
+use subscribe::{handle_subscribe, handle_unsubscribe};
 
 pub use client_handle::ClientHandle;
 pub use sessionless::{AdmissionError, SessionlessClient};
@@ -99,6 +100,7 @@ pub use sessionless::{AdmissionError, SessionlessClient};
 pub struct ListenerContext {
     pub cluster: Cluster,
     pub router: Arc<Router>,
+    pub monitoring: Arc<NodeMonitoring>,
     pub access: ListenerAccessControl,
     /// The proxies that may give the client's address in each HTTP request.
     pub forwarding_proxies: ForwardingProxies,
@@ -147,47 +149,21 @@ pub struct NewConnection<T = Transport> {
 
 /// The state of one client connection, owned by its task.
 pub struct Connection {
-    listener: Arc<ListenerContext>,
-    connection_number: u64,
-    peername: SocketAddr,
-    session: Session,
-    /// The epoch of the granted claim, or 0 until the claim is granted.
-    epoch: Epoch,
-    /// Set when the session is claimed.
-    service_period: Option<ServicePeriod>,
-    /// State that is needed only until the session is online.
-    connect_state: Option<Box<ConnectState>>,
-    authorization: ClientAuthorization,
+    client: ClientState,
     framed: FramedTransport,
     backlog: InputBacklog,
-    mailbox: Arc<Mailbox>,
-    /// Set when another task has requested that this connection close.
-    close_request: Option<Box<mailbox::CloseRequest>>,
+    publishes: PublishState,
+    deliveries: DeliveryState,
+    /// State that is needed only until the session is online.
+    connect_state: Option<Box<ConnectState>>,
+    /// Set when the session is claimed.
+    service_period: Option<ServicePeriod>,
     /// Receives the messages taken from the mailbox. Empty between turns.
     mailbox_buffer: VecDeque<Delivery>,
-    /// Messages routed in this turn. Allocated at the client's first publish.
-    batch: Option<Box<PublishBatch>>,
-    publish_queue: PublishQueue,
-    pending_acks: PendingAcks,
-    /// The read position in the inbox, if the session is persistent.
-    inbox: Option<Box<InboxCursor>>,
-    /// Set once the client has joined a shared subscription that has a queue.
-    groups: Option<Box<GroupMemberships>>,
-    /// The read position in the event log, if the client subscribes to events or `$SYS`.
-    events: Option<Box<EventCursor>>,
-    retained: RetainedScanQueue,
-    /// The SUBSCRIBEs whose SUBACKs wait for the retained messages of an earlier one.
-    committed_subscribes: LazyQueue<CommittedSubscribe>,
-    requests: PendingRequests,
-    /// The counters of the client's presence groups. Looked up at its first message while any group exists.
-    group_membership: Option<Arc<GroupMembership>>,
     /// The deadline to which the timer is armed.
     timer_deadline: BootTime,
     /// The wake source that [`Self::wait_for_wakeup`] polls first.
     next_wake_source: u8,
-    /// The session's queue length as last added to the node's gauge.
-    reported_queue_len: u32,
-    uncharged_drops: Option<UnchargedDrops>,
 }
 
 /// The part of a connection's state that is freed once its session is online.
@@ -228,10 +204,14 @@ impl Connection {
     pub fn serve(accepted: Box<NewConnection>, socket: OpenSocketGuard) -> impl Future<Output = ()> {
         let mut connection = Connection::new(accepted);
         async move {
-            connection.listener.router.register(connection.connection_number, connection.mailbox.clone());
+            connection
+                .client
+                .listener
+                .router
+                .register(connection.client.connection_number, connection.client.mailbox.clone());
             let close = connection.run().await;
-            let connection_number = connection.connection_number;
-            let router = connection.listener.router.clone();
+            let connection_number = connection.client.connection_number;
+            let router = connection.client.listener.router.clone();
             // Boxed, so that a long-lived connection reserves no memory for its shutdown.
             Box::pin(connection.finish(close, socket)).await;
             // Unregister last: until here the connection still counts as open and must be reachable for a takeover.
@@ -247,40 +227,18 @@ impl Connection {
     fn new(accepted: Box<NewConnection>) -> Self {
         let NewConnection { listener, connection_number, established, handshake_permit } = *accepted;
         let AcceptedConnection { transport, peername, sockname, accepted_at, certificate, host } = established;
+        let connect_state = ConnectState { sockname, host, connect_received_at: None, pending: None, handshake_permit };
         Connection {
-            connection_number,
-            peername,
-            session: Session::new(listener.session_config.clone(), accepted_at),
-            epoch: Epoch(0),
-            service_period: None,
-            connect_state: Some(Box::new(ConnectState {
-                sockname,
-                host,
-                connect_received_at: None,
-                pending: None,
-                handshake_permit,
-            })),
-            mailbox: Arc::new(Mailbox::new(listener.mailbox_limits).with_certificate(certificate.clone())),
-            authorization: ClientAuthorization::new(certificate),
             framed: FramedTransport::new(transport, listener.session_config.max_packet_bytes),
             backlog: InputBacklog::default(),
-            close_request: None,
+            publishes: PublishState::new(RateQuota::new(&listener.client_rates, accepted_at)),
+            deliveries: DeliveryState::default(),
+            connect_state: Some(Box::new(connect_state)),
+            service_period: None,
             mailbox_buffer: VecDeque::new(),
-            batch: None,
-            publish_queue: PublishQueue::new(RateQuota::new(&listener.client_rates, accepted_at)),
-            pending_acks: PendingAcks::default(),
-            inbox: None,
-            groups: None,
-            events: None,
-            retained: RetainedScanQueue::default(),
-            committed_subscribes: LazyQueue::default(),
-            requests: PendingRequests::default(),
-            group_membership: None,
             timer_deadline: TIMER_UNSET,
             next_wake_source: 0,
-            reported_queue_len: 0,
-            uncharged_drops: None,
-            listener,
+            client: ClientState::new(listener, connection_number, peername, certificate, accepted_at),
         }
     }
 
@@ -292,20 +250,15 @@ impl Connection {
             let wake_reason = self.wait_for_wakeup(timer.as_mut()).await;
             let close = self.run_turn(wake_reason);
             // Traffic before the claim is counted after it, when it can be attributed to a client.
-            if self.has_claimed() || close.is_some() {
-                self.flush_traffic_counters();
+            if self.client.has_claimed() || close.is_some() {
+                self.client.flush_counters(&mut self.framed);
             }
-            if close.is_some() || self.is_close_requested() {
+            if close.is_some() || self.client.is_close_requested() {
                 return close;
             }
-            self.update_queued_gauge(self.session.queued());
-            self.mailbox.set_busy(self.session.is_busy());
+            self.client.report_queue_len(self.client.session.queued());
+            self.client.mailbox.set_busy(self.client.session.is_busy());
         }
-    }
-
-    /// Returns whether the connection has been granted its session.
-    fn has_claimed(&self) -> bool {
-        self.epoch.0 != 0
     }
 
     /// Runs one turn: handles the wakeup and the buffered input, executes the session's actions, and flushes the
@@ -314,23 +267,23 @@ impl Connection {
         let mut close =
             self.handle_wakeup(wake_reason).or_else(|| self.handle_actions()).or_else(|| self.handle_input());
         if close.is_none() {
-            self.send_stored_messages();
+            self.deliveries.send_stored_messages(&mut self.client, &self.framed);
             close = self.handle_actions();
         }
-        self.flush_batch();
-        self.commit_acks();
+        self.publishes.flush_batch(&self.client);
+        self.deliveries.commit_acks(&mut self.client);
         // A redirected client reconnects as soon as it gets the DISCONNECT, so that is flushed only after the session
         // is released.
         if close.as_ref().is_none_or(|close| close.reason != DisconnectReason::GoAway)
-            && let Some(congested) = self.framed.flush(self.listener.write_buffer_bytes)
+            && let Some(congested) = self.framed.flush(self.client.listener.write_buffer_bytes)
         {
-            self.session.set_congested(congested, boottime());
+            self.client.session.set_congested(congested, boottime());
         }
         if close.is_some() {
             return close;
         }
-        if self.retained.holds_input() && self.is_waiting_for_client() {
-            self.retained.release_input();
+        if self.deliveries.retained.holds_input() && self.deliveries.is_waiting_for_client(&self.client, &self.framed) {
+            self.deliveries.retained.release_input();
         }
         self.update_keep_alive();
         let close = self.handle_actions();
@@ -340,7 +293,7 @@ impl Connection {
 
     fn handle_wakeup(&mut self, wake_reason: WakeReason) -> Option<Box<SessionClose>> {
         match wake_reason {
-            WakeReason::Transport(TransportReady::Readable(_)) if self.session.is_claiming() => {
+            WakeReason::Transport(TransportReady::Readable(_)) if self.client.session.is_claiming() => {
                 self.continue_attempt();
             }
             WakeReason::Transport(TransportReady::Readable(Ok(()))) => self.read_input(),
@@ -350,19 +303,25 @@ impl Connection {
             | WakeReason::PendingInput
             | WakeReason::StoredMessages
             | WakeReason::PublishesAcknowledged => {}
-            WakeReason::Evicted => self.session.give_way(),
+            WakeReason::Evicted => self.client.session.give_way(),
             WakeReason::Response(response) => return self.on_responses(*response),
-            WakeReason::PublishUnblocked(unblocked) => self.on_unblocked(*unblocked),
+            WakeReason::PublishUnblocked(unblocked) => self.continue_publishes(*unblocked),
             WakeReason::Mailbox => return self.process_mailbox(),
             WakeReason::Timer => {
                 self.timer_deadline = TIMER_UNSET;
                 let now = boottime();
                 self.answer_overdue_pings(now);
                 self.check_stalled_input(now);
-                self.session.handle_timeout(now);
-                self.handle_group_timeout(now);
-                if self.authorization.is_expired() {
-                    self.session.disconnect(DisconnectReason::AuthenticationExpired, None);
+                self.client.session.handle_timeout(now);
+                if let Some(groups) = &mut self.deliveries.groups {
+                    // The client may acknowledge only after a publish that the broker holds up, and a full backlog stops reading.
+                    let is_held = self.publishes.queue.blocks_input()
+                        || self.publishes.queue.is_rate_limited()
+                        || self.backlog.is_full();
+                    groups.handle_timeout(&mut self.client.session, is_held, now);
+                }
+                if self.client.authorization.is_expired() {
+                    self.client.session.disconnect(DisconnectReason::AuthenticationExpired, None);
                 }
             }
         }
@@ -371,29 +330,37 @@ impl Connection {
 
     /// Executes the session's pending actions. Returns `Some` when the session closes.
     fn handle_actions(&mut self) -> Option<Box<SessionClose>> {
-        while let Some(action) = self.session.poll_action() {
+        while let Some(action) = self.client.session.poll_action() {
             match action {
                 SessionAction::Send(packet) => self.write(&packet),
                 SessionAction::Deliver(outgoing) => self.write_publish(&outgoing),
                 SessionAction::Publish { token, packet_id, message } => {
                     self.framed.count_received(&message);
-                    self.handle_publish(InboundPublish { token, packet_id, message, ordering_permit: None });
+                    self.publishes.handle_publish(
+                        &mut self.client,
+                        &mut self.deliveries,
+                        InboundPublish { token, packet_id, message, ordering_permit: None },
+                        self.backlog.is_close_overdue(),
+                    );
                 }
-                SessionAction::CommitPubRel(id) => self.commit_pubrel(id),
+                SessionAction::CommitPubRel(id) => commit_pubrel(&mut self.client, &self.deliveries, id),
                 SessionAction::CommitPubRec(id) => {
-                    if let Some(inbox) = &mut self.inbox {
+                    if let Some(inbox) = &mut self.deliveries.inbox {
                         inbox.progress.on_pubrec(id);
                     }
                 }
-                SessionAction::Settled(id) => self.on_settled(id),
-                SessionAction::Rejected(id) => self.settle_group_message(id, Settlement::Rejected),
+                SessionAction::Settled(id) => self.deliveries.on_settled(id),
+                SessionAction::Rejected(id) => self.deliveries.settle_group_message(id, Settlement::Rejected),
                 SessionAction::Claim(request) => self.handle_connect(request),
                 SessionAction::Authenticate { data, is_reauthentication } => {
                     self.continue_authentication(&data, is_reauthentication)
                 }
-                SessionAction::Subscribe(request) => self.handle_subscribe(*request),
-                SessionAction::Unsubscribe(request) => self.handle_unsubscribe(*request),
-                SessionAction::Dropped { reason, .. } => self.count_session_drop(reason),
+                SessionAction::Subscribe(request) if self.client.authorization.has_external_authorizer() => {
+                    self.publishes.authorize_subscribe_externally(&mut self.client, *request)
+                }
+                SessionAction::Subscribe(request) => handle_subscribe(&mut self.client, *request),
+                SessionAction::Unsubscribe(request) => handle_unsubscribe(&mut self.client, *request),
+                SessionAction::Dropped { reason, .. } => self.client.count_session_drop(reason),
                 SessionAction::Close(close) => return Some(close),
             }
         }
@@ -403,12 +370,12 @@ impl Connection {
     /// Handles a response and those that have arrived with it, so that their acknowledgements are written together.
     fn on_responses(&mut self, first: ConnectionResponse) -> Option<Box<SessionClose>> {
         let mut close = self.on_response(first);
-        for _ in 0..self.requests.len() {
+        for _ in 0..self.client.requests.len() {
             close = close.or_else(|| self.handle_actions());
-            if close.is_some() || self.is_close_requested() {
+            if close.is_some() || self.client.is_close_requested() {
                 break;
             }
-            let Some(response) = self.requests.try_next() else { break };
+            let Some(response) = self.client.requests.try_next() else { break };
             close = self.on_response(response);
         }
         close
@@ -421,31 +388,45 @@ impl Connection {
             ConnectionResponse::Authenticated(request, proof) => self.on_authenticated(request, proof),
             ConnectionResponse::TokenVerified(enhanced, proof) => self.on_token_verified(enhanced, proof),
             ConnectionResponse::WillAuthorized(request, decision) => self.on_will_authorized(request, decision),
-            ConnectionResponse::DeliveryAuthorized(decision) => return self.on_delivery_authorized(decision),
+            ConnectionResponse::DeliveryAuthorized(decision) => {
+                if self.deliveries.on_delivery_authorized(&mut self.client, decision) {
+                    // Send stored messages first, so that a steady stream of live ones cannot starve them.
+                    self.deliveries.send_stored_messages(&mut self.client, &self.framed);
+                    return self.process_mailbox();
+                }
+            }
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
-            ConnectionResponse::Subscribed(committed) => self.on_subscribed(committed),
-            ConnectionResponse::SubscriptionsRevoked(Ok(_)) => self.sync_group_memberships(),
+            ConnectionResponse::Subscribed(committed) => self.deliveries.on_subscribed(&mut self.client, committed),
+            ConnectionResponse::SubscriptionsRevoked(Ok(_)) => self.deliveries.sync_group_memberships(&self.client),
             // The removal is retried when the session is resumed.
             ConnectionResponse::SubscriptionsRevoked(Err(error)) => {
-                let client_id = self.session.client_id();
-                tracing::warn!(%client_id, peername = %self.peername, %error, "failed to remove unauthorized subscriptions");
+                let client_id = self.client.session.client_id();
+                tracing::warn!(%client_id, peername = %self.client.peername, %error, "failed to remove unauthorized subscriptions");
             }
             ConnectionResponse::Unsubscribed(packet_id, filters, result) => {
-                self.on_unsubscribed(packet_id, &filters, result)
+                self.deliveries.on_unsubscribed(&mut self.client, packet_id, &filters, result)
             }
-            ConnectionResponse::AcksCommitted(received, result) => self.on_acks_committed(received, result),
-            ConnectionResponse::PubRelCommitted(id, Ok(())) => self.session.send_pubcomp(id),
+            ConnectionResponse::AcksCommitted(received, result) => {
+                self.deliveries.on_acks_committed(&mut self.client, received, result)
+            }
+            ConnectionResponse::PubRelCommitted(id, Ok(())) => self.client.session.send_pubcomp(id),
             // No later answer may overtake the PUBCOMP. The client resends its PUBREL on its next connection.
             ConnectionResponse::PubRelCommitted(_, Err(error)) => {
                 tracing::debug!(%error, "failed to commit PUBREL");
-                self.session.disconnect(DisconnectReason::ServerInternalError, None);
+                self.client.session.disconnect(DisconnectReason::ServerInternalError, None);
             }
-            ConnectionResponse::GroupMessageTaken(id, outcome) => self.on_group_message_taken(id, outcome),
-            ConnectionResponse::RetainedPage(scan, page) => self.on_retained_page(*scan, page),
-            ConnectionResponse::RetainedEnqueued => self.retained.on_page_delivered(),
+            ConnectionResponse::GroupMessageTaken(id, outcome) => {
+                if let Some(groups) = &mut self.deliveries.groups {
+                    groups.on_taken(&mut self.client.session, self.deliveries.inbox.is_some(), id, outcome);
+                }
+            }
+            ConnectionResponse::RetainedPage(scan, page) => {
+                self.deliveries.on_retained_page(&mut self.client, *scan, page)
+            }
+            ConnectionResponse::RetainedEnqueued => self.deliveries.retained.on_page_delivered(),
             ConnectionResponse::GatewayReply(reply) => {
                 let (topic, payload) = *reply;
-                self.send_direct(topic.into(), payload, QoS::AtMostOnce);
+                self.deliveries.send_direct(&mut self.client, topic.into(), payload, QoS::AtMostOnce);
             }
         }
         None
@@ -453,11 +434,11 @@ impl Connection {
 
     /// Encodes a packet into the write buffer, and closes the session if it is invalid.
     fn write(&mut self, packet: &Packet) {
-        if let Err(error) = self.framed.write(packet, self.session.version()) {
-            let client_id = self.session.client_id();
+        if let Err(error) = self.framed.write(packet, self.client.session.version()) {
+            let client_id = self.client.session.client_id();
             let packet_type = packet.packet_type();
-            tracing::error!(%client_id, peername = %self.peername, %packet_type, %error, "failed to encode packet");
-            self.session.handle_closed();
+            tracing::error!(%client_id, peername = %self.client.peername, %packet_type, %error, "failed to encode packet");
+            self.client.session.handle_closed();
         }
     }
 
@@ -466,21 +447,65 @@ impl Connection {
         self.connect_state.as_ref().map(|connect_state| connect_state.sockname.to_string()).unwrap_or_default()
     }
 
-    fn update_queued_gauge(&mut self, queued: usize) {
-        let queued = queued as u32;
-        if queued != self.reported_queue_len {
-            self.listener.meters.queued.increment(f64::from(queued) - f64::from(self.reported_queue_len));
-            self.reported_queue_len = queued;
-            self.mailbox.set_session_queue_len(queued);
+    /// Frees empty buffers and queues, so that an idle connection stays small.
+    fn trim(&mut self) {
+        self.client.requests.trim();
+        self.framed.trim();
+        if self.framed.is_flushed() {
+            self.client.session.trim();
         }
     }
 
-    /// Frees empty buffers and queues, so that an idle connection stays small.
-    fn trim(&mut self) {
-        self.requests.trim();
-        self.framed.trim();
-        if self.framed.is_flushed() {
-            self.session.trim();
+    /// Delivers the messages in the mailbox and handles its close, reauthorization and recording requests. Messages
+    /// stay in the mailbox until the session is online.
+    fn process_mailbox(&mut self) -> Option<Box<SessionClose>> {
+        let online = self.client.session.is_online();
+        if self.client.mailbox.take_recording_started() {
+            self.refresh_recordings();
+        }
+        if online && self.client.mailbox.take_groups_changed() {
+            self.deliveries.sync_group_memberships(&self.client);
+        }
+        let takes_messages = online && !self.client.authorization.has_pending_deliveries();
+        let close_request = if takes_messages {
+            self.client.mailbox.take(&mut self.mailbox_buffer)
+        } else {
+            self.client.mailbox.close_request()
+        };
+        self.client.charge_mailbox_drops();
+        if self.mailbox_buffer.len() > 1 {
+            self.framed.reserve(self.mailbox_buffer.iter().map(|delivery| delivery.message.memory_bytes()).sum());
+        }
+        let now = boottime();
+        let mut close = None;
+        while let Some(delivery) = self.mailbox_buffer.pop_front() {
+            self.deliveries.deliver(&mut self.client, delivery, now);
+            close = close.or_else(|| self.handle_actions());
+        }
+        if let Some(request) = close_request {
+            if !(online && request.is_graceful()) {
+                self.client.session.disconnect(request.reason, request.server_reference.clone());
+            }
+            self.client.close_request = Some(Box::new(request));
+        } else if online && self.client.mailbox.take_reauthorization_request() {
+            reauthorize(&mut self.client, &mut self.deliveries);
+        }
+        close
+    }
+
+    fn write_publish(&mut self, outgoing: &OutgoingPublish) {
+        self.client.listener.meters.delivery_latency.on_delivery(&outgoing.delivery.message);
+        if let Err(error) = self.framed.write_publish(outgoing, self.client.session.version()) {
+            let client_id = self.client.session.client_id();
+            let topic = &outgoing.delivery.message.topic;
+            tracing::error!(%client_id, peername = %self.client.peername, %topic, %error, "failed to encode PUBLISH");
+            self.client.session.handle_closed();
+        }
+    }
+
+    fn continue_publishes(&mut self, unblocked: Unblocked) {
+        if self.publishes.on_unblocked(&mut self.client, &mut self.deliveries, unblocked) {
+            self.backlog.record_progress();
         }
     }
 }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use rollcall_cluster::Cluster;
 use rollcall_cluster::feed::RecordedEvent;
 use rollcall_config::EventNodeFormat;
-use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::{
     CertificateEvent, CertificateStep, ClientChange, ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason,
     Subscription, lifecycle_event,
 };
@@ -397,7 +397,7 @@ pub fn reason_name(reason: Reason) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_proto::schema::roster::SubscriptionOptions;
+    use rollcall_schema::roster::SubscriptionOptions;
 
     use super::*;
 

@@ -6,6 +6,7 @@
 //! - [`connection`] and [`plugin`]: one client's connection, and the hooks that other crates have into it
 //! - [`events`] and [`system_topics`]: the messages on `$events/…` and `$SYS/…`
 //! - [`router`]: routing of publishes to subscribers, other nodes and inboxes
+//! - [`monitoring`]: the charts' history, packet recordings and metrics by presence group
 //! - [`accounting`] and [`node_query`]: traffic and drops by client, and requests for the figures of other nodes
 //! - [`listener`]: the layers below MQTT: sockets, the PROXY protocol, TLS and WebSocket
 
@@ -13,6 +14,7 @@ pub mod accounting;
 pub mod connection;
 pub mod events;
 pub mod listener;
+pub mod monitoring;
 pub mod node;
 pub mod node_query;
 pub mod plugin;

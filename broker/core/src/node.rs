@@ -1,6 +1,8 @@
 //! A broker node: its cluster member, router and listeners, from startup to the end of its drain.
 
 mod acceptor;
+mod observer;
+mod redirect;
 mod settings;
 mod start;
 
@@ -15,7 +17,7 @@ use rollcall_access::refusal_events::RefusalReporter;
 use rollcall_access::{AccessDirectory, AuthenticationBackends, ListenerAccessControl, quota};
 use rollcall_cluster::{Cluster, ClusterError, SubscriptionLimits};
 use rollcall_config::{self as config, Config, ListenerSection};
-use rollcall_proto::schema::roster::NodeState;
+use rollcall_schema::roster::NodeState;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
 use rollcall_util::retry::wait_until;
@@ -27,12 +29,13 @@ use crate::connection::close::GO_AWAY_TIMEOUT;
 use crate::listener::handshake::ListenerHandshake;
 use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::tls::TlsIdentity;
+use crate::monitoring::NodeMonitoring;
 use crate::plugin::Plugins;
 use crate::router::Router;
-use crate::router::drain::redirect_clients;
 use crate::router::mailbox::MailboxLimits;
 use crate::system_topics::SystemTopics;
 use acceptor::ListenerSettings;
+use redirect::redirect_clients;
 pub use rollcall_cluster::NodeFailure;
 use settings::session_config;
 pub use start::{JoinedNode, NodeStartError, check_files};
@@ -41,6 +44,7 @@ pub use start::{JoinedNode, NodeStartError, check_files};
 pub struct BrokerNode {
     pub cluster: Cluster,
     pub router: Arc<Router>,
+    pub monitoring: Arc<NodeMonitoring>,
     pub directory: Arc<AccessDirectory>,
     meters: Arc<BrokerMeters>,
     /// The current settings of each listener, by its name.
@@ -83,6 +87,7 @@ impl BrokerNode {
         let context = ListenerContext {
             cluster: self.cluster.clone(),
             router: self.router.clone(),
+            monitoring: self.monitoring.clone(),
             access: ListenerAccessControl::new(
                 &config.access,
                 name,
@@ -146,14 +151,14 @@ impl BrokerNode {
     pub async fn drain(&self) {
         let timeout = self.drain_config.load().timeout;
         let deadline = Instant::now() + timeout;
-        self.cluster.wait_until_dispensable(timeout / 2).await;
-        self.report_drain_step(self.cluster.begin_drain()).await;
+        self.cluster.lifecycle().wait_until_dispensable(timeout / 2).await;
+        self.report_drain_step(self.cluster.lifecycle().begin_drain()).await;
         self.stop_accepting.send_replace(true);
         self.redirect_all_clients(deadline).await;
         let _ = timeout_at(deadline, self.wait_for_clients_to_leave()).await;
-        self.report_drain_step(self.cluster.finish_drain()).await;
-        let _ = timeout_at(Instant::now() + HISTORY_SAVE_TIMEOUT, self.router.history.save()).await;
-        self.cluster.shutdown().await;
+        self.report_drain_step(self.cluster.lifecycle().finish_drain()).await;
+        let _ = timeout_at(Instant::now() + HISTORY_SAVE_TIMEOUT, self.monitoring.history.save()).await;
+        self.cluster.lifecycle().shutdown().await;
         tracing::info!(remaining_connections = self.router.connection_count(), "drained");
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, future::join_all};
 use rollcall_cluster::Cluster;
-use rollcall_proto::schema::roster::{NodeRecord, NodeState};
+use rollcall_schema::roster::{NodeRecord, NodeState};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -35,11 +35,11 @@ impl NodeQuery<'_> {
     /// Returns the response of another node, or `None` if there is no valid one in time. A node that is known to be
     /// down or unresponsive is not waited for.
     pub async fn send_to<T: DeserializeOwned>(self, cluster: &Cluster, node: &NodeRecord) -> Option<T> {
-        if !is_running(node) || cluster.silence_of(node.id()).is_some() {
+        if !is_running(node) || cluster.status().silence_of(node.id()).is_some() {
             return None;
         }
         let request = async {
-            let response = cluster.relay(node.id(), self.path_and_query).await;
+            let response = cluster.members().relay(node.id(), self.path_and_query).await;
             let mut response = response.ok().filter(|response| response.status == 200)?;
             let mut body = Vec::new();
             while let Some(part) = response.body.next().await.filter(|_| body.len() < MAX_RESPONSE_BYTES) {

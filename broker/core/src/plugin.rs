@@ -10,8 +10,8 @@ use futures_util::future::BoxFuture;
 use rollcall_access::{AccessPlugins, DeviceIdentity};
 use rollcall_config::{self as config, ListenerSection};
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::roster::LifecycleEvent;
 use rollcall_proto::session::{ConnectRequest, SessionConfig};
+use rollcall_schema::roster::LifecycleEvent;
 use tokio::sync::oneshot;
 
 use crate::connection::{ClientHandle, NewConnection};

@@ -7,38 +7,27 @@ mod batch;
 mod dead_letter;
 mod destinations;
 mod direct;
-pub mod drain;
 mod drops;
-mod group_metrics;
+mod incoming;
 pub mod internal_session;
 pub mod mailbox;
-mod observer;
-pub mod recordings;
 mod redeliver;
 mod route_cache;
 mod routed;
 mod shared;
 mod topic_routes;
 
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-use arc_swap::ArcSwap;
 use bytestring::ByteString;
 use dashmap::DashMap;
-use rollcall_access::{AccessChanges, AccessDirectory};
 use rollcall_cluster::forward::{LinkMessage, NodeLink};
 use rollcall_cluster::{Cluster, QueueRoom};
-use rollcall_config as config;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
-use rollcall_proto::schema::shard::{Overflow, ShardTargets};
-use rollcall_state::roster::SessionOwner;
-use rollcall_telemetry::activity::ActivityHistory;
+use rollcall_schema::shard::{Overflow, ShardTargets};
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_telemetry::probe::ArrivalPath;
-use rollcall_util::throttle::LogThrottle;
 
 use crate::accounting::TrafficAccounting;
 use crate::accounting::drop_cause::DropCause;
@@ -46,9 +35,7 @@ use crate::router::mailbox::Mailbox;
 pub use batch::PublishBatch;
 use batch::{BatchLinks, LastMatch};
 use destinations::{ClientDestination, PublishDestinations};
-pub use group_metrics::PresenceGroupMetrics;
-use recordings::PacketRecordings;
-use rollcall_proto::ids::{Epoch, GroupId};
+use rollcall_schema::ids::{Epoch, GroupId};
 use route_cache::RouteCache;
 use routed::PendingConfirmation;
 pub use routed::{Backpressure, RoutedPublish};
@@ -74,52 +61,18 @@ pub struct Router {
     connections: DashMap<u64, Arc<Mailbox>>,
     route_cache: RouteCache,
     meters: Arc<BrokerMeters>,
-    /// Provides the rate at which clients are redirected to other nodes.
-    drain_config: Arc<ArcSwap<config::DrainSection>>,
-    directory: Arc<AccessDirectory>,
-    /// Set while clients are being redirected to less loaded nodes.
-    is_rebalancing: AtomicBool,
-    /// How many clients were last redirected for that.
-    last_rebalanced_count: AtomicU64,
-    missing_queue_warnings: LogThrottle,
-    /// The open sockets of all listeners.
-    pub open_sockets: Arc<AtomicUsize>,
-    /// This node's activity samples, for the live page.
-    pub history: ActivityHistory,
-    pub accounting: TrafficAccounting,
-    pub recordings: PacketRecordings,
-    pub group_metrics: PresenceGroupMetrics,
+    accounting: Arc<TrafficAccounting>,
 }
 
-rollcall_util::impl_send_and_sync!(
-    Router: weak_self, cluster, connections, route_cache, meters, drain_config, directory, is_rebalancing, history,
-    accounting, recordings, group_metrics, missing_queue_warnings, last_rebalanced_count, open_sockets
-);
-
 impl Router {
-    pub fn new(
-        cluster: Cluster,
-        meters: Arc<BrokerMeters>,
-        drain_config: Arc<ArcSwap<config::DrainSection>>,
-        directory: Arc<AccessDirectory>,
-        history: ActivityHistory,
-    ) -> Arc<Self> {
+    pub fn new(cluster: Cluster, meters: Arc<BrokerMeters>, accounting: Arc<TrafficAccounting>) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Router {
             weak_self: weak_self.clone(),
             cluster,
             connections: DashMap::new(),
             route_cache: RouteCache::default(),
             meters,
-            drain_config,
-            directory,
-            is_rebalancing: AtomicBool::new(false),
-            last_rebalanced_count: AtomicU64::new(0),
-            missing_queue_warnings: LogThrottle::default(),
-            open_sockets: Arc::default(),
-            history,
-            accounting: TrafficAccounting::default(),
-            recordings: PacketRecordings::default(),
-            group_metrics: PresenceGroupMetrics::default(),
+            accounting,
         })
     }
 
@@ -153,39 +106,9 @@ impl Router {
         self.connections.iter().map(|entry| entry.value().clone()).collect()
     }
 
-    /// Selects `count` connections to move to other nodes.
-    ///
-    /// Behind a load balancer, many moved clients land on a full node again. They are its newest connections, so moving
-    /// those once more spares the other clients. If that has brought no progress, they cannot move, and the oldest go.
-    fn select_for_rebalance(&self, count: u64) -> Vec<Arc<Mailbox>> {
-        let has_progressed = count < self.last_rebalanced_count.swap(count, Ordering::Relaxed);
-        let mut numbers: Vec<u64> = self.connections.iter().map(|entry| *entry.key()).collect();
-        numbers.sort_unstable();
-        if has_progressed {
-            numbers.reverse();
-        }
-        numbers.into_iter().filter_map(|number| self.mailbox_of_connection(number)).take(count as usize).collect()
-    }
-
-    /// Watches the registry, and has the connections affected by each change check their permissions again. Never
-    /// returns.
-    pub async fn watch_registry(self: Arc<Self>) {
-        loop {
-            let changes = self.directory.next_changes().await;
-            for mailbox in self.mailboxes_affected_by_access_changes(&changes) {
-                mailbox.request_reauthorization();
-            }
-        }
-    }
-
-    /// Samples this node's activity and persists the history in `file`. Never returns.
-    pub async fn run_activity_sampler(self: Arc<Self>, file: PathBuf) {
-        self.history.run_sampler(file, || self.open_sockets.load(Ordering::Relaxed)).await;
-    }
-
-    /// Removes what is older than a minute from the traffic by client and topic. Never returns.
-    pub async fn run_accounting(self: Arc<Self>) {
-        self.accounting.slide_windows().await;
+    /// Returns a snapshot of the numbers of all local connections.
+    pub(crate) fn connection_numbers(&self) -> Vec<u64> {
+        self.connections.iter().map(|entry| *entry.key()).collect()
     }
 
     /// Frees the cached routes of departed clients even if nothing is published. Never returns.
@@ -195,39 +118,6 @@ impl Router {
             let removed_filter_count = self.cluster.replica().routes().removed_filter_count();
             self.route_cache.forget_removed_filters(removed_filter_count);
         }
-    }
-
-    /// Returns the mailboxes of the local connections whose certificate, client, device or user has changed.
-    fn mailboxes_affected_by_access_changes(&self, changes: &AccessChanges) -> Vec<Arc<Mailbox>> {
-        if changes.affects_all_clients() {
-            return self.mailboxes();
-        }
-        let local = self.connections.iter().map(|entry| entry.value().clone());
-        let has_changed_certificate =
-            |mailbox: &Arc<Mailbox>| mailbox.certificate_serial().is_some_and(|sn| changes.affects_certificate(sn));
-        let mut mailboxes: Vec<_> = local.filter(has_changed_certificate).collect();
-        let mailbox = |owner: SessionOwner| Some(self.connections.get(&owner.connection)?.value().clone());
-        let local_node = self.cluster.node_id();
-        {
-            let roster = self.cluster.roster();
-            let owners = changes.affected_client_ids().filter_map(|client| roster.session(client)?.owner);
-            let of_devices =
-                changes.affected_device_usernames().filter_map(|username| roster.session_of_device(username)?.1.owner);
-            let owners = owners.chain(of_devices);
-            mailboxes.extend(owners.filter(|owner| owner.node == local_node).filter_map(mailbox));
-        }
-        if !changes.affects_any_user() {
-            return mailboxes;
-        }
-        // Scan a clone, which is cheap because it shares its data, so that the lock does not block new entries.
-        let roster = self.cluster.roster().clone();
-        let local = roster
-            .sessions()
-            .filter_map(|session| Some((session, session.owner.filter(|owner| owner.node == local_node)?)));
-        let is_affected = |name: Option<&str>| name.is_some_and(|name| changes.affects_user(name));
-        let affected = local.filter(|(session, _)| is_affected(session.peer.username()));
-        mailboxes.extend(affected.filter_map(|(_, owner)| mailbox(owner)));
-        mailboxes
     }
 
     /// Routes a message to local connections, other nodes and inboxes: either to all of them or to none. It may stay in
@@ -385,12 +275,12 @@ impl Router {
         }
         match receipt {
             Some(Qos2Receipt { shard, incarnation, epoch, packet_id }) => {
-                let response = self.cluster.receive_qos2(shard, incarnation, epoch, packet_id, message, inboxes);
+                let response =
+                    self.cluster.inboxes().receive_qos2(shard, incarnation, epoch, packet_id, message, inboxes);
                 confirmations.push(PendingConfirmation::Shard(response));
             }
-            None => {
-                confirmations.extend(self.cluster.enqueue(message, inboxes).into_iter().map(PendingConfirmation::Shard))
-            }
+            None => confirmations
+                .extend(self.cluster.inboxes().enqueue(message, inboxes).into_iter().map(PendingConfirmation::Shard)),
         }
         for (mailbox, delivery) in mailboxes {
             self.deliver_to_mailbox(&mailbox, delivery);
@@ -405,7 +295,7 @@ impl Router {
                 continue;
             };
             let bytes = (message.topic.len() + message.payload.len()) as u64;
-            match self.cluster.reserve_queue_room(&target.client_id, limits, bytes) {
+            match self.cluster.shared_queues().reserve_queue_room(&target.client_id, limits, bytes) {
                 QueueRoom::Available => {}
                 QueueRoom::Full => return Err(Backpressure::QueueFull),
                 QueueRoom::Unknown => {
@@ -435,7 +325,7 @@ impl Router {
     /// Records a retained message as the newest on its topic. Returns `false`, and counts a drop, if a newer one has
     /// already been delivered. Any other message passes.
     fn try_advance_watermark(&self, message: &Message) -> bool {
-        let is_newest = self.cluster.retained_watermarks().try_advance(message);
+        let is_newest = self.cluster.retained().watermarks().try_advance(message);
         if !is_newest {
             self.count_drop(&message.publisher, DropCause::Outdated);
         }

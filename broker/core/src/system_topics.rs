@@ -14,8 +14,8 @@ use rollcall_cluster::Cluster;
 use rollcall_config::{self as config, Config};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::LifecycleEvent;
 use rollcall_proto::topic::overlap;
+use rollcall_schema::roster::LifecycleEvent;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 

@@ -7,47 +7,50 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use rollcall_access::DeviceIdentity;
 use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, SubscribeOutcome, SubscriptionLimits};
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::message::{Delivery, Message};
+use rollcall_proto::message::Message;
 use rollcall_proto::packet::{QoS, SubscribeOptions};
-use rollcall_proto::schema::roster::Subscription;
 use rollcall_proto::session::ConnectRequest;
-use rollcall_util::clock::boottime;
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::roster::Subscription;
 
-use super::Connection;
+use super::client::ClientState;
+use super::deliver::DeliveryState;
 use super::requests::ConnectionResponse;
 use super::subscribe::{log_limit_reached, to_roster_subscription};
 
 /// Gives a dialect hook access to a connected client for the duration of the call.
-pub struct ClientHandle<'a>(pub(super) &'a mut Connection);
+pub struct ClientHandle<'a> {
+    pub(super) client: &'a mut ClientState,
+    pub(super) deliveries: &'a mut DeliveryState,
+}
 
 impl ClientHandle<'_> {
     /// Returns the device that the client authenticated as, if any.
     pub fn device(&self) -> Option<Arc<dyn DeviceIdentity>> {
-        self.0.authorization.device().cloned()
+        self.client.authorization.device().cloned()
     }
 
     /// Returns whether the client is a gateway that may publish this message for one of its sub-devices.
     pub fn may_publish_as_gateway(&self, message: &Message) -> bool {
-        self.0.authorization.may_publish_as_gateway(message)
+        self.client.authorization.may_publish_as_gateway(message)
     }
 
     /// Returns whether one of the client's subscriptions matches the topic.
     pub fn is_subscribed(&self, topic: &str) -> bool {
-        self.0.is_subscribed(topic)
+        self.client.is_subscribed(topic)
     }
 
     /// Sends the client a message at QoS 0, regardless of its subscriptions.
     pub fn send(&mut self, topic: String, payload: Bytes) {
-        self.0.send_direct(topic.into(), payload, QoS::AtMostOnce);
+        self.deliveries.send_direct(self.client, topic.into(), payload, QoS::AtMostOnce);
     }
 
     /// Subscribes the client to the filters that it is authorized for, at QoS 1 with No Local. Sends the message once
     /// the subscriptions have taken effect or failed.
     pub fn subscribe_then_send(&mut self, filters: Vec<String>, topic: String, payload: Bytes) {
-        let subscriptions = self.0.allowed_subscriptions(filters, self.0.session.client_id().clone());
-        let epoch = self.0.epoch;
-        self.0.requests.push(async move {
+        let subscriptions = allowed_subscriptions(self.client, filters, self.client.session.client_id().clone());
+        let epoch = self.client.epoch;
+        self.client.requests.push(async move {
             subscriptions.subscribe(epoch).await;
             ConnectionResponse::GatewayReply(Box::new((topic, payload)))
         });
@@ -55,10 +58,10 @@ impl ClientHandle<'_> {
 
     /// Removes the subscriptions that the client is no longer authorized for.
     pub fn remove_forbidden_subscriptions(&mut self) {
-        let connection = &mut *self.0;
-        let forbidden = connection.authorization.forbidden_filters(&connection.session, &connection.listener.cluster);
+        let client = &mut *self.client;
+        let forbidden = client.authorization.forbidden_filters(&client.session, &client.listener.cluster);
         if !forbidden.is_empty() {
-            connection.revoke_subscriptions(forbidden);
+            client.revoke_subscriptions(forbidden);
         }
     }
 }
@@ -103,7 +106,8 @@ impl AutomaticSubscriptions {
     async fn subscribe(&self, epoch: Epoch) {
         let client_id = &self.client_id;
         for _ in 0..MAX_SUBSCRIBE_ATTEMPTS {
-            let subscribing = self.cluster.subscribe(client_id, epoch, self.subscriptions.clone(), self.limits);
+            let subscribing =
+                self.cluster.sessions().subscribe(client_id, epoch, self.subscriptions.clone(), self.limits);
             match subscribing.await {
                 Ok(SubscribeOutcome::Accepted { .. }) | Err(ClusterError::Superseded) => return,
                 Ok(SubscribeOutcome::LimitExceeded) => return log_limit_reached(client_id, self.limits),
@@ -114,30 +118,25 @@ impl AutomaticSubscriptions {
     }
 }
 
-impl Connection {
-    /// Returns the subscriptions that the listener's dialect gives a device before its CONNACK.
-    pub(super) fn automatic_subscriptions(&self, request: &ConnectRequest) -> Option<AutomaticSubscriptions> {
-        let device = self.authorization.device()?;
-        let filters = self.listener.dialect.as_ref()?.initial_subscriptions(&**device, request)?;
-        Some(self.allowed_subscriptions(filters, request.client_id.clone()))
-    }
+/// Returns the subscriptions that the listener's dialect gives a device before its CONNACK.
+pub(super) fn automatic_subscriptions(
+    client: &ClientState,
+    request: &ConnectRequest,
+) -> Option<AutomaticSubscriptions> {
+    let device = client.authorization.device()?;
+    let filters = client.listener.dialect.as_ref()?.initial_subscriptions(&**device, request)?;
+    Some(allowed_subscriptions(client, filters, request.client_id.clone()))
+}
 
-    /// Prepares automatic subscriptions to those of `filters` that the client is authorized for.
-    fn allowed_subscriptions(&self, filters: Vec<String>, client_id: ByteString) -> AutomaticSubscriptions {
-        // No Local, because devices also publish on these topics and must not receive their own messages.
-        let options = SubscribeOptions { qos: QoS::AtLeastOnce, no_local: true, ..SubscribeOptions::default() };
-        let allowed = filters.iter().filter(|filter| self.authorization.may_subscribe(filter, options.qos));
-        AutomaticSubscriptions {
-            cluster: self.listener.cluster.clone(),
-            client_id,
-            subscriptions: allowed.map(|filter| to_roster_subscription(filter, options, None)).collect(),
-            limits: self.listener.subscription_limits,
-        }
-    }
-
-    /// Sends the client a message regardless of its subscriptions.
-    pub(super) fn send_direct(&mut self, topic: ByteString, payload: Bytes, qos: QoS) {
-        let message = Message { recipient: Some(Box::default()), ..Message::from_server(topic, payload, qos) };
-        self.deliver(Delivery::unsolicited(message.into(), qos), boottime());
+/// Prepares automatic subscriptions to those of `filters` that the client is authorized for.
+fn allowed_subscriptions(client: &ClientState, filters: Vec<String>, client_id: ByteString) -> AutomaticSubscriptions {
+    // No Local, because devices also publish on these topics and must not receive their own messages.
+    let options = SubscribeOptions { qos: QoS::AtLeastOnce, no_local: true, ..SubscribeOptions::default() };
+    let allowed = filters.iter().filter(|filter| client.authorization.may_subscribe(filter, options.qos));
+    AutomaticSubscriptions {
+        cluster: client.listener.cluster.clone(),
+        client_id,
+        subscriptions: allowed.map(|filter| to_roster_subscription(filter, options, None)).collect(),
+        limits: client.listener.subscription_limits,
     }
 }

@@ -7,17 +7,18 @@ use bytes::BytesMut;
 use futures_util::future::Either;
 use rollcall_access::Refusal;
 use rollcall_cluster::{ClaimOutcome, Cluster};
-use rollcall_proto::ids::GroupId;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::schema::roster::{ConnectionRefused, Reason, Release};
-use rollcall_proto::schema::shard::Acknowledge;
 use rollcall_proto::session::{CloseStage, SessionClose};
+use rollcall_schema::ids::GroupId;
+use rollcall_schema::roster::{ConnectionRefused, Reason, Release};
+use rollcall_schema::shard::Acknowledge;
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::backlog::ClientInput;
+use super::client::ClientState;
 use super::framed::FramedTransport;
 use super::requests::{ConnectionResponse, PendingRequests};
 use super::retained::OfflineSession;
@@ -53,11 +54,6 @@ pub const GO_AWAY_TIMEOUT: Duration = RELEASE_TIMEOUT.saturating_add(CLOSE_TIMEO
 const OFFLINE_RETAINED_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Connection {
-    /// Returns whether another task has requested a graceful close, before which the client's pending input is handled.
-    pub(super) fn is_close_requested(&self) -> bool {
-        self.close_request.is_some() && self.session.is_online()
-    }
-
     /// Shuts the connection down. If `close` is `None`, the reason is taken from `close_request`.
     ///
     /// The slow path is boxed, because most clients have no publishes left to route.
@@ -67,7 +63,7 @@ impl Connection {
         socket: OpenSocketGuard,
     ) -> impl Future<Output = ()> {
         match close {
-            Some(close) if self.publish_queue.is_idle() => Either::Left(self.close_and_release(close, socket)),
+            Some(close) if self.publishes.queue.is_idle() => Either::Left(self.close_and_release(close, socket)),
             close => Either::Right(Box::pin(async move {
                 let close = match close {
                     Some(close) => close,
@@ -83,7 +79,7 @@ impl Connection {
     /// normally and was not taken over.
     async fn handle_remaining_input(&mut self) -> Box<SessionClose> {
         let is_takeover =
-            self.close_request.as_ref().is_some_and(|request| request.reason == DisconnectReason::TakenOver);
+            self.client.close_request.as_ref().is_some_and(|request| request.reason == DisconnectReason::TakenOver);
         let mut handled = None;
         for _ in 0..if is_takeover { MAX_TAKEOVER_INPUT_ROUNDS } else { 1 } {
             let waiting_before = (self.backlog.len(), self.framed.buffered_input_bytes());
@@ -93,15 +89,15 @@ impl Connection {
             }
         }
         if handled.is_none() {
-            let client_id = self.session.client_id();
+            let client_id = self.client.session.client_id();
             tracing::info!(%client_id, "timed out handling the last packets of a connection; discarding the rest");
         }
         let close = handled.flatten().unwrap_or_else(|| {
             // Publishes can be blocked by a full disk or a network partition. A DISCONNECT behind them still counts.
             if let Some(ClientInput::Packet(disconnect @ Packet::Disconnect(_))) = self.skip_to_end() {
-                self.session.handle_packet(disconnect, boottime());
-            } else if let Some(request) = &self.close_request {
-                self.session.disconnect(request.reason, request.server_reference.clone());
+                self.client.session.handle_packet(disconnect, boottime());
+            } else if let Some(request) = &self.client.close_request {
+                self.client.session.disconnect(request.reason, request.server_reference.clone());
             }
             loop {
                 // This terminates, because the session has been closed above.
@@ -110,15 +106,15 @@ impl Connection {
                 }
             }
         });
-        self.flush_traffic_counters();
+        self.client.flush_counters(&mut self.framed);
         close
     }
 
     /// Runs turns until no input is left (`None`), or the session closes.
     async fn run_until_input_is_handled(&mut self) -> Option<Box<SessionClose>> {
         let mut timer = pin!(sleep_until(Instant::now()));
-        while !self.publish_queue.is_idle()
-            || self.session.has_pending_requests()
+        while !self.publishes.queue.is_idle()
+            || self.client.session.has_pending_requests()
             || !self.backlog.is_empty()
             || self.framed.has_unread()
         {
@@ -134,13 +130,13 @@ impl Connection {
     /// them, because the client may have published newer messages elsewhere.
     async fn route_remaining_publishes(&mut self) {
         let publishing = async {
-            while !self.publish_queue.is_idle()
-                && self.listener.cluster.leases().may_route()
-                && !self.has_lost_session()
+            while !self.publishes.queue.is_idle()
+                && self.client.listener.cluster.leases().may_route()
+                && !self.publishes.has_lost_session(&mut self.client)
             {
-                let unblocked = self.publish_queue.wait_until_unblocked(&self.listener.cluster).await;
-                self.on_unblocked(unblocked);
-                self.flush_batch();
+                let unblocked = self.publishes.queue.wait_until_unblocked(&self.client.listener.cluster).await;
+                self.continue_publishes(unblocked);
+                self.publishes.flush_batch(&self.client);
             }
         };
         if timeout(REMAINING_PUBLISH_TIMEOUT, publishing).await.is_err() {
@@ -152,48 +148,44 @@ impl Connection {
     fn record_close(&mut self, close: &SessionClose) {
         self.count_and_log_close(close);
         self.cancel_attempt();
-        self.discard_publish_queue();
-        self.count_discarded_publishes(self.backlog.publish_count());
-        self.update_queued_gauge(0);
+        self.publishes.discard_publish_queue(&mut self.client);
+        self.client.count_discarded_publishes(self.backlog.publish_count());
+        self.client.report_queue_len(0);
         // The roster may have released the session since the mailbox was last checked.
         self.process_mailbox();
-        self.charge_drops();
+        self.client.charge_drops();
     }
 
     /// Returns whether this connection has a session that it must release.
     fn owns_session(&self) -> bool {
-        let released = self.close_request.as_ref().is_some_and(|request| request.released);
+        let released = self.client.close_request.as_ref().is_some_and(|request| request.released);
         // Check the roster too: a snapshot that predates the claim may have closed the connection as released while the
         // claim was being granted. Nothing else would release that session.
-        let is_still_owner = || self.listener.cluster.roster().is_owned_at(self.session.client_id(), self.epoch);
-        self.has_claimed() && (!released || is_still_owner())
+        let is_still_owner =
+            || self.client.listener.cluster.roster().is_owned_at(self.client.session.client_id(), self.client.epoch);
+        self.client.has_claimed() && (!released || is_still_owner())
     }
 
     /// Closes the transport and releases the session. The returned future captures as little as possible, because a
     /// network failure closes many connections together.
     fn close_and_release(mut self, close: Box<SessionClose>, socket: OpenSocketGuard) -> impl Future<Output = ()> {
         self.record_close(&close);
-        let client_id = self.session.client_id().clone();
+        let client_id = self.client.session.client_id().clone();
         let owned = self.owns_session();
-        let is_claim_pending = close.stage == CloseStage::Claiming && !self.has_claimed();
+        let is_claim_pending = close.stage == CloseStage::Claiming && !self.client.has_claimed();
         let release = self.release_command(&close);
-        let inbox = self.inbox.as_ref().map(|inbox| (inbox.shard(), inbox.incarnation()));
-        let final_acks = self.inbox.take().map(|inbox| (inbox.shard(), inbox.into_final_acks(&client_id, self.epoch)));
-        let refusal_event = self.refusal_event(&close).map(|event| (self.peername.ip(), event));
-        self.queue_unacknowledged_scans();
+        let inbox = self.deliveries.inbox.as_ref().map(|inbox| (inbox.shard(), inbox.incarnation()));
+        let refusal_event = self.refusal_event(&close).map(|event| (self.client.peername.ip(), event));
         let undelivered = self.take_undelivered_shared();
-        // Leave the queues now, so that other members get this one's messages while the session is being released.
-        if let Some(groups) = self.groups.take() {
-            groups.leave(close.reason, &self.session);
-        }
+        let final_acks = self.deliveries.close(&self.client, close.reason);
 
         let service_period = self.service_period.take();
-        let Connection {
-            framed, listener, mut requests, mailbox, retained, pending_acks, batch, connect_state, ..
-        } = self;
+        let Connection { client, framed, publishes, deliveries, connect_state, .. } = self;
+        let ClientState { listener, mut requests, mailbox, .. } = client;
+        let retained = deliveries.retained;
         let socket = ClosingSocket::new(framed, &close, socket, connect_state);
-        let has_published = batch.is_some();
-        pending_acks.detach();
+        let has_published = publishes.has_published();
+        publishes.pending_acks.detach();
         async move {
             let releasing = async {
                 let _held_until_released = service_period;
@@ -209,7 +201,7 @@ impl Connection {
                     let is_taken_over = mailbox.notify_successors(Some(release.clone()))
                         && timeout(TAKEOVER_TIMEOUT, mailbox.wait_until_released()).await.is_ok();
                     if !is_taken_over {
-                        listener.cluster.release(clear_takeover_reason(release)).await;
+                        listener.cluster.sessions().release(clear_takeover_reason(release)).await;
                     }
                     return;
                 }
@@ -254,8 +246,8 @@ impl Connection {
 
     /// Takes the shared subscription messages that another member has to get instead of this client.
     fn take_undelivered_shared(&mut self) -> Vec<Delivery> {
-        let mut undelivered = self.session.take_shared();
-        if let Some(pending) = self.authorization.pending_deliveries_mut() {
+        let mut undelivered = self.client.session.take_shared();
+        if let Some(pending) = self.client.authorization.pending_deliveries_mut() {
             let deliveries = pending.drain(..).map(|(_, delivery)| delivery);
             undelivered
                 .extend(deliveries.filter(|delivery| delivery.share.is_some() && delivery.qos > QoS::AtMostOnce));
@@ -265,7 +257,7 @@ impl Connection {
 
     fn count_and_log_close(&self, close: &SessionClose) {
         tracing::debug!(reason = close.reason.as_str(), detail = close.detail, "connection closed");
-        let meters = &self.listener.meters;
+        let meters = &self.client.listener.meters;
         match close.stage {
             CloseStage::Online => meters.disconnected.increment(close.reason),
             CloseStage::BeforeClaim | CloseStage::Claiming | CloseStage::Refused => {
@@ -279,11 +271,11 @@ impl Connection {
 
     /// Builds the roster command that releases this connection's session.
     fn release_command(&self, close: &SessionClose) -> Release {
-        let is_removed = self.authorization.refusal() == Some(Refusal::Removed);
+        let is_removed = self.client.authorization.refusal() == Some(Refusal::Removed);
         let (last_seen_ms, closed_at_ms) = self.final_times_ms();
         Release {
-            client_id: self.session.client_id().to_string(),
-            epoch: self.epoch.0,
+            client_id: self.client.session.client_id().to_string(),
+            epoch: self.client.epoch.0,
             reason: Reason::from(close.reason).into(),
             detail: self.event_detail(close),
             session_expiry_secs: if is_removed { Some(0) } else { close.session_expiry_secs },
@@ -298,10 +290,10 @@ impl Connection {
     /// Returns when the client's last packet arrived and when the connection has ended, in milliseconds since the Unix
     /// epoch.
     fn final_times_ms(&self) -> (u64, u64) {
-        let cluster = &self.listener.cluster;
+        let cluster = &self.client.listener.cluster;
         let now = boottime();
         let cluster_now_ms = cluster.presence().now_ms();
-        let last_input_at = self.mailbox.last_input_at().unwrap_or_else(|| self.session.last_packet_at());
+        let last_input_at = self.client.mailbox.last_input_at().unwrap_or_else(|| self.client.session.last_packet_at());
         let period = self.service_period.as_ref();
         let (ended_at, now_ms) = match period.and_then(|period| cluster.leases().served_until(period)) {
             // This node's clock is left out here, because one that is ahead would undo the correction.
@@ -311,7 +303,8 @@ impl Connection {
             None => (now, wall_ms().max(cluster_now_ms)),
         };
         // Consumers trust the status with the later timestamp, so it must not precede the connect.
-        let connected_at_ms = cluster.roster().session(self.session.client_id()).map(|session| session.connected_at_ms);
+        let connected_at_ms =
+            cluster.roster().session(self.client.session.client_id()).map(|session| session.connected_at_ms);
         let to_wall_ms =
             |time| now_ms.saturating_sub(now.since(time).as_millis() as u64).max(connected_at_ms.unwrap_or(0));
         // Input that has waited in the socket during a pause is only read after it.
@@ -320,11 +313,13 @@ impl Connection {
 
     /// Returns the `detail` field of the disconnect event. It is empty unless the reason alone is ambiguous.
     fn event_detail(&self, close: &SessionClose) -> String {
-        let is_address_blocked = self.authorization.refusal() == Some(Refusal::AddressBlocked);
+        let is_address_blocked = self.client.authorization.refusal() == Some(Refusal::AddressBlocked);
         let detail = match close.reason {
             DisconnectReason::TcpClosed => close.detail,
             DisconnectReason::NotAuthorized if is_address_blocked => Some(ADDRESS_BLOCKED),
-            DisconnectReason::NotAuthorized | DisconnectReason::BadWillMessage => self.authorization.closing_denial(),
+            DisconnectReason::NotAuthorized | DisconnectReason::BadWillMessage => {
+                self.client.authorization.closing_denial()
+            }
             _ => None,
         };
         detail.unwrap_or_default().into()
@@ -339,13 +334,13 @@ impl Connection {
             }
             // Without a local refusal, either the roster refused the client and emits the event itself, or it was
             // unreachable.
-            CloseStage::Refused => self.authorization.refusal().is_some(),
+            CloseStage::Refused => self.client.authorization.refusal().is_some(),
             CloseStage::Claiming | CloseStage::Online => false,
         };
         is_reported.then(|| ConnectionRefused {
-            client_id: self.session.client_id().to_string(),
-            username: self.session.username().map(ToString::to_string),
-            peername: self.peername.to_string(),
+            client_id: self.client.session.client_id().to_string(),
+            username: self.client.session.username().map(ToString::to_string),
+            peername: self.client.peername.to_string(),
             sockname: self.sockname(),
             reason: Reason::from(close.reason).into(),
             detail: self.event_detail(close),
@@ -357,7 +352,7 @@ impl Connection {
 
 /// Completes what must precede the release of a session.
 async fn prepare_release(cluster: &Cluster, has_published: bool, final_acks: Option<(GroupId, Acknowledge)>) {
-    let committing = final_acks.map(|(shard, acks)| cluster.acknowledge(shard, acks));
+    let committing = final_acks.map(|(shard, acks)| cluster.inboxes().acknowledge(shard, acks));
     let deadline = Instant::now() + FINAL_ACK_COMMIT_TIMEOUT;
     // The will and the next connection's messages take other paths, and would overtake those that are still in a link.
     if has_published {

@@ -1,38 +1,79 @@
 //! Connection setup from CONNECT to CONNACK: authenticates and authorizes the client, then claims its session.
 //!
-//! Re-authentication and reauthorization after a registry change are also here.
+//! Re-authentication is also here.
 
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use rollcall_access::{AccessRequest, EnhancedAuthStep, Proof, Refusal};
-use rollcall_cluster::{ClaimOutcome, ClusterError, InboxReader, InboxState, NotReadyReason};
-use rollcall_proto::ids::Seq;
+use rollcall_cluster::{ClaimOutcome, ClusterError, InboxReader, NotReadyReason};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet, PacketId, QoS, Will};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::schema::roster::{self, Claim};
 use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::roster::{self, Claim};
 use rollcall_state::message::to_body;
 use rollcall_state::roster::level::ORDERED_CONNECTS;
-use rollcall_state::routes::is_events_filter;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, timeout};
 
-use super::authorization::{EnhancedAuthentication, LostSubscriptions};
-use super::events::EventCursor;
+use super::attempt::PendingConnect;
+use super::authorization::EnhancedAuthentication;
+use super::client_handle::automatic_subscriptions;
+use super::denial::record_denial;
 use super::inbox::InboxCursor;
-use super::requests::ConnectionResponse;
-use super::{ClientHandle, Connection, ListenerContext, span};
+use super::inherited::{drop_inherited_live_messages, inherited_subscriptions};
+use super::reauthorization::{confirm_authorization, reauthorize};
+use super::requests::{ConnectionResponse, PendingRequests};
+use super::subscribe::resume_events;
+use super::system::resume_system_topics;
+use super::{Connection, span};
 
 impl Connection {
+    pub(super) fn pending_connect(&self) -> Option<&PendingConnect> {
+        self.connect_state.as_ref()?.pending.as_ref()
+    }
+
+    pub(super) fn pending_connect_mut(&mut self) -> Option<&mut PendingConnect> {
+        self.connect_state.as_mut()?.pending.as_mut()
+    }
+
+    /// Returns whether the transport is read only to see whether the stream ends.
+    pub(super) fn may_read_ahead(&self) -> bool {
+        self.client.session.is_claiming()
+            && self.pending_connect().is_some_and(|pending| pending.may_read_ahead(&self.framed))
+    }
+
+    /// Reads what has arrived behind the CONNECT, and closes the session if the client has given up. Returns whether the
+    /// attempt goes on.
+    pub(super) fn continue_attempt(&mut self) -> bool {
+        if let Some(pending) = self.connect_state.as_mut().and_then(|state| state.pending.as_mut()) {
+            if self.client.session.is_claiming() {
+                pending.read_ahead(&mut self.framed);
+            }
+            if pending.is_over() {
+                self.client.session.handle_closed();
+            }
+        }
+        !self.client.session.is_closed()
+    }
+
+    /// Stops the work for a CONNECT whose connection is closing, such as its wait for a password hash.
+    pub(super) fn cancel_attempt(&mut self) {
+        let Some(pending) = self.pending_connect() else { return };
+        pending.attempt.abandon();
+        if !pending.is_claiming {
+            self.client.requests = PendingRequests::default();
+        }
+    }
+
     /// Adds a received packet to the client's packet recordings. For a CONNECT, first looks up whether the client is
     /// being recorded.
     pub(super) fn record_received(&mut self, packet: &Packet) {
         let recorder = &mut self.framed.recorder;
         let Packet::Connect(connect) = packet else { return recorder.record_received(packet) };
-        recorder.refresh(&self.listener.router.recordings, &connect.client_id);
-        if self.listener.access.is_secret_username(connect.username.as_deref()) {
+        recorder.refresh(&self.client.listener.monitoring.recordings, &connect.client_id);
+        if self.client.listener.access.is_secret_username(connect.username.as_deref()) {
             recorder.record_received(&Packet::Connect(Box::new(Connect { username: None, ..Connect::clone(connect) })));
         } else {
             recorder.record_received(packet);
@@ -41,7 +82,7 @@ impl Connection {
 
     /// Looks up the recordings of this client again, because its client id has changed or a recording has started.
     pub(super) fn refresh_recordings(&mut self) {
-        self.framed.recorder.refresh(&self.listener.router.recordings, self.session.client_id());
+        self.framed.recorder.refresh(&self.client.listener.monitoring.recordings, self.client.session.client_id());
     }
 
     /// Starts to handle a valid CONNECT: authenticates it now, waits until the node is ready, or refuses it.
@@ -50,21 +91,21 @@ impl Connection {
         if let Some(state) = &mut self.connect_state {
             state.connect_received_at = Some(Instant::now());
             if !state.handshake_permit.protect() {
-                return self.session.give_way();
+                return self.client.session.give_way();
             }
+            state.pending = Some(PendingConnect::new(&request, &self.framed));
         }
-        self.begin_attempt(&request);
         if !self.continue_attempt() {
             return;
         }
         // A node that lags behind may have outdated credentials and rules.
-        match self.listener.cluster.readiness() {
+        match self.client.listener.cluster.lifecycle().readiness() {
             Ok(()) => self.authenticate(request),
             // Wait instead of refusing: many clients give up permanently after a refusal, but retry after a timeout.
-            Err(cause) if self.listener.cluster.should_client_wait(&cause) => {
-                let cluster = self.listener.cluster.clone();
-                self.requests.push(async move {
-                    cluster.wait_until_ready().await;
+            Err(cause) if self.client.listener.cluster.lifecycle().should_client_wait(&cause) => {
+                let cluster = self.client.listener.cluster.clone();
+                self.client.requests.push(async move {
+                    cluster.lifecycle().wait_until_ready().await;
                     ConnectionResponse::ReadinessWaitEnded(request)
                 });
             }
@@ -79,31 +120,33 @@ impl Connection {
         }
         // Below this level, the roster cannot tell whether a client that has sent its packets and left is back elsewhere.
         let may_be_outdated = self.pending_connect().is_some_and(|pending| pending.has_stream_ended)
-            && self.listener.cluster.roster().level() < ORDERED_CONNECTS;
-        match self.listener.cluster.readiness() {
+            && self.client.listener.cluster.roster().level() < ORDERED_CONNECTS;
+        match self.client.listener.cluster.lifecycle().readiness() {
             Ok(()) if !may_be_outdated => self.authenticate(request),
-            Err(cause) if !self.listener.cluster.should_client_wait(&cause) => self.refuse_not_ready(cause),
-            Ok(()) | Err(_) => self.session.handle_closed(),
+            Err(cause) if !self.client.listener.cluster.lifecycle().should_client_wait(&cause) => {
+                self.refuse_not_ready(cause)
+            }
+            Ok(()) | Err(_) => self.client.session.handle_closed(),
         }
     }
 
     fn authenticate(&mut self, mut request: Box<ConnectRequest>) {
-        if !self.listener.quotas.try_admit_connection(boottime()) {
+        if !self.client.listener.quotas.try_admit_connection(boottime()) {
             return self.refuse(Refusal::ConnectRateExceeded);
         }
-        if self.listener.access.is_secret_username(request.username.as_deref()) {
-            self.session.set_username(None);
+        if self.client.listener.access.is_secret_username(request.username.as_deref()) {
+            self.client.session.set_username(None);
         }
-        if let Some(detector) = &self.listener.loop_detector
+        if let Some(detector) = &self.client.listener.loop_detector
             && let Some((name, value)) = detector.connack_property(&request)
         {
-            self.session.add_connack_property(name, value);
+            self.client.session.add_connack_property(name, value);
         }
         if let Some(authentication) = request.authentication.take() {
             let enhanced = Box::new(EnhancedAuthentication { request: Some(request), exchange: None });
-            let client_id = self.session.client_id();
-            let source = self.peername.ip();
-            let step = self.listener.access.begin_enhanced_auth(
+            let client_id = self.client.session.client_id();
+            let source = self.client.peername.ip();
+            let step = self.client.listener.access.begin_enhanced_auth(
                 &authentication.method,
                 &authentication.data,
                 client_id,
@@ -111,11 +154,11 @@ impl Connection {
             );
             return self.on_authentication_step(enhanced, step);
         }
-        let listener = self.listener.clone();
-        let source = self.peername.ip();
-        let certificate = self.authorization.certificate();
+        let listener = self.client.listener.clone();
+        let source = self.client.peername.ip();
+        let certificate = self.client.authorization.certificate();
         let host = self.connect_state.as_mut().and_then(|connect_state| connect_state.host.take());
-        self.requests.push(async move {
+        self.client.requests.push(async move {
             // Without a route lease this node may not know a user that was just added. The client would be admitted as
             // anonymous, and then disconnected once the node has caught up.
             let lease =
@@ -131,16 +174,22 @@ impl Connection {
 
     pub(super) fn on_authenticated(&mut self, mut request: Box<ConnectRequest>, proof: Result<Proof, Refusal>) {
         let admitted = proof.and_then(|proof| {
-            let access = &self.listener.access;
+            let access = &self.client.listener.access;
             let replaces_client_id = access.client_id_from_username || proof.client_id.is_some();
-            let admitted = self.authorization.admit(proof, &mut request, &mut self.session, access, self.peername.ip());
+            let admitted = self.client.authorization.admit(
+                proof,
+                &mut request,
+                &mut self.client.session,
+                access,
+                self.client.peername.ip(),
+            );
             if replaces_client_id {
                 span::record_client_id(&request.client_id);
             }
             admitted
         });
         match admitted {
-            Ok(()) if self.authorization.has_external_authorizer() => self.authorize_will_externally(request),
+            Ok(()) if self.client.authorization.has_external_authorizer() => self.authorize_will_externally(request),
             Ok(()) => self.claim(*request),
             Err(refusal) => self.refuse_connect(&request, refusal),
         }
@@ -150,7 +199,7 @@ impl Connection {
     pub(super) fn refuse_connect(&mut self, request: &ConnectRequest, refusal: Refusal) {
         self.refuse(refusal);
         if let Some(will) = request.will.as_ref().filter(|_| refusal == Refusal::WillNotAuthorized) {
-            self.record_denial(AccessRequest::to_publish_will(will));
+            record_denial(&mut self.client, AccessRequest::to_publish_will(will));
         }
     }
 
@@ -162,37 +211,37 @@ impl Connection {
         let Some(pending) = self.pending_connect_mut() else { return };
         pending.is_claiming = true;
         let attempt = pending.attempt.clone();
-        if request.username.is_some() && !self.authorization.is_proven() {
-            self.mailbox.mark_username_unproven();
+        if request.username.is_some() && !self.client.authorization.is_proven() {
+            self.client.mailbox.mark_username_unproven();
         }
         // Clients with a keep alive are not probed, because that would wake a sleeping device.
-        if request.keep_alive_secs == 0 && !self.listener.tcp_keepalive.is_zero() {
-            self.framed.enable_tcp_keepalive(self.listener.tcp_keepalive);
+        if request.keep_alive_secs == 0 && !self.client.listener.tcp_keepalive.is_zero() {
+            self.framed.enable_tcp_keepalive(self.client.listener.tcp_keepalive);
         }
-        self.service_period = Some(self.listener.cluster.leases().start_service_period());
-        let inherited = self.inherited_subscriptions(&request);
-        let automatic = self.automatic_subscriptions(&request);
+        self.service_period = Some(self.client.listener.cluster.leases().start_service_period());
+        let inherited = inherited_subscriptions(&self.client, &request);
+        let automatic = automatic_subscriptions(&self.client, &request);
         let will = request.will.as_ref().map(|will| to_roster_will(will, request.client_id.clone()));
         let claim = Claim {
             client_id: request.client_id.to_string(),
-            connection: self.connection_number,
+            connection: self.client.connection_number,
             protocol_level: request.version.level().into(),
             clean_start: request.clean_start,
             keep_alive_secs: request.keep_alive_secs.into(),
             session_expiry_secs: request.session_expiry_secs,
             username: request.username.map(|name| name.to_string()),
-            peername: self.peername.to_string(),
+            peername: self.client.peername.to_string(),
             sockname: self.sockname(),
             will,
-            registered: self.authorization.is_registered(),
-            max_sessions: self.listener.access.max_sessions_per_client,
-            device: self.authorization.device().is_some(),
+            registered: self.client.authorization.is_registered(),
+            max_sessions: self.client.listener.access.max_sessions_per_client,
+            device: self.client.authorization.device().is_some(),
             assigned_id: request.client_id_assigned,
             ..Claim::default()
         };
-        let claiming = self.listener.cluster.claim_for_attempt(claim, attempt);
+        let claiming = self.client.listener.cluster.sessions().claim_for_attempt(claim, attempt);
         if inherited.is_none() && automatic.is_none() {
-            return self.requests.push(claiming.map(ConnectionResponse::Claimed));
+            return self.client.requests.push(claiming.map(ConnectionResponse::Claimed));
         }
         let mut claiming = claiming.boxed();
         if let Some(inherited) = inherited {
@@ -201,13 +250,13 @@ impl Connection {
         if let Some(automatic) = automatic {
             claiming = automatic.subscribe_after_claim(claiming).boxed();
         }
-        self.requests.push(claiming.map(ConnectionResponse::Claimed));
+        self.client.requests.push(claiming.map(ConnectionResponse::Claimed));
     }
 
     pub(super) fn on_claim_response(&mut self, claimed: Result<ClaimOutcome, ClusterError>) {
         match claimed {
             Ok(ClaimOutcome::Granted { epoch, session_present, inbox }) => {
-                self.epoch = epoch;
+                self.client.epoch = epoch;
                 if !self.continue_attempt() {
                     return;
                 }
@@ -216,13 +265,13 @@ impl Connection {
                     self.refresh_recordings();
                 }
                 self.open_session(session_present, inbox.map(|reader| *reader));
-                self.confirm_authorization();
+                confirm_authorization(&mut self.client, &mut self.deliveries);
                 if session_present {
-                    self.drop_inherited_live_messages();
+                    drop_inherited_live_messages(&self.client);
                 }
                 self.finish_device_connect();
                 self.process_mailbox();
-                let meters = &self.listener.meters;
+                let meters = &self.client.listener.meters;
                 meters.connected.increment(1);
                 let sessions = if session_present { &meters.session_resumed } else { &meters.session_created };
                 sessions.increment(1);
@@ -231,14 +280,14 @@ impl Connection {
                 let reason = DisconnectReason::from(reason);
                 if reason == DisconnectReason::TakenOver {
                     let publishes = self.framed.peek_packets().filter(|packet| matches!(packet, Packet::Publish(_)));
-                    self.count_discarded_publishes(publishes.count());
+                    self.client.count_discarded_publishes(publishes.count());
                 }
                 let code = match reason {
                     DisconnectReason::TooManyConnections => ReasonCode::QuotaExceeded,
                     DisconnectReason::NotAuthorized => ReasonCode::NotAuthorized,
                     _ => ReasonCode::ServerUnavailable,
                 };
-                self.session.refuse_connection(reason, code, None);
+                self.client.session.refuse_connection(reason, code, None);
             }
             Err(error) => {
                 tracing::debug!(%error, "refused connection: failed to claim session");
@@ -246,85 +295,43 @@ impl Connection {
                     ClusterError::DiskFull => ReasonCode::QuotaExceeded,
                     _ => ReasonCode::ServerUnavailable,
                 };
-                self.session.refuse_connection(DisconnectReason::ServerInternalError, code, None);
+                self.client.session.refuse_connection(DisconnectReason::ServerInternalError, code, None);
             }
         }
         if let Some(at) = self.connect_state.as_mut().and_then(|state| state.connect_received_at.take()) {
-            self.listener.meters.connect_seconds.record(at.elapsed());
+            self.client.listener.meters.connect_seconds.record(at.elapsed());
         }
-        if self.session.is_online() {
+        if self.client.session.is_online() {
             self.connect_state = None;
         }
     }
 
     /// Brings the session online, which queues the CONNACK, and attaches the inbox of a persistent session.
     fn open_session(&mut self, session_present: bool, inbox: Option<InboxReader>) {
-        let Some(reader) = inbox else { return self.session.accept_connection(session_present, boottime()) };
+        let Some(reader) = inbox else { return self.client.session.accept_connection(session_present, boottime()) };
         if session_present {
-            self.resume_events(reader.state());
-            self.resume_system_topics();
+            resume_events(&self.client, &mut self.deliveries, reader.state());
+            resume_system_topics(&self.client, &mut self.deliveries);
         }
         let awaiting_pubrel: Vec<PacketId> =
             reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect();
-        self.session.accept_connection_with_inbox(session_present, awaiting_pubrel, boottime());
-        self.inbox = Some(Box::new(InboxCursor::new(reader, &self.listener.cluster.config().inbox_limits)));
+        self.client.session.accept_connection_with_inbox(session_present, awaiting_pubrel, boottime());
+        self.deliveries.inbox =
+            Some(Box::new(InboxCursor::new(reader, &self.client.listener.cluster.config().inbox_limits)));
         if session_present {
-            self.sync_group_memberships();
+            self.deliveries.sync_group_memberships(&self.client);
         }
-    }
-
-    /// Restores a resumed session's subscriptions to events. Above QoS 0 they continue at the stored position, and at
-    /// QoS 0 with the next event.
-    fn resume_events(&mut self, inbox: &InboxState) {
-        let feed = self.listener.cluster.events();
-        let last = feed.last();
-        let roster = self.listener.cluster.roster();
-        let Some(session) = roster.session(self.session.client_id()) else { return };
-        let mut oldest = last;
-        for (filter, options) in session.subscriptions.iter().filter(|(filter, _)| is_events_filter(filter)) {
-            let qos = QoS::from_bits(options.qos as u8).unwrap_or_default();
-            let id = (options.subscription_id > 0).then_some(options.subscription_id);
-            let since = if qos == QoS::AtMostOnce { last } else { Seq(options.events_after_seq) };
-            oldest = oldest.min(since);
-            EventCursor::get_or_insert(&mut self.events, feed).subscribe(filter, qos, id, since);
-        }
-        let sent = if inbox.unclean { last } else { Seq(inbox.events_sent_up_to) };
-        let position = inbox.events_acked_up_to.unwrap_or(oldest.0).max(oldest.0);
-        EventCursor::get_or_insert(&mut self.events, feed).resume(Seq(position), sent);
-    }
-
-    /// Disconnects the client if it lost its access while the claim was in progress.
-    fn confirm_authorization(&mut self) {
-        let access = &self.listener.access;
-        let cluster = &self.listener.cluster;
-        let source = self.peername.ip();
-        if self.authorization.has_account_changed(&self.session, access) {
-            return self.reauthorize();
-        }
-        if let Err(refusal) = self.authorization.recheck_after_claim(&mut self.session, access, cluster, source) {
-            self.session.disconnect(refusal.disconnect_reason(), None);
-        }
-    }
-
-    /// Unsubscribes the session from filters that it is no longer authorized for.
-    pub(super) fn revoke_subscriptions(&mut self, filters: Vec<String>) {
-        let cluster = self.listener.cluster.clone();
-        let client_id = self.session.client_id().clone();
-        let epoch = self.epoch;
-        self.requests.push(async move {
-            ConnectionResponse::SubscriptionsRevoked(cluster.unsubscribe(&client_id, epoch, filters).await)
-        });
     }
 
     /// Sends the authenticator's initial message, if any, and notifies the dialect that a device has connected.
     fn finish_device_connect(&mut self) {
-        if let Some((topic, payload)) = self.authorization.take_initial_message() {
+        if let Some((topic, payload)) = self.client.authorization.take_initial_message() {
             // A device may have an inbox, and then only the inbox may assign packet ids, so it gets QoS 0.
-            let qos = if self.authorization.device().is_some() { QoS::AtMostOnce } else { QoS::AtLeastOnce };
-            self.send_direct(ByteString::from_static(topic), payload, qos);
+            let qos = if self.client.authorization.device().is_some() { QoS::AtMostOnce } else { QoS::AtLeastOnce };
+            self.deliveries.send_direct(&mut self.client, ByteString::from_static(topic), payload, qos);
         }
-        if let Some(device) = self.authorization.device()
-            && let Some(dialect) = &self.listener.dialect
+        if let Some(device) = self.client.authorization.device()
+            && let Some(dialect) = &self.client.listener.dialect
         {
             dialect.on_device_connected(&**device);
         }
@@ -332,12 +339,12 @@ impl Connection {
 
     /// Handles the data of an AUTH packet. `is_reauthentication` is set when an online client starts a new exchange.
     pub(super) fn continue_authentication(&mut self, data: &[u8], is_reauthentication: bool) {
-        let mut enhanced = self.authorization.take_enhanced_authentication();
-        let access = &self.listener.access;
-        let source = self.peername.ip();
-        let step = match (enhanced.exchange.take(), self.session.authentication_method()) {
+        let mut enhanced = self.client.authorization.take_enhanced_authentication();
+        let access = &self.client.listener.access;
+        let source = self.client.peername.ip();
+        let step = match (enhanced.exchange.take(), self.client.session.authentication_method()) {
             (Some(exchange), _) if !is_reauthentication => access.finish_enhanced_auth(*exchange, data, source),
-            (_, Some(method)) => access.begin_enhanced_auth(method, data, self.session.client_id(), source),
+            (_, Some(method)) => access.begin_enhanced_auth(method, data, self.client.session.client_id(), source),
             (_, None) => Err(Refusal::UnsupportedMethod),
         };
         self.on_authentication_step(enhanced, step);
@@ -359,69 +366,42 @@ impl Connection {
         match step {
             Ok(EnhancedAuthStep::Challenge(exchange, data)) => {
                 enhanced.exchange = Some(exchange);
-                self.authorization.set_enhanced_authentication(enhanced);
-                self.session.send_challenge(data);
+                self.client.authorization.set_enhanced_authentication(enhanced);
+                self.client.session.send_challenge(data);
             }
             Ok(EnhancedAuthStep::Verifying(verifying)) => {
-                self.requests
+                self.client
+                    .requests
                     .push(verifying.map(|proof| ConnectionResponse::TokenVerified(enhanced, proof.map(Box::new))));
             }
             Ok(EnhancedAuthStep::Authenticated(proof, final_data)) => match enhanced.request {
                 Some(request) => {
-                    self.session.complete_authentication(final_data);
+                    self.client.session.complete_authentication(final_data);
                     self.on_authenticated(request, Ok(*proof));
                 }
                 // An online client may re-authenticate only as the same user.
-                None if self.authorization.is_same_user(&proof) => {
-                    self.authorization.set_proof(*proof);
-                    self.session.complete_authentication(final_data);
-                    self.reauthorize();
+                None if self.client.authorization.is_same_user(&proof) => {
+                    self.client.authorization.set_proof(*proof);
+                    self.client.session.complete_authentication(final_data);
+                    reauthorize(&mut self.client, &mut self.deliveries);
                 }
-                None => self.session.disconnect(DisconnectReason::NotAuthenticated, None),
+                None => self.client.session.disconnect(DisconnectReason::NotAuthenticated, None),
             },
             Err(refusal) if enhanced.request.is_some() => self.refuse(refusal),
-            Err(refusal) => self.session.disconnect(refusal.disconnect_reason(), None),
+            Err(refusal) => self.client.session.disconnect(refusal.disconnect_reason(), None),
         }
-    }
-
-    /// Checks the client's access again after a registry change. Disconnects it if it may no longer be connected, or
-    /// has a subscription that is no longer allowed.
-    pub(super) fn reauthorize(&mut self) {
-        // The attributes of a registered client also select its presence groups.
-        self.group_membership = None;
-        self.groups.iter().for_each(|groups| groups.report_permissions_changed());
-        if let Some(dialect) = self.listener.dialect.clone() {
-            dialect.on_registry_changed(ClientHandle(self));
-        }
-        let ListenerContext { access, cluster, .. } = &*self.listener;
-        match self.authorization.refresh(&mut self.session, access, cluster, self.peername.ip()) {
-            Ok(LostSubscriptions::None) => {}
-            Ok(LostSubscriptions::Delegated(filters)) => self.revoke_subscriptions(filters),
-            Ok(LostSubscriptions::Own { filter, qos }) => {
-                self.disconnect_unauthorized(Refusal::NotAuthorized);
-                self.record_denial(AccessRequest::Subscribe { filter: &filter, qos });
-            }
-            Err(refusal) => self.disconnect_unauthorized(refusal),
-        }
-    }
-
-    fn disconnect_unauthorized(&mut self, refusal: Refusal) {
-        let client_id = self.session.client_id();
-        tracing::info!(%client_id, %refusal, "disconnecting client that is no longer authorized");
-        self.authorization.set_refusal(refusal);
-        self.session.disconnect(refusal.disconnect_reason(), None);
     }
 
     /// Refuses the CONNECT for an authentication or authorization failure.
     pub(super) fn refuse(&mut self, refusal: Refusal) {
         // Without a route lease this node's registry may be outdated, so report "unavailable": another node may admit
         // the client.
-        if !self.listener.cluster.leases().may_route() {
+        if !self.client.listener.cluster.leases().may_route() {
             return self.refuse_not_ready(NotReadyReason::CatchingUp);
         }
         tracing::debug!(%refusal, "refused connection");
-        self.authorization.set_refusal(refusal);
-        self.session.refuse_connection(refusal.disconnect_reason(), refusal.connack_reason_code(), None);
+        self.client.authorization.set_refusal(refusal);
+        self.client.session.refuse_connection(refusal.disconnect_reason(), refusal.connack_reason_code(), None);
     }
 
     fn refuse_not_ready(&mut self, cause: NotReadyReason) {
@@ -433,7 +413,25 @@ impl Connection {
             | NotReadyReason::DiskStalled
             | NotReadyReason::Failed(_) => DisconnectReason::ServerInternalError,
         };
-        self.session.refuse_connection(reason, ReasonCode::ServerUnavailable, None);
+        self.client.session.refuse_connection(reason, ReasonCode::ServerUnavailable, None);
+    }
+
+    /// Authorizes the will of the CONNECT, if it has one, and then claims the session.
+    pub(super) fn authorize_will_externally(&mut self, request: Box<ConnectRequest>) {
+        let Some(will) = request.will.clone() else { return self.claim(*request) };
+        let check = self.client.authorization.decide(AccessRequest::to_publish_will(&will));
+        self.client.requests.push(async move {
+            ConnectionResponse::WillAuthorized(request, check.resolve(AccessRequest::to_publish_will(&will)).await)
+        });
+    }
+
+    pub(super) fn on_will_authorized(&mut self, mut request: Box<ConnectRequest>, decision: Result<bool, Refusal>) {
+        match decision.and_then(|is_allowed| {
+            if is_allowed { Ok(()) } else { self.client.listener.access.handle_forbidden_will(&mut request) }
+        }) {
+            Ok(()) => self.claim(*request),
+            Err(refusal) => self.refuse_connect(&request, refusal),
+        }
     }
 }
 

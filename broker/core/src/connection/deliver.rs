@@ -3,156 +3,123 @@
 //! Live messages are pushed through the mailbox. Stored messages (inbox, groups, events, retained) are pulled only as fast as
 //! the client consumes them.
 
+use bytes::Bytes;
+use bytestring::ByteString;
 use futures_util::future::join_all;
 use rollcall_access::AccessRequest;
 use rollcall_cluster::{ClusterError, RetainedMessagePage, Settlement};
-use rollcall_proto::message::{Delivery, OutgoingPublish};
+use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::session::{DeliveryOutcome, SessionClose};
+use rollcall_proto::session::DeliveryOutcome;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::GroupId;
+use rollcall_schema::shard::Acknowledge;
 use rollcall_util::clock::boottime;
 
-use super::Connection;
-use super::groups::is_group_packet_id;
+use super::client::ClientState;
+use super::events::EventCursor;
+use super::framed::FramedTransport;
+use super::groups::{SharedGroupMemberships, is_group_packet_id};
 use super::inbox::InboxCursor;
 use super::inbox_progress::InboxCommit;
-use super::requests::ConnectionResponse;
+use super::lazy_queue::LazyQueue;
+use super::requests::{CommittedSubscribe, ConnectionResponse};
 use super::restrictions::PermissionCheck;
-use super::retained::RetainedScan;
+use super::retained::{RetainedScan, RetainedScanQueue};
 
-impl Connection {
-    /// Delivers the messages in the mailbox and handles its close, reauthorization and recording requests. Messages
-    /// stay in the mailbox until the session is online.
-    pub(super) fn process_mailbox(&mut self) -> Option<Box<SessionClose>> {
-        let online = self.session.is_online();
-        if self.mailbox.take_recording_started() {
-            self.refresh_recordings();
-        }
-        if online && self.mailbox.take_groups_changed() {
-            self.sync_group_memberships();
-        }
-        let takes_messages = online && !self.authorization.has_pending_deliveries();
-        let close_request =
-            if takes_messages { self.mailbox.take(&mut self.mailbox_buffer) } else { self.mailbox.close_request() };
-        self.charge_mailbox_drops();
-        if self.mailbox_buffer.len() > 1 {
-            self.framed.reserve(self.mailbox_buffer.iter().map(|delivery| delivery.message.memory_bytes()).sum());
-        }
-        let now = boottime();
-        let mut close = None;
-        while let Some(delivery) = self.mailbox_buffer.pop_front() {
-            self.deliver(delivery, now);
-            close = close.or_else(|| self.handle_actions());
-        }
-        if let Some(request) = close_request {
-            if !(online && request.is_graceful()) {
-                self.session.disconnect(request.reason, request.server_reference.clone());
-            }
-            self.close_request = Some(Box::new(request));
-        } else if online && self.mailbox.take_reauthorization_request() {
-            self.reauthorize();
-        }
-        close
+/// The sources of the stored messages that a client has subscribed to, with its position in each.
+#[derive(Default)]
+pub(super) struct DeliveryState {
+    /// The read position in the inbox, if the session is persistent.
+    pub inbox: Option<Box<InboxCursor>>,
+    /// Set once the client has joined a shared subscription that has a queue.
+    pub groups: Option<Box<SharedGroupMemberships>>,
+    /// The read position in the event log, if the client subscribes to events or `$SYS`.
+    pub events: Option<Box<EventCursor>>,
+    pub retained: RetainedScanQueue,
+    /// The SUBSCRIBEs whose SUBACKs wait for the retained messages of an earlier one.
+    pub committed_subscribes: LazyQueue<CommittedSubscribe>,
+}
+
+impl DeliveryState {
+    /// Sends the client a message regardless of its subscriptions.
+    pub(super) fn send_direct(&mut self, client: &mut ClientState, topic: ByteString, payload: Bytes, qos: QoS) {
+        let message = Message { recipient: Some(Box::default()), ..Message::from_server(topic, payload, qos) };
+        self.deliver(client, Delivery::unsolicited(message.into(), qos), boottime());
     }
 
     /// Delivers a message, after authorizing it if the client's permissions require that.
-    pub(super) fn deliver(&mut self, delivery: Delivery, now: BootTime) {
-        if self.authorization.checks_delivery(&delivery.message.topic) {
-            self.authorize_and_deliver(None, delivery, now);
+    pub(super) fn deliver(&mut self, client: &mut ClientState, delivery: Delivery, now: BootTime) {
+        if client.authorization.checks_delivery(&delivery.message.topic) {
+            self.authorize_and_deliver(client, None, delivery, now);
         } else {
-            self.send_delivery(delivery, now);
-        }
-    }
-
-    /// Passes an authorized message to the session. If the session's queue is full, a message of a shared subscription
-    /// is first offered to another member.
-    #[inline]
-    pub(super) fn send_delivery(&mut self, mut delivery: Delivery, now: BootTime) {
-        if delivery.share.is_some() && delivery.qos > QoS::AtMostOnce && self.session.is_full_for(&delivery) {
-            match self.listener.router.try_redeliver(delivery) {
-                Ok(()) => return,
-                Err(kept) => delivery = kept,
-            }
-        }
-        match self.session.deliver(delivery, now) {
-            DeliveryOutcome::Sent | DeliveryOutcome::Queued => {}
-            DeliveryOutcome::Dropped(reason) => self.count_session_drop(reason),
-        }
-    }
-
-    pub(super) fn write_publish(&mut self, outgoing: &OutgoingPublish) {
-        self.listener.meters.delivery_latency.on_delivery(&outgoing.delivery.message);
-        if let Err(error) = self.framed.write_publish(outgoing, self.session.version()) {
-            let client_id = self.session.client_id();
-            let topic = &outgoing.delivery.message.topic;
-            tracing::error!(%client_id, peername = %self.peername, %topic, %error, "failed to encode PUBLISH");
-            self.session.handle_closed();
+            client.send_delivery(delivery, now);
         }
     }
 
     /// Returns whether nothing is waiting to be sent to the client, so that stored messages can be read for it.
-    pub(super) fn is_caught_up(&self) -> bool {
-        self.framed.is_flushed()
-            && self.session.queued() == 0
-            && !self.framed.is_broken()
-            && !self.authorization.has_pending_deliveries()
+    pub(super) fn is_caught_up(&self, client: &ClientState, framed: &FramedTransport) -> bool {
+        framed.is_flushed()
+            && client.session.queued() == 0
+            && !framed.is_broken()
+            && !client.authorization.has_pending_deliveries()
     }
 
     /// Returns whether nothing more can be sent until the client reads or acknowledges. Call it after a flush.
-    pub(super) fn is_waiting_for_client(&self) -> bool {
-        !self.framed.is_flushed()
-            || self.framed.is_broken()
-            || self.session.queued() > 0
-            || (self.inbox.is_some() && self.session.available_window() == 0)
+    pub(super) fn is_waiting_for_client(&self, client: &ClientState, framed: &FramedTransport) -> bool {
+        !framed.is_flushed()
+            || framed.is_broken()
+            || client.session.queued() > 0
+            || (self.inbox.is_some() && client.session.available_window() == 0)
     }
 
     /// Sends the pending messages of the inbox and the groups' queues, and events, and requests the next page of
     /// retained messages, as far as the client has capacity.
-    pub(super) fn send_stored_messages(&mut self) {
+    pub(super) fn send_stored_messages(&mut self, client: &mut ClientState, framed: &FramedTransport) {
         match &mut self.groups {
-            None => self.send_inbox_messages(),
+            None => self.send_inbox_messages(client, framed),
             Some(groups) => {
                 groups.goes_first = !groups.goes_first;
                 if groups.goes_first {
-                    self.send_group_messages();
-                    self.send_inbox_messages();
+                    self.send_group_messages(client);
+                    self.send_inbox_messages(client, framed);
                 } else {
-                    self.send_inbox_messages();
-                    self.send_group_messages();
+                    self.send_inbox_messages(client, framed);
+                    self.send_group_messages(client);
                 }
                 if let Some(groups) = &mut self.groups {
                     groups.exactly_once.awaits_inbox &= self.inbox.as_ref().is_some_and(|inbox| inbox.has_unsent());
                 }
             }
         }
-        self.send_events();
-        if self.may_scan_retained() {
-            self.request_retained_page();
+        self.send_events(client, framed);
+        if self.may_scan_retained(client, framed) {
+            self.request_retained_page(client);
         }
     }
 
-    fn send_inbox_messages(&mut self) {
-        let capacity = self.session.available_window();
+    fn send_inbox_messages(&mut self, client: &mut ClientState, framed: &FramedTransport) {
+        let capacity = client.session.available_window();
         let Some(inbox) = self
             .inbox
             .as_mut()
-            .filter(|_| capacity > 0 && self.framed.is_flushed() && !self.authorization.has_pending_deliveries())
+            .filter(|_| capacity > 0 && framed.is_flushed() && !client.authorization.has_pending_deliveries())
         else {
             return;
         };
         let messages = match inbox.next_messages(capacity) {
             Ok(messages) => messages,
             Err(error) => {
-                let client_id = self.session.client_id();
-                tracing::error!(%client_id, peername = %self.peername, %error, "failed to read inbox");
-                return self.session.disconnect(DisconnectReason::ServerInternalError, None);
+                let client_id = client.session.client_id();
+                tracing::error!(%client_id, peername = %client.peername, %error, "failed to read inbox");
+                return client.session.disconnect(DisconnectReason::ServerInternalError, None);
             }
         };
         let now = boottime();
         for (id, message) in messages {
             let Some(body) = message.message else {
-                self.session.resend_pubrel(id);
+                client.session.resend_pubrel(id);
                 continue;
             };
             let dup = self.inbox.as_ref().is_some_and(|inbox| inbox.progress.is_redelivery(message.position));
@@ -165,71 +132,86 @@ impl Connection {
             let retain = message.retain;
             let subscription_ids = message.subscription_ids;
             let delivery = Delivery { message: body, qos, retain, dup, subscription_ids, share: None };
-            if self.is_stale_retained_copy(&delivery) {
+            if self.is_stale_retained_copy(client, &delivery) {
                 self.on_settled(id);
             } else {
-                self.deliver_with_packet_id(id, delivery, now);
+                self.deliver_with_packet_id(client, id, delivery, now);
             }
         }
     }
 
     /// Returns whether this is an inbox copy of a retained message that a newer QoS 0 message, which bypasses the
     /// inbox, has superseded.
-    fn is_stale_retained_copy(&self, delivery: &Delivery) -> bool {
-        let cluster = &self.listener.cluster;
+    fn is_stale_retained_copy(&self, client: &ClientState, delivery: &Delivery) -> bool {
+        let cluster = &client.listener.cluster;
         let topic = &delivery.message.topic;
         let is_copy = delivery.retain && delivery.message.retained_index == 0 && !delivery.dup;
         let page = self.inbox.as_ref().and_then(|inbox| inbox.retained_read_point).filter(|_| is_copy);
         page.is_some_and(|(shard, index)| {
-            shard == cluster.shard_of(topic) && cluster.retained_watermarks().has_newer_than(topic, index.0)
+            shard == cluster.shard_of(topic) && cluster.retained().watermarks().has_newer_than(topic, index.0)
         })
     }
 
-    fn send_events(&mut self) {
-        let is_caught_up = self.is_caught_up();
+    fn send_events(&mut self, client: &mut ClientState, framed: &FramedTransport) {
+        let is_caught_up = self.is_caught_up(client, framed);
         let Some(events) = self.events.as_mut().filter(|events| is_caught_up && events.is_active()) else { return };
-        let capacity = self.inbox.as_ref().map(|_| self.session.available_window());
-        let status_format = self.listener.status_format.as_deref();
+        let capacity = self.inbox.as_ref().map(|_| client.session.available_window());
+        let status_format = client.listener.status_format.as_deref();
         let messages = match events.next_messages(
-            self.listener.cluster.events(),
-            self.listener.event_node_format,
+            client.listener.cluster.events(),
+            client.listener.event_node_format,
             status_format,
             capacity,
         ) {
             Ok(messages) => messages,
             Err(error) => {
-                let client_id = self.session.client_id();
-                tracing::error!(%client_id, peername = %self.peername, %error, "failed to read event log");
-                return self.session.disconnect(DisconnectReason::ServerInternalError, None);
+                let client_id = client.session.client_id();
+                tracing::error!(%client_id, peername = %client.peername, %error, "failed to read event log");
+                return client.session.disconnect(DisconnectReason::ServerInternalError, None);
             }
         };
         let now = boottime();
         for (id, delivery) in messages {
             match id {
-                Some(id) => self.deliver_with_packet_id(id, delivery, now),
-                None => self.deliver(delivery, now),
+                Some(id) => self.deliver_with_packet_id(client, id, delivery, now),
+                None => self.deliver(client, delivery, now),
             }
         }
     }
 
     /// Delivers a message whose packet id was assigned by the inbox, a group or the event cursor instead of the session.
-    pub(super) fn deliver_with_packet_id(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
-        if self.authorization.is_restricted() {
-            self.authorize_and_deliver(Some(id), delivery, now);
+    pub(super) fn deliver_with_packet_id(
+        &mut self,
+        client: &mut ClientState,
+        id: PacketId,
+        delivery: Delivery,
+        now: BootTime,
+    ) {
+        if client.authorization.is_restricted() {
+            self.authorize_and_deliver(client, Some(id), delivery, now);
         } else {
-            self.send_with_packet_id(id, delivery, now);
+            self.send_with_packet_id(client, id, delivery, now);
         }
     }
 
     /// Passes an authorized message with an assigned packet id to the session, and settles it if it is dropped.
-    pub(super) fn send_with_packet_id(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
+    pub(super) fn send_with_packet_id(
+        &mut self,
+        client: &mut ClientState,
+        id: PacketId,
+        delivery: Delivery,
+        now: BootTime,
+    ) {
         if is_group_packet_id(id) {
-            return self.send_group_message(id, delivery, now);
+            if let Some(groups) = &mut self.groups {
+                groups.send(client, self.inbox.as_deref(), id, delivery, now);
+            }
+            return;
         }
-        match self.session.deliver_with_id(delivery, id, now) {
+        match client.session.deliver_with_id(delivery, id, now) {
             DeliveryOutcome::Sent | DeliveryOutcome::Queued => {}
             DeliveryOutcome::Dropped(reason) => {
-                self.count_session_drop(reason);
+                client.count_session_drop(reason);
                 self.on_settled(id);
             }
         }
@@ -253,31 +235,47 @@ impl Connection {
 
     /// Commits the client's acknowledgements to the inbox's shard. Only one urgent commit is in flight at a time, so
     /// they are batched under load.
-    pub(super) fn commit_acks(&mut self) {
+    pub(super) fn commit_acks(&mut self, client: &mut ClientState) {
         let Some(inbox) = &mut self.inbox else { return };
         if let Some((acknowledged, sent)) = self.events.as_mut().and_then(|events| events.take_progress()) {
             inbox.progress.set_event_progress(acknowledged.0, sent.0);
         }
-        let cluster = &self.listener.cluster;
+        let cluster = &client.listener.cluster;
         let commit = inbox.progress.begin_commit(inbox.has_unsent());
-        let address = |acks| inbox.address(acks, self.session.client_id(), self.epoch);
+        let address = |acks| inbox.address(acks, client.session.client_id(), client.epoch);
         let (response, pubrec_ids) = match commit {
             None => return,
-            Some(InboxCommit::Lazy(acks)) => return cluster.acknowledge_lazily(inbox.shard(), address(acks)),
+            Some(InboxCommit::Lazy(acks)) => return cluster.inboxes().acknowledge_lazily(inbox.shard(), address(acks)),
             Some(InboxCommit::Urgent(acks, pubrec_ids)) => {
-                (cluster.acknowledge(inbox.shard(), address(acks)), pubrec_ids)
+                (cluster.inboxes().acknowledge(inbox.shard(), address(acks)), pubrec_ids)
             }
         };
-        self.requests.push(async move { ConnectionResponse::AcksCommitted(pubrec_ids, response.await.map(|_| ())) });
+        client.requests.push(async move { ConnectionResponse::AcksCommitted(pubrec_ids, response.await.map(|_| ())) });
+    }
+
+    /// Ends the reading of stored messages. Returns the last acknowledgements for the inbox's shard.
+    pub(super) fn close(&mut self, client: &ClientState, reason: DisconnectReason) -> Option<(GroupId, Acknowledge)> {
+        self.queue_unacknowledged_scans();
+        // Leave the queues now, so that other members get this one's messages while the session is being released.
+        if let Some(groups) = self.groups.take() {
+            groups.leave(reason, &client.session);
+        }
+        let inbox = self.inbox.take()?;
+        Some((inbox.shard(), inbox.into_final_acks(client.session.client_id(), client.epoch)))
     }
 
     /// Completes a commit of acknowledgements, and sends the PUBRELs that waited for it.
-    pub(super) fn on_acks_committed(&mut self, pubrec_ids: Vec<PacketId>, result: Result<(), ClusterError>) {
+    pub(super) fn on_acks_committed(
+        &mut self,
+        client: &mut ClientState,
+        pubrec_ids: Vec<PacketId>,
+        result: Result<(), ClusterError>,
+    ) {
         if let Some(inbox) = &mut self.inbox {
             inbox.progress.finish_commit();
         }
         match result {
-            Ok(()) => pubrec_ids.into_iter().for_each(|id| self.session.send_pubrel(id)),
+            Ok(()) => pubrec_ids.into_iter().for_each(|id| client.session.send_pubrel(id)),
             // This node is cut off from the cluster, so the connection is about to be closed.
             Err(error) => tracing::debug!(%error, "failed to commit acknowledgements"),
         }
@@ -285,22 +283,27 @@ impl Connection {
 
     /// Returns whether the next page of retained messages can be read. If the session has an inbox, that must be
     /// drained first, because a full inbox would drop messages.
-    pub(super) fn may_scan_retained(&self) -> bool {
-        let is_drained = |inbox: &InboxCursor| self.session.available_window() > 0 && !inbox.has_unsent();
-        self.retained.has_next() && self.is_caught_up() && self.inbox.as_deref().is_none_or(is_drained)
+    pub(super) fn may_scan_retained(&self, client: &ClientState, framed: &FramedTransport) -> bool {
+        let is_drained = |inbox: &InboxCursor| client.session.available_window() > 0 && !inbox.has_unsent();
+        self.retained.has_next() && self.is_caught_up(client, framed) && self.inbox.as_deref().is_none_or(is_drained)
     }
 
-    fn request_retained_page(&mut self) {
+    fn request_retained_page(&mut self, client: &mut ClientState) {
         let Some(mut scan) = self.retained.next() else { return };
-        let cluster = self.listener.cluster.clone();
-        self.requests.push(async move {
+        let cluster = client.listener.cluster.clone();
+        client.requests.push(async move {
             let page = scan.read_page(&cluster).await;
             ConnectionResponse::RetainedPage(Box::new(scan), page)
         });
     }
 
     /// Delivers a page of retained messages, through the inbox for QoS 1 and 2 if the session has one.
-    pub(super) fn on_retained_page(&mut self, scan: RetainedScan, page: Result<RetainedMessagePage, ClusterError>) {
+    pub(super) fn on_retained_page(
+        &mut self,
+        client: &mut ClientState,
+        scan: RetainedScan,
+        page: Result<RetainedMessagePage, ClusterError>,
+    ) {
         let page = match page {
             Ok(page) => page,
             Err(error) => {
@@ -317,11 +320,11 @@ impl Connection {
         if let Some(inbox) = &mut self.inbox {
             inbox.retained_read_point = read_point.map(|read_point| (scan.shard, read_point.index));
         }
-        let (mut deliveries, rest) = scan.into_deliveries(page, self.listener.cluster.retained_watermarks());
+        let (mut deliveries, rest) = scan.into_deliveries(page, client.listener.cluster.retained().watermarks());
         // Drop denied messages now, so that they take no space in the inbox.
         deliveries.retain(|delivery| {
             !matches!(
-                self.authorization.decide(AccessRequest::to_receive(&delivery.message)),
+                client.authorization.decide(AccessRequest::to_receive(&delivery.message)),
                 PermissionCheck::Known(false)
             )
         });
@@ -331,9 +334,9 @@ impl Connection {
         for delivery in deliveries {
             match &self.inbox {
                 Some(inbox) if delivery.qos > QoS::AtMostOnce => {
-                    let client_id = self.session.client_id();
+                    let client_id = client.session.client_id();
                     let incarnation = inbox.incarnation();
-                    enqueued.push(self.listener.cluster.enqueue_for_session(
+                    enqueued.push(client.listener.cluster.inboxes().enqueue_for_session(
                         inbox.shard(),
                         client_id,
                         incarnation,
@@ -341,13 +344,13 @@ impl Connection {
                         read_point,
                     ));
                 }
-                Some(_) | None => self.deliver(delivery, now),
+                Some(_) | None => self.deliver(client, delivery, now),
             }
         }
         if enqueued.is_empty() {
             return self.retained.on_page_delivered();
         }
-        self.requests.push(async move {
+        client.requests.push(async move {
             // Errors can be ignored: they mean that the connection is closing or the node is cut off from the cluster.
             join_all(enqueued).await;
             ConnectionResponse::RetainedEnqueued

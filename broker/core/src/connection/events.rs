@@ -10,11 +10,11 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use rollcall_cluster::feed::EventFeed;
 use rollcall_config::EventNodeFormat;
-use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::session::FIRST_GROUP_PACKET_ID;
 use rollcall_proto::trie::TopicTrie;
+use rollcall_schema::ids::Seq;
 use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
 use tokio::sync::watch;
 

@@ -3,6 +3,8 @@
 //!
 //! The authorizer responds asynchronously. Order is preserved: nothing overtakes an item that awaits a decision.
 
+use std::collections::VecDeque;
+
 use futures_util::FutureExt as _;
 use futures_util::future::maybe_done;
 use rollcall_access::{AccessRequest, Refusal};
@@ -10,58 +12,48 @@ use rollcall_cluster::Settlement;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{ConnectRequest, SessionClose, SubscribeRequest};
+use rollcall_proto::session::SubscribeRequest;
 use rollcall_proto::time::BootTime;
 use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
 use rollcall_util::clock::boottime;
 
-use super::Connection;
+use super::client::ClientState;
+use super::deliver::DeliveryState;
 use super::groups::is_group_packet_id;
+use super::inherited::decide_stored_delivery;
+use super::publish::{PublishState, reject_forbidden_publish};
 use super::publish_queue::{AuthorizerResponse, DeferredInput, InboundPublish};
 use super::requests::{ConnectionResponse, PendingSubscribe};
 use super::restrictions::PermissionCheck;
+use super::subscribe::subscribe_allowed;
 use crate::accounting::drop_cause::DropCause;
 
-impl Connection {
-    /// Authorizes the will of the CONNECT, if it has one, and then claims the session.
-    pub(super) fn authorize_will_externally(&mut self, request: Box<ConnectRequest>) {
-        let Some(will) = request.will.clone() else { return self.claim(*request) };
-        let check = self.authorization.decide(AccessRequest::to_publish_will(&will));
-        self.requests.push(async move {
-            ConnectionResponse::WillAuthorized(request, check.resolve(AccessRequest::to_publish_will(&will)).await)
-        });
-    }
-
-    pub(super) fn on_will_authorized(&mut self, mut request: Box<ConnectRequest>, decision: Result<bool, Refusal>) {
-        match decision.and_then(|is_allowed| {
-            if is_allowed { Ok(()) } else { self.listener.access.handle_forbidden_will(&mut request) }
-        }) {
-            Ok(()) => self.claim(*request),
-            Err(refusal) => self.refuse_connect(&request, refusal),
-        }
-    }
-
+impl PublishState {
     /// Authorizes a publish. If the decision is not cached, later input is deferred until the authorizer responds.
-    pub(super) fn authorize_publish_externally(&mut self, publish: InboundPublish) {
-        match self.authorization.decide(AccessRequest::to_publish(&publish.message)) {
-            PermissionCheck::Known(true) => self.handle_authorized_publish(publish),
-            PermissionCheck::Known(false) => self.reject_forbidden_publish(&publish),
+    pub(super) fn authorize_publish_externally(
+        &mut self,
+        client: &mut ClientState,
+        deliveries: &mut DeliveryState,
+        publish: InboundPublish,
+    ) {
+        match client.authorization.decide(AccessRequest::to_publish(&publish.message)) {
+            PermissionCheck::Known(true) => self.handle_authorized_publish(client, deliveries, publish),
+            PermissionCheck::Known(false) => reject_forbidden_publish(client, deliveries, &publish),
             PermissionCheck::NeedsAuthorizer(authorizer) => {
                 let authorizing = async move {
                     let decision = authorizer.authorize(AccessRequest::to_publish(&publish.message)).await;
                     AuthorizerResponse::Publish(publish, decision)
                 };
-                self.publish_queue.defer(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
+                self.queue.defer(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
             }
         }
     }
 
     /// Authorizes each filter of a SUBSCRIBE, and defers later input until all are decided.
-    pub(super) fn authorize_subscribe_externally(&mut self, request: SubscribeRequest) {
-        let checks = request
-            .filters
-            .iter()
-            .map(|(filter, options)| self.authorization.decide(AccessRequest::Subscribe { filter, qos: options.qos }));
+    pub(super) fn authorize_subscribe_externally(&mut self, client: &mut ClientState, request: SubscribeRequest) {
+        let checks = request.filters.iter().map(|(filter, options)| {
+            client.authorization.decide(AccessRequest::Subscribe { filter, qos: options.qos })
+        });
         let checks: Vec<PermissionCheck> = checks.collect();
         let authorizing = async move {
             let mut allowed = Vec::with_capacity(checks.len());
@@ -74,116 +66,138 @@ impl Connection {
             let is_complete = allowed.len() == request.filters.len();
             AuthorizerResponse::Subscribe(request, is_complete.then_some(allowed))
         };
-        self.publish_queue.defer(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
+        self.queue.defer(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
     }
 
     /// Continues the publish or SUBSCRIBE for which the authorizer has responded.
-    pub(super) fn on_authorizer_response(&mut self, response: AuthorizerResponse) {
+    pub(super) fn on_authorizer_response(
+        &mut self,
+        client: &mut ClientState,
+        deliveries: &mut DeliveryState,
+        response: AuthorizerResponse,
+    ) {
         match response {
             // Check the policies again, because they may have changed during the request.
-            AuthorizerResponse::Publish(publish, Ok(true)) if self.authorization.may_publish(&publish.message) => {
-                self.handle_authorized_publish(publish);
+            AuthorizerResponse::Publish(publish, Ok(true)) if client.authorization.may_publish(&publish.message) => {
+                self.handle_authorized_publish(client, deliveries, publish);
             }
-            AuthorizerResponse::Publish(publish, Ok(_)) => self.reject_forbidden_publish(&publish),
+            AuthorizerResponse::Publish(publish, Ok(_)) => reject_forbidden_publish(client, deliveries, &publish),
             // This code disconnects an MQTT 3 client, which then resends the message.
             AuthorizerResponse::Publish(publish, Err(_)) => {
-                self.count_drop(DropCause::AuthorizerUnavailable);
-                self.acknowledge(publish.token, ReasonCode::UnspecifiedError);
+                client.count_drop(DropCause::AuthorizerUnavailable);
+                client.acknowledge(publish.token, ReasonCode::UnspecifiedError);
             }
             AuthorizerResponse::Subscribe(request, Some(allowed)) => {
-                self.subscribe_allowed(vec![PendingSubscribe::new(allowed, request)])
+                subscribe_allowed(client, vec![PendingSubscribe::new(allowed, request)])
             }
             AuthorizerResponse::Subscribe(request, None) => {
-                self.session.acknowledge_subscribe(
+                client.session.acknowledge_subscribe(
                     request.packet_id,
                     &vec![ReasonCode::UnspecifiedError; request.filters.len()],
                 );
             }
         }
     }
+}
 
+impl DeliveryState {
     /// Delivers a message if the client may receive it, or queues it behind deliveries that await a decision. `id` is
     /// the packet id, if the inbox, a group or the event log has assigned one.
-    pub(super) fn authorize_and_deliver(&mut self, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
-        if !self.authorization.has_pending_deliveries()
-            && let Some(is_allowed) = self.check_delivery(id, &delivery)
+    pub(super) fn authorize_and_deliver(
+        &mut self,
+        client: &mut ClientState,
+        id: Option<PacketId>,
+        delivery: Delivery,
+        now: BootTime,
+    ) {
+        if !client.authorization.has_pending_deliveries()
+            && let Some(is_allowed) = check_delivery(client, id, &delivery)
         {
-            self.deliver_if_allowed(is_allowed, id, delivery, now);
-        } else if let Some(pending) = self.authorization.pending_deliveries_mut() {
+            self.deliver_if_allowed(client, is_allowed, id, delivery, now);
+        } else if let Some(pending) = client.authorization.pending_deliveries_mut() {
             pending.push_back((id, delivery));
         }
     }
 
-    /// Returns whether the client may receive the message, or `None` if a request to the authorizer was started.
-    fn check_delivery(&mut self, id: Option<PacketId>, delivery: &Delivery) -> Option<bool> {
-        let request = AccessRequest::to_receive(&delivery.message);
-        let is_foreign = |request| self.authorization.belongs_to_another_device(request);
-        let original = request.for_original_topic();
-        if delivery.message.recipient.is_none() && is_foreign(original.map_or(request, |[_, receive]| receive)) {
-            return Some(false);
-        }
-        let is_from_inbox = id.is_some_and(|id| u64::from(id.get()) <= MAX_INBOX_PACKET_ID);
-        let [stored, others @ ..] = delivery_requests(delivery);
-        let stored = stored.filter(|_| is_from_inbox).map(|_| self.decide_stored_delivery(delivery));
-        let [receive, subscribe_original, receive_original] =
-            others.map(|request| request.map(|request| self.authorization.decide(request)));
-        let checks = [stored, receive, subscribe_original, receive_original];
-        if checks.iter().flatten().any(|check| matches!(check, PermissionCheck::Known(false))) {
-            return Some(false);
-        }
-        if checks.iter().flatten().all(|check| matches!(check, PermissionCheck::Known(true))) {
-            return Some(true);
-        }
-        let delivery = delivery.clone();
-        let authorizing = async move {
-            for (check, request) in checks.into_iter().zip(delivery_requests(&delivery)) {
-                if let Some((check, request)) = check.zip(request)
-                    && !check.resolve(request).await?
-                {
-                    return Ok(false);
-                }
-            }
-            Ok(true)
-        };
-        self.requests.push(authorizing.map(ConnectionResponse::DeliveryAuthorized));
-        None
-    }
-
-    /// Applies the authorizer's decision to the first pending delivery, and continues with the others.
-    pub(super) fn on_delivery_authorized(&mut self, decision: Result<bool, Refusal>) -> Option<Box<SessionClose>> {
+    /// Applies the authorizer's decision to the first pending delivery, and continues with the others. Returns whether
+    /// none is left.
+    pub(super) fn on_delivery_authorized(&mut self, client: &mut ClientState, decision: Result<bool, Refusal>) -> bool {
         let mut decision = decision.ok();
         if decision.is_none() {
             // Without a decision the message can be neither sent nor dropped. A persistent session keeps it.
-            self.session.disconnect(DisconnectReason::ServerInternalError, None);
-            return None;
+            client.session.disconnect(DisconnectReason::ServerInternalError, None);
+            return false;
         }
-        while let Some((id, delivery)) = self.authorization.pending_deliveries_mut()?.pop_front() {
-            let Some(is_allowed) = decision.take().or_else(|| self.check_delivery(id, &delivery)) else {
-                self.authorization.pending_deliveries_mut()?.push_front((id, delivery));
-                return None;
+        while let Some((id, delivery)) = client.authorization.pending_deliveries_mut().and_then(VecDeque::pop_front) {
+            let Some(is_allowed) = decision.take().or_else(|| check_delivery(client, id, &delivery)) else {
+                if let Some(pending) = client.authorization.pending_deliveries_mut() {
+                    pending.push_front((id, delivery));
+                }
+                return false;
             };
-            self.deliver_if_allowed(is_allowed, id, delivery, boottime());
+            self.deliver_if_allowed(client, is_allowed, id, delivery, boottime());
         }
-        self.authorization.pending_deliveries_mut()?.shrink_to_fit();
-        // Send stored messages first, so that a steady stream of live ones cannot starve them.
-        self.send_stored_messages();
-        self.process_mailbox()
+        let Some(pending) = client.authorization.pending_deliveries_mut() else { return false };
+        pending.shrink_to_fit();
+        true
     }
 
     /// Sends an allowed message. A denied one that has a packet id is settled, so that it is not sent again
     /// or goes to another member.
-    fn deliver_if_allowed(&mut self, is_allowed: bool, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
+    fn deliver_if_allowed(
+        &mut self,
+        client: &mut ClientState,
+        is_allowed: bool,
+        id: Option<PacketId>,
+        delivery: Delivery,
+        now: BootTime,
+    ) {
         match (is_allowed, id) {
-            (true, Some(id)) => self.send_with_packet_id(id, delivery, now),
-            (true, None) => self.send_delivery(delivery, now),
+            (true, Some(id)) => self.send_with_packet_id(client, id, delivery, now),
+            (true, None) => client.send_delivery(delivery, now),
             (false, Some(id)) if is_group_packet_id(id) => self.settle_group_message(id, Settlement::Forbidden),
             (false, Some(id)) => {
-                self.count_drop(DropCause::ReceiveForbidden);
+                client.count_drop(DropCause::ReceiveForbidden);
                 self.on_settled(id);
             }
             (false, None) => {}
         }
     }
+}
+
+/// Returns whether the client may receive the message, or `None` if a request to the authorizer was started.
+fn check_delivery(client: &mut ClientState, id: Option<PacketId>, delivery: &Delivery) -> Option<bool> {
+    let request = AccessRequest::to_receive(&delivery.message);
+    let is_foreign = |request| client.authorization.belongs_to_another_device(request);
+    let original = request.for_original_topic();
+    if delivery.message.recipient.is_none() && is_foreign(original.map_or(request, |[_, receive]| receive)) {
+        return Some(false);
+    }
+    let is_from_inbox = id.is_some_and(|id| u64::from(id.get()) <= MAX_INBOX_PACKET_ID);
+    let [stored, others @ ..] = delivery_requests(delivery);
+    let stored = stored.filter(|_| is_from_inbox).map(|_| decide_stored_delivery(client, delivery));
+    let [receive, subscribe_original, receive_original] =
+        others.map(|request| request.map(|request| client.authorization.decide(request)));
+    let checks = [stored, receive, subscribe_original, receive_original];
+    if checks.iter().flatten().any(|check| matches!(check, PermissionCheck::Known(false))) {
+        return Some(false);
+    }
+    if checks.iter().flatten().all(|check| matches!(check, PermissionCheck::Known(true))) {
+        return Some(true);
+    }
+    let delivery = delivery.clone();
+    let authorizing = async move {
+        for (check, request) in checks.into_iter().zip(delivery_requests(&delivery)) {
+            if let Some((check, request)) = check.zip(request)
+                && !check.resolve(request).await?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    };
+    client.requests.push(authorizing.map(ConnectionResponse::DeliveryAuthorized));
+    None
 }
 
 /// Returns the requests that a delivery may need: subscribing to its topic and receiving from it, and for a dead letter

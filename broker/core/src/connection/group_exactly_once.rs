@@ -12,15 +12,17 @@ use rollcall_cluster::{Cluster, ClusterError, Settlement};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::schema::shard::{
+use rollcall_proto::session::Session;
+use rollcall_proto::time::BootTime;
+use rollcall_schema::shard::{
     DeadLetterNote, DeadLetterReason, EntryNote, InboxTarget, ShardTargets, TakeFromGroup, entry_note,
 };
-use rollcall_proto::time::BootTime;
 use rollcall_state::roster::level::GROUP_ACCOUNTING;
 use rollcall_state::shared_group::GroupQueue;
 
-use super::Connection;
-use super::groups::GroupMemberships;
+use super::client::ClientState;
+use super::groups::SharedGroupMemberships;
+use super::inbox::InboxCursor;
 use super::requests::ConnectionResponse;
 use crate::router::Router;
 
@@ -51,7 +53,7 @@ impl Drop for TakenMessage {
     fn drop(&mut self) {
         match (self.delivery.take(), &self.claim) {
             (None, _) => {}
-            (Some(_), Some((queue, position))) => self.cluster.release_group_claim(queue, *position),
+            (Some(_), Some((queue, position))) => self.cluster.shared_queues().release_group_claim(queue, *position),
             (Some(delivery), None) => self.router.redeliver(vec![delivery]),
         }
     }
@@ -107,7 +109,7 @@ impl ExactlyOnceDeliveries {
     }
 }
 
-impl GroupMemberships {
+impl SharedGroupMemberships {
     /// Completes the message that the inbox has sent with `inbox_id`, if it has come from a queue.
     pub(super) fn on_inbox_message_settled(&mut self, inbox_id: PacketId) {
         self.exactly_once.awaits_inbox = false;
@@ -125,33 +127,41 @@ impl GroupMemberships {
     }
 }
 
-impl Connection {
+impl SharedGroupMemberships {
     /// Starts to reserve a message. It stays unsettled, and so keeps its key with this member, until the client has
     /// completed it.
-    pub(super) fn take_from_queue(&mut self, id: PacketId, delivery: Delivery, earlier_deliveries: u32, now: BootTime) {
-        let Some(groups) = &mut self.groups else { return };
-        let Some((queue, position)) = groups.origin_of(id) else { return };
-        let cluster = &self.listener.cluster;
+    pub(super) fn take_from_queue(
+        &mut self,
+        client: &mut ClientState,
+        inbox: Option<&InboxCursor>,
+        id: PacketId,
+        delivery: Delivery,
+        earlier_deliveries: u32,
+        now: BootTime,
+    ) {
+        let Some((queue, position)) = self.origin_of(id) else { return };
+        let cluster = &client.listener.cluster;
         let has_accounting = cluster.roster().level() >= GROUP_ACCOUNTING;
         let take = TakeFromGroup { inbox_id: queue.inbox_id.to_string(), position, ..TakeFromGroup::default() };
-        if let Some(inbox) = &self.inbox {
+        if let Some(inbox) = inbox {
             let note = has_accounting.then(|| return_note(cluster, &queue, earlier_deliveries + 1));
             let target = InboxTarget {
                 note,
-                ..InboxTarget::for_delivery(self.session.client_id(), inbox.incarnation(), &delivery)
+                ..InboxTarget::for_delivery(client.session.client_id(), inbox.incarnation(), &delivery)
             };
             let member = Some(ShardTargets { shard: inbox.shard().0, targets: vec![target] });
-            let taking = cluster.take_from_group(queue.shard, TakeFromGroup { member, ..take });
-            groups.exactly_once.moving.push_back(MovingMessage { id, message: delivery.message, started_at: now });
-            return self.requests.push(async move {
+            let taking = cluster.shared_queues().take_from_group(queue.shard, TakeFromGroup { member, ..take });
+            self.exactly_once.moving.push_back(MovingMessage { id, message: delivery.message, started_at: now });
+            return client.requests.push(async move {
                 let outcome = |is_taken| if is_taken { TakeOutcome::Moved } else { TakeOutcome::Unavailable };
                 ConnectionResponse::GroupMessageTaken(id, taking.await.map(outcome))
             });
         }
-        groups.exactly_once.taking_count += 1;
-        let taking = cluster.take_from_group(queue.shard, TakeFromGroup { claims: has_accounting, ..take });
+        self.exactly_once.taking_count += 1;
+        let taking =
+            cluster.shared_queues().take_from_group(queue.shard, TakeFromGroup { claims: has_accounting, ..take });
         let cluster = cluster.clone();
-        let router = self.listener.router.clone();
+        let router = client.listener.router.clone();
         let delivery = Some(Delivery { share: Some(queue.subscription.clone()), ..delivery });
         let claim = has_accounting.then_some((queue, position));
         // The task outlives the connection. Its result is then dropped, which returns the message to the group.
@@ -162,34 +172,38 @@ impl Connection {
                 TakeOutcome::Unavailable
             })
         });
-        self.requests.push(async move {
+        client.requests.push(async move {
             ConnectionResponse::GroupMessageTaken(id, task.await.unwrap_or(Err(ClusterError::NodeNotUp)))
         });
     }
 
-    pub(super) fn on_group_message_taken(&mut self, id: PacketId, outcome: Result<TakeOutcome, ClusterError>) {
-        let Some(groups) = &mut self.groups else { return };
-        groups.exactly_once.taking_count -= usize::from(self.inbox.is_none());
+    pub(super) fn on_taken(
+        &mut self,
+        session: &mut Session,
+        has_inbox: bool,
+        id: PacketId,
+        outcome: Result<TakeOutcome, ClusterError>,
+    ) {
+        self.exactly_once.taking_count -= usize::from(!has_inbox);
         match outcome {
             Ok(TakeOutcome::Moved) => {}
-            Ok(TakeOutcome::Taken(taken)) => groups.exactly_once.taken.push_back((id, *taken)),
-            Ok(TakeOutcome::Unavailable) => groups.settle(id, Settlement::Returned),
+            Ok(TakeOutcome::Taken(taken)) => self.exactly_once.taken.push_back((id, *taken)),
+            Ok(TakeOutcome::Unavailable) => self.settle(id, Settlement::Returned),
             Err(error) => {
                 tracing::debug!(%error, "failed to take a message from its group's queue");
-                self.session.disconnect(DisconnectReason::ServerInternalError, None);
+                session.disconnect(DisconnectReason::ServerInternalError, None);
             }
         }
     }
 
     /// Sends the messages that are reserved for this clean session, as far as the window allows.
-    pub(super) fn send_taken_messages(&mut self, now: BootTime) {
-        while self.session.available_window() > 0
-            && let Some(groups) = &mut self.groups
-            && let Some((id, mut taken)) = groups.exactly_once.taken.pop_front()
+    pub(super) fn send_taken(&mut self, session: &mut Session, now: BootTime) {
+        while session.available_window() > 0
+            && let Some((id, mut taken)) = self.exactly_once.taken.pop_front()
             && let Some(delivery) = taken.delivery.take()
         {
-            groups.in_flight.entry(id).and_modify(|message| message.is_sent = true);
-            self.send_in_window(id, delivery, now);
+            self.in_flight.entry(id).and_modify(|message| message.is_sent = true);
+            self.send_in_window(session, id, delivery, now);
         }
     }
 }

@@ -14,8 +14,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_state::shared_group::scheduler::MAX_UNACKNOWLEDGED_BYTES;
 use rollcall_util::clock::boottime;
 
-use super::Connection;
-use super::groups::{GroupMemberships, InFlightMessage};
+use super::groups::{InFlightMessage, SharedGroupMemberships};
 
 /// Measures a client's progress on the messages from its groups.
 #[derive(Default)]
@@ -69,8 +68,8 @@ impl AckTimer {
     }
 }
 
-impl GroupMemberships {
-    /// Returns when [`Connection::handle_group_timeout`] must be called.
+impl SharedGroupMemberships {
+    /// Returns when [`Self::handle_timeout`] must be called.
     pub(super) fn ack_deadline(&self) -> Option<BootTime> {
         Some(self.timer.started_at + self.current_timeout()?)
     }
@@ -179,21 +178,20 @@ fn is_caused_by_client(reason: DisconnectReason) -> bool {
     matches!(reason, Normal | TcpClosed | KeepAliveTimeout | TakenOver | NotAuthorized)
 }
 
-impl Connection {
-    /// Times out the oldest message from a group, if its deadline has passed.
-    pub(super) fn handle_group_timeout(&mut self, now: BootTime) {
-        let Some(groups) = &mut self.groups else { return };
-        let Some(timeout) = groups.current_timeout().filter(|timeout| now >= groups.timer.started_at + *timeout) else {
+impl SharedGroupMemberships {
+    /// Times out the oldest message from a group, if its deadline has passed. While the broker holds the
+    /// client's input back, the timer starts anew.
+    pub(super) fn handle_timeout(&mut self, session: &mut Session, is_input_held: bool, now: BootTime) {
+        let Some(timeout) = self.current_timeout().filter(|timeout| now >= self.timer.started_at + *timeout) else {
             return;
         };
-        // The client may acknowledge only after a publish that the broker holds up, and a full backlog stops reading.
-        if self.publish_queue.blocks_input() || self.publish_queue.is_rate_limited() || self.backlog.is_full() {
-            return groups.timer.restart(now);
+        if is_input_held {
+            return self.timer.restart(now);
         }
-        groups.time_out_oldest(timeout, now);
-        let has_only_timed_out = groups.timer.pending.is_empty() && groups.timer.timed_out_count > 0;
-        if has_only_timed_out && self.session.available_window() == 0 {
-            self.session.disconnect_for_ack_timeout();
+        self.time_out_oldest(timeout, now);
+        let has_only_timed_out = self.timer.pending.is_empty() && self.timer.timed_out_count > 0;
+        if has_only_timed_out && session.available_window() == 0 {
+            session.disconnect_for_ack_timeout();
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
-use rollcall_cluster::{GroupMember, GroupMessage, Settlement};
+use rollcall_cluster::{Settlement, SharedGroupMember, SharedGroupMessage};
 use rollcall_proto::message::{Delivery, SubscriptionIds};
 use rollcall_proto::packet::{PacketId, QoS};
-use rollcall_proto::schema::roster::SubscriptionOptions;
 use rollcall_proto::session::FIRST_GROUP_PACKET_ID;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_state::routes::ShareMember;
 use rollcall_state::shared_group::GroupQueue;
 
@@ -22,7 +22,7 @@ const INTERRUPTED_KEY_WINDOWS: usize = 2;
 
 /// One subscription to a group with a queue.
 pub(super) struct Membership {
-    pub member: GroupMember,
+    pub member: SharedGroupMember,
     pub options: SubscriptionOptions,
     /// The client has unsubscribed, and only completes the messages that it has.
     pub is_leaving: bool,
@@ -50,7 +50,7 @@ pub(super) struct InFlightMessage {
 
 /// The state of all of a connection's [`Membership`]s.
 #[derive(Default)]
-pub(super) struct GroupMemberships {
+pub(super) struct SharedGroupMemberships {
     /// By a number that is new for each membership.
     pub memberships: BTreeMap<u64, Membership>,
     last_number: u64,
@@ -85,8 +85,8 @@ impl Membership {
     }
 }
 
-impl GroupMemberships {
-    pub(super) fn add(&mut self, member: GroupMember, options: SubscriptionOptions) {
+impl SharedGroupMemberships {
+    pub(super) fn add(&mut self, member: SharedGroupMember, options: SubscriptionOptions) {
         self.last_number += 1;
         let membership =
             Membership { member, options, is_leaving: false, in_flight_count: 0, interrupted_keys: VecDeque::new() };
@@ -149,7 +149,7 @@ impl GroupMemberships {
         let subscription_id = Some(subscriber.options.subscription_id).filter(|id| *id > 0);
         let incarnation = membership.member.queue().incarnation;
         let mut deliveries = Vec::with_capacity(messages.len());
-        for GroupMessage { position, message, dup, key, continues_key, earlier_deliveries, bytes } in messages {
+        for SharedGroupMessage { position, message, dup, key, continues_key, earlier_deliveries, bytes } in messages {
             let id = self.free_packet_id(incarnation.0.wrapping_add(position));
             let in_flight = InFlightMessage {
                 membership: number,

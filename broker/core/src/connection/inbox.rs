@@ -4,9 +4,9 @@ use std::future::pending;
 use std::io;
 
 use rollcall_cluster::{InboxMessage, InboxReader};
-use rollcall_proto::ids::{Epoch, GroupId, LogIndex};
 use rollcall_proto::packet::PacketId;
-use rollcall_proto::schema::shard::{Acknowledge, InboxLimits};
+use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
+use rollcall_schema::shard::{Acknowledge, InboxLimits};
 
 use super::inbox_progress::InboxProgress;
 

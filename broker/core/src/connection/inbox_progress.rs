@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
-use rollcall_proto::schema::shard::{Acknowledge, InboxLimits};
+use rollcall_schema::shard::{Acknowledge, InboxLimits};
 use rollcall_state::inbox::{MAX_INBOX_PACKET_ID, packet_id};
 
 /// The maximum number of messages that are committed lazily in a row, together with those in flight.

@@ -7,12 +7,12 @@ use bytestring::ByteString;
 use futures_util::{StreamExt as _, stream};
 use rollcall_access::AccessRequest;
 use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError};
-use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::session::ConnectRequest;
+use rollcall_schema::ids::Epoch;
 
-use super::Connection;
+use super::client::ClientState;
 use super::restrictions::{AccessGrants, PermissionCheck};
 
 /// The maximum number of concurrent authorizer requests for one session.
@@ -35,7 +35,7 @@ impl InheritedSubscriptions {
         if let ClaimOutcome::Granted { epoch, session_present: true, .. } = claimed
             && let Err(error) = self.remove_forbidden(epoch).await
         {
-            self.cluster.release_without_will(&self.client_id, epoch).await;
+            self.cluster.sessions().release_without_will(&self.client_id, epoch).await;
             return Err(error);
         }
         Ok(claimed)
@@ -60,7 +60,7 @@ impl InheritedSubscriptions {
         if !forbidden.is_empty() {
             let count = forbidden.len();
             tracing::info!(client_id = %self.client_id, count, "removing unauthorized subscriptions of resumed session");
-            self.cluster.unsubscribe(&self.client_id, epoch, forbidden).await?;
+            self.cluster.sessions().unsubscribe(&self.client_id, epoch, forbidden).await?;
         }
         Ok(())
     }
@@ -73,43 +73,40 @@ impl InheritedSubscriptions {
     }
 }
 
-impl Connection {
-    /// Prepares the check of inherited subscriptions. Returns `None` for a clean start or an unrestricted client.
-    pub(super) fn inherited_subscriptions(&self, request: &ConnectRequest) -> Option<InheritedSubscriptions> {
-        if request.clean_start {
-            return None;
-        }
-        let grants = self.authorization.grants()?;
-        Some(InheritedSubscriptions {
-            cluster: self.listener.cluster.clone(),
-            client_id: request.client_id.clone(),
-            grants,
-        })
+/// Prepares the check of inherited subscriptions. Returns `None` for a clean start or an unrestricted client.
+pub(super) fn inherited_subscriptions(
+    client: &ClientState,
+    request: &ConnectRequest,
+) -> Option<InheritedSubscriptions> {
+    if request.clean_start {
+        return None;
     }
+    let grants = client.authorization.grants()?;
+    Some(InheritedSubscriptions {
+        cluster: client.listener.cluster.clone(),
+        client_id: request.client_id.clone(),
+        grants,
+    })
+}
 
-    /// Drops unauthorized live messages that arrived between the claim and the removal of forbidden subscriptions.
-    pub(super) fn drop_inherited_live_messages(&self) {
-        if self.authorization.is_restricted() {
-            self.mailbox
-                .retain(|delivery| matches!(self.decide_stored_delivery(delivery), PermissionCheck::Known(true)));
-        }
+/// Drops unauthorized live messages that arrived between the claim and the removal of forbidden subscriptions.
+pub(super) fn drop_inherited_live_messages(client: &ClientState) {
+    if client.authorization.is_restricted() {
+        client
+            .mailbox
+            .retain(|delivery| matches!(decide_stored_delivery(client, delivery), PermissionCheck::Known(true)));
     }
+}
 
-    /// Decides whether the client could subscribe to a stored message if it were published now. Receive rules are
-    /// checked separately.
-    pub(super) fn decide_stored_delivery(&self, delivery: &Delivery) -> PermissionCheck {
-        let message = &delivery.message;
-        let username = self.session.username().map_or("", |name| name);
-        let is_addressed_to_user = message.recipient.as_ref().is_some_and(|recipient| recipient.username == username);
-        // The session's remaining subscriptions have all been authorized.
-        if is_addressed_to_user || self.is_subscribed(&message.topic) {
-            return PermissionCheck::Known(true);
-        }
-        self.authorization.decide(AccessRequest::subscribe_from_delivery(delivery))
+/// Decides whether the client could subscribe to a stored message if it were published now. Receive rules are
+/// checked separately.
+pub(super) fn decide_stored_delivery(client: &ClientState, delivery: &Delivery) -> PermissionCheck {
+    let message = &delivery.message;
+    let username = client.session.username().map_or("", |name| name);
+    let is_addressed_to_user = message.recipient.as_ref().is_some_and(|recipient| recipient.username == username);
+    // The session's remaining subscriptions have all been authorized.
+    if is_addressed_to_user || client.is_subscribed(&message.topic) {
+        return PermissionCheck::Known(true);
     }
-
-    /// Returns whether one of the session's subscriptions matches the topic.
-    pub(super) fn is_subscribed(&self, topic: &str) -> bool {
-        self.listener.cluster.replica().routes().is_subscribed(self.session.client_id(), topic)
-    }
+    client.authorization.decide(AccessRequest::subscribe_from_delivery(delivery))
 }

@@ -38,7 +38,7 @@ impl Connection {
         match self.framed.read() {
             Err(end) => self.on_end_of_stream(end),
             Ok(()) if self.framed.has_undecoded() => {}
-            Ok(()) => self.session.record_progress(self.framed.take_received_bytes(), boottime()),
+            Ok(()) => self.client.session.record_progress(self.framed.take_received_bytes(), boottime()),
         }
     }
 
@@ -48,13 +48,15 @@ impl Connection {
 
     /// Returns whether [`Self::handle_input`] has something to do.
     pub(super) fn has_ready_input(&self) -> bool {
-        self.may_acknowledge_subscribe() || self.may_pop_backlog() || (self.framed.has_undecoded() && self.may_read())
+        self.deliveries.may_acknowledge_subscribe()
+            || self.may_pop_backlog()
+            || (self.framed.has_undecoded() && self.may_read())
     }
 
     /// Passes waiting and buffered input to the session for as long as it accepts it.
     pub(super) fn handle_input(&mut self) -> Option<Box<SessionClose>> {
-        if self.may_acknowledge_subscribe() {
-            self.acknowledge_subscribes();
+        if self.deliveries.may_acknowledge_subscribe() {
+            self.deliveries.acknowledge_subscribes(&mut self.client);
             if let Some(close) = self.handle_actions() {
                 return Some(close);
             }
@@ -64,9 +66,9 @@ impl Connection {
         }
         let now = boottime();
         if self.framed.has_undecoded() {
-            self.listener.cluster.config().fleet_load.record_input(self.session.last_packet_at(), now);
-            self.session.record_progress(self.framed.take_received_bytes(), now);
-            self.mailbox.set_last_input_at(now);
+            self.client.listener.cluster.config().fleet_load.record_input(self.client.session.last_packet_at(), now);
+            self.client.session.record_progress(self.framed.take_received_bytes(), now);
+            self.client.mailbox.set_last_input_at(now);
         }
         let mut has_queued_subscribes = false;
         for _ in 0..MAX_PACKETS_PER_TURN {
@@ -85,7 +87,7 @@ impl Connection {
             }
             // The actions of consecutive SUBSCRIBEs stay queued, and are then submitted together.
             has_queued_subscribes = matches!(input, ClientInput::Packet(Packet::Subscribe(_)))
-                && !self.authorization.has_external_authorizer();
+                && !self.client.authorization.has_external_authorizer();
             self.pass_to_session(input, now);
             if !has_queued_subscribes && let Some(close) = self.handle_actions() {
                 return Some(close);
@@ -113,7 +115,7 @@ impl Connection {
         if input.is_acknowledgement() || (self.backlog.is_empty() && self.may_pass(&input)) {
             return Some(input);
         }
-        self.session.record_packet(now);
+        self.client.session.record_packet(now);
         self.hold_back(input, now);
         None
     }
@@ -121,8 +123,8 @@ impl Connection {
     /// Skips an oversized PUBLISH if `listeners.NAME.oversize_action` is `drop`. Any other decode error ends the input.
     fn skip_or_reject(&mut self, error: DecodeError) -> Option<ClientInput> {
         let is_dropped = matches!(error, DecodeError::PacketTooLarge { .. })
-            && self.listener.drops_oversized
-            && self.session.is_online();
+            && self.client.listener.drops_oversized
+            && self.client.session.is_online();
         match if is_dropped { self.framed.skip_oversized() } else { Err(error) } {
             Ok(oversized) => oversized.map(ClientInput::Oversized),
             Err(error) => Some(ClientInput::Malformed(Box::new(error))),
@@ -137,7 +139,8 @@ impl Connection {
     }
 
     fn keep_alive(&self) -> Option<Duration> {
-        Some(Duration::from_secs(self.session.keep_alive_secs().into())).filter(|keep_alive| !keep_alive.is_zero())
+        Some(Duration::from_secs(self.client.session.keep_alive_secs().into()))
+            .filter(|keep_alive| !keep_alive.is_zero())
     }
 
     fn may_pop_backlog(&self) -> bool {
@@ -153,43 +156,46 @@ impl Connection {
     /// Returns whether the next item would not overtake an earlier one.
     #[inline]
     fn may_handle(&self, input: &ClientInput) -> bool {
-        if self.retained.holds_input() {
+        if self.deliveries.retained.holds_input() {
             return false;
         }
-        if matches!(input, ClientInput::Packet(packet) if self.session.can_pipeline(packet)) {
+        if matches!(input, ClientInput::Packet(packet) if self.client.session.can_pipeline(packet)) {
             return true;
         }
-        let is_overdue = input.is_last() && self.backlog.is_close_overdue() && !self.session.has_pending_requests();
-        self.publish_queue.is_idle() && (is_overdue || self.session.has_answered_all())
+        let is_overdue =
+            input.is_last() && self.backlog.is_close_overdue() && !self.client.session.has_pending_requests();
+        self.publishes.queue.is_idle() && (is_overdue || self.client.session.has_answered_all())
     }
 
     /// Delivers the messages that the client has published to itself, so that they precede the next answer.
     fn deliver_own_messages(&mut self) -> Option<Box<SessionClose>> {
-        self.batch.as_ref()?;
-        self.flush_batch();
+        if !self.publishes.has_published() {
+            return None;
+        }
+        self.publishes.flush_batch(&self.client);
         self.process_mailbox()
     }
 
     #[inline]
     fn pass_to_session(&mut self, input: ClientInput, now: BootTime) {
         match input {
-            ClientInput::Packet(packet) => self.session.handle_packet(packet, now),
+            ClientInput::Packet(packet) => self.client.session.handle_packet(packet, now),
             ClientInput::Oversized(OversizedPublish { qos, packet_id, .. }) => {
-                self.count_drop(DropCause::TooLargeToPublish);
-                self.session.handle_oversized(qos, packet_id, now);
+                self.client.count_drop(DropCause::TooLargeToPublish);
+                self.client.session.handle_oversized(qos, packet_id, now);
             }
             ClientInput::Malformed(error) => {
                 tracing::debug!(%error, "received malformed packet");
-                self.session.handle_decode_error(&error, self.framed.version());
+                self.client.session.handle_decode_error(&error, self.framed.version());
             }
-            ClientInput::EndOfStream(EndOfStream::SocketClosed) => self.session.handle_closed(),
-            ClientInput::EndOfStream(EndOfStream::GracefulClose) => self.session.handle_graceful_close(),
+            ClientInput::EndOfStream(EndOfStream::SocketClosed) => self.client.session.handle_closed(),
+            ClientInput::EndOfStream(EndOfStream::GracefulClose) => self.client.session.handle_graceful_close(),
         }
     }
 
     pub(super) fn answer_overdue_pings(&mut self, now: BootTime) {
         for _ in 0..self.backlog.expire(now) {
-            self.session.handle_packet(Packet::PingReq, self.session.last_packet_at());
+            self.client.session.handle_packet(Packet::PingReq, self.client.session.last_packet_at());
         }
     }
 
@@ -205,14 +211,14 @@ impl Connection {
         }
         // A rate limit and a subscription end by themselves.
         let will_advance = self.may_pop_backlog()
-            || (self.publish_queue.is_idle()
-                && (self.publish_queue.is_rate_limited() || self.session.has_pending_requests()));
-        let is_disk_low = self.listener.cluster.disk_space().is_low_anywhere();
+            || (self.publishes.queue.is_idle()
+                && (self.publishes.queue.is_rate_limited() || self.client.session.has_pending_requests()));
+        let is_disk_low = self.client.listener.cluster.disk_space().is_low_anywhere();
         let max_stall = if is_disk_low { MAX_STALL_ON_LOW_DISK } else { MAX_STALL };
         if will_advance || stalled_for < max_stall {
             return;
         }
-        self.discard_publish_queue();
+        self.publishes.discard_publish_queue(&mut self.client);
         let end = self.skip_to_end().unwrap_or(ClientInput::EndOfStream(EndOfStream::SocketClosed));
         self.pass_to_session(end, now);
     }
@@ -223,30 +229,30 @@ impl Connection {
         let mut publishes = self.backlog.publish_count();
         let end =
             self.backlog.take_end().or_else(|| self.framed.find_disconnect(&mut publishes).map(ClientInput::Packet));
-        self.count_discarded_publishes(publishes);
+        self.client.count_discarded_publishes(publishes);
         end
     }
 
     /// Returns whether no backpressure applies to the client.
     fn accepts_input(&self) -> bool {
-        !self.publish_queue.blocks_input()
-            && !self.publish_queue.is_rate_limited()
-            && self.session.accepts_packets()
+        !self.publishes.queue.blocks_input()
+            && !self.publishes.queue.is_rate_limited()
+            && self.client.session.accepts_packets()
             && !self.framed.has_too_many_unsent_replies()
     }
 
     /// Returns whether input is read and decoded. That goes on while the client is held back, until the backlog is full.
     pub(super) fn may_read(&self) -> bool {
-        (self.session.is_online() || self.session.accepts_packets())
+        (self.client.session.is_online() || self.client.session.accepts_packets())
             && !self.framed.has_too_many_unsent_replies()
             && !self.backlog.is_full()
     }
 
     /// Pauses the keep alive while the client's input is not read because the broker makes it wait.
     pub(super) fn update_keep_alive(&mut self) {
-        match (self.backlog.is_full(), self.session.is_keep_alive_paused()) {
-            (true, false) => self.session.pause_keep_alive(boottime()),
-            (false, true) => self.session.resume_keep_alive(boottime()),
+        match (self.backlog.is_full(), self.client.session.is_keep_alive_paused()) {
+            (true, false) => self.client.session.pause_keep_alive(boottime()),
+            (false, true) => self.client.session.resume_keep_alive(boottime()),
             (true, true) | (false, false) => {}
         }
     }

@@ -255,7 +255,7 @@ async fn wait_for_first_deferred(
             response.await.map(|response| response.ordering_permit)
         }
         Some(DeferredInput::Publish(publish, CommitState::NotSubmitted)) => {
-            cluster.wait_for_disk_space_to_retain(&publish.message).await;
+            cluster.retained().wait_for_disk_space_to_retain(&publish.message).await;
             cluster.leases().wait_for_route_lease().await;
             Ok(None)
         }

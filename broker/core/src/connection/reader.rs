@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use rollcall_cluster::{Cluster, ClusterError};
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{QoS, RetainHandling, SubscribeOptions};
-use rollcall_proto::schema::roster::Claim;
+use rollcall_schema::roster::Claim;
 
 use super::retained::{NewSubscription, RetainedScan, plan_retained_scans};
 use super::subscribe::to_roster_subscription;
@@ -71,7 +71,7 @@ impl RetainedReader {
             let mut scan = self.scans.pop()?;
             match scan.read_page(&self.cluster).await {
                 Ok(page) => {
-                    let (deliveries, rest) = scan.into_deliveries(page, self.cluster.retained_watermarks());
+                    let (deliveries, rest) = scan.into_deliveries(page, self.cluster.retained().watermarks());
                     self.scans.extend(rest);
                     return Some(deliveries);
                 }

@@ -14,7 +14,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_util::clock::wall_ms;
 use serde_json::{Map, Value, json};
 
-use crate::router::recordings::{PacketRecording, PacketRecordings};
+use crate::monitoring::recordings::{PacketRecording, PacketRecordings};
 
 /// Recorded payloads are truncated to this length.
 pub const MAX_RECORDED_PAYLOAD_BYTES: usize = 1_024;

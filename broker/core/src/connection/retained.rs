@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytestring::ByteString;
 use futures_util::future::join_all;
 use rollcall_cluster::{Cluster, ClusterError, ReadLimit, RetainedMessagePage, RetainedReadPoint, RetainedWatermarks};
-use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::message::{Delivery, SubscriptionIds};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
 use rollcall_proto::topic::TopicFilter;
+use rollcall_schema::ids::{Epoch, GroupId};
 use tokio::time::sleep;
 
 use super::lazy_queue::LazyQueue;
@@ -55,13 +55,17 @@ pub(super) async fn plan_retained_scans(
 ) -> Vec<Vec<RetainedScan>> {
     let mut planned: Vec<_> = requests.into_iter().map(|subscriptions| list_scans(cluster, subscriptions)).collect();
     let shards: BTreeSet<GroupId> = planned.iter().flatten().map(|scan| scan.shard).collect();
-    let read_points =
-        join_all(shards.into_iter().map(async |shard| (shard, cluster.retained_read_point(shard).await.ok()))).await;
+    let read_points = join_all(
+        shards.into_iter().map(async |shard| (shard, cluster.retained().retained_read_point(shard).await.ok())),
+    )
+    .await;
     let read_points: BTreeMap<GroupId, Option<RetainedReadPoint>> = read_points.into_iter().collect();
     for scans in &mut planned {
         scans.iter_mut().for_each(|scan| scan.read_point = read_points.get(&scan.shard).copied().flatten());
         // Most filters match no retained message, and each scan would cost the connection a request and a turn.
-        scans.retain(|scan| scan.read_point.is_none_or(|at| cluster.may_have_retained(scan.shard, &scan.filter, at)));
+        scans.retain(|scan| {
+            scan.read_point.is_none_or(|at| cluster.retained().may_have_retained(scan.shard, &scan.filter, at))
+        });
     }
     planned
 }
@@ -106,7 +110,7 @@ impl RetainedScan {
         let read_point = match self.read_point {
             Some(read_point) => read_point,
             // The read point is needed to detect messages that are replaced during the scan.
-            None => match cluster.retained_read_point(self.shard).await {
+            None => match cluster.retained().retained_read_point(self.shard).await {
                 Ok(read_point) => *self.read_point.insert(read_point),
                 Err(error) => {
                     sleep(READ_RETRY_DELAY).await;
@@ -119,7 +123,10 @@ impl RetainedScan {
             messages: (inbox.max_messages / PAGES_PER_INBOX).clamp(1, MAX_PAGE_MESSAGES) as usize,
             bytes: (inbox.max_bytes / PAGES_PER_INBOX) as usize,
         };
-        cluster.read_retained_page(self.shard, &self.filter, self.after_topic.as_deref(), limit, read_point).await
+        cluster
+            .retained()
+            .read_retained_page(self.shard, &self.filter, self.after_topic.as_deref(), limit, read_point)
+            .await
     }
 
     /// Converts a page into deliveries for this subscription [MQTT-3.3.1-8], and returns the scan for the next page, if
@@ -275,10 +282,11 @@ impl RetainedScanQueue {
                 }
             };
             let read_point = scan.read_point;
-            let (deliveries, rest) = scan.into_deliveries(page, cluster.retained_watermarks());
+            let (deliveries, rest) = scan.into_deliveries(page, cluster.retained().watermarks());
             let OfflineSession { client_id, shard, incarnation } = session;
             let stored = deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce);
-            let enqueue = |delivery| cluster.enqueue_for_session(shard, client_id, incarnation, delivery, read_point);
+            let enqueue =
+                |delivery| cluster.inboxes().enqueue_for_session(shard, client_id, incarnation, delivery, read_point);
             // A drain waits for this connection, but not for the shard's queue. An error means that this node is cut off.
             join_all(stored.map(enqueue)).await;
             if let Some(rest) = rest {

@@ -48,7 +48,7 @@ impl SessionlessClient {
         certificate: Option<Arc<PeerCertificate>>,
         source: IpAddr,
     ) -> Result<Self, AdmissionError> {
-        listener.cluster.readiness()?;
+        listener.cluster.lifecycle().readiness()?;
         if !listener.quotas.try_admit_connection(boottime()) {
             return Err(AdmissionError::RateLimited);
         }

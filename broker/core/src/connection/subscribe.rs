@@ -3,73 +3,31 @@
 
 use bytestring::ByteString;
 use rollcall_access::AccessRequest;
-use rollcall_cluster::{ClusterError, SubscribeOutcome, SubscriptionLimits};
+use rollcall_cluster::{ClusterError, InboxState, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::packet::{PacketId, QoS, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_proto::schema::roster::{Subscription, SubscriptionOptions};
 use rollcall_proto::session::{SubscribeRequest, UnsubscribeRequest};
 use rollcall_proto::topic::SHARE_PREFIX;
+use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::{Subscription, SubscriptionOptions};
 use rollcall_state::routes::is_events_filter;
 use tokio::time::Instant;
 
-use super::Connection;
+use super::client::ClientState;
+use super::deliver::DeliveryState;
+use super::denial::record_denial;
 use super::events::{EVENT_QOS, EventCursor};
+use super::group_delivery::has_group_queue;
+use super::reauthorization::reauthorize;
 use super::requests::{CommittedSubscribe, ConnectionResponse, PendingSubscribe};
 use super::retained::{NewSubscription, plan_retained_scans};
+use super::system::subscribe_system_topics;
 
-impl Connection {
-    /// Handles a SUBSCRIBE and those that directly follow it.
-    pub(super) fn handle_subscribe(&mut self, first: SubscribeRequest) {
-        if self.authorization.has_external_authorizer() {
-            return self.authorize_subscribe_externally(first);
-        }
-        let mut requests = vec![PendingSubscribe::new(self.allowed_filters(&first.filters), first)];
-        while let Some(request) = self.session.poll_subscribe() {
-            requests.push(PendingSubscribe::new(self.allowed_filters(&request.filters), *request));
-        }
-        self.subscribe_allowed(requests);
-    }
-
-    /// Submits the authorized filters of SUBSCRIBEs to the roster.
-    pub(super) fn subscribe_allowed(&mut self, mut requests: Vec<PendingSubscribe>) {
-        let filters = requests.iter().flat_map(|pending| pending.request.filters.iter().zip(&pending.allowed));
-        if let Some(((filter, options), _)) = filters.filter(|(_, is_allowed)| !**is_allowed).last() {
-            self.record_denial(AccessRequest::Subscribe { filter, qos: options.qos });
-        }
-        for PendingSubscribe { request, allowed, .. } in
-            requests.extract_if(.., |pending| !pending.allowed.contains(&true))
-        {
-            self.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
-        }
-        if requests.is_empty() {
-            return;
-        }
-        let cluster = self.listener.cluster.clone();
-        let client_id = self.session.client_id().clone();
-        let epoch = self.epoch;
-        let limits = self.listener.subscription_limits;
-        self.requests.push(async move {
-            let subscriptions = requests.iter().map(PendingSubscribe::roster_subscriptions).collect();
-            let results = cluster.subscribe_each(&client_id, epoch, subscriptions, limits).await;
-            let created = requests.iter().zip(&results).map(|(pending, result)| match result {
-                Ok(SubscribeOutcome::Accepted { existed, .. }) => pending.accepted_subscriptions(existed).collect(),
-                Ok(SubscribeOutcome::LimitExceeded) | Err(_) => Vec::new(),
-            });
-            let scans = plan_retained_scans(&cluster, created.collect()).await;
-            let committed = requests.into_iter().zip(results).zip(scans);
-            let committed = committed.map(|((pending, result), retained_scans)| CommittedSubscribe {
-                pending,
-                result,
-                retained_scans,
-            });
-            ConnectionResponse::Subscribed(committed.collect())
-        });
-    }
-
-    pub(super) fn on_subscribed(&mut self, committed: Vec<CommittedSubscribe>) {
+impl DeliveryState {
+    pub(super) fn on_subscribed(&mut self, client: &mut ClientState, committed: Vec<CommittedSubscribe>) {
         committed.into_iter().for_each(|subscribe| self.committed_subscribes.push_back(subscribe));
         self.retained.reset_allowance();
-        self.acknowledge_subscribes();
+        self.acknowledge_subscribes(client);
     }
 
     pub(super) fn may_acknowledge_subscribe(&self) -> bool {
@@ -77,11 +35,11 @@ impl Connection {
     }
 
     /// Sends SUBACKs up to the first one that retained messages must follow.
-    pub(super) fn acknowledge_subscribes(&mut self) {
+    pub(super) fn acknowledge_subscribes(&mut self, client: &mut ClientState) {
         while !self.retained.holds_input()
             && let Some(committed) = self.committed_subscribes.pop_front()
         {
-            self.complete_subscribe(committed);
+            self.complete_subscribe(client, committed);
         }
     }
 
@@ -93,15 +51,15 @@ impl Connection {
     }
 
     /// Sends one SUBACK, and starts the retained scans and the event and `$SYS` subscriptions.
-    fn complete_subscribe(&mut self, committed: CommittedSubscribe) {
+    fn complete_subscribe(&mut self, client: &mut ClientState, committed: CommittedSubscribe) {
         let CommittedSubscribe { pending: PendingSubscribe { request, allowed, started_at }, result, retained_scans } =
             committed;
         retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
-        self.listener.meters.subscribe_seconds.record(started_at.elapsed());
+        client.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
         // Also after an error, because the subscriptions may have been applied anyway.
-        if filters.iter().any(|(filter, _)| self.has_group_queue(filter)) {
-            self.sync_group_memberships();
+        if filters.iter().any(|(filter, _)| has_group_queue(client, filter)) {
+            self.sync_group_memberships(client);
         }
         let refuse_all = |code| {
             allowed.iter().map(|allowed| if *allowed { code } else { ReasonCode::NotAuthorized }).collect::<Vec<_>>()
@@ -109,12 +67,12 @@ impl Connection {
         let since = match result {
             Ok(SubscribeOutcome::Accepted { seq, .. }) => seq,
             Ok(SubscribeOutcome::LimitExceeded) => {
-                log_limit_reached(self.session.client_id(), self.listener.subscription_limits);
-                return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::QuotaExceeded));
+                log_limit_reached(client.session.client_id(), client.listener.subscription_limits);
+                return client.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::QuotaExceeded));
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to subscribe");
-                return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::UnspecifiedError));
+                return client.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::UnspecifiedError));
             }
         };
         let mut reasons = Vec::with_capacity(filters.len());
@@ -123,51 +81,34 @@ impl Connection {
                 reasons.push(ReasonCode::NotAuthorized);
             } else if is_events_filter(filter) {
                 let qos = options.qos.min(EVENT_QOS);
-                let events = EventCursor::get_or_insert(&mut self.events, self.listener.cluster.events());
+                let events = EventCursor::get_or_insert(&mut self.events, client.listener.cluster.events());
                 events.subscribe(filter, qos, subscription_id, since);
                 reasons.push(granted_reason_code(qos));
             } else {
-                self.subscribe_system_topics(filter, *options, subscription_id, since);
+                subscribe_system_topics(client, self, filter, *options, subscription_id, since);
                 reasons.push(granted_reason_code(options.qos));
             }
         }
-        self.session.acknowledge_subscribe(packet_id, &reasons);
+        client.session.acknowledge_subscribe(packet_id, &reasons);
         // If a permission was revoked during the request, that reauthorization did not see these subscriptions.
-        if self
-            .allowed_filters(&filters)
+        if allowed_filters(client, &filters)
             .iter()
             .zip(&allowed)
             .any(|(is_allowed, was_allowed)| *was_allowed && !is_allowed)
         {
-            self.reauthorize();
+            reauthorize(client, self);
         }
-    }
-
-    /// Returns for each filter whether the policies allow the client to subscribe to it.
-    fn allowed_filters(&self, filters: &[(ByteString, SubscribeOptions)]) -> Vec<bool> {
-        filters.iter().map(|(filter, options)| self.authorization.may_subscribe(filter, options.qos)).collect()
-    }
-
-    pub(super) fn handle_unsubscribe(&mut self, request: UnsubscribeRequest) {
-        let UnsubscribeRequest { packet_id, filters } = request;
-        let names: Vec<String> = filters.iter().map(ToString::to_string).collect();
-        let cluster = self.listener.cluster.clone();
-        let client_id = self.session.client_id().clone();
-        let epoch = self.epoch;
-        self.requests.push(async move {
-            let result = cluster.unsubscribe(&client_id, epoch, names).await;
-            ConnectionResponse::Unsubscribed(packet_id, filters, result)
-        });
     }
 
     pub(super) fn on_unsubscribed(
         &mut self,
+        client: &mut ClientState,
         packet_id: PacketId,
         filters: &[ByteString],
         result: Result<Vec<bool>, ClusterError>,
     ) {
         if self.groups.is_some() && filters.iter().any(|filter| filter.starts_with(SHARE_PREFIX)) {
-            self.sync_group_memberships();
+            self.sync_group_memberships(client);
         }
         let reasons: Vec<ReasonCode> = match result {
             Ok(existed) => {
@@ -180,8 +121,86 @@ impl Connection {
             }
             Err(_) => vec![ReasonCode::UnspecifiedError; filters.len()],
         };
-        self.session.acknowledge_unsubscribe(packet_id, &reasons);
+        client.session.acknowledge_unsubscribe(packet_id, &reasons);
     }
+}
+
+/// Restores a resumed session's subscriptions to events. Above QoS 0 they continue at the stored position, and at
+/// QoS 0 with the next event.
+pub(super) fn resume_events(client: &ClientState, deliveries: &mut DeliveryState, inbox: &InboxState) {
+    let feed = client.listener.cluster.events();
+    let last = feed.last();
+    let roster = client.listener.cluster.roster();
+    let Some(session) = roster.session(client.session.client_id()) else { return };
+    let mut oldest = last;
+    for (filter, options) in session.subscriptions.iter().filter(|(filter, _)| is_events_filter(filter)) {
+        let qos = QoS::from_bits(options.qos as u8).unwrap_or_default();
+        let id = (options.subscription_id > 0).then_some(options.subscription_id);
+        let since = if qos == QoS::AtMostOnce { last } else { Seq(options.events_after_seq) };
+        oldest = oldest.min(since);
+        EventCursor::get_or_insert(&mut deliveries.events, feed).subscribe(filter, qos, id, since);
+    }
+    let sent = if inbox.unclean { last } else { Seq(inbox.events_sent_up_to) };
+    let position = inbox.events_acked_up_to.unwrap_or(oldest.0).max(oldest.0);
+    EventCursor::get_or_insert(&mut deliveries.events, feed).resume(Seq(position), sent);
+}
+
+/// Handles a SUBSCRIBE and those that directly follow it.
+pub(super) fn handle_subscribe(client: &mut ClientState, first: SubscribeRequest) {
+    let mut requests = vec![PendingSubscribe::new(allowed_filters(client, &first.filters), first)];
+    while let Some(request) = client.session.poll_subscribe() {
+        requests.push(PendingSubscribe::new(allowed_filters(client, &request.filters), *request));
+    }
+    subscribe_allowed(client, requests);
+}
+
+/// Submits the authorized filters of SUBSCRIBEs to the roster.
+pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<PendingSubscribe>) {
+    let filters = requests.iter().flat_map(|pending| pending.request.filters.iter().zip(&pending.allowed));
+    if let Some(((filter, options), _)) = filters.filter(|(_, is_allowed)| !**is_allowed).last() {
+        record_denial(client, AccessRequest::Subscribe { filter, qos: options.qos });
+    }
+    for PendingSubscribe { request, allowed, .. } in requests.extract_if(.., |pending| !pending.allowed.contains(&true))
+    {
+        client.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
+    }
+    if requests.is_empty() {
+        return;
+    }
+    let cluster = client.listener.cluster.clone();
+    let client_id = client.session.client_id().clone();
+    let epoch = client.epoch;
+    let limits = client.listener.subscription_limits;
+    client.requests.push(async move {
+        let subscriptions = requests.iter().map(PendingSubscribe::roster_subscriptions).collect();
+        let results = cluster.sessions().subscribe_each(&client_id, epoch, subscriptions, limits).await;
+        let created = requests.iter().zip(&results).map(|(pending, result)| match result {
+            Ok(SubscribeOutcome::Accepted { existed, .. }) => pending.accepted_subscriptions(existed).collect(),
+            Ok(SubscribeOutcome::LimitExceeded) | Err(_) => Vec::new(),
+        });
+        let scans = plan_retained_scans(&cluster, created.collect()).await;
+        let committed = requests.into_iter().zip(results).zip(scans);
+        let committed =
+            committed.map(|((pending, result), retained_scans)| CommittedSubscribe { pending, result, retained_scans });
+        ConnectionResponse::Subscribed(committed.collect())
+    });
+}
+
+/// Returns for each filter whether the policies allow the client to subscribe to it.
+fn allowed_filters(client: &ClientState, filters: &[(ByteString, SubscribeOptions)]) -> Vec<bool> {
+    filters.iter().map(|(filter, options)| client.authorization.may_subscribe(filter, options.qos)).collect()
+}
+
+pub(super) fn handle_unsubscribe(client: &mut ClientState, request: UnsubscribeRequest) {
+    let UnsubscribeRequest { packet_id, filters } = request;
+    let names: Vec<String> = filters.iter().map(ToString::to_string).collect();
+    let cluster = client.listener.cluster.clone();
+    let client_id = client.session.client_id().clone();
+    let epoch = client.epoch;
+    client.requests.push(async move {
+        let result = cluster.sessions().unsubscribe(&client_id, epoch, names).await;
+        ConnectionResponse::Unsubscribed(packet_id, filters, result)
+    });
 }
 
 impl PendingSubscribe {

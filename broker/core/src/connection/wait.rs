@@ -22,18 +22,20 @@ impl Connection {
             tokio::task::yield_now().await;
             return WakeReason::PendingInput;
         }
-        if self.may_scan_retained() || self.may_send_group_messages() {
+        if self.deliveries.may_scan_retained(&self.client, &self.framed)
+            || self.deliveries.may_send_group_messages(&self.client, &self.framed)
+        {
             return WakeReason::StoredMessages;
         }
-        let is_caught_up = self.is_caught_up();
+        let is_caught_up = self.deliveries.is_caught_up(&self.client, &self.framed);
         let mut rare_sources = {
-            let has_window = || self.session.available_window() > 0;
-            let inbox = self.inbox.as_ref().filter(|_| is_caught_up && has_window());
-            let events = self.events.as_mut().filter(|events| is_caught_up && events.is_active());
-            let has_rare_source = self.publish_queue.is_waiting() || inbox.is_some() || events.is_some();
+            let has_window = || self.client.session.available_window() > 0;
+            let inbox = self.deliveries.inbox.as_ref().filter(|_| is_caught_up && has_window());
+            let events = self.deliveries.events.as_mut().filter(|events| is_caught_up && events.is_active());
+            let has_rare_source = self.publishes.queue.is_waiting() || inbox.is_some() || events.is_some();
             // Boxed, so that the majority of connections, which wait for none of these, reserve no memory for them.
             has_rare_source.then(|| {
-                let publishing = self.publish_queue.wait_until_unblocked(&self.listener.cluster);
+                let publishing = self.publishes.queue.wait_until_unblocked(&self.client.listener.cluster);
                 let inbox = OptionFuture::from(inbox.map(|inbox| inbox.changed()));
                 let events = OptionFuture::from(events.map(|events| events.changed(has_window())));
                 Box::pin(async move {
@@ -56,12 +58,13 @@ impl Connection {
                     0 if reading || self.framed.is_writing() => {
                         self.framed.poll_ready(cx, reading).map(WakeReason::Transport)
                     }
-                    1 => self.mailbox.poll_changed(cx).map(|()| WakeReason::Mailbox),
-                    2 => self.requests.poll_next(cx).map(|response| WakeReason::Response(Box::new(response))),
+                    1 => self.client.mailbox.poll_changed(cx).map(|()| WakeReason::Mailbox),
+                    2 => self.client.requests.poll_next(cx).map(|response| WakeReason::Response(Box::new(response))),
                     3 => rare_sources.as_mut().map_or(Poll::Pending, |rare_sources| rare_sources.as_mut().poll(cx)),
                     4 => self
+                        .publishes
                         .pending_acks
-                        .poll_acknowledge(&mut self.session, cx)
+                        .poll_acknowledge(&mut self.client.session, cx)
                         .map(|()| WakeReason::PublishesAcknowledged),
                     5 if self.timer_deadline != TIMER_UNSET => timer.as_mut().poll(cx).map(|()| WakeReason::Timer),
                     _ => Poll::Pending,
@@ -78,9 +81,13 @@ impl Connection {
     /// Arms the timer for the earliest deadline. It is only ever moved earlier: a timer that fires too early is armed
     /// again.
     pub(super) fn set_timer(&mut self, timer: Pin<&mut Sleep>) {
-        let ack_deadline = self.groups.as_ref().and_then(|groups| groups.ack_deadline());
-        let deadlines =
-            [self.session.poll_timeout(), self.authorization.expires_at(), self.backlog.next_deadline(), ack_deadline];
+        let ack_deadline = self.deliveries.groups.as_ref().and_then(|groups| groups.ack_deadline());
+        let deadlines = [
+            self.client.session.poll_timeout(),
+            self.client.authorization.expires_at(),
+            self.backlog.next_deadline(),
+            ack_deadline,
+        ];
         let deadline = deadlines.into_iter().flatten().min().unwrap_or(TIMER_UNSET);
         if deadline < self.timer_deadline {
             timer.reset(Instant::now() + deadline.since(boottime()));

@@ -1,6 +1,6 @@
 //! The JSON format of the events about presence: the settled ones, which ignore short absences, and erasures.
 
-use rollcall_proto::schema::roster::{ErasePresence, LifecycleEvent, OfflineEvent, OnlineEvent};
+use rollcall_schema::roster::{ErasePresence, LifecycleEvent, OfflineEvent, OnlineEvent};
 use serde::Serialize;
 
 use super::{name, reason_name};

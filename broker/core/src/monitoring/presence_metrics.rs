@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rollcall_proto::schema::roster::{LifecycleEvent, lifecycle_event};
+use rollcall_schema::roster::{LifecycleEvent, lifecycle_event};
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::presence::{GroupCandidate, PresenceGroups};
-use rollcall_telemetry::groups::{GroupMembership, GroupMeters};
+use rollcall_state::roster::presence::{PresenceGroupCandidate, PresenceGroups};
+use rollcall_telemetry::presence_groups::{PresenceGroupMembership, PresenceGroupMeters};
 
 /// This node's counters by presence group, and the definitions that they belong to.
 #[derive(Default)]
 pub struct PresenceGroupMetrics {
-    pub meters: GroupMeters,
+    pub meters: PresenceGroupMeters,
     definitions: Mutex<Arc<PresenceGroups>>,
 }
 
 impl PresenceGroupMetrics {
     /// Adopts the roster's groups, if they have changed.
-    pub(super) fn update_groups(&self, roster: &Roster) {
+    pub(crate) fn update_groups(&self, roster: &Roster) {
         let current = roster.presence_groups();
         let mut definitions = self.definitions.lock();
         if !Arc::ptr_eq(&definitions, current) {
@@ -26,20 +26,24 @@ impl PresenceGroupMetrics {
         }
     }
 
-    /// Looks up the groups of a client. The result is valid for as long as [`GroupMeters::is_current`] says so.
-    pub(crate) fn membership(&self, roster: &Roster, client: GroupCandidate<'_>) -> Arc<GroupMembership> {
+    /// Looks up the groups of a client. The result is valid for as long as [`PresenceGroupMeters::is_current`] says so.
+    pub(crate) fn membership(
+        &self,
+        roster: &Roster,
+        client: PresenceGroupCandidate<'_>,
+    ) -> Arc<PresenceGroupMembership> {
         self.meters.membership(roster.groups_of(client).map(|group| group.name.clone()).collect())
     }
 
     /// Counts the connections whose end is among `events`.
-    pub(super) fn count_disconnects(&self, roster: &Roster, events: &[LifecycleEvent]) {
+    pub(crate) fn count_disconnects(&self, roster: &Roster, events: &[LifecycleEvent]) {
         if !self.meters.has_groups() {
             return;
         }
         // A refusal is a disconnected event with epoch 0.
         for event in events.iter().filter(|event| event.epoch != 0) {
             if let Some(lifecycle_event::Body::Disconnected(disconnected)) = &event.body
-                && let Some(client) = GroupCandidate::of_event(event)
+                && let Some(client) = PresenceGroupCandidate::of_event(event)
             {
                 for group in roster.groups_of(client) {
                     self.meters.add_disconnect(&group.name, disconnected.reason().into());

@@ -1,40 +1,49 @@
-//! The router's callbacks for the cluster: lost sessions, takeovers, fencing, forwarded messages, wills and the queues
-//! of shared subscriptions.
+//! The node's callbacks for the cluster: lost sessions, takeovers, fencing, changed permissions, and messages from other nodes.
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytestring::ByteString;
 use futures_util::future::BoxFuture;
-use rollcall_cluster::ClusterObserver;
+use rollcall_access::{AccessChanges, AccessDirectory};
 use rollcall_cluster::forward::LinkMessage;
-use rollcall_proto::ids::{GroupId, NodeEpoch};
+use rollcall_cluster::{Cluster, ClusterObserver};
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::schema::node::ActivitySample;
-use rollcall_proto::schema::roster::Release;
-use rollcall_proto::schema::shard::DeadLetterReason;
+use rollcall_schema::ids::{GroupId, NodeEpoch};
+use rollcall_schema::node::ActivitySample;
+use rollcall_schema::roster::Release;
+use rollcall_schema::shard::DeadLetterReason;
 use rollcall_state::inbox::ShardEffects;
 use rollcall_state::roster::{Roster, RosterEffects, SessionOwner};
 use rollcall_state::shared_group::{GroupQueue, SharedGroup};
+use rollcall_util::throttle::LogThrottle;
 use tokio::sync::oneshot;
 
-use super::dead_letter::to_dead_letter;
-use super::{PublishBatch, Router, shared};
-use crate::router::drain::redirect_clients;
-use crate::router::mailbox::CloseRequest;
+use super::redirect::Rebalancer;
+use crate::monitoring::NodeMonitoring;
+use crate::router::Router;
+use crate::router::mailbox::{CloseRequest, Mailbox};
 
 /// The minimum time between two warnings about groups that got no queue.
 const MISSING_QUEUE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-impl ClusterObserver for Router {
+/// Passes each notification of the cluster to the part of the node that it concerns.
+pub(super) struct NodeObserver {
+    pub cluster: Cluster,
+    pub router: Arc<Router>,
+    pub directory: Arc<AccessDirectory>,
+    pub monitoring: Arc<NodeMonitoring>,
+    pub rebalancer: Arc<Rebalancer>,
+    pub missing_queue_warnings: LogThrottle,
+}
+
+impl ClusterObserver for NodeObserver {
     fn on_roster_changed(&self, effects: &RosterEffects, epoch: NodeEpoch, is_own: bool) {
         let roster = self.cluster.roster();
         let is_local = |owner: SessionOwner| (owner.node, owner.node_epoch) == (self.cluster.node_id(), epoch);
         for lost in effects.lost_connections.iter().filter(|lost| is_local(lost.owner)) {
-            if let Some(mailbox) = self.connections.get(&lost.owner.connection) {
+            if let Some(mailbox) = self.router.mailbox_of_connection(lost.owner.connection) {
                 let reason = DisconnectReason::from(lost.reason);
                 mailbox.request_close(CloseRequest { reason, server_reference: None, released: true });
             }
@@ -44,13 +53,13 @@ impl ClusterObserver for Router {
             self.notify_local_members(&roster, group);
         }
         if !effects.registry_changes.is_empty() {
-            self.group_metrics.update_groups(&roster);
+            self.monitoring.presence_groups.update_groups(&roster);
         }
         // Disconnects are counted on the node that proposed them. The node that an event names would not do: it may be
         // dead and not declared down yet, when its clients return on other nodes.
         if is_own {
-            self.group_metrics.count_disconnects(&roster, &effects.events);
-            self.accounting.count_takeovers(&effects.events);
+            self.monitoring.presence_groups.count_disconnects(&roster, &effects.events);
+            self.monitoring.accounting.count_takeovers(&effects.events);
         }
         // The directory takes its own locks before the roster's.
         drop(roster);
@@ -63,15 +72,16 @@ impl ClusterObserver for Router {
     fn on_roster_replaced(&self, is_up: bool) {
         self.directory.on_registry_replaced();
         let roster = self.cluster.roster();
-        self.group_metrics.update_groups(&roster);
+        self.monitoring.presence_groups.update_groups(&roster);
         if !is_up {
             return;
         }
         let local_owners = roster.owners().filter(|owner| owner.node == self.cluster.node_id());
         let owned: HashSet<u64> = local_owners.map(|owner| owner.connection).collect();
-        for entry in self.connections.iter().filter(|entry| !owned.contains(entry.key())) {
+        let lost = self.router.connection_numbers().into_iter().filter(|number| !owned.contains(number));
+        for mailbox in lost.filter_map(|number| self.router.mailbox_of_connection(number)) {
             let reason = DisconnectReason::TakenOver;
-            entry.value().request_close(CloseRequest { reason, server_reference: None, released: true });
+            mailbox.request_close(CloseRequest { reason, server_reference: None, released: true });
         }
         for group in roster.shared_groups().filter(|group| group.queue().is_some()) {
             self.notify_local_members(&roster, group);
@@ -79,67 +89,30 @@ impl ClusterObserver for Router {
     }
 
     fn take_over(&self, connection: u64) -> Option<oneshot::Receiver<Release>> {
-        self.connections.get(&connection).map(|mailbox| mailbox.take_over())
+        self.router.mailbox_of_connection(connection).map(|mailbox| mailbox.take_over())
     }
 
     fn on_fenced(&self) {
-        for mailbox in self.mailboxes() {
+        for mailbox in self.router.mailboxes() {
             let reason = DisconnectReason::ServerInternalError;
             mailbox.request_close(CloseRequest { reason, server_reference: None, released: false });
         }
     }
 
     fn activity(&self, after: u64, step: u64) -> Vec<ActivitySample> {
-        self.history.samples_after(after, step)
+        self.monitoring.history.samples_after(after, step)
     }
 
-    /// Redirects the given number of clients to each address, in the background.
-    ///
-    /// A request is ignored while an earlier one is in progress, because it was computed before that one had any
-    /// effect.
     fn redirect_clients(&self, destinations: Vec<(String, u64)>) {
-        let Some(router) = self.weak_self.upgrade() else { return };
-        if self.is_rebalancing.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let count: u64 = destinations.iter().map(|(_, count)| count).sum();
-        let mailboxes = self.select_for_rebalance(count);
-        tracing::info!(connections = mailboxes.len(), "redirecting clients to less loaded nodes");
-        let addresses = destinations
-            .into_iter()
-            .flat_map(|(address, count)| std::iter::repeat_n(ByteString::from(address), count as usize));
-        tokio::spawn(async move {
-            redirect_clients(&mailboxes, addresses, router.drain_config.load().rate).await;
-            router.is_rebalancing.store(false, Ordering::Release);
-        });
+        self.rebalancer.start(&self.router, destinations);
     }
 
-    fn on_forwarded(&self, link_messages: Vec<LinkMessage>) -> Vec<u64> {
-        let mut batch = PublishBatch::default();
-        let recipients = link_messages.iter().flat_map(|message| &message.recipients);
-        let is_busy = |connection: &u64| self.connections.get(connection).is_some_and(|mailbox| mailbox.is_busy());
-        let busy_connections = recipients.map(|recipient| recipient.connection).filter(is_busy).collect();
-        for LinkMessage { message, recipients_only, recipients } in link_messages {
-            if !recipients_only {
-                self.deliver_locally(&mut batch, &message);
-            }
-            for recipient in recipients {
-                // Flush first, so that earlier messages are not overtaken.
-                self.flush(&mut batch);
-                let connection = recipient.connection;
-                let delivery = shared::delivery_for_recipient(message.clone(), recipient);
-                match self.connections.get(&connection) {
-                    Some(mailbox) => self.deliver_to_mailbox(mailbox.value(), delivery),
-                    None => self.redeliver(vec![delivery]),
-                }
-            }
-        }
-        self.flush(&mut batch);
-        busy_connections
+    fn on_forwarded(&self, messages: Vec<LinkMessage>) -> Vec<u64> {
+        self.router.deliver_forwarded(messages)
     }
 
     fn on_inbox_drops(&self, shard: GroupId, effects: &ShardEffects) {
-        self.charge_inbox_drops(shard, effects);
+        self.router.charge_inbox_drops(shard, effects);
     }
 
     fn publish_dead_letter(
@@ -148,31 +121,63 @@ impl ClusterObserver for Router {
         message: Message,
         reason: DeadLetterReason,
     ) -> BoxFuture<'static, bool> {
-        let letter = to_dead_letter(queue.name(), message, reason);
-        let router = self.weak_self.upgrade();
-        Box::pin(async move {
-            let Some((router, letter)) = router.zip(letter) else { return false };
-            router.send_dead_letter(Arc::new(letter)).await
-        })
+        self.router.publish_dead_letter(queue, message, reason)
     }
 
     fn on_will(&self, message: Arc<Message>) {
-        let mut batch = PublishBatch::default();
-        self.deliver_locally(&mut batch, &message);
-        self.flush(&mut batch);
-        for group in &self.topic_routes(&message.topic).shared_groups {
-            if let Some((mailbox, delivery)) = group.local_will_delivery(&message) {
-                self.deliver_to_mailbox(&mailbox, delivery);
-            }
-        }
+        self.router.deliver_will(message);
     }
 }
 
-impl Router {
+impl NodeObserver {
+    /// Watches the registry, and has the connections affected by each change check their permissions again. Never
+    /// returns.
+    pub(super) async fn watch_registry(self: Arc<Self>) {
+        loop {
+            let changes = self.directory.next_changes().await;
+            for mailbox in self.mailboxes_affected_by_access_changes(&changes) {
+                mailbox.request_reauthorization();
+            }
+        }
+    }
+
+    /// Returns the mailboxes of the local connections whose certificate, client, device or user has changed.
+    fn mailboxes_affected_by_access_changes(&self, changes: &AccessChanges) -> Vec<Arc<Mailbox>> {
+        if changes.affects_all_clients() {
+            return self.router.mailboxes();
+        }
+        let local = self.router.mailboxes().into_iter();
+        let has_changed_certificate =
+            |mailbox: &Arc<Mailbox>| mailbox.certificate_serial().is_some_and(|sn| changes.affects_certificate(sn));
+        let mut mailboxes: Vec<_> = local.filter(has_changed_certificate).collect();
+        let mailbox = |owner: SessionOwner| self.router.mailbox_of_connection(owner.connection);
+        let local_node = self.cluster.node_id();
+        {
+            let roster = self.cluster.roster();
+            let owners = changes.affected_client_ids().filter_map(|client| roster.session(client)?.owner);
+            let of_devices =
+                changes.affected_device_usernames().filter_map(|username| roster.session_of_device(username)?.1.owner);
+            let owners = owners.chain(of_devices);
+            mailboxes.extend(owners.filter(|owner| owner.node == local_node).filter_map(mailbox));
+        }
+        if !changes.affects_any_user() {
+            return mailboxes;
+        }
+        // Scan a clone, which is cheap because it shares its data, so that the lock does not block new entries.
+        let roster = self.cluster.roster().clone();
+        let local = roster
+            .sessions()
+            .filter_map(|session| Some((session, session.owner.filter(|owner| owner.node == local_node)?)));
+        let is_affected = |name: Option<&str>| name.is_some_and(|name| changes.affects_user(name));
+        let affected = local.filter(|(session, _)| is_affected(session.peer.username()));
+        mailboxes.extend(affected.filter_map(|(_, owner)| mailbox(owner)));
+        mailboxes
+    }
+
     /// Deletes the queues that a batch of this node has ended, and reports the groups that it has left without one.
     fn on_own_queue_changes(&self, effects: &RosterEffects) {
         for queue in effects.queue_changes.iter().filter_map(|change| change.deleted.as_ref()) {
-            self.cluster.delete_ended_queue(queue);
+            self.cluster.shared_queues().delete_ended_queue(queue);
         }
         if let Some(subscription) = effects.groups_without_queue.first()
             && self.missing_queue_warnings.allows(MISSING_QUEUE_WARNING_INTERVAL)
@@ -188,7 +193,7 @@ impl Router {
     fn notify_local_members(&self, roster: &Roster, group: &SharedGroup) {
         let owners = group.member_ids().filter_map(|client_id| roster.session(client_id)?.owner);
         for owner in owners.filter(|owner| owner.node == self.cluster.node_id()) {
-            if let Some(mailbox) = self.connections.get(&owner.connection) {
+            if let Some(mailbox) = self.router.mailbox_of_connection(owner.connection) {
                 mailbox.notify_groups_changed();
             }
         }

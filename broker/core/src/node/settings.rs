@@ -4,14 +4,13 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_cluster::PresenceConfig;
-use rollcall_cluster::Supervisor;
 use rollcall_cluster::tls::NodeTlsConfig;
+use rollcall_cluster::{PresenceConfig, Supervisor};
 use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
-use rollcall_proto::schema::shard::{self, InboxLimits, RetainedLimits};
 use rollcall_proto::session::{ClientIdPolicy, KeepAliveGrace, OverflowPolicy, SessionConfig};
+use rollcall_schema::roster::{ConnectionLimits, PresenceSettings};
+use rollcall_schema::shard::{self, InboxLimits, RetainedLimits};
 use rollcall_state::shared_group::{
     ErrorAckAction, QueueOverflow, ShareStrategy, SharedGroupDefaults, SharedGroupSettings,
 };

@@ -18,13 +18,17 @@ use rollcall_telemetry::activity::ActivityHistory;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
 use rollcall_util::net::TcpListener;
+use rollcall_util::throttle::LogThrottle;
 use tokio::sync::watch;
 
 use super::BrokerNode;
 use super::acceptor::ListenerAcceptor;
+use super::observer::NodeObserver;
+use super::redirect::Rebalancer;
 use super::settings::cluster_config;
 use crate::listener::handshake::ListenerHandshake;
 use crate::listener::transport::tls::{self, TlsError};
+use crate::monitoring::NodeMonitoring;
 use crate::plugin::Plugins;
 use crate::router::Router;
 use crate::system_topics::SystemTopics;
@@ -52,6 +56,7 @@ pub struct JoinedNode<'a> {
     pub router: Arc<Router>,
     pub system_topics: Arc<SystemTopics>,
     pub directory: Arc<AccessDirectory>,
+    monitoring: Arc<NodeMonitoring>,
     config: &'a Config,
     authenticators: Arc<AuthenticationBackends>,
     meters: Arc<BrokerMeters>,
@@ -93,20 +98,24 @@ impl<'a> JoinedNode<'a> {
         }
         let meters = Arc::new(BrokerMeters::new());
         let drain_config = Arc::new(ArcSwap::from_pointee(config.drain.clone()));
-        let router = Router::new(
-            opened.cluster.clone(),
-            meters.clone(),
-            drain_config.clone(),
-            directory.clone(),
-            ActivityHistory::new(config.http.history_retention),
-        );
-        let cluster = opened.start(Arc::<Router>::downgrade(&router));
+        let monitoring = Arc::new(NodeMonitoring::new(ActivityHistory::new(config.http.history_retention)));
+        let router = Router::new(opened.cluster.clone(), meters.clone(), monitoring.accounting.clone());
+        let observer = Arc::new(NodeObserver {
+            cluster: opened.cluster.clone(),
+            router: router.clone(),
+            directory: directory.clone(),
+            monitoring: monitoring.clone(),
+            rebalancer: Rebalancer::new(drain_config.clone()),
+            missing_queue_warnings: LogThrottle::default(),
+        });
+        let cluster = opened.start(Arc::<NodeObserver>::downgrade(&observer));
 
         let supervisor = cluster.supervisor();
-        supervisor.spawn("registry", router.clone().watch_registry());
-        supervisor.spawn("activity", router.clone().run_activity_sampler(config.node.data_dir.join("activity")));
+        // This task owns the observer, to which the cluster has only a weak reference.
+        supervisor.spawn("registry", observer.watch_registry());
+        supervisor.spawn("activity", monitoring.clone().run_activity_sampler(config.node.data_dir.join("activity")));
         supervisor.spawn("route cache", router.clone().trim_route_cache());
-        supervisor.spawn("traffic accounting", router.clone().run_accounting());
+        supervisor.spawn("traffic accounting", monitoring.clone().run_accounting());
         for watcher in watchers {
             supervisor.spawn("access file", watcher.run(cluster.clone()));
         }
@@ -116,6 +125,7 @@ impl<'a> JoinedNode<'a> {
         Ok(JoinedNode {
             cluster,
             router,
+            monitoring,
             system_topics,
             config,
             directory,
@@ -131,6 +141,7 @@ impl<'a> JoinedNode<'a> {
         let JoinedNode {
             cluster,
             router,
+            monitoring,
             system_topics,
             config,
             directory,
@@ -147,6 +158,7 @@ impl<'a> JoinedNode<'a> {
             listener_addresses: BTreeMap::new(),
             cluster,
             router,
+            monitoring,
             directory,
             authenticators,
             meters,
@@ -174,7 +186,7 @@ impl<'a> JoinedNode<'a> {
                 listener: socket,
                 settings,
                 next_connection_number: next_connection_number.clone(),
-                node_open_sockets: node.router.open_sockets.clone(),
+                node_open_sockets: node.monitoring.open_sockets.clone(),
             };
             node.cluster.supervisor().spawn("listener", acceptor.run(stop.clone()));
         }

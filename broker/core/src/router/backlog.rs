@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use rollcall_cluster::Cluster;
-use rollcall_proto::ids::GroupId;
+use rollcall_schema::ids::GroupId;
 use rollcall_state::page_map::PAGE_COUNT;
 use rollcall_state::roster::Roster;
 use rollcall_telemetry::sketch::{Ranking, shorten_key};

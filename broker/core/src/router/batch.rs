@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use rollcall_cluster::Cluster;
 use rollcall_cluster::forward::NodeLink;
-use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::Message;
 use rollcall_proto::trie::DecidingLevels;
+use rollcall_schema::ids::NodeId;
 use rollcall_telemetry::sketch::KeyRun;
 
 use super::topic_routes::TopicRoutes;

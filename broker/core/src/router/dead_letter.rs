@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::shard::DeadLetterReason;
 use rollcall_proto::topic::{DEAD_LETTER_PREFIX, MAX_TOPIC_LEN};
+use rollcall_schema::shard::DeadLetterReason;
 use rollcall_state::roster::RosterSession;
 
 use super::Router;

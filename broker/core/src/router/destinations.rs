@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use rollcall_cluster::forward::{LinkMessage, NodeLink};
-use rollcall_proto::ids::GroupId;
 use rollcall_proto::message::{Delivery, Message};
-use rollcall_proto::schema::node::ShareRecipient;
-use rollcall_proto::schema::shard::{InboxTarget, ShardTargets};
+use rollcall_schema::ids::GroupId;
+use rollcall_schema::node::ShareRecipient;
+use rollcall_schema::shard::{InboxTarget, ShardTargets};
 use rollcall_state::targets;
 
 use crate::router::mailbox::Mailbox;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use rollcall_cluster::ClusterError;
 use rollcall_cluster::forward::LinkMessage;
-use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::{Delivery, Message, Recipient};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::node::ShareRecipient;
-use rollcall_proto::schema::roster::SubscriptionOptions;
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::ShareRecipient;
+use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_state::routes::ShareMember;
 
 use super::destinations::PublishDestinations;
@@ -60,10 +60,10 @@ impl Router {
         let mut permit = None;
         if message.retain {
             self.cluster.leases().wait_for_route_lease().await;
-            if self.cluster.is_disk_too_full_to_retain(&message) {
+            if self.cluster.retained().is_disk_too_full_to_retain(&message) {
                 return Err(ClusterError::DiskFull);
             }
-            let response = self.cluster.retain(&message, 0).await?;
+            let response = self.cluster.retained().retain(&message, 0).await?;
             Arc::make_mut(&mut message).retained_index = response.index.0;
             permit = response.ordering_permit;
         }

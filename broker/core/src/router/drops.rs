@@ -1,6 +1,6 @@
 //! Counts the messages that are dropped outside a connection, and charges them to their clients.
 
-use rollcall_proto::ids::GroupId;
+use rollcall_schema::ids::GroupId;
 use rollcall_state::inbox::ShardEffects;
 use rollcall_state::shared_group::subscription_of_inbox;
 
@@ -23,7 +23,7 @@ impl Router {
 
     /// Charges the messages that have expired in inboxes, or did not fit. Every replica of the shard drops them, so only
     /// the leader does this.
-    pub(super) fn charge_inbox_drops(&self, shard: GroupId, effects: &ShardEffects) {
+    pub(crate) fn charge_inbox_drops(&self, shard: GroupId, effects: &ShardEffects) {
         let shards = self.cluster.shards();
         let Some(replica) = shards.replica(shard).filter(|_| shards.is_leader(shard)) else { return };
         let drops = &self.accounting.drops;

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, InboxReader, SubscribeOutcome, SubscriptionLimits};
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::roster::{Claim, Reason, Release, Subscription};
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::roster::{Claim, Reason, Release, Subscription};
 use rollcall_state::roster::INTERNAL_USERNAME;
 
 use super::Router;
@@ -34,7 +34,7 @@ impl Drop for InternalSession {
             ..Release::default()
         };
         let cluster = self.cluster.clone();
-        tokio::spawn(async move { cluster.release(release).await });
+        tokio::spawn(async move { cluster.sessions().release(release).await });
     }
 }
 
@@ -64,7 +64,7 @@ impl InternalSession {
         // No registered client can have this name, so no client can take the session over.
         let username = Some(INTERNAL_USERNAME.to_owned());
         let claim = Claim { connection, protocol_level: 5, username, registered: true, ..claim };
-        let ClaimOutcome::Granted { epoch, inbox, .. } = cluster.claim(claim).await? else {
+        let ClaimOutcome::Granted { epoch, inbox, .. } = cluster.sessions().claim(claim).await? else {
             return Err(ClusterError::NodeNotUp);
         };
         session.epoch = epoch;
@@ -77,7 +77,12 @@ impl InternalSession {
     /// # Errors
     /// Returns an error if the cluster is unavailable.
     pub async fn subscribe(&self, subscriptions: Vec<Subscription>) -> Result<Vec<bool>, ClusterError> {
-        match self.cluster.subscribe(&self.client_id, self.epoch, subscriptions, SubscriptionLimits::UNLIMITED).await? {
+        match self
+            .cluster
+            .sessions()
+            .subscribe(&self.client_id, self.epoch, subscriptions, SubscriptionLimits::UNLIMITED)
+            .await?
+        {
             SubscribeOutcome::Accepted { existed, .. } => Ok(existed),
             SubscribeOutcome::LimitExceeded => Err(ClusterError::UnexpectedOutcome),
         }

@@ -13,8 +13,8 @@ use rollcall_access::PeerCertificate;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::schema::roster::Release;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::roster::Release;
 use rollcall_telemetry::traffic::ConnectionTraffic;
 use tokio::sync::oneshot;
 

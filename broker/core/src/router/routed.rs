@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rollcall_cluster::forward::NodeLink;
 use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, ShardResponseFuture};
-use rollcall_proto::ids::GroupId;
+use rollcall_schema::ids::GroupId;
 use tokio::time::timeout;
 
 /// How long a retained message whose publisher is not waiting may block later ones on its topic.
@@ -108,7 +108,7 @@ impl Backpressure {
             Backpressure::Shard(cluster, shard) => cluster.shards().wait_for_capacity(shard).await,
             Backpressure::Disk(cluster, shard) => cluster.shards().wait_for_disk_space(shard).await,
             Backpressure::UnknownBacklog(cluster, shard, inbox_id) => {
-                Box::pin(cluster.estimate_backlog(shard, inbox_id)).await
+                Box::pin(cluster.shared_queues().estimate_backlog(shard, inbox_id)).await
             }
             Backpressure::QueueFull => {}
         }

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use dashmap::DashMap;
 use rollcall_cluster::Cluster;
 use rollcall_cluster::forward::NodeLink;
-use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::node::ShareRecipient;
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::ShareRecipient;
 use rollcall_state::routes::{self, ShareMember};
 use rollcall_state::shared_group::SharedGroupSettings;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use dashmap::DashMap;
 use rollcall_cluster::Cluster;
-use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
+use rollcall_schema::ids::NodeId;
 use rollcall_state::delivery_options::{DeliveryOptions, MatchingSubscriptions};
 use rollcall_state::routes::{LocalSubscription, RouteTable};
 use rollcall_state::targets::{DurableTargets, TargetCollector};

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_cluster::Cluster;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::NodeRecord;
 use rollcall_proto::topic::SHARE_PREFIX;
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::NodeRecord;
 use rollcall_state::roster::Roster;
 use rollcall_telemetry::traffic::{TRAFFIC_RECEIVED, TRAFFIC_SENT};
 use rollcall_telemetry::{process, table, totals};
@@ -58,7 +58,7 @@ impl NodeStats {
         ]);
         let received = TRAFFIC_RECEIVED.total();
         let sent = TRAFFIC_SENT.total();
-        let queues = cluster.shard_totals();
+        let queues = cluster.status().shard_totals();
         let counters = [
             ("bytes/received", received.bytes),
             ("bytes/sent", sent.bytes),

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use futures_util::future::OptionFuture;
 use rollcall_cluster::Cluster;
-use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
 use rollcall_proto::topic::TopicFilter;
 use rollcall_proto::trie::TopicTrie;
+use rollcall_schema::ids::Seq;
 use tokio::sync::watch;
 
 use crate::system_topics::{StatsMessages, SystemTopics};

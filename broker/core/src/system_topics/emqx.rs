@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use chrono::{DateTime, SecondsFormat};
 use rollcall_config as config;
-use rollcall_proto::schema::roster::lifecycle_event::Body;
-use rollcall_proto::schema::roster::{LifecycleEvent, Reason};
 use rollcall_proto::topic::validate_name;
+use rollcall_schema::roster::lifecycle_event::Body;
+use rollcall_schema::roster::{LifecycleEvent, Reason};
 use rollcall_util::clock::wall_ms;
 use serde_json::json;
 

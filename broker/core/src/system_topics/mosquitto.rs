@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use rollcall_config::version;
-use rollcall_proto::ids::NodeId;
+use rollcall_schema::ids::NodeId;
 use rollcall_telemetry::totals;
 
 use super::cluster_stats::{ClusterStats, NodeStats};

@@ -17,7 +17,7 @@ use rollcall_access::{AccessDirectory, CertificateVerdict, verdict_from_listener
 use rollcall_config::{ClientAuth, HttpTlsSection, ListenerSection};
 use rollcall_telemetry::table;
 use rollcall_util::net::TcpStream;
-use rollcall_util::pem::{PemError, ReloadStatus, chain_expiry_secs, reload_periodically};
+use rollcall_x509::pem::{PemError, ReloadStatus, chain_expiry_secs, reload_periodically};
 use rollcall_x509::{
     CertificateProfile, ChainVerifier, RevocationError, signature_schemes, verify_tls12_signature,
     verify_tls13_signature,

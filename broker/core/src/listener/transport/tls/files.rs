@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rollcall_util::pem::{PemFile, append_issuers};
+use rollcall_x509::pem::{PemFile, append_issuers};
 use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationLists};
 use rustls::sign::CertifiedKey;
 
