@@ -1,8 +1,6 @@
 //! Compiles what the steps need, in stages, so that some steps can run while the rest compiles.
 //!
-//! Cargo unifies features over the selected packages and targets. A call with another selection than `cargo test`
-//! would compile many dependencies a second time, so every call selects all default members and a test or an example,
-//! which brings in the dev-dependencies.
+//! Cargo unifies features over the selected packages, so every call selects the whole workspace, as `cargo test` does.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,21 +11,17 @@ use serde_json::Value;
 use crate::error::Result;
 use crate::process::{JobLog, nice_command};
 
-/// Selects the broker without Kafka. Being an example, it enables the features of the dev-dependencies.
-const LITE_BROKER: [&str; 2] = ["--example", "rollcall"];
-
 /// A cargo build profile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BuildProfile {
     Dev,
-    /// The profile `bench`, in which the broker is the same as in `release`.
     Release,
 }
 
 /// Something that cargo must build before a step starts. The variants are in build order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BuildTarget {
-    /// The broker. In the dev profile, it has no Kafka client (`broker/lite`).
+    /// The `rollcall` binary.
     Broker(BuildProfile),
     /// The `rollcall-chaos` binary.
     Chaos(BuildProfile),
@@ -37,12 +31,8 @@ pub enum BuildTarget {
     Tools(BuildProfile),
     /// Everything that `cargo test` runs.
     DefaultTests,
-    /// Every other target that has no Kafka client.
+    /// Every other target.
     Everything,
-    /// The broker with all features.
-    FullBroker(BuildProfile),
-    /// The tests and the benchmark of `rollcall-forwarding-tests`.
-    Forwarding(BuildProfile),
 }
 
 impl BuildTarget {
@@ -53,12 +43,7 @@ impl BuildTarget {
             Self::Test(_) | Self::Tools(Dev) => "build/suites",
             Self::DefaultTests => "build/tests",
             Self::Everything => "build/rest",
-            Self::FullBroker(Dev) | Self::Forwarding(Dev) => "build/kafka",
-            Self::Broker(Release)
-            | Self::FullBroker(Release)
-            | Self::Chaos(Release)
-            | Self::Tools(Release)
-            | Self::Forwarding(Release) => "build/release",
+            Self::Broker(Release) | Self::Chaos(Release) | Self::Tools(Release) => "build/release",
         }
     }
 }
@@ -90,52 +75,28 @@ impl BuildStage {
         let mut arguments = BTreeSet::new();
         for &target in &self.targets {
             match target {
-                BuildTarget::Broker(BuildProfile::Dev) => arguments.extend([LITE_BROKER.to_vec()]),
-                BuildTarget::Broker(profile) | BuildTarget::FullBroker(profile) => {
-                    arguments.extend(binary_arguments("rollcall", profile))
-                }
+                BuildTarget::Broker(profile) => arguments.extend(binary_arguments("rollcall", profile)),
                 BuildTarget::Chaos(profile) => arguments.extend(binary_arguments("rollcall-chaos", profile)),
                 BuildTarget::Tools(profile) => arguments.extend(binary_arguments("rollcall-tools", profile)),
                 BuildTarget::Test(name) => arguments.extend([vec!["--test", name]]),
-                BuildTarget::Forwarding(profile) => {
-                    arguments.extend(binary_arguments("forwarding_cost", profile));
-                    arguments.extend((profile == BuildProfile::Dev).then(|| vec!["--test", "forwarding"]));
-                }
                 BuildTarget::DefaultTests => return vec![vec!["test", "--no-run"]],
-                // A pattern also selects the targets with `test = false`. `--workspace` would add the Kafka tests to it.
+                // A pattern also selects the targets with `test = false`.
                 BuildTarget::Everything => {
-                    return vec![
-                        vec!["test", "--no-run"],
-                        vec!["build", "--test", "*", "--bench", "*", "--examples"],
-                        vec![
-                            "build",
-                            "--workspace",
-                            "--bin",
-                            "rollcall-chaos",
-                            "--bin",
-                            "rollcall-tools",
-                            "--examples",
-                        ],
-                    ];
+                    return vec![vec!["test", "--no-run"], vec!["build", "--bins", "--test", "*", "--bench", "*"]];
                 }
             }
         }
-        vec![["build", "--workspace"].into_iter().chain(arguments.into_iter().flatten()).collect()]
+        vec![["build"].into_iter().chain(arguments.into_iter().flatten()).collect()]
     }
 }
 
 fn binary_arguments(name: &'static str, profile: BuildProfile) -> [Vec<&'static str>; 2] {
-    let profile_flags = match profile {
-        BuildProfile::Dev => LITE_BROKER.to_vec(),
-        BuildProfile::Release => vec!["--profile=bench"],
-    };
-    [vec!["--bin", name], profile_flags]
+    [vec!["--bin", name], if profile == BuildProfile::Release { vec!["--release"] } else { Vec::new() }]
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExecutableKind {
     Binary,
-    Example,
     IntegrationTest,
 }
 
@@ -154,7 +115,6 @@ impl Executable {
         let is_test = message["profile"]["test"].as_bool()?;
         let kind = match message["target"]["kind"][0].as_str()? {
             "bin" if !is_test => ExecutableKind::Binary,
-            "example" => ExecutableKind::Example,
             "test" => ExecutableKind::IntegrationTest,
             _ => return None,
         };
@@ -190,8 +150,7 @@ impl Cargo<'_> {
     pub fn build(self, stage: &BuildStage, niceness: u8, log: &JobLog) -> Result<Vec<Executable>> {
         let mut executables = Vec::new();
         for arguments in stage.invocations() {
-            let profile =
-                if arguments.contains(&"--profile=bench") { BuildProfile::Release } else { BuildProfile::Dev };
+            let profile = if arguments.contains(&"--release") { BuildProfile::Release } else { BuildProfile::Dev };
             let mut cargo = self.command(niceness);
             cargo.args(arguments).args(["--locked", "--message-format=json-render-diagnostics"]);
             for line in log.capture(&mut cargo)?.lines().filter(|line| line.starts_with('{')) {
@@ -212,30 +171,21 @@ mod tests {
     }
 
     #[test]
-    fn programs_are_built_first_and_kafka_last() {
+    fn programs_are_built_first() {
         let targets = [
             BuildTarget::DefaultTests,
-            BuildTarget::FullBroker(BuildProfile::Dev),
             BuildTarget::Test("alerts"),
             BuildTarget::Chaos(BuildProfile::Dev),
             BuildTarget::Broker(BuildProfile::Dev),
         ];
-        let expected = [
-            "build --workspace --bin rollcall-chaos --example rollcall",
-            "build --workspace --test alerts",
-            "test --no-run",
-            "build --workspace --bin rollcall --example rollcall",
-        ];
+        let expected = ["build --bin rollcall --bin rollcall-chaos", "build --test alerts", "test --no-run"];
         assert_eq!(invocations(&targets), expected);
     }
 
     #[test]
     fn profiles_are_built_separately() {
         let targets = [BuildTarget::Tools(BuildProfile::Dev), BuildTarget::Tools(BuildProfile::Release)];
-        let expected = [
-            "build --workspace --bin rollcall-tools --example rollcall",
-            "build --workspace --bin rollcall-tools --profile=bench",
-        ];
+        let expected = ["build --bin rollcall-tools", "build --bin rollcall-tools --release"];
         assert_eq!(invocations(&targets), expected);
     }
 }

@@ -78,23 +78,16 @@ impl StepContext<'_> {
         self.run(command.args(&self.options.step_arguments))
     }
 
-    /// The broker binary under test. The step must list [`BuildTarget::Broker`] or [`BuildTarget::FullBroker`].
+    /// The broker binary under test. The step must list [`BuildTarget::Broker`].
     pub fn broker(&self) -> Result<PathBuf> {
         if let Some(path) = broker_override() {
             return path.canonicalize().with_path(&path);
         }
-        match self
-            .step
-            .targets
-            .iter()
-            .find(|target| matches!(target, BuildTarget::Broker(_) | BuildTarget::FullBroker(_)))
-        {
-            Some(BuildTarget::Broker(BuildProfile::Dev)) => {
-                Ok(self.executable("rollcall", ExecutableKind::Example, BuildProfile::Dev)?.path.clone())
-            }
-            Some(BuildTarget::Broker(profile) | BuildTarget::FullBroker(profile)) => self.binary("rollcall", *profile),
-            _ => Err(Error::MissingExecutable("rollcall".to_owned())),
-        }
+        let profile = self.step.targets.iter().find_map(|target| match target {
+            BuildTarget::Broker(profile) => Some(*profile),
+            _ => None,
+        });
+        self.binary("rollcall", profile.ok_or_else(|| Error::MissingExecutable("rollcall".to_owned()))?)
     }
 
     /// Creates the command for a subcommand of `rollcall-tools`. The step must list [`BuildTarget::Tools`].

@@ -37,8 +37,6 @@ pub enum Error {
     DenyToml(#[from] toml::de::Error),
     #[error("failed to parse .ci/tiers.toml: {0}")]
     TierTable(toml::de::Error),
-    #[error("dependencies violate deny.toml:\n{}", .0.join("\n"))]
-    DeniedDependencies(Vec<String>),
     #[error("tests/lint/exempt.txt lists files that do not exist: {}", .0.join(", "))]
     StaleExemptions(Vec<String>),
     #[error("the step panicked")]
@@ -49,16 +47,10 @@ pub enum Error {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UsageError {
-    #[error("unknown option `{0}`")]
-    UnknownOption(String),
-    #[error("`{0}` needs a value")]
-    MissingValue(&'static str),
     #[error("`{0}` is not a suite or a step of this form; `--list` shows the steps, and `--long` has more")]
     UnknownSelector(String),
     #[error("no selected step can run: {}", .0.join(", "))]
     NothingToRun(Vec<String>),
-    #[error("name at least one suite")]
-    NoSelector,
     #[error("arguments after `--` need exactly one step, but these are selected: {}", .0.join(", "))]
     AmbiguousArguments(Vec<String>),
 }

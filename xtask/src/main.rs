@@ -19,7 +19,9 @@ mod workspace;
 
 use std::process::ExitCode;
 
-use crate::cli::{CliAction, XtaskOptions};
+use clap::Parser as _;
+
+use crate::cli::XtaskOptions;
 use crate::error::Error;
 use crate::tiers::{CiScope, TierTable};
 use crate::workspace::Workspace;
@@ -39,11 +41,7 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<(), Error> {
-    let options = XtaskOptions::parse(std::env::args().skip(1))?;
-    if options.action == CliAction::Help {
-        print!("{}", cli::help());
-        return Ok(());
-    }
+    let options = XtaskOptions::parse();
     let workspace = Workspace::locate()?;
     let is_ci = options.selectors.iter().any(|selector| selector == suites::CI_SELECTOR);
     let scope = if options.all || !is_ci {
@@ -52,7 +50,7 @@ fn run() -> Result<(), Error> {
         TierTable::load()?.scope(&workspace.root, options.base.as_deref())
     };
     let selection = suites::select(&options, &scope)?;
-    let result = if options.action == CliAction::List {
+    let result = if options.list {
         selection.steps.iter().for_each(|selected| println!("{}", selected.name));
         Ok(())
     } else {

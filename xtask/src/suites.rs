@@ -104,7 +104,7 @@ pub fn all_steps(form: SuiteForm) -> Vec<SelectedStep> {
 
 /// Selects the steps that `options` names. The selector `ci` stands for those in `scope`.
 pub fn select(options: &XtaskOptions, scope: &CiScope) -> Result<StepSelection, UsageError> {
-    let steps = all_steps(options.form);
+    let steps = all_steps(options.form());
     let (ci, named): (Vec<_>, Vec<_>) = options.selectors.iter().partition(|selector| *selector == CI_SELECTOR);
     if let Some(unknown) = named.iter().find(|selector| !steps.iter().any(|step| step.matches(selector))) {
         return Err(UsageError::UnknownSelector((*unknown).clone()));
@@ -140,17 +140,19 @@ pub fn select(options: &XtaskOptions, scope: &CiScope) -> Result<StepSelection, 
 mod tests {
     use std::collections::BTreeSet;
 
+    use clap::Parser as _;
+
     use super::*;
 
     fn selected_names(line: &str) -> Result<Vec<String>, UsageError> {
-        let options = XtaskOptions::parse(line.split_whitespace().map(str::to_owned))?;
+        let options = XtaskOptions::parse_from(["xtask"].into_iter().chain(line.split_whitespace()));
         let scope = CiScope::Everything { reason: String::new() };
         Ok(select(&options, &scope)?.steps.into_iter().map(|step| step.name).collect())
     }
 
     #[test]
     fn ci_has_a_step_of_every_suite_except_benchmarks() {
-        let options = XtaskOptions::parse(std::iter::once("ci".to_owned())).unwrap();
+        let options = XtaskOptions::parse_from(["xtask", "ci"]);
         let selection = select(&options, &CiScope::Everything { reason: String::new() }).unwrap();
         let mut steps: Vec<_> = selection.steps.into_iter().map(|step| step.name).collect();
         steps.extend(selection.skipped.get("ROLLCALL_RELEASED is not set").into_iter().flatten().cloned());
@@ -162,7 +164,7 @@ mod tests {
 
     #[test]
     fn steps_outside_the_scope_are_skipped_unless_they_are_named() {
-        let options = XtaskOptions::parse(["ci", "docs"].map(str::to_owned).into_iter()).unwrap();
+        let options = XtaskOptions::parse_from(["xtask", "ci", "docs"]);
         let scope = CiScope::Changes { base: String::new(), file_count: 1, selectors: ["chaos/run".to_owned()].into() };
         let selection = select(&options, &scope).unwrap();
         assert_eq!(Vec::from_iter(selection.steps.iter().map(|step| &step.name)), ["docs/book", "chaos/run"]);
@@ -193,7 +195,7 @@ mod tests {
 
     #[test]
     fn nightly_workflow_has_a_job_for_every_suite() {
-        let nightly = include_str!("../../../.github/workflows/nightly.yml");
+        let nightly = include_str!("../../.github/workflows/nightly.yml");
         for suite in SUITES {
             assert!(nightly.contains(&format!("- {} --long", suite.name)), "{}", suite.name);
         }

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::error::{Error, Result};
 use crate::process::{self, JobLog};
 
-const TABLE: &str = include_str!("../../../.ci/tiers.toml");
+const TABLE: &str = include_str!("../../.ci/tiers.toml");
 
 /// The suites and steps that run for every change, and those that cover each path.
 #[derive(Debug)]
@@ -101,9 +101,14 @@ mod tests {
     #[test]
     fn unknown_file_selects_everything() {
         assert!(selectors_for(&["README.md"]).is_some());
-        for file in
-            ["new/file.rs", "broker/new/src/lib.rs", "Cargo.toml", "Cargo.lock", ".ci/tiers.toml", "tests/src/lib.rs"]
-        {
+        for file in [
+            "new/file.rs",
+            "broker/new/src/lib.rs",
+            "Cargo.toml",
+            "Cargo.lock",
+            ".ci/tiers.toml",
+            "tests/testkit/src/lib.rs",
+        ] {
             assert_eq!(selectors_for(&["README.md", file]), None, "{file}");
         }
     }
@@ -111,7 +116,7 @@ mod tests {
     #[test]
     fn table_names_existing_paths_and_steps_and_reaches_every_step() {
         let table = TierTable::load().unwrap();
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for prefix in table.by_path_prefix.keys() {
             assert!(root.join(prefix).exists(), "{prefix}");
         }

@@ -15,7 +15,7 @@ pub struct Workspace {
 
 impl Workspace {
     pub fn locate() -> Result<Self> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let root = root.canonicalize().with_path(&root)?;
         let mut cargo = process::command("cargo", &root);
         cargo.args(["metadata", "--no-deps", "--format-version=1"]);

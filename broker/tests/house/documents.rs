@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use rollcall_config::{ConfigSources, EffectiveConfig};
-use rollcall_tests::binary::{matching_files, read_source, workspace_root};
+use rollcall_testkit::binary::{all_files, read_source, workspace_root};
 
 /// Third-party programs and shell built-ins that documents may use.
 const KNOWN_PROGRAMS: &[&str] = &[
@@ -162,7 +162,7 @@ fn command_error(command: &[String]) -> Option<String> {
     let value_of = |flag: &str| command.iter().skip_while(|word| *word != flag).nth(1);
     let trailing_arguments = || command.iter().skip_while(|word| *word != "--").skip(1).cloned();
     let rollcall_error = |words: &mut dyn Iterator<Item = String>| {
-        rollcall_cli::usage_error(&std::iter::once("rollcall".to_owned()).chain(words).collect::<Vec<_>>())
+        rollcall::cli::usage_error(&std::iter::once("rollcall".to_owned()).chain(words).collect::<Vec<_>>())
     };
     let chaos_error = |part: Option<String>| missing_path_error(format!("chaos/src/{}.rs", part.unwrap_or_default()));
     let program = command[0].as_str();
@@ -203,7 +203,7 @@ fn is_route(path: &str) -> bool {
         known.len() == path.len()
             && known.iter().zip(&path).all(|(known, part)| known.starts_with('{') || known == part)
     };
-    rollcall_server::api_paths().iter().any(matches_path)
+    rollcall::server::api_paths().iter().any(matches_path)
 }
 
 /// Returns the `rollcall` commands in inline code, such as `rollcall ctl nodes`, except those abbreviated with `…`.
@@ -244,7 +244,7 @@ fn source_file_names(text: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn every_source_file_named_in_documents_exists() {
-    let files = matching_files("*");
+    let files = all_files();
     let mut seen = 0;
     for document in document_paths() {
         for name in source_file_names(&read_source(&document)) {

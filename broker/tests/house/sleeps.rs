@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use rollcall_tests::binary::{read_source, rust_files};
+use rollcall_testkit::binary::{read_source, rust_files};
 
 /// The number of sleeps allowed in each file. Each is an input of its test, such as the length of an outage, or a
 /// window of observation. None stands for "the broker should be done by now".
@@ -52,7 +52,7 @@ fn count_sleeps(text: &str) -> usize {
 fn integration_tests_sleep_only_where_time_is_an_input() {
     let mut found = BTreeMap::new();
     for path in rust_files() {
-        let Ok(name) = path.strip_prefix("tests/tests").or_else(|_| path.strip_prefix("tests/forwarding/tests")) else {
+        let Ok(name) = path.strip_prefix("broker/tests") else {
             continue;
         };
         let count = count_sleeps(&read_source(&path));

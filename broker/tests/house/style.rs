@@ -1,6 +1,6 @@
 //! Style rules that Clippy has no lint for: errors are not strings, and a `let` does not pack several bindings.
 
-use rollcall_tests::binary::{read_source, rust_files};
+use rollcall_testkit::binary::{read_source, rust_files};
 
 const BRACKETS: &[[&str; 2]] = &[["(", ")"], ["[", "]"], ["{", "}"]];
 

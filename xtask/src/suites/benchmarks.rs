@@ -43,7 +43,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         Step::new("brokers", CpuLoad::Full, compare_brokers)
             .builds(&[BROKER, BuildTarget::Tools(BuildProfile::Release)]),
     );
-    steps.push(forwarding.builds(&[BROKER, BuildTarget::Forwarding(BuildProfile::Release)]));
+    steps.push(forwarding.builds(&[BROKER, BuildTarget::Tools(BuildProfile::Release)]));
     for tool in ["backlog", "growth", "hostile"] {
         steps.push(Step::tool(tool, CpuLoad::Full, tool, BuildProfile::Release, &[]));
     }
@@ -83,7 +83,7 @@ fn is_selected(broker: &str, arguments: &[String]) -> bool {
 
 fn forwarding_cost(context: &StepContext<'_>) -> Result {
     let kafka = KafkaBroker::start(context)?;
-    let mut tool = context.command(context.binary("forwarding_cost", BuildProfile::Release)?);
+    let mut tool = context.tool("forwarding", BuildProfile::Release)?;
     context.run_main(tool.envs(kafka.environment()).arg(WRITE_DOCS_FLAG))
 }
 

@@ -4,7 +4,7 @@ mod kafka;
 
 pub use self::kafka::KafkaBroker;
 use super::Suite;
-use crate::cargo::{BuildProfile, BuildTarget};
+use crate::cargo::BuildTarget;
 use crate::context::{RunAs, StepContext};
 use crate::error::Result;
 use crate::install::Requirement;
@@ -24,7 +24,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         steps.push(Step::new("postgres", CpuLoad::Heavy, postgres_outage));
     }
     let packages = Requirement::Debian(&["kcat", "mosquitto", "postgresql"]);
-    let targets = [BuildTarget::FullBroker(form.build_profile()), BuildTarget::Forwarding(BuildProfile::Dev)];
+    let targets = [BuildTarget::Broker(form.build_profile()), BuildTarget::Test("forwarding")];
     steps.into_iter().map(|step| step.installs(&[packages]).builds(&targets)).collect()
 }
 

@@ -24,7 +24,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         Step::new("fuzz", CpuLoad::Heavy, move |context| fuzz(context, form))
             .installs(&[Requirement::Debian(&["iproute2"])]),
     ];
-    let broker = [BuildTarget::FullBroker(BuildProfile::Dev)];
+    let broker = [BuildTarget::Broker(BuildProfile::Dev)];
     steps.map(|step| step.installs(&[Requirement::Pip(DIRECTORY)]).builds(&broker)).into()
 }
 

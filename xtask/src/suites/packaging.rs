@@ -23,7 +23,7 @@ const CHECKS: &str = "tests/package_checks.py";
 const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
 fn steps(form: SuiteForm) -> Vec<Step> {
-    let broker = [BuildTarget::FullBroker(form.build_profile())];
+    let broker = [BuildTarget::Broker(form.build_profile())];
     vec![
         Step::new("image", CpuLoad::Heavy, check_image)
             .installs(&[Requirement::Debian(IMAGE_PACKAGES)])

@@ -12,12 +12,13 @@ use crate::install::Requirement;
 use crate::step::{CpuLoad, Step};
 
 const EXEMPT_LIST: &str = "tests/lint/exempt.txt";
-const TOOLS_PREFIX: &str = "tests/lint/.tools";
-const TOOLS: Requirement = Requirement::Conda {
+pub(super) const TOOLS_PREFIX: &str = "tests/lint/.tools";
+pub(super) const TOOLS: Requirement = Requirement::Conda {
     prefix: TOOLS_PREFIX,
     packages: &[
         "actionlint=1.7.12",
         "biome=2.4.10",
+        "cargo-deny=0.19.0",
         "mypy=2.3.0",
         "paho-mqtt=2.1.0",
         "python=3.11",
