@@ -3,9 +3,7 @@
 //! The UI needs Node.js and npm. Without them the build still succeeds, with a placeholder page that says what is
 //! missing.
 
-#[path = "build/manual.rs"]
 mod manual;
-#[path = "build/page.rs"]
 mod page;
 
 use std::path::PathBuf;

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd, html};
 
-const DOCS_DIR: &str = "../../docs";
+const DOCS_DIR: &str = "../docs";
 const RUNBOOKS_NAME: &str = "runbooks";
 
 /// Writes each document to `dir` as `NAME.html`, and returns their names.

@@ -22,7 +22,7 @@ pub fn build(out_dir: &Path) -> io::Result<()> {
     let Err(error) = bundle(&out_dir.join("page-sources"), &page_dir) else { return Ok(()) };
     println!("cargo::warning=building without the live page: {error}");
     println!(
-        "cargo::warning=to add it, install Node.js and npm, run `cargo clean -p rollcall-web` with the same profile, and build again"
+        "cargo::warning=to add it, install Node.js and npm, run `cargo clean -p rollcall` with the same profile, and build again"
     );
     fs::create_dir_all(&page_dir)?;
     fs::write(page_dir.join("index.html"), PLACEHOLDER_HTML)?;

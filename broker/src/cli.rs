@@ -1,6 +1,6 @@
 //! The command line of `rollcall`: parses the arguments and runs the subcommand.
 //!
-//! Large subcommands have their own crates, and the others are modules of this one.
+//! The subcommands that start no node are in `rollcall-commands`, except for `backup` and `kube`.
 
 mod backup;
 mod dev;
@@ -16,9 +16,9 @@ use clap::error::ErrorKind;
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use rollcall_config::{ConfigSources, EffectiveConfig, json_schema};
-use rollcall_http::StaticFile;
-use rollcall_server::ServerOptions;
 use rollcall_telemetry::LogFormat;
+
+use crate::server::ServerOptions;
 
 const ABOUT: &str = "A clustered MQTT broker that always knows who is connected.";
 
@@ -38,12 +38,12 @@ enum CliCommand {
     /// Print the effective configuration and where each value comes from
     Config(ConfigCommandOptions),
     /// Inspect or control a running cluster
-    Ctl(rollcall_ctl::CtlOptions),
+    Ctl(rollcall_commands::ctl::CtlOptions),
     /// Watch the cluster live: its totals, nodes, top clients and topics, and the latest events
     #[cfg(feature = "tui")]
-    Top(rollcall_ctl::top::TopOptions),
+    Top(rollcall_commands::ctl::top::TopOptions),
     /// Generate load on an MQTT broker, and measure throughput and latency at the clients
-    Bench(rollcall_bench::BenchArgs),
+    Bench(rollcall_commands::bench::BenchArgs),
     /// Write a backup of the whole cluster to a file, to object storage or to standard output
     Backup(backup::BackupOptions),
     /// Create a cluster of one node from a backup, in an empty data directory
@@ -51,9 +51,9 @@ enum CliCommand {
     /// Create a cluster of one node from this node's data, if the majority of the nodes is permanently lost
     Recover(RecoverOptions),
     /// Import the configuration, users, rules and messages of Mosquitto or EMQX
-    Import(rollcall_import::ImportOptions),
+    Import(rollcall_commands::import::ImportOptions),
     /// Create TLS certificates: your own authority, and certificates for nodes, listeners and clients
-    Certs(rollcall_certs::CertsOptions),
+    Certs(rollcall_commands::certs::CertsOptions),
     /// Create Secrets, or remove nodes before a scale-down, in Kubernetes. The Helm chart runs this
     Kube(kube::KubeOptions),
     /// Print shell completions for this program. To use them: `source <(rollcall completions bash)`
@@ -140,7 +140,7 @@ fn structure_help(mut command: Command) -> Command {
     if command.has_subcommands() {
         command = command.mut_args(|arg| if arg.is_global_set() { arg.help_heading("Global options") } else { arg });
     }
-    if command.get_name() == "ctl" { rollcall_ctl::group_commands_in_help(command) } else { command }
+    if command.get_name() == "ctl" { rollcall_commands::ctl::group_commands_in_help(command) } else { command }
 }
 
 /// Parses a command line, whose first word is the program. If a subcommand is missing, `list` is the default.
@@ -176,8 +176,8 @@ fn exit_quietly_on_broken_pipe() {
     }));
 }
 
-/// Runs the command in the process's arguments. `static_files` are the web UI and the runbooks, which `serve` serves.
-pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
+/// Runs the command in the process's arguments.
+pub fn run() -> ExitCode {
     exit_quietly_on_broken_pipe();
     let cli = parse(&std::env::args_os().collect::<Vec<_>>()).unwrap_or_else(|error| error.exit());
     match cli.command {
@@ -185,7 +185,8 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
             let sources = configuration.sources();
             match EffectiveConfig::load(&sources) {
                 Ok(effective) => {
-                    let options = ServerOptions { sources, static_files, ..ServerOptions::default() };
+                    let options =
+                        ServerOptions { sources, static_files: crate::web::FILES, ..ServerOptions::default() };
                     serve::run(effective, options, log, exit_with_parent)
                 }
                 Err(errors) => report_invalid_config(&errors),
@@ -207,17 +208,17 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
             }
             Err(errors) => report_invalid_config(&errors),
         },
-        CliCommand::Ctl(options) => match rollcall_ctl::run(options) {
+        CliCommand::Ctl(options) => match rollcall_commands::ctl::run(options) {
             Err(error) if error.is_usage_error() => {
                 clap::Error::raw(ErrorKind::InvalidValue, format!("{error}\n")).exit()
             }
             result => exit_code(result),
         },
         #[cfg(feature = "tui")]
-        CliCommand::Top(options) => exit_code(rollcall_ctl::top::run(&options)),
-        CliCommand::Bench(options) => exit_code(rollcall_bench::run(options)),
-        CliCommand::Import(options) => exit_code(rollcall_import::run(options)),
-        CliCommand::Certs(options) => exit_code(rollcall_certs::run(&options)),
+        CliCommand::Top(options) => exit_code(rollcall_commands::ctl::top::run(&options)),
+        CliCommand::Bench(options) => exit_code(rollcall_commands::bench::run(options)),
+        CliCommand::Import(options) => exit_code(rollcall_commands::import::run(options)),
+        CliCommand::Certs(options) => exit_code(rollcall_commands::certs::run(&options)),
         CliCommand::Kube(options) => exit_code(kube::run(&options)),
         CliCommand::Completions { shell } => {
             // Use `print!`, because only its broken-pipe panic is turned into a quiet exit.

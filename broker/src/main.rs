@@ -1,14 +1,10 @@
-//! The `rollcall` binary. The command line is implemented in `rollcall-cli`.
+//! The `rollcall` binary. `cli.rs` has the command line.
 
 use std::process::ExitCode;
-
-// Linking this crate registers the Kafka client.
-#[cfg(feature = "kafka")]
-use rollcall_kafka as _;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    rollcall_cli::run(rollcall_web::FILES)
+    rollcall::cli::run()
 }

@@ -5,13 +5,13 @@
 
 mod builder;
 mod handle;
+mod node;
 mod runtime;
-mod server;
 #[cfg(test)]
 mod tests;
 
 pub use builder::Builder;
 pub use handle::{ClusterHandle, NodeHandle};
+pub use node::{Server, ServerOptions, StartError, api_paths};
 pub use rollcall_core::node::NodeFailure;
 pub use runtime::IdlePolicy;
-pub use server::{Server, ServerOptions, StartError, api_paths};

@@ -11,5 +11,6 @@ pub(crate) mod fleet_load;
 pub(crate) mod fnv;
 pub(crate) mod interruptions;
 pub mod meters;
+pub(crate) mod supervisor;
 pub(crate) mod task;
 pub mod tls;

@@ -24,10 +24,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
 use prost::Message as _;
-use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, RosterOutcome, roster_command, roster_outcome};
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
+use rollcall_schema::roster::{RosterBatch, RosterCommand, RosterOutcome, roster_command, roster_outcome};
 use rollcall_state::message::{self, from_body};
 use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS};
 use rollcall_state::roster::{PendingWill, Roster, RosterEffects, RouteChange};
@@ -93,6 +93,11 @@ impl RosterReplica {
             pending: PendingProposals::default(),
             observer: OnceLock::new(),
         }
+    }
+
+    /// Returns the shard that stores a client id's inbox or a topic's retained message.
+    pub(crate) fn shard_of(&self, key: &str) -> GroupId {
+        self.roster().shard_of(key)
     }
 
     pub fn node_id(&self) -> NodeId {

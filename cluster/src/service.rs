@@ -1,4 +1,4 @@
-//! The server side of the gRPC service between nodes. The requests are documented in `proto/schema/node.proto`.
+//! The server side of the gRPC service between nodes. The requests are documented in `cluster/schema/proto/node.proto`.
 
 use std::io;
 use std::pin::Pin;
@@ -8,17 +8,15 @@ use std::sync::atomic::Ordering;
 use futures_util::{Stream, StreamExt as _};
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use prost::Message as _;
-use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeId, Seq};
-use rollcall_proto::schema::node as wire;
-use rollcall_proto::schema::roster::NodeRecord;
-use rollcall_rpc::node_server::Node;
+use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeId, Seq};
+use rollcall_schema::node as wire;
+use rollcall_schema::roster::NodeRecord;
 use rollcall_storage::{SnapshotStore, is_unreadable_content};
 use rollcall_util::clock::wall_ms;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::cluster::files;
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::{RaftGroup, RaftGroups, group_name};
 use crate::consensus::leader_rpc::{serve_follower, serve_proposal, serve_read_index};
@@ -28,6 +26,7 @@ use crate::consensus::peer_server::serve_peer;
 use crate::consensus::raft::machine::SnapshotFile;
 use crate::consensus::raft::wire::{decode_log_id, decode_snapshot_meta, decode_vote, encode_log_id, encode_vote};
 use crate::consensus::raft::{LogId, RaftSnapshot, TypeConfig};
+use crate::handle::files;
 use crate::membership::join::JoinHandler;
 use crate::membership::upgrade::announced_feature_level;
 use crate::node::blocking::run_blocking;
@@ -42,13 +41,14 @@ use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 use crate::shard::serve::{serve_inbox, serve_retained};
 use crate::shard::{ShardReplica, ShardRouter};
-use crate::shared_group::dispatcher::GroupDispatchers;
+use crate::shared_group::dispatcher::SharedGroupDispatchers;
 use crate::shared_group::inspect::{serve_group_depths, serve_group_messages};
 use crate::transport::forward::InboundLinks;
 use crate::transport::identity;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 use crate::transport::protocol::PROTOCOL_VERSION;
+use crate::transport::rpc::node_server::Node;
 
 /// How many responses a streaming call buffers.
 const RESPONSE_BUFFER_SIZE: usize = 64;
@@ -90,7 +90,7 @@ pub(crate) struct NodeService {
     pub downtime_clock: Arc<DowntimeClock>,
     pub shards: Arc<ShardRouter>,
     pub disk_space: Arc<DiskSpaceMonitor>,
-    pub group_dispatchers: Arc<GroupDispatchers>,
+    pub group_dispatchers: Arc<SharedGroupDispatchers>,
 }
 
 #[tonic::async_trait]

@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use rollcall_proto::schema::node::{OrderingPermitId, OrderingPermitRequest};
-use rollcall_proto::schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
+use rollcall_schema::node::{OrderingPermitId, OrderingPermitRequest};
+use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
 use rollcall_state::inbox::Inbox;
 use rollcall_state::roster::Roster;
 use tokio::sync::watch;
@@ -51,7 +51,7 @@ pub use ordering::OrderingPermit;
 pub use read::{InboxDepth, InboxMessage, InboxState, ReadLimit, RetainedMessagePage, RetainedReadPoint};
 pub use reader::InboxReader;
 pub use response::{ShardResponse, ShardResponseFuture};
-use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
+use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
 
 /// The pending response to storing a retained message. It completes when the message may be delivered to subscribers.
 pub type RetainFuture = Pin<Box<dyn Future<Output = Result<ShardResponse, ClusterError>> + Send>>;

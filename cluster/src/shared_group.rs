@@ -1,7 +1,7 @@
 //! Delivers the messages in the queues of shared subscriptions to their members.
 //!
 //! The leader of a queue's shard runs its `dispatcher`, which assigns the messages and commits their removal. Each node
-//! with members keeps one `link` to it, over which it reports for all of them. A connection uses its [`GroupMember`].
+//! with members keeps one `link` to it, over which it reports for all of them. A connection uses its [`SharedGroupMember`].
 //!
 //! Only the removal of a message is replicated. After a change of leader, the links tell the new dispatcher what their
 //! members hold and have completed lately.
@@ -14,7 +14,7 @@ mod member;
 pub(crate) mod room;
 mod source;
 
-pub use member::{GroupMember, GroupMemberOptions, GroupMessage, Settlement};
+pub use member::{Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
 pub use room::QueueRoom;
 
 /// The maximum number of frames that wait on a stream to a node. Each has at least one message, so the members' windows

@@ -6,16 +6,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use metrics::Counter;
-use rollcall_proto::schema::roster::{ConnectionLimits, PresenceSettings};
-use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
+use rollcall_schema::roster::{ConnectionLimits, PresenceSettings};
+use rollcall_schema::shard::{InboxLimits, RetainedLimits};
 use rollcall_storage::{DataDir, DataDirIdentity, RaftLog, RaftLogOptions, SpillOptions, SpillStore};
 
-use crate::cluster::{Cluster, ClusterStartError};
 use crate::node::config::{ClusterNodeConfig, PresenceConfig};
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::meters::ClusterMetrics;
 use crate::replica::observer::NoBroker;
 use crate::replica::spill::SpillManager;
+use crate::{Cluster, ClusterStartError};
 
 /// The maximum number of unacknowledged messages on a link in tests.
 pub(crate) const TEST_LINK_WINDOW: usize = 4;

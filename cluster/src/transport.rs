@@ -11,4 +11,5 @@ pub(crate) mod peer_stream;
 pub(crate) mod peers;
 pub(crate) mod protocol;
 pub(crate) mod relay;
+pub(crate) mod rpc;
 pub(crate) mod socket;

@@ -1,4 +1,4 @@
-// Shared by the scripts that use the live page in headless Chromium. tests/src/browser.rs describes the lines that they print.
+// Shared by the scripts that use the live page in headless Chromium. tests/testkit/src/browser.rs describes the lines that they print.
 import { readFile } from 'node:fs/promises'
 import { createRequire } from 'node:module'
 import process from 'node:process'

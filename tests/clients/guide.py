@@ -43,12 +43,12 @@ def is_subscribed():
 
 def follow(folder):
     # As if it had been built there.
-    (folder / "target/debug/examples").mkdir(parents=True)
-    (folder / "target/debug/examples/rollcall").symlink_to(PROGRAM)
+    (folder / "target/debug").mkdir(parents=True)
+    (folder / "target/debug/rollcall").symlink_to(PROGRAM)
     running, path = [], os.environ["PATH"]
 
     def begin(line):
-        words = shlex.split(line.replace("cargo run --example rollcall --", "target/debug/examples/rollcall"))
+        words = shlex.split(line.replace("cargo run --", "target/debug/rollcall"))
         log = folder / f"{len(running)}.log"
         process = subprocess.Popen(["stdbuf", "-oL", *words], cwd=folder, stdout=log.open("w"), stderr=subprocess.STDOUT)
         running.append((process, log))

@@ -12,7 +12,7 @@ from pathlib import Path
 from node import running_node
 
 DIRECTORY = Path(__file__).resolve().parent
-PAGE_TYPES = DIRECTORY.parents[1] / "broker/web/page/src/api-schema.d.ts"
+PAGE_TYPES = DIRECTORY.parents[1] / "broker/page/src/api-schema.d.ts"
 UPDATE_COMMAND = "UPDATE=1 cargo xtask openapi/types"
 
 

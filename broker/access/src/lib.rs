@@ -39,6 +39,7 @@ mod request;
 mod rules;
 mod sections;
 pub mod space;
+pub mod spreadsheet;
 
 pub use authentication::account::Account;
 pub use authentication::scram::ScramExchange;

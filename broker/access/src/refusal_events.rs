@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use metrics::Counter;
 use rollcall_cluster::Cluster;
 use rollcall_config as config;
-use rollcall_proto::schema::roster::ConnectionRefused;
+use rollcall_schema::roster::ConnectionRefused;
 use rollcall_util::clock::boottime;
 use tokio::sync::Semaphore;
 
@@ -67,7 +67,7 @@ impl RefusalReporter {
             ConnectionRefused { client_id: truncate_name(&event.client_id), username, registered_name, ..event };
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
-        if let Err(error) = cluster.record_rejected_connection(event).await {
+        if let Err(error) = cluster.sessions().record_rejected_connection(event).await {
             tracing::debug!(%error, "failed to emit the event for a refused connection");
             self.dropped.increment(1);
         }
@@ -84,7 +84,8 @@ impl RefusalReporter {
         let cause = if detail.is_empty() { status.as_str() } else { detail };
         tracing::info!(peername = %source, subject, cause, "refused client certificate");
         let _permit = self.permits.acquire().await;
-        if let Err(error) = cluster.record_rejected_certificate(rejected.to_event(source.to_string())).await {
+        if let Err(error) = cluster.sessions().record_rejected_certificate(rejected.to_event(source.to_string())).await
+        {
             tracing::debug!(%error, "failed to emit the event for a rejected certificate");
             self.dropped.increment(1);
         }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use rollcall_state::group_query::{GroupQuery, QueryError};
+use rollcall_state::group_query::{PresenceGroupQuery, QueryError};
 use serde::{Deserialize, Serialize};
 
 use super::client::ClientEntry;
@@ -74,7 +74,7 @@ impl ClientGroup {
     /// # Errors
     /// Returns its first syntax error.
     pub fn check(&self) -> Result<(), ClientGroupError> {
-        GroupQuery::parse(&self.query)?;
+        PresenceGroupQuery::parse(&self.query)?;
         Ok(())
     }
 }
@@ -109,7 +109,7 @@ pub struct ResolvedBinding {
     /// The name of the binding.
     pub name: Arc<str>,
     /// The group's query, or `None` for all registered clients.
-    group: Option<GroupQuery>,
+    group: Option<PresenceGroupQuery>,
     pub policy: Policy,
 }
 
@@ -130,7 +130,7 @@ pub fn resolve_bindings(
     let resolve = |(name, binding): (String, PermissionBinding)| {
         let group = match binding.client_group.as_str() {
             ALL_CLIENTS_GROUP => None,
-            group => Some(GroupQuery::parse(&groups.get(group)?.query).ok()?),
+            group => Some(PresenceGroupQuery::parse(&groups.get(group)?.query).ok()?),
         };
         Some(ResolvedBinding {
             name: name.into(),

@@ -18,7 +18,7 @@ use axum::{
 };
 use futures_util::future::join_all;
 use rollcall_cluster::Cluster;
-use rollcall_proto::schema::roster::NodeState;
+use rollcall_schema::roster::NodeState;
 use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::percent;
@@ -243,7 +243,7 @@ async fn fetch_peer_audit_pages(
         let name = node.name.clone();
         let id = node.id();
         let path = &path;
-        let is_silent = node.state() == NodeState::Down || cluster.silence_of(id).is_some();
+        let is_silent = node.state() == NodeState::Down || cluster.status().silence_of(id).is_some();
         async move {
             let response = async {
                 let response = relay::forward_get_to_node(state, id, path)

@@ -7,9 +7,9 @@ pub(super) mod diagnostics;
 pub(super) mod nodes;
 
 use axum::{Json, extract::State};
-use rollcall_cluster::{Cluster, GroupStatus};
-use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
-use rollcall_proto::schema::roster::ConnectionLimits;
+use rollcall_cluster::{Cluster, RaftGroupStatus};
+use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
+use rollcall_schema::roster::ConnectionLimits;
 use rollcall_state::roster::Roster;
 use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
@@ -114,7 +114,7 @@ pub(super) async fn get_cluster_status(
     let config = cluster.config();
     let should_hash = query.hash.unwrap_or(roster.session_count() <= MAX_SESSIONS_FOR_DEFAULT_STATE_HASH);
     let mut groups = Vec::new();
-    for status in cluster.groups() {
+    for status in cluster.status().groups() {
         let state = if should_hash { hash_local_raft_group_state(cluster, status.group_id).await? } else { None };
         groups.push(raft_group_status_view(&roster, &status, state));
     }
@@ -135,8 +135,12 @@ pub(super) async fn get_cluster_status(
         level: roster.level(),
         sessions: roster.session_count(),
         connections: roster.connections(),
-        stale: !cluster.has_current_roster(),
-        health: ClusterHealthSummary::new(cluster.readiness(), &warnings, cluster.tolerated_failures()),
+        stale: !cluster.status().has_current_roster(),
+        health: ClusterHealthSummary::new(
+            cluster.lifecycle().readiness(),
+            &warnings,
+            cluster.status().tolerated_failures(),
+        ),
         warnings,
         grafana_url: state.grafana_url.as_deref().map(Into::into),
         groups,
@@ -146,7 +150,7 @@ pub(super) async fn get_cluster_status(
 /// Builds the JSON status of a Raft group. `state` is a log index and the hash of the group's state at that index.
 fn raft_group_status_view(
     roster: &Roster,
-    status: &GroupStatus,
+    status: &RaftGroupStatus,
     state: Option<(LogIndex, String)>,
 ) -> RaftGroupStatusView {
     let names = |ids: &[NodeId]| ids.iter().map(|id| node_name(roster, *id)).collect();
@@ -167,7 +171,7 @@ fn raft_group_status_view(
 /// without a replica.
 async fn hash_local_raft_group_state(cluster: &Cluster, group: GroupId) -> Result<Option<(LogIndex, String)>, Problem> {
     let cluster = cluster.clone();
-    match spawn_blocking(move || cluster.state_hash(group).transpose()).await {
+    match spawn_blocking(move || cluster.status().state_hash(group).transpose()).await {
         Ok(Ok(state)) => Ok(state.map(|(index, hash)| (index, format!("{hash:016x}")))),
         Ok(Err(cause)) => Err(Problem::internal(format!("the state cannot be hashed: {cause}"))),
         Err(cause) => Err(Problem::internal(format!("the state cannot be hashed: {cause}"))),
@@ -218,6 +222,6 @@ pub(super) async fn set_connection_limits(
     ApiJson(body): ApiJson<ConnectionLimitsBody>,
 ) -> Result<Json<ConnectionLimitsBody>, Problem> {
     let ConnectionLimitsBody { max_connections, max_connections_per_node } = body;
-    state.cluster()?.set_limits(ConnectionLimits { max_connections, max_connections_per_node }).await?;
+    state.cluster()?.registry().set_limits(ConnectionLimits { max_connections, max_connections_per_node }).await?;
     Ok(Json(body))
 }

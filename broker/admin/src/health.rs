@@ -61,7 +61,7 @@ pub(super) async fn readyz(
     ApiQuery(query): ApiQuery<ReadinessQuery>,
 ) -> Result<Json<ProbeOkResponse>, Problem> {
     let cluster = state.cluster()?;
-    cluster.readiness().map_err(Problem::not_ready)?;
+    cluster.lifecycle().readiness().map_err(Problem::not_ready)?;
     if query.replicated == Some(true) && is_replacing_a_node(cluster) {
         return Err(Problem::not_ready("this node still copies the replicas of the node that it replaces"));
     }

@@ -14,6 +14,7 @@ mod event_schema;
 mod events;
 pub mod extract;
 mod health;
+pub mod http;
 pub mod message;
 mod message_stream;
 mod metrics;
@@ -66,7 +67,8 @@ pub use routes::ApiRoutes;
 pub use state::AdminState;
 
 use rollcall_core::system_topics::cluster_stats::{NODE_STATS_PATH, NodeStats};
-use rollcall_http::server::HttpServer;
+
+use crate::http::server::HttpServer;
 
 /// Serves the admin HTTP API and runs the metrics upkeep until the future is dropped. Requests and streams that are
 /// still open then end with the runtime.
@@ -92,7 +94,7 @@ async fn run_metrics_upkeep(metrics: PrometheusHandle) -> Infallible {
 /// has started.
 pub fn serve_relayed_requests(state: &AdminState, cluster: &Cluster, extra_routes: ApiRoutes) {
     let routes = openapi_documented_routes(extra_routes).into_parts().0.merge(node_to_node_routes());
-    cluster.set_relay_handler(relay::build_relayed_request_handler(state.clone(), routes));
+    cluster.members().set_relay_handler(relay::build_relayed_request_handler(state.clone(), routes));
 }
 
 /// Returns the routes with which a node answers for its share of the cluster's figures. They are not served over HTTP.

@@ -90,7 +90,7 @@ pub(super) async fn stream_messages(
 ) -> Result<Response, Problem> {
     let request = parse_message_stream_query(&query)?;
     let cluster = state.cluster()?;
-    cluster.readiness().map_err(Problem::not_ready)?;
+    cluster.lifecycle().readiness().map_err(Problem::not_ready)?;
     let permit = state.message_stream_permits.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Problem::too_many_message_streams(MAX_MESSAGE_STREAMS))?;
     let peername = peer.map(|Extension(ConnectInfo(peer))| peer.to_string()).unwrap_or_default();

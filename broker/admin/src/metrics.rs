@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use rollcall_access::registry::parse_value;
-use rollcall_cluster::{Cluster, GroupStatus, NodeFailure, NotReadyReason};
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{NodeRecord, NodeState};
+use rollcall_cluster::{Cluster, NodeFailure, NotReadyReason, RaftGroupStatus};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::{NodeRecord, NodeState};
 use rollcall_sinks::progress::SinkProgress;
 use rollcall_sinks::{SINKS_SECTION, SinkEntry};
 use rollcall_telemetry::exposition::MetricsText;
@@ -15,7 +15,7 @@ use rollcall_telemetry::{MetricSpec, process, table, traffic};
 pub fn render_scrape_time_metrics(cluster: Option<&Cluster>, event_streams: usize) -> String {
     let mut page = MetricsText::default();
     page.add_labeled(&table::BUILD_INFO, [([rollcall_config::version()], 1.0)]);
-    let readiness = cluster.map(Cluster::readiness);
+    let readiness = cluster.map(|cluster| cluster.lifecycle().readiness());
     page.add(&table::READY, bool_to_gauge_value(matches!(readiness, Some(Ok(())))));
     page.add(
         &table::DISK_FAILED,
@@ -25,7 +25,7 @@ pub fn render_scrape_time_metrics(cluster: Option<&Cluster>, event_streams: usiz
     if let Some(cluster) = cluster {
         add_cluster_metrics(&mut page, cluster);
         // An outdated figure would look like a current one.
-        if cluster.has_current_roster() {
+        if cluster.status().has_current_roster() {
             add_session_and_message_totals(&mut page, cluster);
             add_sink_metrics(&mut page, cluster);
         }
@@ -53,12 +53,12 @@ fn add_cluster_metrics(page: &mut MetricsText, cluster: &Cluster) {
     let roster = cluster.roster();
     let limits = roster.limits();
     let observed_state = |node: &NodeRecord| {
-        let is_silent = node.state() == NodeState::Up && cluster.silence_of(node.id()).is_some();
+        let is_silent = node.state() == NodeState::Up && cluster.status().silence_of(node.id()).is_some();
         if is_silent { NodeState::Unspecified } else { node.state() }
     };
     let states: Vec<NodeState> = roster.nodes().map(observed_state).collect();
     drop(roster);
-    if let Some(count) = cluster.tolerated_failures() {
+    if let Some(count) = cluster.status().tolerated_failures() {
         page.add(&table::CLUSTER_TOLERATED_FAILURES, count as f64);
     }
     if let Some(limit) = limits.max_connections {
@@ -98,9 +98,14 @@ fn add_sink_metrics(page: &mut MetricsText, cluster: &Cluster) {
 }
 
 fn add_raft_group_metrics(page: &mut MetricsText, cluster: &Cluster) {
-    let groups: Vec<(String, GroupStatus)> =
-        cluster.groups().into_iter().filter(|group| group.has_replica).map(|group| (group.name(), group)).collect();
-    let mut add_gauge = |metric: &MetricSpec, value: &dyn Fn(&GroupStatus) -> f64| {
+    let groups: Vec<(String, RaftGroupStatus)> = cluster
+        .status()
+        .groups()
+        .into_iter()
+        .filter(|group| group.has_replica)
+        .map(|group| (group.name(), group))
+        .collect();
+    let mut add_gauge = |metric: &MetricSpec, value: &dyn Fn(&RaftGroupStatus) -> f64| {
         page.add_labeled(metric, groups.iter().map(|(name, group)| ([name.as_str()], value(group))));
     };
     add_gauge(&table::RAFT_LEADER, &|group| bool_to_gauge_value(group.is_confirmed_leader));
@@ -122,7 +127,7 @@ fn add_raft_group_metrics(page: &mut MetricsText, cluster: &Cluster) {
 fn add_session_and_message_totals(page: &mut MetricsText, cluster: &Cluster) {
     page.add(&table::CLUSTER_SESSIONS, cluster.roster().session_count() as f64);
     page.add(&table::CLUSTER_CONNECTIONS, cluster.roster().connections() as f64);
-    let queues = cluster.shard_totals();
+    let queues = cluster.status().shard_totals();
     page.add(&table::INBOXES, queues.inboxes as f64);
     page.add(&table::INBOX_MESSAGES, queues.messages as f64);
     page.add(&table::INBOX_BYTES, queues.bytes as f64);
@@ -130,7 +135,7 @@ fn add_session_and_message_totals(page: &mut MetricsText, cluster: &Cluster) {
 }
 
 fn add_peer_metrics(page: &mut MetricsText, cluster: &Cluster) {
-    let peers = cluster.peers();
+    let peers = cluster.status().peers();
     let silences = peers.iter().filter_map(|peer| Some(([peer.name.as_str()], peer.silence?.as_secs_f64())));
     page.add_labeled(&table::PEER_SILENCE, silences);
     page.add_labeled(
@@ -150,12 +155,12 @@ fn add_peer_metrics(page: &mut MetricsText, cluster: &Cluster) {
 }
 
 fn add_disk_metrics(page: &mut MetricsText, cluster: &Cluster) {
-    let log = cluster.log_stats();
+    let log = cluster.status().log_stats();
     page.add(&table::LOG_WRITTEN, log.written_bytes as f64);
     page.add(&table::LOG_QUEUED, log.queued_bytes as f64);
     page.add(&table::LOG_DISK, log.disk_bytes as f64);
-    page.add(&table::LOG_WAITING, cluster.disk_health().write_pending_for.as_secs_f64());
-    let damage = cluster.damage_status();
+    page.add(&table::LOG_WAITING, cluster.status().disk_health().write_pending_for.as_secs_f64());
+    let damage = cluster.status().damage_status();
     page.add(&table::DAMAGED, damage.unrepaired.len() as f64);
     page.add(&table::DAMAGE_FOUND, (damage.last_found_ms / 1_000) as f64);
     page.add(&table::REPAIRS, damage.repairs as f64);

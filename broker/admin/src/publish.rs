@@ -82,7 +82,7 @@ pub(super) async fn publish_mqtt_message(
     ApiJson(body): ApiJson<PublishRequest>,
 ) -> Result<Json<PublishResponse>, Problem> {
     let router = state.router()?.clone();
-    state.cluster()?.readiness().map_err(Problem::not_ready)?;
+    state.cluster()?.lifecycle().readiness().map_err(Problem::not_ready)?;
     let (client_id, message) = body.into_message(state.max_message_bytes)?;
     publish_and_await_confirmation(router, client_id, message).await.map(Json)
 }

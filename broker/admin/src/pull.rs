@@ -140,7 +140,7 @@ pub(super) async fn handle_event_grid_pull_request(
     let (name, operation) = subscription.rsplit_once(':').unwrap_or((&subscription, ""));
     let cluster = state.cluster()?;
     // A partitioned node misses new events. Fail, so that the client retries and may reach another node.
-    cluster.readiness().map_err(EventGridError::unavailable)?;
+    cluster.lifecycle().readiness().map_err(EventGridError::unavailable)?;
     let authenticate = || {
         let found = PullSubscription::find(
             cluster,

@@ -15,7 +15,7 @@ use axum::{Json, http::StatusCode};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rollcall_access::registry::entries_with_prefix;
-use rollcall_proto::schema::roster::SetRegistryEntry;
+use rollcall_schema::roster::SetRegistryEntry;
 use rollcall_state::roster::Roster;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -122,7 +122,7 @@ pub(super) fn validate_entry_name(name: &str, max_chars: usize) -> Result<(), Pr
 /// Stores a registry entry, or removes it if `value` is `None`. Returns whether it existed before.
 pub async fn write_entry(state: &AdminState, section: &str, name: &str, value: Option<Bytes>) -> Result<bool, Problem> {
     let command = SetRegistryEntry { section: section.into(), name: name.into(), value, ..SetRegistryEntry::default() };
-    Ok(state.cluster()?.set_registry_entry(command).await?)
+    Ok(state.cluster()?.registry().set_entry(command).await?)
 }
 
 /// Stores or removes many registry entries of one section concurrently, because thousands of sequential writes would be

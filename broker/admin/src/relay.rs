@@ -13,11 +13,11 @@ use axum::{
 };
 use futures_util::{FutureExt as _, StreamExt as _};
 use rollcall_cluster::{RelayError, RelayHandler, RelayResponse};
-use rollcall_http::with_request_span;
-use rollcall_proto::ids::NodeId;
+use rollcall_schema::ids::NodeId;
 use tower::ServiceExt as _;
 
 use super::{AdminState, problem::Problem};
+use crate::http::with_request_span;
 
 /// Forwards a GET request to another node, and streams its response back. The caller must already be authorized.
 pub(super) async fn forward_get_to_node(
@@ -29,7 +29,7 @@ pub(super) async fn forward_get_to_node(
         return Err(Problem::not_ready("the resource has just moved to another node: try again"));
     }
     let cluster = state.cluster()?;
-    let relayed = cluster.relay(node, path_and_query).await.map_err(|error| match error {
+    let relayed = cluster.members().relay(node, path_and_query).await.map_err(|error| match error {
         RelayError::UnknownNode => Problem::not_found("there is no such node; see /api/v1/nodes"),
         RelayError::Unsupported | RelayError::Unreachable(_) => {
             let name = cluster.roster().node(node).map(|node| node.name.clone()).unwrap_or_default();

@@ -166,8 +166,8 @@ async fn read_retained_page_across_shards(
     let shards = if parsed.has_wildcard() { cluster.all_shards() } else { vec![cluster.shard_of(filter)] };
     let read_limit = ReadLimit { messages: limit, bytes: MAX_PAGE_BYTES_PER_SHARD };
     let pages = shards.into_iter().map(async |shard| {
-        let read_point = cluster.retained_read_point(shard).await?;
-        cluster.read_retained_page(shard, filter, after, read_limit, read_point).await
+        let read_point = cluster.retained().retained_read_point(shard).await?;
+        cluster.retained().read_retained_page(shard, filter, after, read_limit, read_point).await
     });
     Ok(merge_shard_pages(try_join_all(pages).await?, limit))
 }

@@ -10,8 +10,8 @@ mod search;
 use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
 use rollcall_core::events::reason_name;
-use rollcall_proto::ids::{Epoch, NodeId};
-use rollcall_proto::schema::roster::{SubscriptionOptions, lifecycle_event};
+use rollcall_schema::ids::{Epoch, NodeId};
+use rollcall_schema::roster::{SubscriptionOptions, lifecycle_event};
 use rollcall_state::roster::{NEVER_EXPIRES, Roster, RosterSession, SessionFilter, SessionOrder, SortKey};
 use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
@@ -346,7 +346,7 @@ pub(super) async fn disconnect_client(
     ApiPath(client_id): ApiPath<String>,
     ApiQuery(query): ApiQuery<DisconnectClientQuery>,
 ) -> Result<StatusCode, Problem> {
-    let existed = state.cluster()?.kick(&client_id, query.purge).await?;
+    let existed = state.cluster()?.sessions().kick(&client_id, query.purge).await?;
     if existed { Ok(StatusCode::NO_CONTENT) } else { Err(session_not_found_problem(&client_id)) }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use axum::{Json, extract::State};
 use rollcall_cluster::Cluster;
-use rollcall_proto::schema::node::GroupDepth;
+use rollcall_schema::node::GroupDepth;
 use rollcall_state::roster::Roster;
 use rollcall_state::shared_group::{GroupQueue, SHARED_GROUPS_SECTION, SharedGroup};
 use rollcall_util::blocking::spawn_blocking;
@@ -61,7 +61,7 @@ fn count_online_members(roster: &Roster, group: &SharedGroup) -> usize {
 
 /// Returns the backlog of one queue, or `None` if its shard cannot be read.
 async fn read_queue_depth(cluster: &Cluster, queue: &Arc<GroupQueue>) -> Option<GroupDepth> {
-    cluster.group_queue_depths(slice::from_ref(queue)).await.pop().flatten()
+    cluster.shared_queues().group_queue_depths(slice::from_ref(queue)).await.pop().flatten()
 }
 
 /// Returns the group with this name and filter. Without a filter, it is the declared one, or else the only one.
@@ -167,7 +167,7 @@ pub(crate) async fn purge_shared_group(
     let cluster = state.cluster()?;
     let group = select_group(&cluster.roster(), &name, query.filter.as_deref())?;
     let purged = match group.queue() {
-        Some(queue) => cluster.purge_group_queue(queue).await?,
+        Some(queue) => cluster.shared_queues().purge_group_queue(queue).await?,
         None => 0,
     };
     Ok(Json(SharedGroupPurgeResult { purged }))

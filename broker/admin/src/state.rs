@@ -9,9 +9,9 @@ use rollcall_access::{AccessDirectory, AuthenticationBackends, AuthenticationOut
 use rollcall_cluster::Cluster;
 use rollcall_config::{self as config, AccessDefault, Config, ConfigErrors, EventNodeFormat};
 use rollcall_core::listener::transport::tls::TlsIdentity;
+use rollcall_core::monitoring::NodeMonitoring;
 use rollcall_core::node::BrokerNode;
 use rollcall_core::router::Router;
-use rollcall_http::StaticFile;
 use rollcall_outbound::SecretUrl;
 use rollcall_sinks::cipher::SecretCipher;
 use rollcall_sinks::pull::PullService;
@@ -26,6 +26,7 @@ use super::registry::access_settings::AccessSettings;
 use super::reloader::ConfigReloader;
 use super::signin::oidc::OidcProvider;
 use super::warnings::{self, ClusterWarning};
+use crate::http::StaticFile;
 
 /// The maximum number of HTTP streams of MQTT messages that one node serves at the same time.
 pub(super) const MAX_MESSAGE_STREAMS: usize = 32;
@@ -34,6 +35,7 @@ pub(super) const MAX_MESSAGE_STREAMS: usize = 32;
 struct StartedNodeComponents {
     cluster: Cluster,
     router: Arc<Router>,
+    monitoring: Arc<NodeMonitoring>,
     directory: Arc<AccessDirectory>,
     authenticators: Arc<AuthenticationBackends>,
     sinks: Arc<SinkManager>,
@@ -87,12 +89,6 @@ pub struct AdminState {
     pub(super) cloud_event_source: Arc<(Option<String>, String)>,
 }
 
-rollcall_util::impl_send_and_sync!(
-    AdminState: node, static_files, metrics, credentials, oidc_provider, audit_journal, reloader, max_event_streams,
-    event_stream_permits, message_stream_permits, backup_permits, presence, event_node_format, max_message_bytes,
-    config_warnings, access_settings, pull, history_retention, grafana_url, is_relayed, cloud_event_source
-);
-
 impl AdminState {
     /// Creates the state of a node that is still starting.
     ///
@@ -137,6 +133,7 @@ impl AdminState {
         self.node.get_or_init(|| StartedNodeComponents {
             cluster: node.cluster.clone(),
             router: node.router.clone(),
+            monitoring: node.monitoring.clone(),
             directory: node.directory.clone(),
             authenticators: node.authenticators.clone(),
             certificates: node.tls_identities(),
@@ -177,6 +174,10 @@ impl AdminState {
 
     pub(super) fn router(&self) -> Result<&Arc<Router>, Problem> {
         self.started_node_components().map(|node| &node.router)
+    }
+
+    pub(super) fn monitoring(&self) -> Result<&NodeMonitoring, Problem> {
+        self.started_node_components().map(|node| &*node.monitoring)
     }
 
     /// Returns the cipher for the secrets in sink definitions.

@@ -73,9 +73,9 @@ pub(super) struct TotalsCache(Arc<Mutex<Option<(Instant, ClusterTotals)>>>);
 impl NodeTotals {
     async fn local(state: &AdminState) -> Result<Self, Problem> {
         let TrafficRates { messages_received, messages_sent, bytes_received, bytes_sent } =
-            state.router()?.history.current_rates();
+            state.monitoring()?.history.current_rates();
         Ok(NodeTotals {
-            retained: state.cluster()?.shard_totals().retained as u64,
+            retained: state.cluster()?.status().shard_totals().retained as u64,
             queued: rank_local_clients(state, ClientMeasure::Queued, 0).await?.total,
             dropped_last_minute: rank_local_clients(state, ClientMeasure::Dropped, 0).await?.total,
             messages_in_per_second: messages_received,
@@ -111,7 +111,7 @@ impl ClusterTotals {
             bytes_out_per_second: rate(|node| node.bytes_out_per_second),
             dropped_last_minute: sum(|node| node.dropped_last_minute),
             missing_nodes: nodes.missing_nodes,
-            stale: !cluster.has_current_roster(),
+            stale: !cluster.status().has_current_roster(),
         })
     }
 }

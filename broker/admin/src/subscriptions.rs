@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use axum::{Json, extract::State};
-use rollcall_proto::schema::roster::SubscriptionOptions;
 use rollcall_proto::topic::{self, TopicFilter};
+use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
 use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};

@@ -206,7 +206,7 @@ pub(super) async fn rank_local_clients(
     limit: usize,
 ) -> Result<Ranking, Problem> {
     let router = state.router()?;
-    let accounting = &router.accounting;
+    let accounting = &state.monitoring()?.accounting;
     let limit = limit + EXTRA_ITEMS_PER_NODE;
     Ok(match by {
         ClientMeasure::MessagesIn => accounting.received.top(Measure::Events, limit),
@@ -229,7 +229,7 @@ fn rank_local_topics(state: &AdminState, by: TopicMeasure, limit: usize) -> Resu
         TopicMeasure::Messages => Measure::Events,
         TopicMeasure::Bytes => Measure::Bytes,
     };
-    Ok(state.router()?.accounting.topics.top(measure, limit + EXTRA_ITEMS_PER_NODE))
+    Ok(state.monitoring()?.accounting.topics.top(measure, limit + EXTRA_ITEMS_PER_NODE))
 }
 
 /// Returns whether a ranked client id is that of a client, as opposed to a sink or the broker itself.

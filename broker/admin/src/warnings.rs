@@ -7,11 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use rollcall_access::{AuthenticationOutage, files};
 use rollcall_cluster::forward::LINK_STALL_THRESHOLD;
-use rollcall_cluster::{Cluster, GroupStatus};
+use rollcall_cluster::{Cluster, RaftGroupStatus};
 use rollcall_config::Config;
 use rollcall_core::listener::transport::tls::TlsIdentity;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{NodeState, ShardPlacement};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::{NodeState, ShardPlacement};
 use rollcall_sinks::{SINKS_SECTION, journal, strip_sensitive_details};
 use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
@@ -83,7 +83,7 @@ pub fn collect_warnings(
     }
     warnings.extend(outages.into_iter().map(authentication_warning));
     warnings.extend(slow_disk_warnings(cluster));
-    warnings.extend(cluster.damage_status().unrepaired.into_iter().map(|(part, since)| ClusterWarning {
+    warnings.extend(cluster.status().damage_status().unrepaired.into_iter().map(|(part, since)| ClusterWarning {
         about: WarningKind::DataDamaged,
         since: Some(since),
         text: format!("on this node, {part} is damaged and not repaired yet"),
@@ -187,7 +187,7 @@ fn unresponsive_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<Cluster
     let silent = roster.nodes().filter_map(|node| {
         let since = match node.state() {
             NodeState::Down => node.state_since_ms,
-            _ => wall_ms_ago(cluster.silence_of(node.id())?),
+            _ => wall_ms_ago(cluster.status().silence_of(node.id())?),
         };
         let text = format!(
             "{} does not answer. Its clients connect to the other nodes. Messages that were on their way to clean sessions may \
@@ -202,7 +202,7 @@ fn unresponsive_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<Cluster
 
 /// Returns a warning for each node that is draining or was stopped, and is expected back.
 fn stopped_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
-    let expected = roster.nodes().filter(|node| !node.leaving && cluster.silence_of(node.id()).is_none());
+    let expected = roster.nodes().filter(|node| !node.leaving && cluster.status().silence_of(node.id()).is_none());
     let stopped = expected.filter_map(|node| {
         let state = match node.state() {
             NodeState::Draining => "is draining",
@@ -226,7 +226,7 @@ fn stopped_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarni
 
 /// Returns a warning for each node that has stopped acknowledging the messages that this node forwards to it.
 fn stalled_link_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning> {
-    let stalled = cluster.peers().into_iter().filter(|peer| peer.link_stalled_for >= LINK_STALL_THRESHOLD);
+    let stalled = cluster.status().peers().into_iter().filter(|peer| peer.link_stalled_for >= LINK_STALL_THRESHOLD);
     stalled.map(|peer| ClusterWarning {
         about: WarningKind::LinkStalled,
         since: Some(wall_ms_ago(peer.link_stalled_for)),
@@ -240,8 +240,8 @@ fn stalled_link_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarni
 }
 
 fn slow_disk_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning> {
-    let local_node = cluster.disk_health().is_unhealthy.then(|| cluster.config().node_name.clone());
-    let others = cluster.peers().into_iter().filter(|peer| peer.has_unhealthy_disk).map(|peer| peer.name);
+    let local_node = cluster.status().disk_health().is_unhealthy.then(|| cluster.config().node_name.clone());
+    let others = cluster.status().peers().into_iter().filter(|peer| peer.has_unhealthy_disk).map(|peer| peer.name);
     local_node.into_iter().chain(others).map(|name| ClusterWarning {
         about: WarningKind::DiskSlow,
         since: None,
@@ -255,7 +255,7 @@ fn slow_disk_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning>
 
 /// Returns a warning for each member of a larger cluster whose `cluster.peers` names no other node.
 fn missing_peers_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning> {
-    let others = cluster.peers();
+    let others = cluster.status().peers();
     let local_node = (cluster.config().lacks_peers() && !others.is_empty()).then(|| cluster.config().node_name.clone());
     let others = others.into_iter().filter(|peer| peer.lacks_peers).map(|peer| peer.name);
     local_node.into_iter().chain(others).map(|name| ClusterWarning {
@@ -278,10 +278,10 @@ fn zone_loss_majority_warnings(cluster: &Cluster, roster: &Roster) -> Vec<Cluste
     if names.len() < 2 {
         return Vec::new();
     }
-    let groups = cluster.groups();
+    let groups = cluster.status().groups();
     let at_risk = names.into_iter().filter_map(|zone| {
         let stopped = groups.iter().filter(|group| zones.majority_depends_on(&group.voters, zone));
-        let stopped: Vec<String> = stopped.map(GroupStatus::name).collect();
+        let stopped: Vec<String> = stopped.map(RaftGroupStatus::name).collect();
         let text = format!(
             "without the zone {zone}, there would be no majority for {}. Spread the nodes over at least three zones",
             stopped.join(", ")
@@ -303,7 +303,7 @@ fn zone_loss_majority_warnings(cluster: &Cluster, roster: &Roster) -> Vec<Cluste
 fn shards_without_majority_warning(cluster: &Cluster, roster: &Roster, since: Option<u64>) -> Option<ClusterWarning> {
     let is_responsive = |id: &NodeId| {
         let state = roster.node(*id).map(|node| node.state());
-        matches!(state, Some(NodeState::Up | NodeState::Draining)) && cluster.silence_of(*id).is_none()
+        matches!(state, Some(NodeState::Up | NodeState::Draining)) && cluster.status().silence_of(*id).is_none()
     };
     let is_stuck = |placement: &&ShardPlacement| {
         let members: Vec<NodeId> = placement.members().collect();

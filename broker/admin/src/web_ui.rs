@@ -1,6 +1,6 @@
 //! Serves the web UI and the runbooks that alerts link to.
 //!
-//! Both are compiled into the binary: the UI from `broker/web/page/`, the runbooks from `docs/`.
+//! Both are compiled into the binary: the UI from `broker/page/`, the runbooks from `docs/`.
 
 use axum::http::Method;
 use axum::{
@@ -10,9 +10,9 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
-use rollcall_http::StaticFile;
 
 use crate::ApiRoutes;
+use crate::http::StaticFile;
 
 const HTML_CONTENT_TYPE: &str = "text/html; charset=utf-8";
 

@@ -11,7 +11,7 @@ use rollcall_cluster::{ClaimOutcome, Cluster, SubscriptionLimits};
 use rollcall_config::{Config, ConfigSources, EffectiveConfig};
 use rollcall_core::node::{BrokerNode, JoinedNode};
 use rollcall_core::plugin::Plugins;
-use rollcall_proto::schema::roster::{Claim, Subscription, SubscriptionOptions};
+use rollcall_schema::roster::{Claim, Subscription, SubscriptionOptions};
 use rollcall_sinks::SinkManager;
 use rollcall_sinks::cipher::SecretCipher;
 use serde_json::{Value, json};
@@ -71,7 +71,7 @@ async fn start_node() -> ReadyNode {
     let cluster = node.cluster.clone();
     state.attach(&node, sinks);
     tokio::time::timeout(Duration::from_secs(120), async {
-        while cluster.readiness().is_err() {
+        while cluster.lifecycle().readiness().is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
@@ -94,14 +94,18 @@ impl ReadyNode {
             session_expiry_secs: 3_600,
             ..Claim::default()
         };
-        let ClaimOutcome::Granted { epoch, .. } = self.cluster.claim(claim).await.unwrap() else {
+        let ClaimOutcome::Granted { epoch, .. } = self.cluster.sessions().claim(claim).await.unwrap() else {
             panic!("claim was refused")
         };
         let subscription = Subscription {
             filter: "told/+".into(),
             options: Some(SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() }),
         };
-        self.cluster.subscribe(client_id, epoch, vec![subscription], SubscriptionLimits::UNLIMITED).await.unwrap();
+        self.cluster
+            .sessions()
+            .subscribe(client_id, epoch, vec![subscription], SubscriptionLimits::UNLIMITED)
+            .await
+            .unwrap();
         epoch.0
     }
 }

@@ -4,7 +4,7 @@
 //! - `dialect`: the behaviour of listeners with `dialect = "alibaba"`
 //! - `status`: the online and offline messages
 //! - `platform`: Alink replies, RRPC, firmware upgrades, and the HTTPS endpoints for devices
-//! - `api`: the routes that this crate adds to the admin API
+//! - `api`: the routes that this module adds to the admin API
 //!
 //! [`AlibabaPlugin`] connects all of it to a node.
 
@@ -18,11 +18,11 @@ use std::sync::Arc;
 
 use rollcall_access::{AccessDirectory, DeviceRegistry};
 use rollcall_admin::ApiRoutes;
+use rollcall_admin::http::server::{HttpServer, HttpServerError};
 use rollcall_cluster::Cluster;
 use rollcall_config::{self as config, Config};
 use rollcall_core::plugin::Plugins;
 use rollcall_core::router::Router;
-use rollcall_http::server::{HttpServer, HttpServerError};
 
 use api::PlatformSlot;
 use device::{DeviceDirectory, DeviceIndex};

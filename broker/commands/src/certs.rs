@@ -7,8 +7,7 @@ mod file;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::Duration;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 pub use authority::{CertificateAuthority, parse_private_key};
 use chrono::{DateTime, Utc};
@@ -17,7 +16,8 @@ use directory::CertificateDir;
 pub use error::{CertsArgumentError, CertsError};
 pub use file::{CertificateFile, CertificateSubject, FileVisibility, KeyPurpose, write_atomically};
 use rollcall_config::parse_duration;
-use rollcall_terminal::TextTable;
+
+use crate::terminal::TextTable;
 
 /// `rollcall certs renew` renews certificates that expire within this time.
 const RENEWAL_WINDOW: Duration = Duration::from_secs(30 * 24 * 3600);

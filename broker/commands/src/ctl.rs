@@ -35,8 +35,9 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{format_value, parse_duration_arg};
 use serde_json::Value;
+
+use crate::terminal::{format_value, parse_duration_arg};
 
 pub use client::{AdminClient, ConnectArgs, parse_url};
 pub use error::{ArgumentError, CtlError};

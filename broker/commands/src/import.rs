@@ -19,9 +19,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_ctl::{self as ctl, AdminClient, ConnectArgs};
-use rollcall_terminal::parse_duration_arg;
 
+use crate::ctl::{self, AdminClient, ConnectArgs};
+use crate::terminal::parse_duration_arg;
 use error::ImportError;
 use plan::ImportPlan;
 use source::PathResolver;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use chrono::DateTime;
 use rollcall_config::EventNodeFormat;
 use rollcall_core::events::{self, ADDRESS_BLOCKED, EventJson, attributes};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     CertificateStep, ClientChange, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event,
 };
 use rollcall_state::roster::OVERFLOW_DISCONNECT_DETAIL;
@@ -304,7 +304,7 @@ pub fn format_rfc3339(time_ms: u64) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use rollcall_proto::schema::roster::ConnectedEvent;
+    use rollcall_schema::roster::ConnectedEvent;
     use serde_json::json;
 
     use super::*;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rollcall_outbound::SecretUrl;
-use rollcall_proto::schema::roster::LifecycleEvent;
+use rollcall_schema::roster::LifecycleEvent;
 use rollcall_state::roster::level::{BRIDGES, SINK_PLACEMENT};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};

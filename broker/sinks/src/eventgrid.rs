@@ -67,7 +67,7 @@ pub fn echoes_validation_code(response: &[u8], code: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_proto::schema::roster::{ConnectedEvent, LifecycleEvent, lifecycle_event};
+    use rollcall_schema::roster::{ConnectedEvent, LifecycleEvent, lifecycle_event};
 
     use super::*;
     use crate::cloudevents::CloudEventSource;

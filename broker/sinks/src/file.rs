@@ -104,7 +104,7 @@ impl Destination for FileDestination {
 #[cfg(test)]
 mod tests {
     use rollcall_cluster::feed::RecordedEvent;
-    use rollcall_proto::schema::roster::LifecycleEvent;
+    use rollcall_schema::roster::LifecycleEvent;
 
     use super::*;
     use crate::cloudevents::CloudEventSource;

@@ -7,7 +7,7 @@ use rollcall_core::events;
 use rollcall_core::plugin::StatusFormat;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::LifecycleEvent;
+use rollcall_schema::roster::LifecycleEvent;
 use serde::Serialize;
 
 use super::cloudevents::{CloudEventSource, format_rfc3339};

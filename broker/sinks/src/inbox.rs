@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use rollcall_cluster::{Cluster, ClusterError, InboxMessage, InboxReader, OperationError, ShardResponseFuture};
 use rollcall_core::router::internal_session::InternalSession;
-use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message};
-use rollcall_proto::schema::shard::Acknowledge;
+use rollcall_schema::ids::Seq;
+use rollcall_schema::shard::Acknowledge;
 use rollcall_util::clock::wall_ms;
 
 use super::format::RecordFormatter;
@@ -255,7 +255,7 @@ impl InboxBacklog {
             sent_up_to: self.progress.sent_up_to,
             ..Acknowledge::default()
         };
-        Some(self.cluster.acknowledge(self.reader.shard(), record))
+        Some(self.cluster.inboxes().acknowledge(self.reader.shard(), record))
     }
 }
 

@@ -11,8 +11,8 @@ use futures_util::future::try_join_all;
 use prost::Message as _;
 use rollcall_access::registry::{entries_with_prefix, parse_value};
 use rollcall_cluster::{Cluster, OperationError};
-use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::{LifecycleEvent, SetRegistryEntry};
+use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::{LifecycleEvent, SetRegistryEntry};
 use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
@@ -301,7 +301,7 @@ impl SinkJournal {
             depth.messages == 0 && depth.oldest_at_ms == 0 && depth.dropped == 0 && depth.used_fraction == 0.0;
         let value = serde_json::to_vec(&depth).ok().filter(|_| !is_empty).map(Bytes::from);
         if value != before {
-            self.cluster.compare_and_swap_registry_entry(DEPTHS_SECTION, &self.sink, before, value).await?;
+            self.cluster.registry().compare_and_swap(DEPTHS_SECTION, &self.sink, before, value).await?;
         }
         Ok(())
     }
@@ -347,7 +347,7 @@ impl SinkJournal {
         let name = stored_item_key(&self.sink, name);
         let register = SetRegistryEntry { section, name, value: value.map(Into::into), ..SetRegistryEntry::default() };
         let cluster = self.cluster.clone();
-        async move { cluster.set_registry_entry(register).await }
+        async move { cluster.registry().set_entry(register).await }
     }
 
     /// Returns whether the sink's dead letters are below both `max_dead_letters` and the size limit.
@@ -367,7 +367,8 @@ impl SinkJournal {
             return Ok(());
         }
         self.cluster
-            .compare_and_swap_registry_entry(POSITIONS_SECTION, &self.sink, self.stored_position.clone(), value.clone())
+            .registry()
+            .compare_and_swap(POSITIONS_SECTION, &self.sink, self.stored_position.clone(), value.clone())
             .await?;
         self.stored_position = value;
         Ok(())

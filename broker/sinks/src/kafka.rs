@@ -1,20 +1,23 @@
-//! The parts of Kafka sinks and sources that need no client library.
+//! Kafka sinks and sources.
 //!
-//! - `client`: the interface to the library; `msk`: signs requests for Amazon MSK
+//! - `client`: everything that needs librdkafka; `reader`: its interface for sources; `msk`: signs requests for Amazon MSK
 //! - `consumer` queues a source's records, and `publisher` publishes them as MQTT messages
 
-mod client;
+// Without the client, definitions are still parsed and stored, but nothing reads or sends.
+#![cfg_attr(not(feature = "kafka"), allow(dead_code))]
+
+#[cfg(feature = "kafka")]
+pub(crate) mod client;
 mod consumer;
 mod error;
 mod msk;
 mod publisher;
+mod reader;
 
-pub(crate) use client::linked_client;
-pub use client::{
-    FetchContext, FetchedBatch, KafkaClient, KafkaReader, PartitionCursor, PartitionCursors, SharedOffsets,
-};
 pub(crate) use consumer::KafkaBacklog;
 pub use error::{InvalidKafkaTopic, KafkaDefinitionError, KafkaRecordError, MAX_TOPIC_CHARS, describe_unusable_topic};
 pub use msk::{presigned_msk_url, region_in};
+#[cfg(feature = "kafka")]
 pub(crate) use publisher::KafkaSourcePublisher;
 pub use publisher::{KAFKA_TOPIC_PROPERTY, originates_from_topic};
+pub use reader::{FetchContext, FetchedBatch, KafkaReader, PartitionCursor, PartitionCursors, SharedOffsets};

@@ -14,7 +14,7 @@
 //! - `log`: the backlog of events; `inbox`: the backlog of messages, whose session is in `messages`. Both produce a
 //!   `record`
 //! - `destination`: the trait of `webhook` (with its `permission`), `topic`, `file`, `kafka`, `postgres` and `bridge`;
-//!   `tls` serves the last three. The Kafka client is the crate `rollcall-kafka`
+//!   `tls` serves the last three
 //! - `pull`: serves consumers that fetch events
 //! - `format`, with `cloudevents`, `eventgrid` and `message_event`: encodes records; `template`: renders topics, keys
 //!   and columns

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rollcall_cluster::feed::RecordedEvent;
 use rollcall_cluster::{Cluster, OperationError};
 use rollcall_core::events;
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

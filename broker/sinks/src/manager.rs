@@ -108,7 +108,7 @@ impl SinkManager {
 
     /// Returns whether this node leads the roster and is ready.
     pub fn is_ready_leader(&self) -> bool {
-        self.factory.cluster.leader_term().is_some() && self.factory.cluster.readiness().is_ok()
+        self.factory.cluster.status().leader_term().is_some() && self.factory.cluster.lifecycle().readiness().is_ok()
     }
 
     /// Creates or updates a sink, and returns whether it already existed. The sink receives all messages that are
@@ -182,7 +182,8 @@ impl SinkManager {
         let level = self.factory.cluster.roster().level();
         self.factory
             .cluster
-            .compare_and_swap_registry_entry(SINKS_SECTION, name, before, entry.to_value(&self.cipher, level))
+            .registry()
+            .compare_and_swap(SINKS_SECTION, name, before, entry.to_value(&self.cipher, level))
             .await
     }
 

@@ -8,10 +8,10 @@ use rollcall_cluster::{Cluster, ClusterError, InboxReader, ReadLimit};
 use rollcall_core::router::Router;
 use rollcall_core::router::internal_session::InternalSession;
 use rollcall_core::router::mailbox::MailboxLimits;
-use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::{Claim, Subscription, SubscriptionOptions};
+use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_schema::roster::{Claim, Subscription, SubscriptionOptions};
 
 use super::bridge::mapping::TopicMapping;
 use super::definition::{Sink, SinkKind};
@@ -76,7 +76,7 @@ pub async fn open_session(
     }
     let obsolete: Vec<String> = current.keys().filter(|filter| !desired.contains_key(*filter)).cloned().collect();
     if !obsolete.is_empty() {
-        cluster.unsubscribe(&session.client_id, session.epoch, obsolete).await?;
+        cluster.sessions().unsubscribe(&session.client_id, session.epoch, obsolete).await?;
     }
     // A bridge also forwards the messages that were retained before it subscribed.
     for filter in desired.keys().filter(|filter| sink.r#type == SinkKind::Bridge && !current.contains_key(*filter)) {
@@ -110,15 +110,17 @@ pub async fn queue_retained(
     select: impl Fn(Arc<Message>) -> Option<Arc<Message>>,
 ) -> Result<(), ClusterError> {
     for shard in cluster.all_shards() {
-        let read_point = cluster.retained_read_point(shard).await?;
+        let read_point = cluster.retained().retained_read_point(shard).await?;
         let mut after = None;
         loop {
-            let page =
-                cluster.read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, read_point).await?;
+            let page = cluster
+                .retained()
+                .read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, read_point)
+                .await?;
             let mut queued = Vec::new();
             for message in page.messages.into_iter().filter_map(&select) {
                 let delivery = Delivery::unsolicited(message.clone(), message.qos);
-                queued.push(cluster.enqueue_for_session(
+                queued.push(cluster.inboxes().enqueue_for_session(
                     inbox.shard,
                     &inbox.client_id,
                     inbox.incarnation,

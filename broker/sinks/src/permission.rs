@@ -128,7 +128,7 @@ impl WebhookValidator {
         let permission = WebhookPermission::new(self.url_hash());
         // Serializing strings and numbers cannot fail.
         let value = serde_json::to_vec(&permission).ok().map(Bytes::from);
-        self.cluster.compare_and_swap_registry_entry(WEBHOOK_PERMISSIONS_SECTION, &self.name, entry, value).await?;
+        self.cluster.registry().compare_and_swap(WEBHOOK_PERMISSIONS_SECTION, &self.name, entry, value).await?;
         Ok(permission)
     }
 }

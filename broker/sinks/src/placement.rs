@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rollcall_access::registry::parse_value;
 use rollcall_cluster::{Cluster, OperationError};
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::NodeState;
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::NodeState;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::SINK_PLACEMENT;
 use serde::{Deserialize, Serialize};
@@ -71,9 +71,11 @@ pub fn local_duty(cluster: &Cluster, roster: &Roster, sink: &str, definition: &B
         Some(assignment) => assignment.node == cluster.node_id().0,
         // Older versions serve all sinks on the leader. The leader also encrypts the secrets of sinks that have no
         // worker.
-        None => cluster.leader_term().is_some() && (roster.level() < SINK_PLACEMENT || !has_worker(definition)),
+        None => {
+            cluster.status().leader_term().is_some() && (roster.level() < SINK_PLACEMENT || !has_worker(definition))
+        }
     };
-    if is_local && cluster.readiness().is_ok() { SinkDuty::Serve } else { SinkDuty::None }
+    if is_local && cluster.lifecycle().readiness().is_ok() { SinkDuty::Serve } else { SinkDuty::None }
 }
 
 /// Returns the name of the node that a sink is assigned to.
@@ -92,10 +94,7 @@ pub async fn complete_handover(cluster: &Cluster, sink: &str) -> Result<(), Oper
         return Ok(());
     };
     let after = SinkAssignment::settled_on(before.target());
-    cluster
-        .compare_and_swap_registry_entry(ASSIGNMENTS_SECTION, sink, before.to_value(), after.to_value())
-        .await
-        .map(drop)
+    cluster.registry().compare_and_swap(ASSIGNMENTS_SECTION, sink, before.to_value(), after.to_value()).await.map(drop)
 }
 
 fn has_worker(definition: &Bytes) -> bool {
@@ -117,7 +116,7 @@ pub async fn run(cluster: Cluster) {
             continue;
         }
         let roster: Roster = cluster.roster().clone();
-        if cluster.leader_term().is_none() || roster.level() < SINK_PLACEMENT {
+        if cluster.status().leader_term().is_none() || roster.level() < SINK_PLACEMENT {
             planner.handovers.clear();
             continue;
         }
@@ -125,12 +124,8 @@ pub async fn run(cluster: Cluster) {
             let before = roster.registry_entry(ASSIGNMENTS_SECTION, &sink).cloned();
             // After an error, the next round tries again.
             if let Err(error) = cluster
-                .compare_and_swap_registry_entry(
-                    ASSIGNMENTS_SECTION,
-                    &sink,
-                    before,
-                    after.and_then(SinkAssignment::to_value),
-                )
+                .registry()
+                .compare_and_swap(ASSIGNMENTS_SECTION, &sink, before, after.and_then(SinkAssignment::to_value))
                 .await
             {
                 tracing::debug!(sink, %error, "failed to assign a sink to a node");
@@ -191,7 +186,7 @@ impl SinkPlacementPlanner {
     }
 
     fn is_responsive(&self, node: NodeId) -> bool {
-        node == self.cluster.node_id() || self.cluster.is_responsive(node)
+        node == self.cluster.node_id() || self.cluster.status().is_responsive(node)
     }
 }
 

@@ -85,7 +85,7 @@ impl SinkProgress {
 /// the leader of the inbox's shard measures messages.
 pub(super) async fn measure_backlog(cluster: &Cluster, sink: &Sink, journal: &SinkJournal) -> Option<BacklogDepth> {
     if sink.receives_events() {
-        cluster.leader_term()?;
+        cluster.status().leader_term()?;
         let next = events::read(cluster, journal.position.after, 1).await.ok()?;
         return Some(BacklogDepth {
             oldest_at_ms: next.first().map_or(0, |next| next.event.time_ms),
@@ -94,7 +94,7 @@ pub(super) async fn measure_backlog(cluster: &Cluster, sink: &Sink, journal: &Si
     }
     let InboxPosition { after, kept, .. } = journal.position.inbox.filter(|inbox| inbox.kept > 0).unwrap_or_default();
     let InboxDepth { messages, bytes, dropped, oldest_queued_at_ms } =
-        cluster.inbox_depth(&sink_client_id(journal.sink()), after)?;
+        cluster.inboxes().inbox_depth(&sink_client_id(journal.sink()), after)?;
     let limits = cluster.config().internal_inbox_limits;
     let used_fraction =
         ((messages + kept) as f64 / limits.max_messages as f64).max(bytes as f64 / limits.max_bytes as f64);

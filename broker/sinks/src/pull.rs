@@ -17,7 +17,7 @@ use rollcall_cluster::feed::RecordedEvent;
 use rollcall_cluster::{ClusterError, OperationError};
 use rollcall_config::Config;
 use rollcall_core::events;
-use rollcall_proto::ids::{LogTime, Seq};
+use rollcall_schema::ids::{LogTime, Seq};
 use rollcall_telemetry::table;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 

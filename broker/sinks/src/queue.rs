@@ -7,7 +7,7 @@ mod retry;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 
 use retry::FaultIsolation;
 pub use retry::SinkRetryPolicy;

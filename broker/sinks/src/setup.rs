@@ -10,8 +10,8 @@ use rollcall_core::plugin::StatusFormat;
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::MailboxLimits;
 use rollcall_core::system_topics::SystemTopics;
-use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
+use rollcall_schema::ids::Seq;
 
 use super::bridge::{BridgeDefinitionError, BridgeDestination, LocalEndpoint, RemoteBroker};
 use super::cipher::DecryptionError;
@@ -24,7 +24,9 @@ use super::file::FileDestination;
 use super::format::RecordFormatter;
 use super::inbox::InboxBacklog;
 use super::journal::SinkJournal;
-use super::kafka::{self, KafkaBacklog, KafkaDefinitionError, KafkaReader, KafkaSourcePublisher};
+use super::kafka::{KafkaBacklog, KafkaDefinitionError, KafkaReader};
+#[cfg(feature = "kafka")]
+use super::kafka::{KafkaSourcePublisher, client::KafkaDestination, client::SourceTopics};
 use super::log::EventLogBacklog;
 use super::messages;
 use super::outcome::{SendOutcome, SharedIngressStatus};
@@ -155,7 +157,6 @@ impl SinkFactory {
         let format = self.formatter(sink);
         let router = self.router.clone();
         let config = &self.config;
-        let kafka_client = kafka::linked_client().ok_or(InvalidSinkError::MissingFeature("kafka"));
         Ok(match sink.r#type {
             SinkKind::Webhook => {
                 let webhook = Arc::new(WebhookDestination::new(name, format, &self.origin, config.timeout));
@@ -174,16 +175,17 @@ impl SinkFactory {
             }
             SinkKind::Bridge => PreparedSink::Bridge(RemoteBroker::new(name, sink, self.cluster_id())?.into()),
             SinkKind::Pull => PreparedSink::Pull,
-            SinkKind::Kafka => {
-                PreparedSink::Send(SendTarget { destination: kafka_client?.destination(format)?, validator: None })
-            }
+            #[cfg(feature = "kafka")]
+            SinkKind::Kafka => PreparedSink::Send(SendTarget::new(KafkaDestination::new(format)?)),
+            #[cfg(feature = "kafka")]
             SinkKind::KafkaSource => {
-                let kafka_client = kafka_client?;
                 let publisher =
                     KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
                 let default_group = format!("rollcall-{}-{name}", self.origin);
-                PreparedSink::KafkaSource(kafka_client.reader(sink, default_group)?, SendTarget::new(publisher))
+                PreparedSink::KafkaSource(Box::new(SourceTopics::new(sink, default_group)?), SendTarget::new(publisher))
             }
+            #[cfg(not(feature = "kafka"))]
+            SinkKind::Kafka | SinkKind::KafkaSource => return Err(InvalidSinkError::MissingFeature("kafka")),
             #[cfg(feature = "postgres")]
             SinkKind::Postgres => PreparedSink::Send(SendTarget::new(PostgresDestination::new(sink)?)),
             #[cfg(not(feature = "postgres"))]

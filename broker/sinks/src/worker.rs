@@ -10,12 +10,11 @@ use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
 use metrics::Counter;
 use rollcall_cluster::{Cluster, OperationError};
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 use rollcall_telemetry::table;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::retry::Backoff;
-use tokio::sync::Notify;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::destination::{Destination, SendAttempt};

@@ -16,8 +16,8 @@ use clap::{
     builder::{PathBufValueParser, TypedValueParser as _},
 };
 use rollcall_cluster::backup::{BackupReadError, BackupRecords};
-use rollcall_ctl::{self as ctl, AdminClient, ConnectArgs};
-use rollcall_terminal::spinner;
+use rollcall_commands::ctl::{self, AdminClient, ConnectArgs};
+use rollcall_commands::terminal::spinner;
 
 use bucket::Upload;
 pub(super) use location::BackupLocation;

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use rollcall_bench::demo::DemoFleet;
-use rollcall_terminal::TextTable;
+use rollcall_commands::bench::demo::DemoFleet;
+use rollcall_commands::terminal::TextTable;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,

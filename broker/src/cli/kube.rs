@@ -10,8 +10,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use rollcall_certs::parse_host;
-use rollcall_ctl::{AdminClient, ConnectArgs};
+use rollcall_commands::certs::parse_host;
+use rollcall_commands::ctl::{AdminClient, ConnectArgs};
 
 use api::{KubeClient, STATEFUL_SETS};
 pub use error::KubeError;

@@ -6,9 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 
 use rollcall_cluster::recover::{RecoverError, RecoveryTarget, StoredGroupSummary, inspect_groups, recover};
+use rollcall_commands::terminal::TextTable;
 use rollcall_config::{Config, EffectiveConfig};
-use rollcall_proto::ids::GroupId;
-use rollcall_terminal::TextTable;
+use rollcall_schema::ids::GroupId;
 
 /// Why `rollcall recover` failed.
 #[derive(Debug, thiserror::Error)]

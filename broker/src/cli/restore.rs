@@ -8,9 +8,9 @@ use std::{
 use indicatif::HumanDuration;
 use rollcall_cluster::backup::BackupRecords;
 use rollcall_cluster::restore::{RestoreError, restore};
+use rollcall_commands::terminal::{TextTable, progress_bar, spinner};
 use rollcall_config::EffectiveConfig;
 use rollcall_sinks::restore::ActiveSinks;
-use rollcall_terminal::{TextTable, progress_bar, spinner};
 
 use super::backup::BackupLocation;
 use super::recover::{ChownError, chown_to_dir_owner, recovery_target_from_config};

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use rollcall_admin::reloader::ConfigReloader;
 use rollcall_config::EffectiveConfig;
-use rollcall_server::{IdlePolicy, NodeFailure, Server, ServerOptions, StartError};
 use rollcall_telemetry::LogFormat;
 use rollcall_telemetry::log_output::{self, QueuedStderr};
 use rollcall_util::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
+
+use crate::server::{IdlePolicy, NodeFailure, Server, ServerOptions, StartError};
 
 /// How long work on the blocking pool may delay the exit after the drain.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(2);

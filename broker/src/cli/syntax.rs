@@ -138,7 +138,7 @@ mod tests {
     /// Returns the parsed command in its debug format.
     fn parse(line: &str) -> Result<String, clap::Error> {
         let words: Vec<_> = ["rollcall"].into_iter().chain(line.split(' ')).map(Into::into).collect();
-        crate::parse(&words).map(|cli| format!("{cli:?}"))
+        crate::cli::parse(&words).map(|cli| format!("{cli:?}"))
     }
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn every_rule_names_an_existing_command_or_option() {
-        let mut pending = vec![crate::command()];
+        let mut pending = vec![crate::cli::command()];
         let mut names = Vec::new();
         while let Some(command) = pending.pop() {
             names.push(command.get_name().to_owned());

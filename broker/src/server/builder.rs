@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use rollcall_access::{Authenticator, Authorizer};
+use rollcall_admin::http::StaticFile;
 use rollcall_config::EffectiveConfig;
-use rollcall_http::StaticFile;
 
-use crate::{ClusterHandle, NodeHandle, ServerOptions, StartError};
+use crate::server::{ClusterHandle, NodeHandle, ServerOptions, StartError};
 
 /// The configuration keys for which [`Builder::start_cluster`] chooses a free port.
 const BIND_KEYS: [&str; 3] = ["listeners.tcp.bind", "http.bind", "cluster.rpc_bind"];

@@ -1,4 +1,4 @@
-//! Handles of the nodes that a [`Builder`](crate::Builder) has started.
+//! Handles of the nodes that a [`Builder`](crate::server::Builder) has started.
 
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
@@ -13,7 +13,7 @@ use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::{IdlePolicy, Server, ServerOptions, StartError};
+use crate::server::{IdlePolicy, Server, ServerOptions, StartError};
 
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -61,7 +61,7 @@ impl NodeHandle {
     pub async fn ready(&self) {
         let cluster = self.node.cluster.clone();
         join_task(self.runtime.handle.spawn(async move {
-            wait_until(READY_POLL_INTERVAL, || cluster.readiness().is_ok()).await;
+            wait_until(READY_POLL_INTERVAL, || cluster.lifecycle().readiness().is_ok()).await;
         }))
         .await;
     }

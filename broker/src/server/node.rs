@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rollcall_access::AccessPlugins;
+use rollcall_admin::http::StaticFile;
+use rollcall_admin::http::server::{HttpServer, HttpServerError};
 use rollcall_admin::reloader::ConfigReloader;
 use rollcall_admin::{self as admin, AdminState};
-use rollcall_alibaba::AlibabaPlugin;
+use rollcall_clouds::alibaba::AlibabaPlugin;
+use rollcall_clouds::tencent::TencentDialect;
 use rollcall_config::{Config, ConfigErrors, ConfigSources, EffectiveConfig, ListenerDialect};
 use rollcall_core::node::{BrokerNode, JoinedNode, NodeFailure, NodeStartError};
 use rollcall_core::plugin::Plugins;
-use rollcall_http::StaticFile;
-use rollcall_http::server::{HttpServer, HttpServerError};
 use rollcall_sinks::bridge::path::BridgeLoopDetector;
 use rollcall_sinks::cipher::{SecretCipher, SecretsKeyError};
 use rollcall_sinks::{SinkManager, config_sync};
-use rollcall_tencent::TencentDialect;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -111,7 +111,7 @@ impl Server {
     /// should exit.
     pub async fn run_until(mut self, stop: impl Future<Output = ()>) -> Result<(), NodeFailure> {
         let supervisor = self.node.cluster.supervisor();
-        let mut drain_requested = self.node.cluster.watch_drain_requested();
+        let mut drain_requested = self.node.cluster.members().watch_drain_requested();
         let mut stop = pin!(stop);
         tokio::select! {
             () = &mut stop => {}

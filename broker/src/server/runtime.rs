@@ -51,7 +51,7 @@ impl IdlePolicy {
     }
 
     /// Enables polling at an interval for the node that runs on this runtime.
-    pub fn enable_interval_polling(&self, server: &crate::Server) {
+    pub fn enable_interval_polling(&self, server: &crate::server::Server) {
         let config = server.node.cluster.config();
         let interval = MAX_POLL_INTERVAL.min(config.batch_interval / POLLS_PER_BATCH_INTERVAL);
         // A runtime has only one node.

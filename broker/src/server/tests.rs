@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use rollcall_admin::AdminState;
-use rollcall_alibaba::AlibabaPlugin;
+use rollcall_clouds::alibaba::AlibabaPlugin;
 use rollcall_config::{ConfigSources, EffectiveConfig};
 use serde_json::Value;
 use tower::ServiceExt as _;

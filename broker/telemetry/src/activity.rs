@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_platform::{process_cpu_time, process_status};
-use rollcall_proto::schema::node::ActivitySample;
+use rollcall_schema::node::ActivitySample;
 use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::clock::wall_ms;
 use tokio::time::interval;

@@ -12,12 +12,12 @@
 
 pub mod activity;
 pub mod exposition;
-pub mod groups;
 mod log_format;
 pub mod log_output;
 pub mod log_tail;
 pub mod meters;
 mod metric;
+pub mod presence_groups;
 pub mod probe;
 pub mod process;
 mod reference;

@@ -3,7 +3,7 @@
 //! The handles are created at startup, so that every series exists with the value 0.
 
 use metrics::{Counter, Gauge, Histogram};
-use rollcall_cluster::meters::GroupMetrics;
+use rollcall_cluster::meters::RaftGroupMetrics;
 use rollcall_proto::reason::DisconnectReason;
 
 use crate::probe::LatencyProbe;
@@ -132,7 +132,7 @@ impl Default for BrokerMeters {
 /// Registers the handles that the cluster crate updates. The certificate expiry gauge only exists if `has_certificate`,
 /// that is, with `cluster.tls`.
 pub fn cluster_meters(has_certificate: bool) -> rollcall_cluster::meters::ClusterMetrics {
-    let group_meters = |log: &str| GroupMetrics {
+    let group_meters = |log: &str| RaftGroupMetrics {
         commit_latency: table::RAFT_COMMIT_SECONDS.histogram(&[log]),
         batch_size: table::RAFT_BATCH_COMMANDS.histogram(&[log]),
     };

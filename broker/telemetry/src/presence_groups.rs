@@ -13,30 +13,30 @@ use rollcall_proto::reason::DisconnectReason;
 use super::exposition::MetricsText;
 use super::table;
 
-/// The maximum number of shared [`GroupMembership`]s. With overlapping patterns, clients could otherwise create any
+/// The maximum number of shared [`PresenceGroupMembership`]s. With overlapping patterns, clients could otherwise create any
 /// number of them.
 const MAX_SHARED_MEMBERSHIPS: usize = 4_096;
 
 /// This node's counters for all presence groups.
 #[derive(Debug, Default)]
-pub struct GroupMeters {
+pub struct PresenceGroupMeters {
     has_groups: AtomicBool,
     /// Increases with each call of [`Self::set_groups`].
     generation: AtomicU64,
-    state: Mutex<GroupMetersState>,
+    state: Mutex<PresenceGroupMetersState>,
 }
 
 #[derive(Debug, Default)]
-struct GroupMetersState {
-    counters: BTreeMap<Arc<str>, Arc<GroupCounters>>,
+struct PresenceGroupMetersState {
+    counters: BTreeMap<Arc<str>, Arc<PresenceGroupCounters>>,
     /// The memberships of the current generation, by the names of their groups.
-    memberships: HashMap<Vec<Arc<str>>, Arc<GroupMembership>>,
+    memberships: HashMap<Vec<Arc<str>>, Arc<PresenceGroupMembership>>,
 }
 
 /// The counters of one group. The alignment keeps different groups on separate cache lines.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct GroupCounters {
+struct PresenceGroupCounters {
     messages_received: AtomicU64,
     messages_sent: AtomicU64,
     /// Indexed by [`DisconnectReason`].
@@ -45,12 +45,12 @@ struct GroupCounters {
 
 /// The counters of the groups that a client belongs to. Clients in the same groups share one.
 #[derive(Debug)]
-pub struct GroupMembership {
+pub struct PresenceGroupMembership {
     generation: u64,
-    counters: Vec<Arc<GroupCounters>>,
+    counters: Vec<Arc<PresenceGroupCounters>>,
 }
 
-impl GroupMembership {
+impl PresenceGroupMembership {
     /// Adds messages that were received from the client and sent to it to each of its groups.
     pub fn add_messages(&self, received: u32, sent: u32) {
         for counters in &self.counters {
@@ -64,7 +64,7 @@ impl GroupMembership {
     }
 }
 
-impl GroupMeters {
+impl PresenceGroupMeters {
     #[inline]
     pub fn has_groups(&self) -> bool {
         self.has_groups.load(Relaxed)
@@ -81,13 +81,13 @@ impl GroupMeters {
     }
 
     /// Returns the membership of a client in the named groups. Unknown names are ignored.
-    pub fn membership(&self, names: Vec<Arc<str>>) -> Arc<GroupMembership> {
+    pub fn membership(&self, names: Vec<Arc<str>>) -> Arc<PresenceGroupMembership> {
         let mut state = self.state.lock();
         if let Some(shared) = state.memberships.get(&names) {
             return shared.clone();
         }
         let counters = names.iter().filter_map(|name| state.counters.get(name).cloned()).collect();
-        let membership = Arc::new(GroupMembership { generation: self.generation.load(Relaxed), counters });
+        let membership = Arc::new(PresenceGroupMembership { generation: self.generation.load(Relaxed), counters });
         if state.memberships.len() >= MAX_SHARED_MEMBERSHIPS {
             state.memberships.clear();
         }
@@ -96,7 +96,7 @@ impl GroupMeters {
     }
 
     /// Returns whether the groups are unchanged since `membership` was created.
-    pub fn is_current(&self, membership: &GroupMembership) -> bool {
+    pub fn is_current(&self, membership: &PresenceGroupMembership) -> bool {
         membership.generation == self.generation.load(Relaxed)
     }
 
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn clients_in_the_same_groups_share_a_membership_until_the_groups_change() {
-        let meters = GroupMeters::default();
+        let meters = PresenceGroupMeters::default();
         meters.set_groups(names(&["north", "south"]).iter());
         let membership = meters.membership(names(&["north"]));
         assert!(Arc::ptr_eq(&membership, &meters.membership(names(&["north"]))));

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use rollcall_telemetry::{MetricKind, table};
-use rollcall_tests::binary::workspace_root;
-use rollcall_tests::node::TestNode;
-use rollcall_tests::prometheus::{Prometheus, alerts_file, promtool};
+use rollcall_testkit::binary::workspace_root;
+use rollcall_testkit::node::TestNode;
+use rollcall_testkit::prometheus::{Prometheus, alerts_file, promtool};
 use serde_json::{Value, json};
 
 /// Returns the alert names in a rules file, in order.
@@ -111,7 +111,7 @@ fn alerts_and_runbooks_match_one_to_one() {
 fn every_alert_has_firing_and_non_firing_test_case() {
     let rules = fs::read_to_string(alerts_file()).expect("failed to read alert rules");
     let cases =
-        fs::read_to_string(workspace_root().join("tests/tests/alerts/rules.yaml")).expect("failed to read rule tests");
+        fs::read_to_string(workspace_root().join("broker/tests/alerts/rules.yaml")).expect("failed to read rule tests");
     let cases: Vec<(&str, bool)> = cases
         .split("alertname: ")
         .skip(1)
@@ -127,7 +127,7 @@ fn every_alert_has_firing_and_non_firing_test_case() {
 #[test]
 fn rules_pass_promtool_lint_and_tests() {
     promtool(&["check", "rules", "--lint=all", "--lint-fatal"], &alerts_file());
-    promtool(&["test", "rules"], &workspace_root().join("tests/tests/alerts/rules.yaml"));
+    promtool(&["test", "rules"], &workspace_root().join("broker/tests/alerts/rules.yaml"));
 }
 
 #[test]

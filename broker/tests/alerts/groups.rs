@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
+use rollcall_testkit::wait::until;
 
 use crate::causes;
 

@@ -2,6 +2,8 @@
 //!
 //! They need Prometheus, which `cargo xtask` installs, and root.
 
+#![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
+
 mod causes;
 mod files;
 mod groups;
@@ -16,12 +18,12 @@ use std::time::Duration;
 use rollcall_chaos::clock::SkewedClock;
 use rollcall_chaos::disk::{DiskOperation, FaultyDisk, InjectedErrno, SmallDisk, damage};
 use rollcall_chaos::net::LinkCondition;
-use rollcall_tests::authority::{IssuedCertificate, TestCa};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::NodeSpec;
-use rollcall_tests::ports;
-use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
-use rollcall_tests::wait::until;
+use rollcall_testkit::authority::{IssuedCertificate, TestCa};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::NodeSpec;
+use rollcall_testkit::ports;
+use rollcall_testkit::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
+use rollcall_testkit::wait::until;
 
 /// How long an alert may take to fire.
 ///

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use rollcall_chaos::disk::SmallDisk;
 use rollcall_chaos::net::LinkCondition;
-use rollcall_tests::alertmanager::Alertmanager;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
-use rollcall_tests::wait::until;
+use rollcall_testkit::alertmanager::Alertmanager;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
+use rollcall_testkit::wait::until;
 use tokio::time::sleep;
 
 use crate::{network, wait_for_alerts};

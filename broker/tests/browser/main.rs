@@ -1,7 +1,9 @@
 //! Tests of the live page in a real browser. `cargo xtask` installs the Node packages and the browser.
 //!
-//! Most tests start a script that drives the browser: see [`rollcall_tests::browser`]. They assert no speed here. The
+//! Most tests start a script that drives the browser: see [`rollcall_testkit::browser`]. They assert no speed here. The
 //! `timing` target runs `page` and `page_messages` again, at full size and with deadlines.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
 
 mod page;
 mod page_clients;
@@ -14,6 +16,6 @@ mod page_presence;
 mod page_shared_groups;
 mod page_signin;
 
-use rollcall_tests::profile::TestProfile;
+use rollcall_testkit::profile::TestProfile;
 
 const PROFILE: TestProfile = TestProfile::Functional;

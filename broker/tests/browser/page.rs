@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::browser::{BrowserScript, ScriptRequest, assert_within_deadline};
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::external::run_bench;
-use rollcall_tests::profile::TestProfile;
+use rollcall_testkit::browser::{BrowserScript, ScriptRequest, assert_within_deadline};
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::external::run_bench;
+use rollcall_testkit::profile::TestProfile;
 use serde_json::json;
 use tokio::time::interval;
 

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::browser::{BrowserScript, ScriptRequest};
-use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_testkit::browser::{BrowserScript, ScriptRequest};
+use rollcall_testkit::client::{ClientOptions, RawClient};
 use tokio::time::timeout;
 
 use crate::PROFILE;

@@ -5,12 +5,12 @@ use std::iter::repeat_n;
 use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::browser::BrowserScript;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{RunningProgram, command};
-use rollcall_tests::wait::until;
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::browser::BrowserScript;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{RunningProgram, command};
+use rollcall_testkit::wait::until;
 use serde_json::Value;
 use tokio::time::{MissedTickBehavior, interval};
 

@@ -1,8 +1,8 @@
 //! The forms of the live page, used in a browser.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::browser::BrowserScript;
-use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_testkit::browser::BrowserScript;
+use rollcall_testkit::client::{ClientOptions, RawClient};
 
 use crate::PROFILE;
 

@@ -3,9 +3,9 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use reqwest::Method;
-use rollcall_tests::browser::{BrowserScript, ScriptRequest};
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_testkit::browser::{BrowserScript, ScriptRequest};
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::cluster::TestCluster;
 use serde_json::json;
 
 use crate::PROFILE;

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use reqwest::Method;
-use rollcall_tests::browser::BrowserScript;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::http::ApiError;
-use rollcall_tests::node::TestNode;
-use rollcall_tests::sockets::count_accepted_sockets;
-use rollcall_tests::wait::until;
+use rollcall_testkit::browser::BrowserScript;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::http::ApiError;
+use rollcall_testkit::node::TestNode;
+use rollcall_testkit::sockets::count_accepted_sockets;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use rollcall_tests::browser::{BrowserScript, assert_within_deadline};
-use rollcall_tests::profile::TestProfile;
+use rollcall_testkit::browser::{BrowserScript, assert_within_deadline};
+use rollcall_testkit::profile::TestProfile;
 
 use crate::PROFILE;
 

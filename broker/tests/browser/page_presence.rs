@@ -1,6 +1,6 @@
 //! The presence views of the live page, in a browser.
 
-use rollcall_tests::browser::BrowserScript;
+use rollcall_testkit::browser::BrowserScript;
 
 use crate::PROFILE;
 

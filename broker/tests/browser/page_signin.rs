@@ -8,10 +8,10 @@ mod provider;
 use reqwest::header::{COOKIE, HeaderMap, LOCATION, SET_COOKIE};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response};
-use rollcall_tests::browser::{BrowserScript, ScriptRequest};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::wait::until;
+use rollcall_testkit::browser::{BrowserScript, ScriptRequest};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -1,11 +1,11 @@
 //! Programs that were written for Mosquitto or EMQX.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{clients_dir, python, run_successfully};
-use rollcall_tests::wait::until;
+use rollcall_testkit::bench::BenchBroker;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{clients_dir, python, run_successfully};
+use rollcall_testkit::wait::until;
 use tokio::process::Command;
 
 fn python_script(name: &str) -> Command {

@@ -2,12 +2,12 @@
 //! Rollcall.
 
 use reqwest::Method;
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::binary::workspace_root;
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::external::{RunningProgram, command, run_successfully};
-use rollcall_tests::fleet::{DeviceTestCluster, FleetDevice, PRODUCT_KEY};
-use rollcall_tests::wait::until;
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::binary::workspace_root;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::external::{RunningProgram, command, run_successfully};
+use rollcall_testkit::fleet::{DeviceTestCluster, FleetDevice, PRODUCT_KEY};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;

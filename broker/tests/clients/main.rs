@@ -2,6 +2,8 @@
 //!
 //! The round trips use QoS 0, 1 and 2, with publisher and subscriber on different nodes.
 
+#![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
+
 mod compatibility;
 mod devices;
 mod pull;
@@ -12,14 +14,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use reqwest::Method;
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::string_field;
-use rollcall_tests::external::{RunningProgram, clients_dir, command, line_buffered_command, python, run_successfully};
-use rollcall_tests::ports;
-use rollcall_tests::receiver::WebhookReceiver;
-use rollcall_tests::wait::until;
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::string_field;
+use rollcall_testkit::external::{
+    RunningProgram, clients_dir, command, line_buffered_command, python, run_successfully,
+};
+use rollcall_testkit::ports;
+use rollcall_testkit::receiver::WebhookReceiver;
+use rollcall_testkit::wait::until;
 use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Packet, QoS, TlsConfiguration, Transport};
 use rustls::ClientConfig;
 use rustls::version::TLS13;

@@ -1,10 +1,10 @@
 //! The consumer of `azure-eventgrid` receives lifecycle events, with only its endpoint and trusted CA changed.
 
 use reqwest::Method;
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{clients_dir, python};
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{clients_dir, python};
 use serde_json::json;
 use tokio::process::Command;
 

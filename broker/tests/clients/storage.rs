@@ -10,12 +10,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use rollcall_harness::http_server::{HttpServer, Request};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{RunningProgram, clients_dir, command, run_successfully};
-use rollcall_tests::ports;
-use rollcall_tests::wait::until;
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{RunningProgram, clients_dir, command, run_successfully};
+use rollcall_testkit::ports;
+use rollcall_testkit::wait::until;
 
 const ACCESS_KEY_ID: &str = "somebody";
 const SECRET_ACCESS_KEY: &str = "who-may-write";

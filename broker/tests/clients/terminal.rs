@@ -6,9 +6,9 @@ use std::process::Stdio;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rollcall_chaos::clock::SkewedClock;
-use rollcall_tests::binary::{read_source, rollcall_binary, workspace_root};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{clients_dir, command, python, run_bench, run_successfully};
+use rollcall_testkit::binary::{read_source, rollcall_binary, workspace_root};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{clients_dir, command, python, run_bench, run_successfully};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -124,8 +124,8 @@ async fn command_output_matches_docs_and_every_route_has_a_command() {
     let dir: PathBuf = cluster.scratch_path("terminal");
     std::fs::create_dir(&dir).expect("failed to create directory");
     let ports =
-        |port_of: fn(&rollcall_tests::node::TestNode) -> u16| cluster.nodes.iter().map(port_of).collect::<Vec<_>>();
-    let rpc = |node: &rollcall_tests::node::TestNode| {
+        |port_of: fn(&rollcall_testkit::node::TestNode) -> u16| cluster.nodes.iter().map(port_of).collect::<Vec<_>>();
+    let rpc = |node: &rollcall_testkit::node::TestNode| {
         let bind = node.spec.setting("cluster.rpc_bind").expect("missing setting");
         bind.rsplit(':').next().and_then(|port| port.parse().ok()).expect("failed to parse address")
     };

@@ -6,11 +6,11 @@ use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{Packet, PacketId, QoS, Subscribe, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{connack_reason, delete, put, wait_for_disconnect_event, wait_until_accepted};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::string_field;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{connack_reason, delete, put, wait_for_disconnect_event, wait_until_accepted};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::string_field;
+use rollcall_testkit::wait::until;
 use serde_json::json;
 use tokio::time::sleep;
 

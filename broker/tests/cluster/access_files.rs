@@ -6,14 +6,14 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{
+use rollcall_testkit::access::{
     BCRYPT_HASH, PASSWORD, connack_reason, user_options, wait_for_file_warnings, wait_until_accepted,
     with_windows_encoding,
 };
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::NodeSpec;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::NodeSpec;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{PASSWORD, connack_reason, may_publish, user_options};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::receiver::{WebhookCall, WebhookReceiver};
+use rollcall_testkit::access::{PASSWORD, connack_reason, may_publish, user_options};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::receiver::{WebhookCall, WebhookReceiver};
 use serde_json::{Value, json};
 
 use crate::PROFILE;

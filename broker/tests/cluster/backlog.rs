@@ -1,6 +1,6 @@
 //! Messages queued for offline sessions are delivered completely, even if they far exceed the memory limit.
 
-use rollcall_tests::backlog::BacklogScenario;
+use rollcall_testkit::backlog::BacklogScenario;
 
 use crate::PROFILE;
 

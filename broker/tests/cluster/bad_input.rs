@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::cluster::TestCluster;
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::cluster::TestCluster;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::version::TLS13;
@@ -18,7 +18,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use lifecycle::{
     check_certificate_lifecycle, post, read_pem, register_ca, start_with_certificate_registry, try_connect_device,
 };
-use rollcall_tests::access::{delete, put};
+use rollcall_testkit::access::{delete, put};
 
 use crate::PROFILE;
 

@@ -6,9 +6,9 @@ use futures_util::future::join_all;
 use rollcall_chaos::clock::SkewedClock;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 

@@ -5,12 +5,12 @@ use std::process::Output;
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{delete, put};
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::command;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{delete, put};
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::command;
+use rollcall_testkit::wait::until;
 use serde_json::Value;
 
 use crate::PROFILE;

@@ -2,10 +2,10 @@
 
 use rollcall_proto::packet::ConnAck;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{event_summary, string_field};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::{event_summary, string_field};
+use rollcall_testkit::wait::until;
 use tokio::task::JoinSet;
 
 use crate::PROFILE;

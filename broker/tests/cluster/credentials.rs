@@ -10,10 +10,10 @@ use ring::hmac::{self, HMAC_SHA256};
 use rollcall_proto::packet::{Auth, Connect, Packet};
 use rollcall_proto::properties::AuthProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{put, wait_for_disconnect_event};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::scram;
+use rollcall_testkit::access::{put, wait_for_disconnect_event};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::scram;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

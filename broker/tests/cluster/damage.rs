@@ -4,10 +4,10 @@ use std::ops::Range;
 
 use rollcall_chaos::disk::damage;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::TestNode;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::TestNode;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};

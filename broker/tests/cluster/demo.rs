@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::external::RunningProgram;
-use rollcall_tests::http::ApiClient;
-use rollcall_tests::ports;
-use rollcall_tests::wait::until;
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::external::RunningProgram;
+use rollcall_testkit::http::ApiClient;
+use rollcall_testkit::ports;
+use rollcall_testkit::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 

@@ -3,12 +3,12 @@
 use reqwest::Method;
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::put;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{string_field, u64_field};
-use rollcall_tests::profile::SHORT_LEASES;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::put;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::{string_field, u64_field};
+use rollcall_testkit::profile::SHORT_LEASES;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -4,10 +4,10 @@
 use rollcall_chaos::disk::{DiskOperation, FaultyDisk, InjectedErrno};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::profile::SHORT_LEASES;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::profile::SHORT_LEASES;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::{delete, put, wait_until_accepted};
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_testkit::access::{delete, put, wait_until_accepted};
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::cluster::TestCluster;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reqwest::{Method, StatusCode};
-use rollcall::{AccessRequest, Principal, StartError};
-use rollcall::{Authenticator, Authorizer, BoxFuture, Builder, ClientAuthorizer, Login, NodeHandle, Proof, Refusal};
-use rollcall_tests::http::ApiClient;
-use rumqttc::SubscribeReasonCode;
-use rumqttc::{AsyncClient, ConnectReturnCode, ConnectionError, Event, EventLoop, MqttOptions, Packet, QoS};
-use serde_json::json;
+use rollcall::{
+    AccessRequest, Authenticator, Authorizer, BoxFuture, Builder, ClientAuthorizer, Login, NodeHandle, Principal,
+    Proof, Refusal, StartError,
+};
+use rumqttc::{
+    AsyncClient, ConnectReturnCode, ConnectionError, Event, EventLoop, MqttOptions, Packet, QoS, SubscribeReasonCode,
+};
 use tokio::time::timeout;
 
 /// A generous timeout that only catches hangs.
@@ -154,7 +154,8 @@ async fn unknown_config_key_is_named_in_the_error() {
     assert!(problems.to_string().contains("listener.port"), "{problems}");
 }
 
-/// These tests link `rollcall-lite`, which has no Kafka client.
+/// `cargo xtask lint --long` runs this.
+#[cfg(not(feature = "kafka"))]
 #[tokio::test]
 async fn build_without_kafka_names_the_feature_when_a_kafka_sink_is_defined() {
     let data_dir = tempfile::tempdir().unwrap();

@@ -1,9 +1,9 @@
 //! Every node has the same events in the same order, without gaps (P5).
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{assert_alternating, assert_gap_free, assert_identical, event_summary};
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::{assert_alternating, assert_gap_free, assert_identical, event_summary};
 use tokio::task::JoinSet;
 
 use crate::PROFILE;

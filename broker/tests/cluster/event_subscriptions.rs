@@ -1,8 +1,8 @@
 //! A persistent subscriber to lifecycle events misses none while it is offline (P5).
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::events::u64_field;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::events::u64_field;
 use serde_json::Value;
 
 use crate::PROFILE;

@@ -3,10 +3,10 @@
 use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::events::{event_summary, u64_field};
-use rollcall_tests::http::{ApiClient, ApiError};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::events::{event_summary, u64_field};
+use rollcall_testkit::http::{ApiClient, ApiError};
+use rollcall_testkit::wait::until;
 use serde_json::Value;
 
 use crate::PROFILE;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use reqwest::Method;
 use rollcall_proto::packet::{Packet, Publish};
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient, Received};
-use rollcall_tests::events::string_field;
-use rollcall_tests::fleet::{FleetAddresses, FleetDevice, PRODUCT_KEY};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient, Received};
+use rollcall_testkit::events::string_field;
+use rollcall_testkit::fleet::{FleetAddresses, FleetDevice, PRODUCT_KEY};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

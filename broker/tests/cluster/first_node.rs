@@ -3,11 +3,11 @@
 use std::fs;
 
 use rollcall_chaos::disk::damage;
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::TestNode;
-use rollcall_tests::profile::SHORT_LEASES;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::TestNode;
+use rollcall_testkit::profile::SHORT_LEASES;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 use crate::damage::{publish_numbers, wait_for_repair};

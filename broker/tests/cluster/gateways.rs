@@ -3,8 +3,8 @@
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::fleet::{DeviceTestCluster, FleetDevice, PRODUCT_KEY};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::fleet::{DeviceTestCluster, FleetDevice, PRODUCT_KEY};
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -2,11 +2,11 @@
 
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::{connack_reason, delete, put};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::samples::{MetricSample, fetch_samples, sum_samples};
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{connack_reason, delete, put};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::samples::{MetricSample, fetch_samples, sum_samples};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -6,12 +6,12 @@ use std::process::Output;
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
-use rollcall_tests::access::put;
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::samples::{fetch_samples, sum_samples};
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::put;
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::samples::{fetch_samples, sum_samples};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

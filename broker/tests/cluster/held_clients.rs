@@ -4,10 +4,10 @@ use std::future::pending;
 
 use rollcall_harness::http_server::{HttpServer, Request};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::wait_for_disconnect_event;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::string_field;
+use rollcall_testkit::access::wait_for_disconnect_event;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::string_field;
 
 use crate::PROFILE;
 

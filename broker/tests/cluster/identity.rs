@@ -8,10 +8,10 @@ use std::time::Instant;
 use rollcall_chaos::disk::damage;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::ports;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::ports;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};

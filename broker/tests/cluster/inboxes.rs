@@ -7,9 +7,9 @@ use reqwest::Method;
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;

@@ -1,7 +1,7 @@
 //! Very large messages, forwarded between nodes and stored for persistent sessions.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 
 use crate::PROFILE;
 

@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use rollcall_tests::access::{BCRYPT_HASH, may_publish, put, user_options, wait_for_file_warnings};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::import::{LegacyHost, can_connect, free_address};
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{BCRYPT_HASH, may_publish, put, user_options, wait_for_file_warnings};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::import::{LegacyHost, can_connect, free_address};
+use rollcall_testkit::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;

@@ -10,11 +10,11 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use jsonwebtoken::{EncodingKey, Header, encode};
 use reqwest::StatusCode;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{BCRYPT_HASH, connack_reason, put, user_options, wait_until_accepted};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::http::spawn_http_server;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{BCRYPT_HASH, connack_reason, put, user_options, wait_until_accepted};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::http::spawn_http_server;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -3,6 +3,8 @@
 //! They need no other program and assert no speed. `timing.rs` runs some of them again at full size, with deadlines.
 //! P1, P2 and so on refer to the guarantees in `docs/guarantees.md`.
 
+#![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
+
 mod access;
 mod access_files;
 mod access_servers;
@@ -97,6 +99,6 @@ mod webhooks;
 mod wills;
 mod zones;
 
-use rollcall_tests::profile::TestProfile;
+use rollcall_testkit::profile::TestProfile;
 
 const PROFILE: TestProfile = TestProfile::Functional;

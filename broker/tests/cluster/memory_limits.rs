@@ -6,10 +6,10 @@ use rollcall_proto::codec::encoded_len;
 use rollcall_proto::packet::{Packet, Publish, QoS, SubscribeOptions, Version};
 use rollcall_proto::properties::{PublishProperties, SubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
-use rollcall_tests::node::TestNode;
-use rollcall_tests::samples::{fetch_samples, sum_samples};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
+use rollcall_testkit::node::TestNode;
+use rollcall_testkit::samples::{fetch_samples, sum_samples};
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 

@@ -2,9 +2,9 @@
 
 use reqwest::{Method, Response};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::http::ApiClient;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::http::ApiClient;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

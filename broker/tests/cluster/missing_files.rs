@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rollcall_chaos::disk::damage;
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::events::assert_gap_free;
-use rollcall_tests::node::TestNode;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::events::assert_gap_free;
+use rollcall_testkit::node::TestNode;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 use crate::backup::{combined_output, run_rollcall};

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use rollcall_proto::codec::encode;
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 
 use crate::PROFILE;
 

@@ -1,9 +1,9 @@
 //! Starts three nodes whose links go through a proxy network that tests can partition.
 
 use rollcall_chaos::net::FaultyNetwork;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::{NodeSpec, TestNode};
-use rollcall_tests::ports;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::{NodeSpec, TestNode};
+use rollcall_testkit::ports;
 
 /// Starts the cluster with leases short enough for a test to wait for their expiry. `customize` may modify each node's
 /// spec.

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{assert_alternating, event_summary, events_of_client, string_field};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::{assert_alternating, event_summary, events_of_client, string_field};
+use rollcall_testkit::wait::until;
 use serde_json::Value;
 use tokio::task::JoinSet;
 

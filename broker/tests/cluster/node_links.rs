@@ -1,12 +1,12 @@
 //! Mutual TLS between nodes. When a connection is refused, both sides log why.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::authority::{IssuedCertificate, TestCa};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::{NodeSpec, TestNode};
-use rollcall_tests::ports;
-use rollcall_tests::wait::until;
+use rollcall_testkit::authority::{IssuedCertificate, TestCa};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::{NodeSpec, TestNode};
+use rollcall_testkit::ports;
+use rollcall_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::PROFILE;

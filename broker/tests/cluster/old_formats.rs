@@ -7,12 +7,12 @@ use std::path::Path;
 
 use flate2::read::GzDecoder;
 use rollcall_proto::packet::{QoS, Version};
-use rollcall_tests::binary::workspace_root;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::assert_gap_free;
-use rollcall_tests::node::NodeSpec;
-use rollcall_tests::wait::until;
+use rollcall_testkit::binary::workspace_root;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::assert_gap_free;
+use rollcall_testkit::node::NodeSpec;
+use rollcall_testkit::wait::until;
 use tar::Archive;
 
 use crate::PROFILE;

@@ -3,7 +3,7 @@
 // It changes the limits of another process.
 #![cfg(target_os = "linux")]
 
-use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_testkit::client::{ClientOptions, RawClient};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use crate::PROFILE;

@@ -4,9 +4,9 @@
 
 use reqwest::{Method, Response};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::openapi::OpenApiDocument;
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::openapi::OpenApiDocument;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

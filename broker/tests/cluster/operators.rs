@@ -6,9 +6,9 @@ use reqwest::Method;
 use rollcall_access::Account;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -12,16 +12,15 @@ use rollcall_chaos::net::{FaultyNetwork, LinkCondition};
 use rollcall_proto::packet::{Connect, Disconnect, Packet, PacketId, Publish, QoS};
 use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{events_of_client, string_field};
-use rollcall_tests::profile::use_short_leases;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::{events_of_client, string_field};
+use rollcall_testkit::profile::use_short_leases;
+use rollcall_testkit::wait::until;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::PROFILE;
-use crate::network;
+use crate::{PROFILE, network};
 
 /// How long to check that nothing arrives after the last expected message.
 const QUIET_PERIOD: Duration = Duration::from_millis(300);

@@ -2,11 +2,11 @@
 
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::put;
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::external::command;
-use rollcall_tests::receiver::WebhookReceiver;
+use rollcall_testkit::access::put;
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::external::command;
+use rollcall_testkit::receiver::WebhookReceiver;
 use serde_json::json;
 
 use crate::PROFILE;

@@ -2,9 +2,9 @@
 
 use rollcall_chaos::net::LinkCondition;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::profile::use_short_leases;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::profile::use_short_leases;
+use rollcall_testkit::wait::until;
 
 use crate::network;
 

@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::latency::Latencies;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::latency::Latencies;
 use tokio::task::JoinSet;
 
 use crate::PROFILE;

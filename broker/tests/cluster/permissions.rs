@@ -2,11 +2,11 @@
 
 use reqwest::{Client, Method, StatusCode, header};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, delete, put, user_options};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::ports;
-use rollcall_tests::receiver::WebhookReceiver;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{BCRYPT_HASH, PASSWORD, delete, put, user_options};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::ports;
+use rollcall_testkit::receiver::WebhookReceiver;
+use rollcall_testkit::wait::until;
 use serde_json::json;
 use tokio::time::timeout;
 

@@ -7,7 +7,7 @@ use rollcall_proto::packet::{
     Disconnect, Packet, PacketId, Publish, QoS, Subscribe, SubscribeOptions, Unsubscribe, Version,
 };
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, ack, new_publish};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, ack, new_publish};
 
 use crate::PROFILE;
 

@@ -5,9 +5,9 @@ use std::path::Path;
 use rollcall_chaos::disk::{DiscardedChanges, PowerCut};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::TestNode;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::TestNode;
 
 use crate::PROFILE;
 

@@ -2,8 +2,8 @@
 
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::events::{assert_alternating, event_summary, events_of_client};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::events::{assert_alternating, event_summary, events_of_client};
 
 use crate::PROFILE;
 

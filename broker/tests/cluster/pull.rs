@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use reqwest::{Client, StatusCode};
-use rollcall_tests::access::put;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::put;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -4,9 +4,9 @@
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{string_field, u64_field};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::{string_field, u64_field};
 use serde_json::Value;
 
 use crate::PROFILE;
@@ -140,7 +140,7 @@ async fn anonymous_clients_are_refused_and_reported_when_disabled() {
         let client = send_first_bytes(&cluster, version, &connect_bytes(version, CLEAN_FLAG, "anybody", None)).await;
         assert_eq!(refusal_code(client).await, Some(ReasonCode::BadUserNameOrPassword), "{version:?}");
     }
-    let refusals = rollcall_tests::wait::until("both refusals have events", HANG_TIMEOUT, || async {
+    let refusals = rollcall_testkit::wait::until("both refusals have events", HANG_TIMEOUT, || async {
         let events = api.events_after(0).await;
         if events.len() == 2 { Ok(events) } else { Err(format!("{events:?}")) }
     })

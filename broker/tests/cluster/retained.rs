@@ -6,7 +6,7 @@ use bytes::Bytes;
 use reqwest::Method;
 use rollcall_proto::packet::{Packet, Publish, QoS, RetainHandling, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish, next_message_of_any};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::profile::SHORT_LEASES;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish, next_message_of_any};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::profile::SHORT_LEASES;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 

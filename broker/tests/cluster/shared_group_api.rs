@@ -2,11 +2,11 @@
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::{delete, put};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::http::ApiClient;
-use rollcall_tests::samples::fetch_samples;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{delete, put};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::http::ApiClient;
+use rollcall_testkit::samples::fetch_samples;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -3,11 +3,11 @@
 //! The suite `forwarding` checks real Kafka and PostgreSQL servers.
 
 use reqwest::{Method, StatusCode};
-use rollcall_tests::access::{PASSWORD, put};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{check_sink, set_sink};
-use rollcall_tests::ports::PortBlock;
-use rollcall_tests::receiver::{ValidationPolicy, WebhookReceiver};
+use rollcall_testkit::access::{PASSWORD, put};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{check_sink, set_sink};
+use rollcall_testkit::ports::PortBlock;
+use rollcall_testkit::receiver::{ValidationPolicy, WebhookReceiver};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -50,7 +50,7 @@ async fn webhook_is_verified_only_if_it_has_agreed_to_deliveries() {
     let cluster = PROFILE.start(1).await;
     let consenting = WebhookReceiver::start().await;
     let silent = WebhookReceiver::start_with(ValidationPolicy::NoHeaders, |_| StatusCode::OK).await;
-    let without_routes = rollcall_tests::http::spawn_http_server(axum::Router::new()).await;
+    let without_routes = rollcall_testkit::http::spawn_http_server(axum::Router::new()).await;
     for (url, expected) in [
         (&consenting.url, [true, true]),
         (&silent.url, [true, false]),

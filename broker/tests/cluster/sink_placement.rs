@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::StatusCode;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{SINK_TIMEOUT, set_sink, wait_for_sink};
-use rollcall_tests::receiver::WebhookReceiver;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{SINK_TIMEOUT, set_sink, wait_for_sink};
+use rollcall_testkit::receiver::WebhookReceiver;
+use rollcall_testkit::wait::until;
 use serde_json::json;
 
 const SINK_NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];

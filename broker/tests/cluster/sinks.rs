@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::{delete, put};
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::u64_field;
-use rollcall_tests::external::command;
-use rollcall_tests::receiver::WebhookReceiver;
-use rollcall_tests::tunnel;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{delete, put};
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::u64_field;
+use rollcall_testkit::external::command;
+use rollcall_testkit::receiver::WebhookReceiver;
+use rollcall_testkit::tunnel;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

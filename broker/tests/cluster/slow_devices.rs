@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use rollcall_proto::codec::encode;
 use rollcall_proto::packet::{Packet, QoS, Version};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use tokio::net::TcpSocket;
 
 use crate::PROFILE;

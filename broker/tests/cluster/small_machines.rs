@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 

@@ -5,11 +5,11 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::{NodeSpec, TestNode};
-use rollcall_tests::{external, ports};
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::{NodeSpec, TestNode};
+use rollcall_testkit::{external, ports};
 
 use crate::PROFILE;
 
@@ -157,7 +157,7 @@ async fn data_directory_of_another_cluster_or_node_is_refused_untouched() {
     // The original node can still start on it.
     let mut node = TestNode::start(spec);
     let api = node.api();
-    rollcall_tests::wait::until("the node is ready", HANG_TIMEOUT, || async { api.check_ready().await }).await;
+    rollcall_testkit::wait::until("the node is ready", HANG_TIMEOUT, || async { api.check_ready().await }).await;
     node.kill();
     drop(cluster);
 }

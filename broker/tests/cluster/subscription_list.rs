@@ -1,8 +1,8 @@
 //! Subscriptions can be listed page by page, and searched by client, text and topic.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::http::ApiClient;
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::http::ApiClient;
 use serde_json::json;
 
 use crate::PROFILE;

@@ -3,6 +3,8 @@
 //!
 //! They need an idle machine, and `page` and `page_messages` need the browser.
 
+#![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
+
 mod access;
 mod backlog;
 mod backup;
@@ -37,6 +39,6 @@ mod suback;
 mod transports;
 mod webhooks;
 
-use rollcall_tests::profile::TestProfile;
+use rollcall_testkit::profile::TestProfile;
 
 const PROFILE: TestProfile = TestProfile::Timing;

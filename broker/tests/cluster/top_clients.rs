@@ -2,11 +2,11 @@
 
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::http::ApiClient;
-use rollcall_tests::samples::{fetch_samples, sum_samples};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::http::ApiClient;
+use rollcall_testkit::samples::{fetch_samples, sum_samples};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

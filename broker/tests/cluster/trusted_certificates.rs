@@ -3,13 +3,13 @@
 use std::fs;
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, date_time_ymd};
-use rollcall_tests::access::put;
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT};
-use rollcall_tests::import::{LegacyHost, can_connect, free_address};
-use rollcall_tests::receiver::WebhookReceiver;
-use rollcall_tests::tunnel;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::put;
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT};
+use rollcall_testkit::import::{LegacyHost, can_connect, free_address};
+use rollcall_testkit::receiver::WebhookReceiver;
+use rollcall_testkit::tunnel;
+use rollcall_testkit::wait::until;
 use rustls::version::TLS13;
 use serde_json::json;
 

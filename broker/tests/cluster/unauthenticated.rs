@@ -2,9 +2,9 @@
 
 use reqwest::{Method, StatusCode};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{connack_reason, user_options};
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::receiver::WebhookReceiver;
+use rollcall_testkit::access::{connack_reason, user_options};
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::receiver::WebhookReceiver;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

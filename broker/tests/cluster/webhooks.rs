@@ -10,12 +10,12 @@ use axum::response::{IntoResponse as _, Response};
 use reqwest::StatusCode;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::access::put;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::profile::SHORT_LEASES;
-use rollcall_tests::receiver::{ValidationPolicy, WebhookCall, WebhookReceiver};
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::put;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::profile::SHORT_LEASES;
+use rollcall_testkit::receiver::{ValidationPolicy, WebhookCall, WebhookReceiver};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

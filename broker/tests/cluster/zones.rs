@@ -1,9 +1,9 @@
 //! Voters and replicas are spread over zones, and the health check warns when they cannot be.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};

@@ -3,8 +3,8 @@
 use rollcall_proto::packet::{Auth, Packet, Version};
 use rollcall_proto::properties::AuthProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient, Received};
-use rollcall_tests::scram::{self, ScramClient};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient, Received};
+use rollcall_testkit::scram::{self, ScramClient};
 
 use crate::broker::{Broker, SCRAM_PASSWORD, SCRAM_USER};
 use crate::bytes::encode_packets;
@@ -43,7 +43,7 @@ async fn no_auth_is_sent_without_auth_method(broker: Broker) {
     assert_eq!(connack.properties.authentication_data, None);
     client.ping().await;
     let response = client.receive(std::time::Duration::ZERO).await;
-    assert!(matches!(response, rollcall_tests::client::Received::TimedOut), "{response:?}");
+    assert!(matches!(response, rollcall_testkit::client::Received::TimedOut), "{response:?}");
 }
 
 /// An AUTH from a client whose CONNECT named no method is a protocol error.

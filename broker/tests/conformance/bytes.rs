@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use rollcall_proto::codec;
 use rollcall_proto::packet::{Packet, Version};
-use rollcall_tests::client::HANG_TIMEOUT;
+use rollcall_testkit::client::HANG_TIMEOUT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

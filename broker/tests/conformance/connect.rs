@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, Received, new_publish};
+use rollcall_testkit::client::{HANG_TIMEOUT, Received, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset, STRICT_VERSIONS};
 use crate::bytes::{ByteConnection, connect_bytes, encode_packets, length_prefixed, packet_bytes};

@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::{ConnAck, Connect, Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::HANG_TIMEOUT;
+use rollcall_testkit::client::HANG_TIMEOUT;
 
 use crate::broker::{Broker, STRICT_VERSIONS};
 use crate::bytes::{connect_bytes, length_prefixed, packet_bytes};

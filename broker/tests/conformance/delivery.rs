@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::{QoS, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient};
 
 use crate::broker::{ALL_VERSIONS, Broker};
 

@@ -3,7 +3,7 @@
 use rollcall_proto::packet::{Disconnect, Packet, QoS, Version};
 use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, Received, new_publish};
+use rollcall_testkit::client::{HANG_TIMEOUT, Received, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker};
 use crate::bytes::{ByteConnection, connect_bytes, encode_packets, length_prefixed};

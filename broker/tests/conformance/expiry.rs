@@ -3,7 +3,7 @@
 use rollcall_proto::packet::{Connect, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
 use tokio::time::Instant;
 
 use crate::broker::Broker;

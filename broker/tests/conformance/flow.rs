@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rollcall_proto::packet::{Connect, Packet, Publish, QoS, Version};
-use rollcall_tests::client::{RawClient, ack, new_publish};
+use rollcall_testkit::client::{RawClient, ack, new_publish};
 
 use crate::broker::Broker;
 use crate::bytes::{ByteConnection, encode_packets, length_prefixed, packet_bytes};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rollcall_proto::packet::{Connect, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, Received, ack, new_publish};
+use rollcall_testkit::client::{HANG_TIMEOUT, Received, ack, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset, STRICT_VERSIONS};
 use crate::bytes::{connect_bytes, encode_packets, length_prefixed, packet_bytes};

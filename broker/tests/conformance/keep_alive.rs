@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rollcall_proto::packet::{Connect, Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient};
 use tokio::time::Instant;
 
 use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Version, Will};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, new_publish};
+use rollcall_testkit::client::{HANG_TIMEOUT, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker, ListenerPreset};
 use crate::bytes::encode_packets;

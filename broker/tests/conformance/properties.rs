@@ -7,7 +7,7 @@ use bytestring::ByteString;
 use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, SubscribeOptions, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient, new_publish};
 
 use crate::broker::Broker;
 use crate::bytes::{length_prefixed, packet_bytes};

@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, ack, new_publish};
+use rollcall_testkit::client::{RawClient, ack, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker};
 
@@ -163,7 +163,7 @@ async fn acks_follow_publish_order(broker: Broker) {
                     _ => None,
                 };
                 responses.push(
-                    publisher.wait_for("an acknowledgement", rollcall_tests::client::HANG_TIMEOUT, response).await,
+                    publisher.wait_for("an acknowledgement", rollcall_testkit::client::HANG_TIMEOUT, response).await,
                 );
             }
             assert_eq!(responses, (1..=MESSAGES).collect::<Vec<_>>(), "{version:?}");
@@ -203,7 +203,7 @@ async fn unauthorized_publish_is_refused(broker: Broker) {
                 send_publish(&mut publisher, new_publish("$events/forged", "x", qos), number, false).await;
                 if version != Version::V5 {
                     // Before 5.0, an acknowledgement cannot carry a refusal.
-                    assert_eq!(publisher.wait_for_close(rollcall_tests::client::HANG_TIMEOUT).await, None);
+                    assert_eq!(publisher.wait_for_close(rollcall_testkit::client::HANG_TIMEOUT).await, None);
                     continue;
                 }
                 let id = packet_id(number);

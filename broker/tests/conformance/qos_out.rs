@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::{Ack, Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, ack};
+use rollcall_testkit::client::{RawClient, ack};
 
 use crate::broker::{ALL_VERSIONS, Broker};
 
@@ -59,12 +59,12 @@ async fn inbound_dup_is_not_propagated(broker: Broker) {
         let (mut subscribers, _) = connect_clients(&broker, version).await;
         let mut publisher = broker.connect(broker.clean_session(version, "repeats")).await;
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            let mut message = rollcall_tests::client::new_publish(broker.topic(version.name()), "x", qos);
+            let mut message = rollcall_testkit::client::new_publish(broker.topic(version.name()), "x", qos);
             message.dup = true;
             publisher.publish_with(message).await;
             for subscriber in &mut subscribers {
                 assert!(
-                    !subscriber.next_message(rollcall_tests::client::HANG_TIMEOUT).await.dup,
+                    !subscriber.next_message(rollcall_testkit::client::HANG_TIMEOUT).await.dup,
                     "{version:?} {qos:?}"
                 );
             }
@@ -116,7 +116,7 @@ async fn pubrels_follow_pubrec_order(broker: Broker) {
             for id in ids {
                 let pubrel =
                     |packet: &Packet| if let Packet::PubRel(rel) = packet { Some(rel.packet_id) } else { None };
-                let received = subscriber.wait_for("PUBREL", rollcall_tests::client::HANG_TIMEOUT, pubrel).await;
+                let received = subscriber.wait_for("PUBREL", rollcall_testkit::client::HANG_TIMEOUT, pubrel).await;
                 assert_eq!(received, id, "{version:?}");
             }
         }
@@ -143,7 +143,7 @@ async fn failed_pubrec_ends_delivery(broker: Broker) {
         }
         subscriber.ping().await;
         match subscriber.receive(std::time::Duration::ZERO).await {
-            rollcall_tests::client::Received::TimedOut => {}
+            rollcall_testkit::client::Received::TimedOut => {}
             other => panic!("{other:?} after a negative acknowledgement"),
         }
     }

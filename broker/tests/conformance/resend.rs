@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::{Ack, Packet, QoS};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, ack};
+use rollcall_testkit::client::{HANG_TIMEOUT, ack};
 
 use crate::broker::{ALL_VERSIONS, Broker, STRICT_VERSIONS};
 use crate::sessions::{create_offline_session, resume_session};
@@ -139,7 +139,7 @@ async fn inbound_qos_2_resumes_after_reconnect(broker: Broker) {
         let persistent = broker.persistent_session(version, &format!("stays{}", version.level()));
         let mut publisher = broker.connect(persistent.clone()).await;
         let id = rollcall_proto::packet::PacketId::new(7).expect("value is not zero");
-        let mut message = rollcall_tests::client::new_publish(topic.clone(), "once", QoS::ExactlyOnce);
+        let mut message = rollcall_testkit::client::new_publish(topic.clone(), "once", QoS::ExactlyOnce);
         message.packet_id = Some(id);
         publisher.send(&Packet::Publish(message.clone())).await.expect("failed to send PUBLISH");
         publisher.pubrec(id).await;

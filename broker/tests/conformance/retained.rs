@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::{Publish, QoS, RetainHandling, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker};
 

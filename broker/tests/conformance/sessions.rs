@@ -3,7 +3,7 @@
 use rollcall_proto::packet::{ConnAck, Connect, Packet, QoS, Version};
 use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient};
 
 use crate::broker::{ALL_VERSIONS, Broker, STRICT_VERSIONS};
 

@@ -3,7 +3,7 @@
 use rollcall_proto::packet::{Ack, Packet, QoS, RetainHandling, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient, ack, new_publish};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient, ack, new_publish};
 
 use crate::broker::{ALL_VERSIONS, Broker};
 use crate::bytes::{length_prefixed, packet_bytes};

@@ -68,7 +68,7 @@ async fn byte_order_mark_is_preserved(broker: Broker) {
         let mut publisher = broker.connect(broker.clean_session(version, "publisher")).await;
         publisher.publish(&plain, b"plain", QoS::AtMostOnce).await;
         publisher.publish(&marked, b"marked", QoS::AtMostOnce).await;
-        let message = subscriber.next_message(rollcall_tests::client::HANG_TIMEOUT).await;
+        let message = subscriber.next_message(rollcall_testkit::client::HANG_TIMEOUT).await;
         assert_eq!((&*message.topic, &message.payload[..]), (&*marked, &b"marked"[..]));
     }
 }

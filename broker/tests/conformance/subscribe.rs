@@ -3,7 +3,7 @@
 use rollcall_proto::packet::{QoS, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::HANG_TIMEOUT;
+use rollcall_testkit::client::HANG_TIMEOUT;
 
 use crate::broker::{ALL_VERSIONS, Broker};
 use crate::bytes::{ByteConnection, connect_bytes, length_prefixed, packet_bytes};

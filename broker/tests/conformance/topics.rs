@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::HANG_TIMEOUT;
+use rollcall_testkit::client::HANG_TIMEOUT;
 
 use crate::broker::{ALL_VERSIONS, Broker};
 use crate::bytes::{length_prefixed, packet_bytes};

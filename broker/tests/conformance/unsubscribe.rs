@@ -2,7 +2,7 @@
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, ack};
+use rollcall_testkit::client::{HANG_TIMEOUT, ack};
 
 use crate::broker::{ALL_VERSIONS, Broker};
 

@@ -7,7 +7,7 @@ use bytestring::ByteString;
 use rollcall_proto::packet::{Connect, Publish, QoS, SubscribeOptions, Version, Will};
 use rollcall_proto::properties::{SubscribeProperties, UserProperties, WillProperties};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient};
 use tokio::time::Instant;
 
 use crate::broker::{ALL_VERSIONS, Broker, STRICT_VERSIONS};

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use rollcall_proto::packet::{Publish, QoS};
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{kill_node_of_sink, set_sink, wait_for_sink};
-use rollcall_tests::ports;
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::bench::BenchBroker;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{kill_node_of_sink, set_sink, wait_for_sink};
+use rollcall_testkit::ports;
 use serde_json::{Value, json};
 
 use crate::{ctl_sinks, merge_json, publish, request_test_delivery};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use rollcall_proto::packet::{Publish, QoS};
-use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{FaultProxy, ProxyMode, SINK_TIMEOUT, set_sink, wait_for_sink};
-use rollcall_tests::wait::until;
+use rollcall_testkit::bench::BenchBroker;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{FaultProxy, ProxyMode, SINK_TIMEOUT, set_sink, wait_for_sink};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::{merge_json, publish};

@@ -1,11 +1,11 @@
 //! What all kinds of sinks have in common: pause, lag, replay, limits, and errors for bad definitions.
 
 use reqwest::Method;
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{call_sink_api, set_sink, wait_for_sink};
-use rollcall_tests::receiver::WebhookReceiver;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{call_sink_api, set_sink, wait_for_sink};
+use rollcall_testkit::receiver::WebhookReceiver;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::{ctl_sinks, publish, read_or_empty};

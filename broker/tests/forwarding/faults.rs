@@ -10,13 +10,12 @@ use base64::prelude::BASE64_STANDARD;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
-use rollcall_forwarding_tests::TestPostgres;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{FaultProxy, ProxyMode, SINK_TIMEOUT, set_sink, wait_for_sink};
-use rollcall_tests::receiver::WebhookReceiver;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{FaultProxy, ProxyMode, SINK_TIMEOUT, TestPostgres, set_sink, wait_for_sink};
+use rollcall_testkit::receiver::WebhookReceiver;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::kafka_faults::{KAFKA_TOPIC, start_mock_kafka};

@@ -5,17 +5,18 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
-use rollcall_forwarding_tests::TestKafka;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{RunningProgram, clients_dir, command, run_successfully};
-use rollcall_tests::forwarding::{NumberedLoad, SINK_TIMEOUT, check_sink, kill_node_of_sink, set_sink, wait_for_sink};
-use rollcall_tests::ports::PortBlock;
-use rollcall_tests::receiver::WebhookReceiver;
-use rollcall_tests::sockets::count_accepted_sockets;
-use rollcall_tests::wait::until;
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{RunningProgram, clients_dir, command, run_successfully};
+use rollcall_testkit::forwarding::{
+    NumberedLoad, SINK_TIMEOUT, TestKafka, check_sink, kill_node_of_sink, set_sink, wait_for_sink,
+};
+use rollcall_testkit::ports::PortBlock;
+use rollcall_testkit::receiver::WebhookReceiver;
+use rollcall_testkit::sockets::count_accepted_sockets;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 

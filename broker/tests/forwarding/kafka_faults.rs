@@ -8,13 +8,12 @@ use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext, Producer as _};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rdkafka::{Offset, TopicPartitionList};
-use rollcall_forwarding_tests::TestKafka;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{SINK_TIMEOUT, check_sink, set_sink, wait_for_sink};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{SINK_TIMEOUT, TestKafka, check_sink, set_sink, wait_for_sink};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::kafka::source_behind_proxy;

@@ -2,6 +2,8 @@
 //!
 //! `cargo xtask` also runs long forms of these tests, which it selects with environment variables.
 
+#![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
+
 mod bridges;
 mod bridges_outages;
 mod control;
@@ -16,9 +18,9 @@ use std::path::Path;
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::call_sink_api;
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::call_sink_api;
 use serde_json::{Value, json};
 
 /// Returns the number in the environment variable, or the `default` of the short form.
@@ -39,7 +41,7 @@ fn merge_json(base: &Value, overrides: Value) -> Value {
 }
 
 /// Makes the sink `name` deliver a test message to its destination, and returns the API's error if that fails.
-async fn request_test_delivery(cluster: &TestCluster, name: &str) -> Result<(), rollcall_tests::http::ApiError> {
+async fn request_test_delivery(cluster: &TestCluster, name: &str) -> Result<(), rollcall_testkit::http::ApiError> {
     call_sink_api(cluster, Method::POST, &format!("{name}/test"), json!({})).await
 }
 

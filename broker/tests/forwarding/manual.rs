@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
-use rollcall_forwarding_tests::{TestKafka, TestPostgres};
-use rollcall_tests::binary::read_source;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::SINK_TIMEOUT;
-use rollcall_tests::wait::until;
+use rollcall_testkit::binary::read_source;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{SINK_TIMEOUT, TestKafka, TestPostgres};
+use rollcall_testkit::wait::until;
 
 fn first_block<'a>(page: &'a str, language: &str) -> &'a str {
     let (_, rest) = page.split_once(&format!("```{language}\n")).expect("the page has no such block");

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use rollcall_forwarding_tests::TestPostgres;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{NumberedLoad, SINK_TIMEOUT, check_sink, kill_node_of_sink, set_sink, wait_for_sink};
-use rollcall_tests::wait::until;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{
+    NumberedLoad, SINK_TIMEOUT, TestPostgres, check_sink, kill_node_of_sink, set_sink, wait_for_sink,
+};
+use rollcall_testkit::wait::until;
 use serde_json::json;
 
 use crate::{ctl_sinks, env_or, merge_json, publish, read_or_empty, request_test_delivery};

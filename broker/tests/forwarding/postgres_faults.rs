@@ -1,13 +1,12 @@
 //! The sink for PostgreSQL with restores, bad rows, changed tables and locks.
 
-use rollcall_forwarding_tests::TestPostgres;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{command, run_successfully};
-use rollcall_tests::forwarding::{SINK_TIMEOUT, set_sink, wait_for_sink};
-use rollcall_tests::wait::until;
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{command, run_successfully};
+use rollcall_testkit::forwarding::{SINK_TIMEOUT, TestPostgres, set_sink, wait_for_sink};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::{merge_json, publish};

@@ -7,11 +7,11 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{
+use rollcall_testkit::access::{
     BCRYPT_HASH, PASSWORD, may_publish, user_options, wait_for_file_warnings, with_windows_encoding,
 };
-use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_testkit::bench::BenchBroker;
+use rollcall_testkit::client::{ClientOptions, RawClient};
 
 use crate::PROFILE;
 use crate::access_hashes::write_mosquitto_password_file;

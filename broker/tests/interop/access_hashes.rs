@@ -4,10 +4,10 @@ use std::path::Path;
 
 use reqwest::StatusCode;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, connack_reason, may_publish, put, user_options};
-use rollcall_tests::client::{HANG_TIMEOUT, RawClient};
-use rollcall_tests::external::{command, run_successfully};
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{BCRYPT_HASH, PASSWORD, connack_reason, may_publish, put, user_options};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient};
+use rollcall_testkit::external::{command, run_successfully};
+use rollcall_testkit::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;

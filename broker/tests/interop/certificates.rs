@@ -6,10 +6,10 @@ mod lifecycle;
 use std::path::Path;
 use std::process::Command;
 
-use rollcall_tests::authority::{IssuedCertificate, TestCa};
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::ports;
-use rollcall_tests::wait::until;
+use rollcall_testkit::authority::{IssuedCertificate, TestCa};
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::ports;
+use rollcall_testkit::wait::until;
 use rustls::version::TLS13;
 use serde_json::json;
 

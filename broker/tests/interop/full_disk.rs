@@ -6,10 +6,10 @@ use std::time::Duration;
 use rollcall_chaos::disk::SmallDisk;
 use rollcall_proto::packet::{Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{event_summary, events_of_client};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::{event_summary, events_of_client};
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 

@@ -4,12 +4,12 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::events::{event_summary, string_field, u64_field};
-use rollcall_tests::external::{RunningProgram, line_buffered_command};
-use rollcall_tests::http::ApiClient;
-use rollcall_tests::ports;
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::events::{event_summary, string_field, u64_field};
+use rollcall_testkit::external::{RunningProgram, line_buffered_command};
+use rollcall_testkit::http::ApiClient;
+use rollcall_testkit::ports;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 

@@ -8,10 +8,10 @@ use std::path::Path;
 use rollcall_harness::ports::RELEASED_DATA_PORTS;
 use rollcall_proto::packet::{Packet, PacketId, QoS};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{command, run_successfully};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{command, run_successfully};
+use rollcall_testkit::wait::until;
 use serde_json::Value;
 
 use crate::{files_ending_with, read_json, released_path};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use rollcall_tests::binary::{rollcall_binary, workspace_root};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{command, run_successfully};
+use rollcall_testkit::binary::{rollcall_binary, workspace_root};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{command, run_successfully};
 use serde_json::Value;
 
 use crate::{files_ending_with, read_json, read_text, released_path};

@@ -15,6 +15,7 @@ use anyhow::{anyhow, ensure};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
+use rollcall::server::{Server, ServerOptions};
 use rollcall_chaos::cluster::{DiskCondition, NodeExit, NodeHosts};
 use rollcall_chaos::net::LinkCondition;
 use rollcall_chaos::sockets::{self, ByteStream};
@@ -23,7 +24,6 @@ use rollcall_harness::node::{NodeSpec, Signal};
 use rollcall_platform::environment::{
     self, BlockingOutput, BlockingWork, BoxFuture, DiskSpace, SimulatedListener, SimulatedStream, Simulator,
 };
-use rollcall_server::{Server, ServerOptions};
 use rollcall_util::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;

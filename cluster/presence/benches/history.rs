@@ -14,7 +14,7 @@ use rollcall_presence::{
     EventBatch, HistoryOrigin, HistoryRequest, PresenceFilter, PresenceStore, PresenceView, RegisteredClient,
     RegisteredClients,
 };
-use rollcall_proto::schema::roster::{ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event};
+use rollcall_schema::roster::{ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event};
 use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
 

@@ -3,10 +3,10 @@
 //! Writing a page of the database costs far more than changing a row in it, so a large fleet is only cheap to index in
 //! batches of many events. A batch takes about a quarter of the memory of the events themselves.
 
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     CertificateEvent, CertificateStep, ConnectedEvent, ErasePresence, LifecycleEvent, Reason, lifecycle_event,
 };
-use rollcall_state::roster::presence::GroupCandidate;
+use rollcall_state::roster::presence::PresenceGroupCandidate;
 
 use crate::rows::StoredReason;
 
@@ -109,7 +109,7 @@ impl EventBatch {
                 self.add_change(change, [name, name, &event.peername, &event.node_name, "", &detail]);
             }
             Some(lifecycle_event::Body::Erased(erase)) => self.erasures.push((self.changes.len(), erase.clone())),
-            _ if GroupCandidate::of_event(event).is_none() => {}
+            _ if PresenceGroupCandidate::of_event(event).is_none() => {}
             Some(lifecycle_event::Body::Connected(body)) => {
                 let ConnectedEvent { registered, device, visitor: is_visitor, .. } = *body;
                 self.add_change(

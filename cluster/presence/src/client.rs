@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{Reason, TakeoverKind};
+use rollcall_schema::roster::{Reason, TakeoverKind};
 
 use crate::devices::NamedRows;
 use crate::error::Result;

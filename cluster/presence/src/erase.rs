@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use prost::Message as _;
 use redb::WriteTransaction;
-use rollcall_proto::schema::roster::{ErasePresence, OneTimeClients};
+use rollcall_schema::roster::{ErasePresence, OneTimeClients};
 
 use crate::devices::{client_ids_of, device_id_key};
 use crate::error::Result;

@@ -7,8 +7,8 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use prost::Message as _;
 use redb::ReadableTable as _;
-use rollcall_proto::schema::roster::Reason;
-use rollcall_state::roster::presence::GroupCandidate;
+use rollcall_schema::roster::Reason;
+use rollcall_state::roster::presence::PresenceGroupCandidate;
 
 use crate::client::{KnownClient, TakeoverCounts};
 use crate::error::Result;
@@ -37,7 +37,7 @@ pub(crate) struct FleetScan<'a> {
 
 /// A client as a scan sees it.
 pub(crate) struct ScannedClient<'a> {
-    pub client: GroupCandidate<'a>,
+    pub client: PresenceGroupCandidate<'a>,
     /// The address of its latest connection or refusal.
     pub peername: &'a str,
     pub online: bool,
@@ -70,7 +70,12 @@ impl From<ScanSource<'_>> for KnownClient {
 }
 
 impl<'a> ScannedClient<'a> {
-    fn never_connected(client: GroupCandidate<'a>, peername: &'a str, since_ms: u64, source: ScanSource<'a>) -> Self {
+    fn never_connected(
+        client: PresenceGroupCandidate<'a>,
+        peername: &'a str,
+        since_ms: u64,
+        source: ScanSource<'a>,
+    ) -> Self {
         ScannedClient {
             client,
             peername,
@@ -186,7 +191,8 @@ impl PresenceView {
 
         for (client_id, refusal) in &refused {
             if visited.insert(VisitedName::ClientId(client_id)) {
-                let client = GroupCandidate { client_id, username: refusal.username.as_deref(), registered: false };
+                let client =
+                    PresenceGroupCandidate { client_id, username: refusal.username.as_deref(), registered: false };
                 visit(&ScannedClient::never_connected(client, &refusal.peername, refusal.at_ms, ScanSource::Refused));
             }
         }

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use rollcall_proto::schema::roster::Reason;
+use rollcall_schema::roster::Reason;
 
 use crate::coverage::{ConnectionTimes, Coverage};
 use crate::devices::NamedRows;

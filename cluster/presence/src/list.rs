@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use prost::Message as _;
 use redb::ReadableTable as _;
-use rollcall_proto::schema::roster::Reason;
+use rollcall_schema::roster::Reason;
 use rollcall_state::roster::presence::PresenceGroup;
 use rollcall_state::roster::{SessionOrder, SortKey};
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use redb::ReadableTable;
-use rollcall_proto::schema::roster::OneTimeClients;
+use rollcall_schema::roster::OneTimeClients;
 
 use crate::PresenceView;
 use crate::error::Result;

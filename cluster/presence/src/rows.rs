@@ -7,8 +7,8 @@ use std::borrow::Cow;
 
 use prost::Message;
 use redb::{ReadableTable, TableDefinition};
-use rollcall_proto::schema::roster::{Reason, TakeoverKind};
-use rollcall_state::roster::presence::{GroupCandidate, registered_name, takeover_detail};
+use rollcall_schema::roster::{Reason, TakeoverKind};
+use rollcall_state::roster::presence::{PresenceGroupCandidate, registered_name, takeover_detail};
 
 use crate::error::{PresenceError, Result};
 
@@ -301,8 +301,8 @@ impl ClientProfile {
         registered_name(self.optional_username(), self.registered, self.device)
     }
 
-    pub fn candidate<'a>(&'a self, client_id: &'a str) -> GroupCandidate<'a> {
-        GroupCandidate { client_id, username: self.optional_username(), registered: self.registered }
+    pub fn candidate<'a>(&'a self, client_id: &'a str) -> PresenceGroupCandidate<'a> {
+        PresenceGroupCandidate { client_id, username: self.optional_username(), registered: self.registered }
     }
 }
 

@@ -10,8 +10,8 @@ use prost::Message as _;
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase as _, ReadableTableMetadata as _, WriteTransaction,
 };
-use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::LifecycleEvent;
+use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::LifecycleEvent;
 use rollcall_state::roster::Roster;
 
 use crate::error::Result;

@@ -7,8 +7,8 @@ mod storage;
 
 use std::borrow::Cow;
 
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::roster::{
     ConnectedEvent, DisconnectedEvent, ExpirePresence, LifecycleEvent, NodeUp, PresenceSettings, RaiseLevel, Reason,
     RosterBatch, RosterCommand, SetRegistryEntry, lifecycle_event, roster_command,
 };

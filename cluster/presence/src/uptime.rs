@@ -114,14 +114,14 @@ struct Member {
 #[derive(Clone, Copy)]
 enum RowOwner {
     Nobody,
-    /// A position in [`GroupTally::members`].
+    /// A position in [`PresenceGroupTally::members`].
     Member(u32),
-    /// Its profile has changed, so see [`GroupTally::changing_rows`].
+    /// Its profile has changed, so see [`PresenceGroupTally::changing_rows`].
     Changing,
 }
 
 /// The sums of a group while the history is read.
-struct GroupTally {
+struct PresenceGroupTally {
     curve: OnlineCurve,
     members: Vec<Member>,
     /// By client number.
@@ -135,7 +135,7 @@ struct GroupTally {
     visited: VisitedNames,
 }
 
-impl GroupTally {
+impl PresenceGroupTally {
     /// Returns the position of the member that a client id is with this profile, and adds it if it is new. `of_row` is the
     /// position of the same client id with an earlier profile.
     fn find_member(&mut self, client_id: &str, profile: &ClientProfile, of_row: Option<u32>) -> u32 {
@@ -221,7 +221,7 @@ impl PresenceView {
     ) -> Result<GroupUptime> {
         let range = request.range;
         let count = self.meta.client_number_count;
-        let mut tally = GroupTally {
+        let mut tally = PresenceGroupTally {
             curve: OnlineCurve::new(range, request.points),
             members: Vec::new(),
             owners: vec![RowOwner::Nobody; count as usize],
@@ -268,7 +268,7 @@ impl PresenceView {
     /// Decides to which members a row's connections count. Returns whether there are any.
     fn assign_row(
         &self,
-        tally: &mut GroupTally,
+        tally: &mut PresenceGroupTally,
         group: &PresenceGroup,
         client_id: &str,
         row: &ClientRow,

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use redb::ReadTransaction;
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::presence::GroupCandidate;
+use rollcall_state::roster::presence::PresenceGroupCandidate;
 
 use crate::coverage::ConnectionTimes;
 use crate::error::Result;
@@ -58,8 +58,8 @@ impl RegisteredClient {
     }
 
     /// Returns what decides its groups until it connects. Its name stands for both the client id and the username.
-    pub(crate) fn candidate(&self) -> GroupCandidate<'_> {
-        GroupCandidate { client_id: &self.name, username: Some(&self.name), registered: !self.is_device }
+    pub(crate) fn candidate(&self) -> PresenceGroupCandidate<'_> {
+        PresenceGroupCandidate { client_id: &self.name, username: Some(&self.name), registered: !self.is_device }
     }
 }
 

@@ -1,8 +1,9 @@
 //! Accessors that return the plain integer fields of protobuf messages as the newtypes in [`crate::ids`].
 
-use super::{node, roster, shard};
+use rollcall_proto::message::Delivery;
+
 use crate::ids::{Epoch, GroupId, LogIndex, NodeEpoch, NodeId, Seq};
-use crate::message::Delivery;
+use crate::{node, roster, shard};
 
 /// Generates for each listed field a method of the same name that returns it as the given newtype.
 macro_rules! fields {

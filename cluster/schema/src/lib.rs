@@ -1,4 +1,4 @@
-//! The protobuf messages that nodes exchange and store on disk, generated from `schema/*.proto`.
+//! The protobuf messages that nodes exchange and store on disk, generated from `proto/*.proto`, and the ids in them.
 
 /// The generated code. It mirrors the protobuf package hierarchy, because it uses relative paths between packages.
 #[allow(clippy::all, clippy::unwrap_used, clippy::too_many_lines, missing_docs)]
@@ -42,8 +42,9 @@ pub use generated::roster::v1 as roster;
 pub use generated::shard::v1 as shard;
 
 mod fields;
+pub mod ids;
 
-use crate::reason::DisconnectReason;
+use rollcall_proto::reason::DisconnectReason;
 
 /// Implements the conversions between [`DisconnectReason`] and its protobuf form, from pairs of their variants.
 macro_rules! same_reasons {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use parking_lot::Mutex;
-use rollcall_proto::ids::{LogTime, NodeId};
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{LogTime, NodeId};
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 
-use crate::consensus::liveness::GroupLiveness;
+use crate::consensus::liveness::RaftGroupLiveness;
 use crate::consensus::raft::{Raft, StampedBatch};
 use crate::node::clock::LogClock;
 use crate::replica::replicated::ReplicatedState;
@@ -28,7 +28,7 @@ pub(crate) struct BatchCommitter {
     roster_clock: Arc<LogClock>,
     /// Every write holds this for reading. A backup takes it for writing to pause the group.
     pause_lock: Arc<RwLock<()>>,
-    liveness: Arc<GroupLiveness>,
+    liveness: Arc<RaftGroupLiveness>,
 }
 
 impl BatchCommitter {
@@ -36,7 +36,7 @@ impl BatchCommitter {
         raft: Raft,
         state: Arc<dyn ReplicatedState>,
         roster_clock: Arc<LogClock>,
-        liveness: Arc<GroupLiveness>,
+        liveness: Arc<RaftGroupLiveness>,
     ) -> Self {
         BatchCommitter { raft, state, stamper: Mutex::default(), roster_clock, pause_lock: Arc::default(), liveness }
     }

@@ -6,7 +6,7 @@
 //! a shorter one. That costs no availability, because such a log could not win among the current voters either.
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::NodeId;
+use rollcall_schema::ids::NodeId;
 
 use crate::consensus::raft::{LogId, Vote};
 
@@ -42,7 +42,7 @@ impl CatchUpTarget {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_proto::schema::node as wire;
+    use rollcall_schema::node as wire;
 
     use super::*;
     use crate::consensus::raft::wire::{decode_log_id, decode_vote};

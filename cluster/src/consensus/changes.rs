@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rollcall_proto::schema::roster::roster_outcome;
+use rollcall_schema::roster::roster_outcome;
 
 use crate::consensus::error::ClusterError;
 use crate::replica::pending::RosterResponse;

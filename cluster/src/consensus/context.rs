@@ -43,8 +43,3 @@ pub(crate) struct NodeContext {
     /// directory.
     pub instance_id: u64,
 }
-
-rollcall_util::impl_send_and_sync!(
-    NodeContext: config, replica, groups, leader_service, peers, callers, leases, files, presence, rounds, relay, disk_space,
-    disk_health, repair_marker, former_cluster, is_stopping, instance_id
-);

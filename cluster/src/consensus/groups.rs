@@ -13,11 +13,10 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::{ReadPolicy, ServerState};
 use parking_lot::{Mutex, RwLock};
-use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
-use rollcall_proto::schema::node::FollowerVote;
+use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
+use rollcall_schema::node::FollowerVote;
 use rollcall_storage::{GroupState, RaftLog, SnapshotStore, SnapshotStoreError};
 use rollcall_util::clock::boottime;
-use rollcall_util::supervisor::Supervisor;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tracing::{Instrument as _, Span};
@@ -25,12 +24,12 @@ use tracing::{Instrument as _, Span};
 use crate::consensus::batch_committer::{BatchCommitter, NotLeader};
 use crate::consensus::catch_up_target::CatchUpTarget;
 use crate::consensus::heartbeat::HeartbeatResponses;
-use crate::consensus::liveness::GroupLiveness;
+use crate::consensus::liveness::RaftGroupLiveness;
 use crate::consensus::quorum::is_quorum;
 use crate::consensus::raft::heartbeat_acks::HeartbeatAcks;
 use crate::consensus::raft::log::LogStore;
-use crate::consensus::raft::machine::GroupStateMachine;
-use crate::consensus::raft::network::GroupNetwork;
+use crate::consensus::raft::machine::RaftGroupStateMachine;
+use crate::consensus::raft::network::RaftGroupNetwork;
 use crate::consensus::raft::state_capture::StateCapture;
 use crate::consensus::raft::wire::{decode_vote, encode_vote};
 use crate::consensus::raft::{LogId, MemberInfo, Raft, RaftMetrics, TypeConfig, Vote};
@@ -39,6 +38,7 @@ use crate::node::blocking::run_blocking;
 use crate::node::clock::LogClock;
 use crate::node::damage::DamageTracker;
 use crate::node::fleet_load::FleetLoad;
+use crate::node::supervisor::Supervisor;
 use crate::replica::replicated::ReplicatedState;
 use crate::replica::shard::ShardReplica;
 use crate::transport::addresses::AddressBook;
@@ -64,7 +64,7 @@ pub(crate) fn always_enabled_group_span(group_id: GroupId) -> Span {
 
 /// Why a Raft group could not be started or removed.
 #[derive(Debug, thiserror::Error)]
-pub enum GroupError {
+pub enum RaftGroupError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotStoreError),
     #[error("the node's state cannot be read: {0}")]
@@ -88,20 +88,15 @@ pub(crate) struct RaftGroup {
     pub capture: Arc<StateCapture>,
     /// The term in which this node leads, or 0.
     leader_term: watch::Receiver<u64>,
-    pub liveness: Arc<GroupLiveness>,
+    pub liveness: Arc<RaftGroupLiveness>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
     catch_up_target: Arc<CatchUpTarget>,
     /// Held while the election switch is updated, so that an outdated decision cannot overwrite a newer one.
     candidacy_lock: Mutex<()>,
-    env: Arc<GroupEnvironment>,
+    env: Arc<RaftGroupEnvironment>,
     /// How long [`Self::read_index`] waits for a quorum.
     read_index_timeout: Duration,
 }
-
-rollcall_util::impl_send_and_sync!(
-    RaftGroup: group_id, raft, batch_committer, store, snapshots, state, capture, leader_term, liveness, heartbeat_acks,
-    catch_up_target, candidacy_lock, env, read_index_timeout
-);
 
 impl RaftGroup {
     /// Returns a copy of openraft's current metrics.
@@ -224,7 +219,7 @@ impl RaftGroup {
         self.member(id).map(|member| self.env.addresses.lookup_or(id, &member.rpc_address))
     }
 
-    /// Wakes the group if it is idle, and returns its Raft handle for a membership change: see [`GroupLiveness::wake`].
+    /// Wakes the group if it is idle, and returns its Raft handle for a membership change: see [`RaftGroupLiveness::wake`].
     pub(crate) async fn wake_raft(&self) -> &Raft {
         self.liveness.wake(&self.raft).await;
         &self.raft
@@ -321,7 +316,7 @@ fn leader_timeout(config: &openraft::Config, me: NodeId, group_id: GroupId) -> D
 }
 
 /// The resources and settings that all Raft groups of a node share.
-pub(crate) struct GroupEnvironment {
+pub(crate) struct RaftGroupEnvironment {
     pub me: NodeId,
     pub log: RaftLog,
     /// The directory with the snapshots of all groups.
@@ -348,15 +343,13 @@ struct RunningGroups {
 
 /// Starts, looks up and stops the Raft groups of this node.
 pub(crate) struct RaftGroups {
-    env: Arc<GroupEnvironment>,
+    env: Arc<RaftGroupEnvironment>,
     running: RwLock<RunningGroups>,
     heartbeat_responses: HeartbeatResponses,
 }
 
-rollcall_util::impl_send_and_sync!(RaftGroups: env, running, heartbeat_responses);
-
 impl RaftGroups {
-    pub(crate) fn new(env: GroupEnvironment) -> Arc<Self> {
+    pub(crate) fn new(env: RaftGroupEnvironment) -> Arc<Self> {
         Arc::new(RaftGroups {
             env: Arc::new(env),
             running: RwLock::default(),
@@ -412,17 +405,17 @@ impl RaftGroups {
         &self.env.log
     }
 
-    pub(crate) async fn start_roster(&self, state: Arc<dyn ReplicatedState>) -> Result<Arc<RaftGroup>, GroupError> {
+    pub(crate) async fn start_roster(&self, state: Arc<dyn ReplicatedState>) -> Result<Arc<RaftGroup>, RaftGroupError> {
         let group = self.open(GroupId::ROSTER, state).await?;
         self.running.write().groups.insert(GroupId::ROSTER, group.clone());
         Ok(group)
     }
 
     /// Starts a shard from its log and snapshot on disk, if any. Only one task may start and remove shards.
-    pub(crate) async fn start_shard(&self, replica: Arc<ShardReplica>) -> Result<Arc<RaftGroup>, GroupError> {
+    pub(crate) async fn start_shard(&self, replica: Arc<ShardReplica>) -> Result<Arc<RaftGroup>, RaftGroupError> {
         let group_id = replica.shard_id();
         if self.running.read().stopping {
-            return Err(GroupError::Stopping);
+            return Err(RaftGroupError::Stopping);
         }
         let group = self.open(group_id, replica.clone()).await?;
         let stopping = {
@@ -435,7 +428,7 @@ impl RaftGroups {
         };
         if stopping {
             group.stop().await;
-            return Err(GroupError::Stopping);
+            return Err(RaftGroupError::Stopping);
         }
         Ok(group)
     }
@@ -448,24 +441,28 @@ impl RaftGroups {
     }
 
     /// Restores a group's state from its latest snapshot and starts its Raft instance.
-    async fn open(&self, group_id: GroupId, state: Arc<dyn ReplicatedState>) -> Result<Arc<RaftGroup>, GroupError> {
+    async fn open(&self, group_id: GroupId, state: Arc<dyn ReplicatedState>) -> Result<Arc<RaftGroup>, RaftGroupError> {
         let dir = self.env.snapshot_dir.clone();
         let copy = state.clone();
         let opening = run_blocking(move || {
             let snapshots = SnapshotStore::open(&dir, group_id.0)?;
-            let machine = GroupStateMachine::open(group_id, copy, snapshots.clone()).map_err(GroupError::ReadState)?;
-            Ok::<_, GroupError>((snapshots, machine))
+            let machine =
+                RaftGroupStateMachine::open(group_id, copy, snapshots.clone()).map_err(RaftGroupError::ReadState)?;
+            Ok::<_, RaftGroupError>((snapshots, machine))
         });
-        let (snapshots, machine) = opening.await.map_err(GroupError::ReadState)??;
+        let (snapshots, machine) = opening.await.map_err(RaftGroupError::ReadState)??;
         let capture = machine.capture.clone();
         let heartbeat_acks = Arc::new(HeartbeatAcks::default());
-        let network = GroupNetwork { group: group_id, env: self.env.clone(), heartbeat_acks: heartbeat_acks.clone() };
+        let network =
+            RaftGroupNetwork { group: group_id, env: self.env.clone(), heartbeat_acks: heartbeat_acks.clone() };
         let catch_up_target = self.env.vote_guard.catch_up_target(group_id);
-        let store =
-            self.log_store(group_id).with_catch_up_target(catch_up_target.clone()).map_err(GroupError::ReadState)?;
+        let store = self
+            .log_store(group_id)
+            .with_catch_up_target(catch_up_target.clone())
+            .map_err(RaftGroupError::ReadState)?;
         let raft = Raft::new(self.env.me, self.env.raft_config.clone(), network, store.clone(), machine)
             .await
-            .map_err(|error| GroupError::StartRaft(error.to_string()))?;
+            .map_err(|error| RaftGroupError::StartRaft(error.to_string()))?;
         let (sender, leader_term) = watch::channel(0);
         let log = self.env.log.clone();
         let until_stopped = publish_leader_term(raft.clone(), sender);
@@ -475,7 +472,7 @@ impl RaftGroups {
             }
         };
         self.env.supervisor.spawn("Raft group", watcher.instrument(group_span(group_id)));
-        let liveness = Arc::new(GroupLiveness::new(leader_timeout(&self.env.raft_config, self.env.me, group_id)));
+        let liveness = Arc::new(RaftGroupLiveness::new(leader_timeout(&self.env.raft_config, self.env.me, group_id)));
         let batch_committer =
             BatchCommitter::new(raft.clone(), state.clone(), self.env.clock.clone(), liveness.clone());
         let read_index_timeout = 2 * Duration::from_millis(self.env.raft_config.election_timeout_max);
@@ -501,7 +498,7 @@ impl RaftGroups {
     }
 
     /// Stops a shard on this node, and deletes its log and snapshots.
-    pub(crate) async fn remove_shard(&self, group_id: GroupId) -> Result<(), GroupError> {
+    pub(crate) async fn remove_shard(&self, group_id: GroupId) -> Result<(), RaftGroupError> {
         let (group, replica) = {
             let mut running = self.running.write();
             let replica = running.shards.remove(&group_id);
@@ -517,10 +514,10 @@ impl RaftGroups {
         // snapshot is not.
         let (done, removed) = oneshot::channel();
         self.env.log.remove_group(group_id.0, move |result| drop(done.send(result)));
-        removed.await.map_err(io::Error::other).flatten().map_err(GroupError::RemoveFiles)?;
+        removed.await.map_err(io::Error::other).flatten().map_err(RaftGroupError::RemoveFiles)?;
         let dir = self.env.snapshot_dir.clone();
         let removing = run_blocking(move || SnapshotStore::open(&dir, group_id.0)?.remove());
-        removing.await.map_err(GroupError::RemoveFiles)??;
+        removing.await.map_err(RaftGroupError::RemoveFiles)??;
         Ok(())
     }
 

@@ -16,14 +16,14 @@ use futures_util::future::join_all;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{GroupTerm, Heartbeat, HeartbeatReply, PeerRequest, peer_reply};
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::{GroupTerm, Heartbeat, HeartbeatReply, PeerRequest, peer_reply};
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
 use super::groups::{RaftGroup, RaftGroups};
-use super::liveness::GroupMembers;
+use super::liveness::RaftGroupMembers;
 use crate::node::clock::next_tick;
 use crate::node::task::spawn_boxed;
 use crate::transport::peers::PeerConnections;
@@ -32,7 +32,7 @@ use crate::transport::peers::PeerConnections;
 const SINGLE_NODE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A set of groups, each with its leader's term.
-type GroupTerms = BTreeSet<(GroupId, u64)>;
+type RaftGroupTerms = BTreeSet<(GroupId, u64)>;
 
 /// A response is repeated in this node's heartbeats, or relied on in the peer's, for this many heartbeat intervals.
 const RESPONSE_LIFETIME_INTERVALS: u32 = 2;
@@ -40,7 +40,7 @@ const RESPONSE_LIFETIME_INTERVALS: u32 = 2;
 /// A peer's latest response to this node's heartbeats.
 struct PeerResponse {
     arrived_at: BootTime,
-    followed: GroupTerms,
+    followed: RaftGroupTerms,
     /// When one last came with a heartbeat of the peer.
     piggybacked_at: Option<BootTime>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct HeartbeatResponses {
 #[derive(Default)]
 struct HeartbeatRound {
     /// For each peer, its address and the groups with it that this node leads.
-    led_by_peer: BTreeMap<NodeId, (String, GroupTerms)>,
+    led_by_peer: BTreeMap<NodeId, (String, RaftGroupTerms)>,
     /// The groups that need a Raft heartbeat.
     active_groups: Vec<Arc<RaftGroup>>,
     /// Whether there is a group that this node does not lead.
@@ -130,7 +130,7 @@ impl HeartbeatSender {
         let mut followers = BTreeSet::new();
         for (node, member) in others {
             let (_, terms) =
-                round.led_by_peer.entry(*node).or_insert_with(|| (member.rpc_address.clone(), GroupTerms::new()));
+                round.led_by_peer.entry(*node).or_insert_with(|| (member.rpc_address.clone(), RaftGroupTerms::new()));
             terms.insert((group.group_id, term));
             let follows = |response: &PeerResponse| {
                 now < response.arrived_at + self.election_timeout && response.followed.contains(&(group.group_id, term))
@@ -140,7 +140,7 @@ impl HeartbeatSender {
             }
         }
         let all = membership.nodes().map(|(node, _)| *node).collect();
-        let members = GroupMembers { all, voters: membership.get_joint_config() };
+        let members = RaftGroupMembers { all, voters: membership.get_joint_config() };
         let all_follow = group.liveness.record_followers(me, &members, &followers, now);
         if !(all_follow && group.liveness.is_idle(self.election_timeout, now)) {
             round.active_groups.push(group.clone());
@@ -152,7 +152,7 @@ impl HeartbeatSender {
     }
 
     /// Sends one node-level heartbeat. It asks for a response unless the peer's own heartbeats confirm all `terms`.
-    fn send(&self, node: NodeId, address: &str, terms: &GroupTerms, now: BootTime) {
+    fn send(&self, node: NodeId, address: &str, terms: &RaftGroupTerms, now: BootTime) {
         let Ok(stream) = self.peers.stream(node, &self.groups.addresses().lookup_or(node, address)) else { return };
         let responses = self.groups.heartbeat_responses();
         let omit_reply = responses.received.lock().get(&node).is_some_and(|last| {
@@ -182,7 +182,7 @@ impl HeartbeatSender {
 }
 
 fn record_response(groups: &RaftGroups, node: NodeId, response: &HeartbeatReply, is_piggybacked: bool) {
-    let followed: GroupTerms = response.followed_groups.iter().map(|led| (led.group(), led.term)).collect();
+    let followed: RaftGroupTerms = response.followed_groups.iter().map(|led| (led.group(), led.term)).collect();
     for (group, term) in &followed {
         groups.get(*group).inspect(|group| group.heartbeat_acks.record_arrival(node, *term));
     }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeId};
-use rollcall_proto::schema::node::{
+use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeId};
+use rollcall_schema::node::{
     ConfirmRequest, PeerRequest, ProposeRequest, confirm_reply, peer_reply, peer_request, propose_reply,
 };
 use rollcall_state::roster::level::PEER_CALLS;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::LogIndex;
-use rollcall_proto::schema::node::{self as wire, confirm_reply, propose_reply};
+use rollcall_schema::ids::LogIndex;
+use rollcall_schema::node::{self as wire, confirm_reply, propose_reply};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 

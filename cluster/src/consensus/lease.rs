@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use rollcall_proto::ids::{LogIndex, NodeEpoch, NodeId};
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{LogIndex, NodeEpoch, NodeId};
 use rollcall_util::clock::boottime;
 use tokio::sync::watch;
 

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
-use rollcall_proto::schema::node::{FollowerReport, LeaderUpdate};
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
+use rollcall_schema::node::{FollowerReport, LeaderUpdate};
 use rollcall_util::clock::boottime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};

@@ -1,8 +1,8 @@
 //! Sends proposals and read index requests as separate gRPC calls, while the cluster may have nodes that do not accept
 //! them on the peer stream.
 
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::{peer_reply, peer_request};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::{peer_reply, peer_request};
 
 use crate::transport::peers::PeerConnections;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use openraft::ReadPolicy;
 use parking_lot::Mutex;
-use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::NodeId;
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
@@ -21,7 +21,7 @@ const IDLE_AFTER_ELECTION_TIMEOUTS: u32 = 10;
 
 /// One replica's knowledge of whether its leader, or as the leader its quorum, is alive.
 #[derive(Debug, Default)]
-pub(crate) struct GroupLiveness {
+pub(crate) struct RaftGroupLiveness {
     /// How long the leader counts as alive after a heartbeat.
     leader_timeout: Duration,
     /// The last term in which this replica has accepted a Raft heartbeat since it started. Until then it may lack
@@ -38,9 +38,9 @@ pub(crate) struct GroupLiveness {
     transferred_term: AtomicU64,
 }
 
-impl GroupLiveness {
+impl RaftGroupLiveness {
     pub(crate) fn new(leader_timeout: Duration) -> Self {
-        GroupLiveness { leader_timeout, ..GroupLiveness::default() }
+        RaftGroupLiveness { leader_timeout, ..RaftGroupLiveness::default() }
     }
 
     /// Records that this replica has accepted a Raft heartbeat in `term`.
@@ -68,7 +68,7 @@ impl GroupLiveness {
     pub(crate) fn record_followers(
         &self,
         leader: NodeId,
-        members: &GroupMembers<'_>,
+        members: &RaftGroupMembers<'_>,
         followers: &BTreeSet<NodeId>,
         now: BootTime,
     ) -> bool {
@@ -116,7 +116,7 @@ impl GroupLiveness {
 }
 
 /// The members of a group, for quorum checks.
-pub(crate) struct GroupMembers<'a> {
+pub(crate) struct RaftGroupMembers<'a> {
     pub all: BTreeSet<NodeId>,
     /// The voter sets that each need a majority. There are two during joint consensus.
     pub voters: &'a [BTreeSet<NodeId>],
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn node_heartbeat_counts_only_after_raft_heartbeat_of_same_term() {
-        let replica = GroupLiveness::new(Duration::from_millis(50));
+        let replica = RaftGroupLiveness::new(Duration::from_millis(50));
         assert!(!replica.record_node_heartbeat(3, at(10)) && !replica.is_leader_alive(3, at(11)));
         replica.record_raft_heartbeat(3, at(20));
         assert!(replica.record_node_heartbeat(3, at(50)) && !replica.record_node_heartbeat(4, at(60)));
@@ -147,8 +147,8 @@ mod tests {
         let leader = NodeId(1);
         let [a, b, learner] = [2, 3, 4].map(NodeId);
         let voters = [BTreeSet::from([leader, a, b])];
-        let members = GroupMembers { all: BTreeSet::from([leader, a, b, learner]), voters: &voters };
-        let replica = GroupLiveness::default();
+        let members = RaftGroupMembers { all: BTreeSet::from([leader, a, b, learner]), voters: &voters };
+        let replica = RaftGroupLiveness::default();
         assert!(!replica.record_followers(leader, &members, &BTreeSet::from([learner]), at(1)));
         assert_eq!(replica.last_quorum_ack(), None);
         assert!(!replica.record_followers(leader, &members, &BTreeSet::from([a]), at(2)));

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::NodeId;
 
 /// Collects the nodes' reports of unreachable peers, and decides which nodes to isolate.
 #[derive(Debug, Default)]

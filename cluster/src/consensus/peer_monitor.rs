@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::{LogTime, NodeEpoch, NodeId};
-use rollcall_proto::schema::node::PingReply;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{LogTime, NodeEpoch, NodeId};
+use rollcall_schema::node::PingReply;
 use rollcall_util::clock::{boottime, wall_ms};
 
 use crate::consensus::context::NodeContext;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use prost::Message as _;
-use rollcall_proto::ids::{GroupId, NodeEpoch};
-use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, roster_command, roster_outcome};
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{GroupId, NodeEpoch};
+use rollcall_schema::roster::{RosterBatch, RosterCommand, roster_command, roster_outcome};
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_util::clock::boottime;
 use tokio::sync::{mpsc, oneshot, watch};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rollcall_proto::ids::NodeId;
+use rollcall_schema::ids::NodeId;
 
 /// Returns whether the nodes that `agrees` accepts are a majority of each set of voters. There are two sets during
 /// joint consensus.

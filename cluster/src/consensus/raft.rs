@@ -20,7 +20,7 @@ pub(crate) use machine::RaftSnapshot;
 pub(crate) use types::{LogId, RaftLogEntry, RaftMetrics, TypeConfig, Vote};
 pub use types::{MemberInfo, StampedBatch};
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, machine::GroupStateMachine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, machine::RaftGroupStateMachine>;
 
 /// Builds the openraft configuration that all groups use.
 pub(crate) fn build_config(

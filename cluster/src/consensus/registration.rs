@@ -1,8 +1,8 @@
 //! Registers this node as up in the roster, which gives it a new node epoch.
 
 use prost::Message as _;
-use rollcall_proto::ids::NodeEpoch;
-use rollcall_proto::schema::roster::{InitCluster, NodeUp, RosterBatch, RosterCommand, roster_command, roster_outcome};
+use rollcall_schema::ids::NodeEpoch;
+use rollcall_schema::roster::{InitCluster, NodeUp, RosterBatch, RosterCommand, roster_command, roster_outcome};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::Fatal;
-use rollcall_proto::ids::{GroupId, LogIndex};
+use rollcall_schema::ids::{GroupId, LogIndex};
 use rollcall_storage::SegmentPin;
 use tokio::time::Instant;
 
@@ -32,7 +32,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 const PURGE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The size of one group's log, and when it last changed.
-struct GroupLogSize {
+struct RaftGroupLogSize {
     size_bytes: u64,
     /// The size of the log when the last snapshot was requested, less what has been purged since.
     covered_bytes: u64,
@@ -60,7 +60,7 @@ pub(crate) struct SnapshotScheduler {
     disk_space: Arc<DiskSpaceMonitor>,
     /// `cluster.snapshot_threshold`: the size of log that triggers a snapshot.
     snapshot_after_bytes: u64,
-    log_usage: BTreeMap<GroupId, GroupLogSize>,
+    log_usage: BTreeMap<GroupId, RaftGroupLogSize>,
     pending: Option<PendingSnapshot>,
     /// The group that kept the oldest log segment alive at the last attempt to release it, and when that was.
     last_purge: Option<(SegmentPin, Instant)>,
@@ -99,7 +99,8 @@ impl SnapshotScheduler {
 
     fn update_log_usage(&mut self, group_id: GroupId) {
         let size_bytes = self.groups.log().group_bytes(group_id.0);
-        let new = || GroupLogSize { size_bytes: 0, covered_bytes: 0, changed_at: Instant::now(), requested_at: None };
+        let new =
+            || RaftGroupLogSize { size_bytes: 0, covered_bytes: 0, changed_at: Instant::now(), requested_at: None };
         let usage = self.log_usage.entry(group_id).or_insert_with(new);
         usage.covered_bytes = usage.covered_bytes.min(size_bytes);
         if usage.size_bytes != size_bytes {

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::{GroupId, NodeId};
+use rollcall_schema::ids::{GroupId, NodeId};
 use tokio::sync::watch;
 
 use crate::consensus::catch_up_target::CatchUpTarget;
@@ -150,7 +150,7 @@ impl VoteGuard {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_proto::schema::node as wire;
+    use rollcall_schema::node as wire;
 
     use super::*;
     use crate::consensus::raft::wire::decode_log_id;

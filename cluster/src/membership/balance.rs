@@ -1,6 +1,6 @@
 //! Plans how to move client connections so that all nodes have about the same number. This module is pure.
 
-use rollcall_proto::ids::NodeId;
+use rollcall_schema::ids::NodeId;
 
 /// How far a node may be above the mean before it gives up connections.
 const TOLERANCE_PERCENT: u64 = 5;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::errors::Fatal;
-use rollcall_proto::schema::node::{self as wire, HelloReply, JoinRequest, join_reply};
+use rollcall_schema::node::{self as wire, HelloReply, JoinRequest, join_reply};
 use rollcall_storage::FormerCluster;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

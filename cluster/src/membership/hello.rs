@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::{HelloReply, HelloRequest};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::{HelloReply, HelloRequest};
 use tokio::time::timeout;
 use tonic::Status;
 

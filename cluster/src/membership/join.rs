@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::node::{self as wire, JoinReply, JoinRequest, Joined, NotLeader, join_reply};
-use rollcall_proto::schema::roster::{NodeLeaving, NodeState, roster_command, roster_outcome};
+use rollcall_schema::node::{self as wire, JoinReply, JoinRequest, Joined, NotLeader, join_reply};
+use rollcall_schema::roster::{NodeLeaving, NodeState, roster_command, roster_outcome};
 use rollcall_state::roster::level::INITIAL_LEVEL;
 use tokio::time::timeout;
 use tonic::Status;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::Counter;
-use rollcall_proto::ids::{GroupId, LogTime, NodeEpoch};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{GroupId, LogTime, NodeEpoch};
+use rollcall_schema::roster::{
     ExpirePresence, ExpireSessions, NodeDown, PresenceSettings, ReapOrphans, SetZone, SettlePresence, roster_command,
 };
 use rollcall_state::page_map::PAGE_COUNT;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rollcall_proto::ids::GroupId;
+use rollcall_schema::ids::GroupId;
 
 use crate::consensus::context::NodeContext;
 use crate::node::clock::next_tick;

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{Fatal, RaftError};
-use rollcall_proto::schema::roster::ShardPlacement;
+use rollcall_schema::roster::ShardPlacement;
 use rollcall_state::roster::Roster;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::{GroupError, RaftGroup, always_enabled_group_span, group_span};
+use crate::consensus::groups::{RaftGroup, RaftGroupError, always_enabled_group_span, group_span};
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
@@ -29,7 +29,7 @@ use crate::shard::handoff::HandoffTask;
 use crate::shard::{ShardReplica, ShardRouter};
 
 pub(crate) use planner::PlacementController;
-use rollcall_proto::ids::{GroupId, NodeId};
+use rollcall_schema::ids::{GroupId, NodeId};
 use shard_membership::ShardMembership;
 
 /// How often the placements are checked while there is work or the roster changes.
@@ -116,7 +116,7 @@ impl ShardManager {
                 let task = membership.run().instrument(always_enabled_group_span(shard));
                 self.context.config.supervisor.spawn("shard membership", task);
             }
-            Err(GroupError::Stopping) => self.retry_later(shard),
+            Err(RaftGroupError::Stopping) => self.retry_later(shard),
             Err(error) => {
                 tracing::error!(shard = shard.0, %error, "failed to start shard");
                 self.retry_later(shard);

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::roster::{ExpireSessions, roster_command};
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::roster::{ExpireSessions, roster_command};
 use tokio::time::timeout;
 
 use crate::consensus::cluster_clock::ClusterClock;

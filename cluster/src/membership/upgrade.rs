@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use rollcall_platform::environment::simulator;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{RaiseLevel, roster_command};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::{RaiseLevel, roster_command};
 use rollcall_state::roster::level::{INITIAL_LEVEL, MAX_SUPPORTED_LEVEL};
 
 use crate::consensus::context::NodeContext;

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_util::supervisor::NodeFailure;
+use rollcall_schema::ids::{GroupId, NodeId};
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::{RaftGroup, group_name};
 use crate::node::clock::next_tick;
+use crate::node::supervisor::NodeFailure;
 
 /// How often the progress of the write-ahead log is sampled per route lease.
 const SAMPLES_PER_ROUTE_LEASE: u32 = 8;

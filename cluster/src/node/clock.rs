@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::LogTime;
+use rollcall_schema::ids::LogTime;
 use rollcall_util::clock::boottime;
 
 /// Sleeps until the boot time is the next multiple of `interval`.

@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::schema::roster::{ConnectionLimits, NodePresenceConfig, PresenceSettings};
-use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
+use rollcall_schema::roster::{ConnectionLimits, NodePresenceConfig, PresenceSettings};
+use rollcall_schema::shard::{InboxLimits, RetainedLimits};
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::shared_group::SharedGroupDefaults;
-use rollcall_util::supervisor::Supervisor;
 
 use crate::node::fleet_load::FleetLoad;
 use crate::node::meters::ClusterMetrics;
+use crate::node::supervisor::Supervisor;
 use crate::node::tls::NodeTlsConfig;
 
 /// Everything that [`Cluster::open`](crate::Cluster::open) needs to run a node.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::NodeId;
+use rollcall_schema::ids::NodeId;
 use rollcall_storage::{DataDir, DiskReserve, DiskSpace, SetAsideDir};
 use tokio::sync::watch;
 

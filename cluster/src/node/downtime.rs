@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::LogTime;
+use rollcall_schema::ids::LogTime;
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::sleep;
 

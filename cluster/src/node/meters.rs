@@ -27,14 +27,14 @@ pub struct ClusterMetrics {
     pub log_sync: Histogram,
     /// The time from queueing a message on a link to its acknowledgement, in seconds. It is sampled.
     pub link_ack: Histogram,
-    pub roster: GroupMetrics,
+    pub roster: RaftGroupMetrics,
     /// The metrics of all shards together.
-    pub shards: GroupMetrics,
+    pub shards: RaftGroupMetrics,
 }
 
 /// The metrics of the batches that this node proposes, either to the roster or to shards.
 #[derive(Debug, Clone)]
-pub struct GroupMetrics {
+pub struct RaftGroupMetrics {
     /// The time from proposing a batch until it is committed and applied, in seconds.
     pub commit_latency: Histogram,
     /// The number of commands in a batch.
@@ -55,14 +55,14 @@ impl Default for ClusterMetrics {
             group_redeliveries: Counter::noop(),
             log_sync: Histogram::noop(),
             link_ack: Histogram::noop(),
-            roster: GroupMetrics::default(),
-            shards: GroupMetrics::default(),
+            roster: RaftGroupMetrics::default(),
+            shards: RaftGroupMetrics::default(),
         }
     }
 }
 
-impl Default for GroupMetrics {
+impl Default for RaftGroupMetrics {
     fn default() -> Self {
-        GroupMetrics { commit_latency: Histogram::noop(), batch_size: Histogram::noop() }
+        RaftGroupMetrics { commit_latency: Histogram::noop(), batch_size: Histogram::noop() }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use metrics::Gauge;
 use parking_lot::Mutex;
-use rollcall_util::pem::{PemError, PemFile, ReloadStatus, chain_expiry_secs, reload_periodically};
+use rollcall_x509::pem::{PemError, PemFile, ReloadStatus, chain_expiry_secs, reload_periodically};
 use rollcall_x509::{ChainVerifier, ClientVerifier, ServerVerifier};
 use rustls::client::Resumption;
 use rustls::crypto::ring;

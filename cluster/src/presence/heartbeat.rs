@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::schema::roster::roster_command;
+use rollcall_schema::roster::roster_command;
 use rollcall_state::roster::level::DEVICE_PRESENCE;
 
 use crate::consensus::context::NodeContext;

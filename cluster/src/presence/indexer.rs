@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rollcall_presence::{HistoryOrigin, PresenceError, PresenceStore, StorePosition};
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 use rollcall_state::roster::Roster;
 use rollcall_util::retry::Backoff;
 use tokio::time::{Instant, sleep};

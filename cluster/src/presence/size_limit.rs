@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_presence::{PresenceStore, SizeRelief, StorePosition};
-use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::{ErasePresence, ExpirePresence, roster_command};
+use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::{ErasePresence, ExpirePresence, roster_command};
 use rollcall_state::roster::level::DEVICE_PRESENCE;
 
 use crate::consensus::context::NodeContext;

@@ -12,11 +12,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use rollcall_presence::PresenceExport;
-use rollcall_proto::schema::backup::backup_record::Kind;
-use rollcall_proto::schema::backup::{BackupEnd, BackupEvents, BackupGroup, BackupHeader};
+use rollcall_schema::backup::backup_record::Kind;
+use rollcall_schema::backup::{BackupEnd, BackupEvents, BackupGroup, BackupHeader};
 use rollcall_state::roster::level::PRESENCE;
 use rollcall_util::clock::wall_ms;
 use tokio::sync::mpsc;
@@ -24,13 +23,14 @@ use tokio::time::{sleep, timeout};
 
 pub use file::{BackupReadError, BackupRecords};
 
+use file::BackupOutput;
+use part::{LeaderConnection, RaftGroupBackupStream, RaftGroupCaptureError};
+use rollcall_schema::ids::{GroupId, Seq};
+
 use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
 use crate::presence::transfer::read_chunk;
 use crate::replica::presence_history::HistoryError;
-use file::BackupOutput;
-use part::{GroupBackupStream, GroupCaptureError, LeaderConnection};
-use rollcall_proto::ids::{GroupId, Seq};
 
 /// How often pausing all groups is attempted. An election can make an attempt fail.
 const MAX_PAUSE_ATTEMPTS: u32 = 10;
@@ -50,7 +50,7 @@ enum CaptureError {
         "failed to pause the cluster for a backup: {0}; see whether every group has a leader (/api/v1/cluster), and try \
          again"
     )]
-    Pause(GroupCaptureError),
+    Pause(RaftGroupCaptureError),
     #[error("the backup would lack the presence history: {0}")]
     Presence(HistoryError),
 }
@@ -59,7 +59,7 @@ enum CaptureError {
 pub struct ClusterBackup {
     context: Arc<NodeContext>,
     /// One per group, starting with the roster.
-    parts: Vec<GroupBackupStream>,
+    parts: Vec<RaftGroupBackupStream>,
     /// This node's presence history, as of an event before the frozen states.
     presence: Option<PresenceExport>,
 }
@@ -95,12 +95,13 @@ async fn export_presence(context: &NodeContext) -> Result<Option<PresenceExport>
 }
 
 /// Pauses all groups, and resumes them once every leader has frozen its state.
-async fn capture_all_groups(context: &Arc<NodeContext>) -> Result<Vec<GroupBackupStream>, GroupCaptureError> {
+async fn capture_all_groups(context: &Arc<NodeContext>) -> Result<Vec<RaftGroupBackupStream>, RaftGroupCaptureError> {
     let groups = GroupId::ROSTER.0..=context.replica.roster().shard_count();
     let leaders = try_join_all(groups.map(|group| LeaderConnection::connect(context, GroupId(group)))).await?;
     let started_at = Instant::now();
-    let mut parts = try_join_all(leaders.into_iter().map(|leader| GroupBackupStream::pause(context, leader))).await?;
-    try_join_all(parts.iter_mut().map(GroupBackupStream::resume)).await?;
+    let mut parts =
+        try_join_all(leaders.into_iter().map(|leader| RaftGroupBackupStream::pause(context, leader))).await?;
+    try_join_all(parts.iter_mut().map(RaftGroupBackupStream::resume)).await?;
     tracing::info!(paused_for = ?started_at.elapsed(), "captured the state of all groups for a backup");
     Ok(parts)
 }

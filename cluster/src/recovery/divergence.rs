@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use openraft::EntryPayload;
-use rollcall_proto::ids::{GroupId, NodeId, Seq};
-use rollcall_proto::schema::node::{CommittedEntry, HistoryDigest, LogPosition, SurveyReply};
-use rollcall_util::supervisor::NodeFailure;
+use rollcall_schema::ids::{GroupId, NodeId, Seq};
+use rollcall_schema::node::{CommittedEntry, HistoryDigest, LogPosition, SurveyReply};
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::raft::RaftLogEntry;
@@ -19,6 +18,7 @@ use crate::consensus::raft::wire::{decode_log_id, decode_vote, encode_log_id, en
 use crate::consensus::vote_guard::are_contradictory;
 use crate::node::blocking::run_blocking;
 use crate::node::fnv::FnvHasher;
+use crate::node::supervisor::NodeFailure;
 
 /// The nodes whose history contradicts this node's, each with the groups in which it does.
 pub(super) type Contradictions = BTreeMap<NodeId, Vec<GroupId>>;

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rollcall_proto::ids::{NodeId, Seq};
-use rollcall_proto::schema::node::EventsRequest;
+use rollcall_schema::ids::{NodeId, Seq};
+use rollcall_schema::node::EventsRequest;
 use tokio::time::timeout;
 use tonic::Code;
 

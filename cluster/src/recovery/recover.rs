@@ -11,8 +11,8 @@ use openraft::storage::RaftLogStorage as _;
 use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership, RaftLogReader as _};
 use prost::Message as _;
-use rollcall_proto::ids::{GroupId, LogTime, NodeId};
-use rollcall_proto::schema::roster::{ClusterRecovered, RosterBatch, RosterCommand, roster_command};
+use rollcall_schema::ids::{GroupId, LogTime, NodeId};
+use rollcall_schema::roster::{ClusterRecovered, RosterBatch, RosterCommand, roster_command};
 use rollcall_state::roster::SLOT_COUNT;
 use rollcall_storage::{
     DataDir, DataDirError, DataDirIdentity, FormerCluster, GroupState, RaftLog, RaftLogError, RaftLogOptions,

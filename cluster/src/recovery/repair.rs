@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{SurveyReply, VoterSet};
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::{SurveyReply, VoterSet};
 use rollcall_storage::DataDir;
 use tokio::time::{Instant, sleep};
 

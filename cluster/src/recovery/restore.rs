@@ -7,10 +7,10 @@ use bytes::Bytes;
 use openraft::storage::RaftLogStorage as _;
 use prost::Message as _;
 use rollcall_presence::{PresenceError, PresenceImport};
-use rollcall_proto::ids::GroupId;
-use rollcall_proto::schema::backup::backup_record::Kind;
-use rollcall_proto::schema::backup::{BackupEvents, BackupGroup};
-use rollcall_proto::schema::node as wire;
+use rollcall_schema::backup::backup_record::Kind;
+use rollcall_schema::backup::{BackupEvents, BackupGroup};
+use rollcall_schema::ids::GroupId;
+use rollcall_schema::node as wire;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{

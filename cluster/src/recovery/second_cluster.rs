@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::HelloReply;
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::HelloReply;
 use rollcall_storage::{DataDir, FormerCluster};
 use tokio::time::{Instant, sleep};
 

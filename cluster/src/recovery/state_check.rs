@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use rand::seq::IndexedRandom as _;
-use rollcall_proto::ids::{LogIndex, LogTime, NodeId};
-use rollcall_proto::schema::node::{HashStateReply, HashStateRequest};
+use rollcall_schema::ids::{LogIndex, LogTime, NodeId};
+use rollcall_schema::node::{HashStateReply, HashStateRequest};
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use rollcall_proto::ids::{GroupId, Seq};
+use rollcall_schema::ids::{GroupId, Seq};
 use rollcall_storage::{
     DataDir, DataDirError, DataDirIdentity, DiskSpace, EventLog, EventLogError, EventLogOptions, FileStore,
     FormerCluster, RaftLog, RaftLogError, RaftLogOptions, SnapshotStore, SnapshotStoreError, SpillError, SpillOptions,

@@ -17,10 +17,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::storage::RaftLogStorage as _;
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{LogPosition, SurveyReply, SurveyRequest, VoterSet};
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::{LogPosition, SurveyReply, SurveyRequest, VoterSet};
 use rollcall_util::clock::boottime;
-use rollcall_util::supervisor::NodeFailure;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response};
@@ -38,6 +37,7 @@ use crate::membership::hello::disconnect_if_other_peer;
 use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::NO_MAJORITY_ADVICE;
+use crate::node::supervisor::NodeFailure;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 

@@ -14,12 +14,12 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
-use rollcall_proto::schema::roster::{LifecycleEvent, lifecycle_event};
+use rollcall_schema::roster::{LifecycleEvent, lifecycle_event};
 use rollcall_storage::EventLog;
 use tokio::sync::{Notify, watch};
 
 use client_index::ClientEventIndex;
-use rollcall_proto::ids::{Epoch, Seq};
+use rollcall_schema::ids::{Epoch, Seq};
 
 use crate::node::blocking::run_blocking;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::node::ShareRecipient;
+use rollcall_schema::node::ShareRecipient;
 
 /// A message for another node, with the sessions there that should receive it.
 #[derive(Debug, Clone, PartialEq)]

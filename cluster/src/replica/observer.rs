@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use rollcall_proto::ids::{GroupId, NodeEpoch};
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::node::ActivitySample;
-use rollcall_proto::schema::roster::Release;
-use rollcall_proto::schema::shard::DeadLetterReason;
+use rollcall_schema::ids::{GroupId, NodeEpoch};
+use rollcall_schema::node::ActivitySample;
+use rollcall_schema::roster::Release;
+use rollcall_schema::shard::DeadLetterReason;
 use rollcall_state::inbox::ShardEffects;
 use rollcall_state::roster::RosterEffects;
 use rollcall_state::shared_group::GroupQueue;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::{LogIndex, NodeEpoch};
-use rollcall_proto::schema::roster::{Reason, Release, RosterCommand, RosterOutcome, roster_command, roster_outcome};
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{LogIndex, NodeEpoch};
+use rollcall_schema::roster::{Reason, Release, RosterCommand, RosterOutcome, roster_command, roster_outcome};
 use rollcall_util::clock::boottime;
 use tokio::sync::{Notify, oneshot, watch};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_presence::{EventBatch, PresenceError, PresenceExport, PresenceStore, PresenceView, StorePosition};
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 

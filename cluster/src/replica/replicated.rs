@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::ids::{LogIndex, LogTime, Seq};
+use rollcall_schema::ids::{LogIndex, LogTime, Seq};
 
 use crate::node::clock::LogClock;
 

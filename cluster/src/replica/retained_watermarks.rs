@@ -50,7 +50,7 @@ impl RetainedWatermarks {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_proto::schema::message as wire;
+    use rollcall_schema::message as wire;
 
     use super::*;
     use rollcall_state::message::from_wire;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::{NodeEpoch, NodeId};
-use rollcall_proto::schema::node::{OrderingPermitId, RetainPredecessor};
+use rollcall_schema::ids::{NodeEpoch, NodeId};
+use rollcall_schema::node::{OrderingPermitId, RetainPredecessor};
 
 use crate::replica::expiring_map::ExpiringMap;
 

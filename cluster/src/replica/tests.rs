@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{LogIndex, LogTime, NodeEpoch, NodeId};
+use rollcall_schema::roster::{
     Claim, NodeUp, RaiseLevel, Release, RosterCommand, SessionWill, SubscribeCommand, Subscription, UnsubscribeCommand,
     roster_command,
 };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rollcall_proto::ids::LogIndex;
+use rollcall_schema::ids::LogIndex;
 use tokio::sync::watch;
 
 use crate::node::clock::next_tick;

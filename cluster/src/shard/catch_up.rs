@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rollcall_proto::ids::{GroupId, LogIndex};
+use rollcall_schema::ids::{GroupId, LogIndex};
 use tokio::time::sleep;
 
 use super::ShardRouter;

@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::roster::{self, InboxOverflowed};
-use rollcall_proto::schema::shard::{CloseInbox, ForgetOrigins, OriginKind, SweepExpired, shard_command};
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::roster::{self, InboxOverflowed};
+use rollcall_schema::shard::{CloseInbox, ForgetOrigins, OriginKind, SweepExpired, shard_command};
 use rollcall_state::inbox::OriginKey;
 use rollcall_state::page_map::PAGE_COUNT;
 use rollcall_state::shared_group::subscription_of_inbox;

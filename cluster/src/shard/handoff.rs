@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::shard::{ConfirmHandoffs, Enqueue, shard_command};
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::shard::{ConfirmHandoffs, Enqueue, shard_command};
 use rollcall_state::inbox::PendingHandoff;
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -1,6 +1,6 @@
 //! The random number by which a sink recognizes a stored message.
 
-use rollcall_proto::schema::shard::InboxTarget;
+use rollcall_schema::shard::InboxTarget;
 use rollcall_state::roster::INTERNAL_USERNAME;
 
 use crate::replica::RosterReplica;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::{LogIndex, NodeEpoch};
-use rollcall_proto::schema::node::OrderingPermitId;
+use rollcall_schema::ids::{LogIndex, NodeEpoch};
+use rollcall_schema::node::OrderingPermitId;
 use tokio::sync::watch;
 
 /// The permits for this node's retained messages in one shard that are still being delivered.

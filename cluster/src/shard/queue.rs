@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use prost::Message as _;
-use rollcall_proto::schema::shard::{ShardCommand, shard_command};
+use rollcall_schema::shard::{ShardCommand, shard_command};
 use rollcall_state::shared_group::subscription_of_inbox;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -214,7 +214,7 @@ mod tests {
     use std::time::Duration;
 
     use futures_util::FutureExt as _;
-    use rollcall_proto::schema::shard::Enqueue;
+    use rollcall_schema::shard::Enqueue;
     use tokio::time::timeout;
 
     use super::*;

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::{Epoch, LogIndex, LogTime};
 use rollcall_proto::message::{Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{Epoch, LogIndex, LogTime};
 use rollcall_state::inbox::{BodyRef, QueuedMessage, RetainedItem};
 use rollcall_state::message::{self, QueueStamp};
 use rollcall_util::clock::boottime;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::{Epoch, GroupId, LogIndex};
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::node as wire;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
+use rollcall_schema::node as wire;
 use rollcall_state::message::{self, QueueStamp};
 use rollcall_util::clock::boottime;
 use tokio::sync::{Notify, mpsc, oneshot};

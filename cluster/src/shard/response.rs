@@ -4,9 +4,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use rollcall_proto::ids::LogIndex;
-use rollcall_proto::schema::node::OrderingPermitId;
-use rollcall_proto::schema::shard::shard_outcome;
+use rollcall_schema::ids::LogIndex;
+use rollcall_schema::node::OrderingPermitId;
+use rollcall_schema::shard::shard_outcome;
 use tokio::sync::oneshot;
 
 use super::ordering::OrderingPermit;

@@ -25,7 +25,7 @@ impl ProposalRound {
 mod tests {
     use std::time::Duration;
 
-    use rollcall_proto::schema::shard::{Enqueue, InboxTarget, ShardCommand, shard_command};
+    use rollcall_schema::shard::{Enqueue, InboxTarget, ShardCommand, shard_command};
     use tokio::sync::oneshot;
     use tokio::time::Instant;
 

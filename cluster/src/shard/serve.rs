@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use rollcall_proto::schema::node as wire;
+use rollcall_schema::node as wire;
 use rollcall_state::message;
 use rollcall_util::clock::boottime;
 use tokio::sync::mpsc;

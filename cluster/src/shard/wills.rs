@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rollcall_proto::ids::{GroupId, LogIndex, LogTime};
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, WillId, roster_command};
-use rollcall_proto::schema::shard::{self, Enqueue, HandoffOrigin, OriginKind, SetRetained, ShardTargets};
+use rollcall_schema::ids::{GroupId, LogIndex, LogTime};
+use rollcall_schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, WillId, roster_command};
+use rollcall_schema::shard::{self, Enqueue, HandoffOrigin, OriginKind, SetRetained, ShardTargets};
 use rollcall_state::message::{from_body, with_nonce, with_queued_at, with_retained_index};
 use rollcall_state::roster::PendingWill;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;

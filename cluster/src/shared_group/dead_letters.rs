@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::shard::{DeadLetterNote, MoveDeadLetter, shard_command};
+use rollcall_schema::shard::{DeadLetterNote, MoveDeadLetter, shard_command};
 use rollcall_state::roster::level::GROUP_ACCOUNTING;
 use rollcall_state::shared_group::GroupQueue;
 use rollcall_state::shared_group::scheduler::DeadLetter;

@@ -1,4 +1,4 @@
-//! The task that serves one queue on the leader of its shard. It does the I/O for the queue's [`GroupScheduler`].
+//! The task that serves one queue on the leader of its shard. It does the I/O for the queue's [`SharedGroupScheduler`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -10,12 +10,12 @@ use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
 use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
-use rollcall_proto::ids::{LogTime, NodeId};
-use rollcall_proto::schema::node::{GroupAssignment, GroupAssignments, GroupReport};
-use rollcall_proto::schema::shard::{Acknowledge, shard_command};
+use rollcall_schema::ids::{LogTime, NodeId};
+use rollcall_schema::node::{GroupAssignment, GroupAssignments, GroupReport};
+use rollcall_schema::shard::{Acknowledge, shard_command};
 use rollcall_state::message::from_body;
 use rollcall_state::shared_group::scheduler::{
-    Assignment, FinishedMessages, GroupScheduler, QueueSource as _, RoundEnd,
+    Assignment, FinishedMessages, QueueSource as _, RoundEnd, SharedGroupScheduler,
 };
 use rollcall_state::shared_group::{ErrorAckAction, GroupQueue, ShareStrategy, SharedGroup};
 use rollcall_util::throttle::LogThrottle;
@@ -59,16 +59,16 @@ struct NodeStream {
 }
 
 /// The dispatchers on this node, by the inbox id of their queue. Each is started by its first stream.
-pub(crate) struct GroupDispatchers {
+pub(crate) struct SharedGroupDispatchers {
     context: Arc<NodeContext>,
     shards: Arc<ShardRouter>,
     peer_monitor: PeerMonitor,
     running: Mutex<HashMap<Arc<str>, mpsc::Sender<NodeStream>>>,
 }
 
-impl GroupDispatchers {
+impl SharedGroupDispatchers {
     pub(crate) fn new(context: Arc<NodeContext>, shards: Arc<ShardRouter>, peer_monitor: PeerMonitor) -> Arc<Self> {
-        Arc::new(GroupDispatchers { context, shards, peer_monitor, running: Mutex::default() })
+        Arc::new(SharedGroupDispatchers { context, shards, peer_monitor, running: Mutex::default() })
     }
 
     /// Connects a node's reports to the dispatcher that `first` names, and returns the messages for its members. The
@@ -107,11 +107,11 @@ impl GroupDispatchers {
         let mut leader_term = self.shards.watch_leader_term(queue.shard)?;
         let is_leader = *leader_term.borrow_and_update() != 0;
         let replica = self.shards.replica(queue.shard).filter(|_| is_leader)?;
-        let mut scheduler = GroupScheduler::default();
+        let mut scheduler = SharedGroupScheduler::default();
         scheduler.settings = self.context.config.shared.settings_of(Some(queue));
         let strategy = scheduler.settings.strategy;
         let source = ReplicaQueueSource { replica, inbox_id: queue.inbox_id.clone(), strategy, error: None };
-        let dispatcher = GroupDispatcher {
+        let dispatcher = SharedGroupDispatcher {
             dispatchers: self.clone(),
             queue: queue.clone(),
             scheduler,
@@ -149,10 +149,10 @@ enum StopReason {
 }
 
 /// The state of one queue's dispatcher.
-struct GroupDispatcher {
-    dispatchers: Arc<GroupDispatchers>,
+struct SharedGroupDispatcher {
+    dispatchers: Arc<SharedGroupDispatchers>,
     queue: Arc<GroupQueue>,
-    scheduler: GroupScheduler,
+    scheduler: SharedGroupScheduler,
     source: ReplicaQueueSource,
     started_at: Instant,
     /// Members may still hold messages from the previous dispatcher, so nothing is assigned until they have reported.
@@ -168,7 +168,7 @@ struct GroupDispatcher {
     parked_warnings: LogThrottle,
 }
 
-impl GroupDispatcher {
+impl SharedGroupDispatcher {
     async fn run(mut self, new_streams: mpsc::Receiver<NodeStream>, leader_term: watch::Receiver<u64>) {
         match self.serve(new_streams, leader_term).await {
             Err(reason @ StopReason::Read(_)) => tracing::error!(%reason, "stopped dispatching; will retry"),

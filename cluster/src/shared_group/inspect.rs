@@ -2,10 +2,10 @@
 
 use std::io;
 
-use rollcall_proto::schema::node::{
+use rollcall_schema::node::{
     GroupDepth, GroupDepthsReply, GroupDepthsRequest, GroupMessagesReply, GroupMessagesRequest, StoredGroupMessage,
 };
-use rollcall_proto::schema::shard::entry_note;
+use rollcall_schema::shard::entry_note;
 use rollcall_state::shared_group::dead_letter_inbox_id;
 use tonic::Status;
 

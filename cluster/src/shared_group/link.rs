@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{GroupAssignments, GroupReport};
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::{GroupAssignments, GroupReport};
 use rollcall_state::shared_group::GroupQueue;
 use rollcall_util::retry::Backoff;
 use tokio::sync::{Semaphore, mpsc};
@@ -18,8 +18,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::Instrument as _;
 
-use super::dispatcher::GroupDispatchers;
-use super::member::{GroupMember, GroupMemberOptions, LocalMembers};
+use super::dispatcher::SharedGroupDispatchers;
+use super::member::{LocalMembers, SharedGroupMember, SharedGroupMemberOptions};
 use crate::consensus::context::NodeContext;
 use crate::consensus::leader_client::{LeaderAddress, LeaderClient};
 use crate::node::clock::next_tick;
@@ -39,9 +39,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const LINGER_TIME: Duration = Duration::from_secs(5);
 
 /// The links of this node, by the inbox id of their queue. Each is started by its first member.
-pub(crate) struct GroupLinks {
+pub(crate) struct SharedGroupLinks {
     context: Arc<NodeContext>,
-    dispatchers: Arc<GroupDispatchers>,
+    dispatchers: Arc<SharedGroupDispatchers>,
     /// Not the connections that carry Raft, which many streams and large backlogs must not disturb.
     peers: PeerConnections,
     connect_permits: Mutex<HashMap<GroupId, Arc<Semaphore>>>,
@@ -50,11 +50,11 @@ pub(crate) struct GroupLinks {
     next_member: AtomicU64,
 }
 
-impl GroupLinks {
-    pub(crate) fn new(context: Arc<NodeContext>, dispatchers: Arc<GroupDispatchers>) -> Arc<Self> {
+impl SharedGroupLinks {
+    pub(crate) fn new(context: Arc<NodeContext>, dispatchers: Arc<SharedGroupDispatchers>) -> Arc<Self> {
         let next_member = AtomicU64::new(rand::random::<u32>().into());
         let peers = context.peers.separate_pool();
-        Arc::new(GroupLinks {
+        Arc::new(SharedGroupLinks {
             context,
             dispatchers,
             peers,
@@ -65,11 +65,15 @@ impl GroupLinks {
     }
 
     /// Adds a member to a queue.
-    pub(crate) fn join(self: &Arc<Self>, queue: &Arc<GroupQueue>, options: GroupMemberOptions) -> GroupMember {
+    pub(crate) fn join(
+        self: &Arc<Self>,
+        queue: &Arc<GroupQueue>,
+        options: SharedGroupMemberOptions,
+    ) -> SharedGroupMember {
         let mut running = self.running.lock();
         let members = running.entry(queue.inbox_id.clone()).or_insert_with(|| {
             let members = LocalMembers::new(queue.clone());
-            let link = GroupLink { links: self.clone(), members: members.clone() };
+            let link = SharedGroupLink { links: self.clone(), members: members.clone() };
             let span = tracing::info_span!(parent: None, "shared_group", subscription = &*queue.subscription);
             self.context.config.supervisor.spawn("group link", link.run().instrument(span));
             members
@@ -79,12 +83,12 @@ impl GroupLinks {
 }
 
 /// The link of one queue.
-struct GroupLink {
-    links: Arc<GroupLinks>,
+struct SharedGroupLink {
+    links: Arc<SharedGroupLinks>,
     members: Arc<LocalMembers>,
 }
 
-impl GroupLink {
+impl SharedGroupLink {
     async fn run(self) {
         tokio::select! {
             () = self.stay_connected() => {}

@@ -7,9 +7,9 @@ use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::node::{
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::{
     GroupAssignment, GroupAssignments, GroupMemberJoined, GroupMemberReport, GroupReport, GroupStreamOpen,
 };
 use rollcall_state::message::{self, from_body};
@@ -24,7 +24,7 @@ const URGENT_WINDOW_FRACTION: usize = 4;
 
 /// A message from a group's queue for one member.
 #[derive(Debug, Clone)]
-pub struct GroupMessage {
+pub struct SharedGroupMessage {
     pub position: u64,
     pub message: Arc<Message>,
     /// An earlier connection of the same session was given this message.
@@ -39,7 +39,7 @@ pub struct GroupMessage {
     pub bytes: usize,
 }
 
-/// What has become of a [`GroupMessage`].
+/// What has become of a [`SharedGroupMessage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Settlement {
     /// The client has acknowledged it.
@@ -58,7 +58,7 @@ pub enum Settlement {
 
 /// What the dispatcher needs to know about a new member.
 #[derive(Debug, Clone)]
-pub struct GroupMemberOptions {
+pub struct SharedGroupMemberOptions {
     /// Identifies a persistent session across its connections. `None` for a clean session.
     pub session: Option<u64>,
     /// Whether the subscription has QoS 2.
@@ -71,7 +71,7 @@ pub struct GroupMemberOptions {
 }
 
 /// One connection's membership in a group with a queue. When it is dropped, its unsettled messages go to other members.
-pub struct GroupMember {
+pub struct SharedGroupMember {
     members: Arc<LocalMembers>,
     number: u64,
 }
@@ -101,9 +101,9 @@ struct MembersState {
 }
 
 struct MemberState {
-    options: GroupMemberOptions,
+    options: SharedGroupMemberOptions,
     /// The messages that the connection has not taken yet.
-    waiting: VecDeque<GroupMessage>,
+    waiting: VecDeque<SharedGroupMessage>,
     /// The positions of all messages that are not settled, in the order of their arrival.
     held: VecDeque<u64>,
     /// Those of them that have timed out.
@@ -201,7 +201,7 @@ impl LocalMembers {
     }
 
     /// Adds a member. Its number must be new on this node.
-    pub fn join(self: &Arc<Self>, number: u64, options: GroupMemberOptions) -> GroupMember {
+    pub fn join(self: &Arc<Self>, number: u64, options: SharedGroupMemberOptions) -> SharedGroupMember {
         self.update(|state| {
             let member =
                 MemberState { options, waiting: VecDeque::new(), held: VecDeque::new(), timed_out: Vec::new() };
@@ -209,7 +209,7 @@ impl LocalMembers {
             state.members.insert(number, member);
             true
         });
-        GroupMember { members: self.clone(), number }
+        SharedGroupMember { members: self.clone(), number }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -258,7 +258,7 @@ impl LocalMembers {
                             wakers.push(member.options.waker.clone());
                         }
                         let message = Arc::new(message);
-                        member.waiting.push_back(GroupMessage {
+                        member.waiting.push_back(SharedGroupMessage {
                             position,
                             message,
                             dup,
@@ -277,7 +277,7 @@ impl LocalMembers {
     }
 }
 
-impl GroupMember {
+impl SharedGroupMember {
     pub fn queue(&self) -> &Arc<GroupQueue> {
         &self.members.queue
     }
@@ -288,7 +288,7 @@ impl GroupMember {
     }
 
     /// Takes up to `limit` messages, in order. Each must be passed to [`Self::settle`] later.
-    pub fn take_messages(&self, limit: usize) -> Vec<GroupMessage> {
+    pub fn take_messages(&self, limit: usize) -> Vec<SharedGroupMessage> {
         let mut state = self.members.state.lock();
         let Some(MemberState { waiting, .. }) = state.members.get_mut(&self.number) else { return Vec::new() };
         waiting.drain(..limit.min(waiting.len())).collect()
@@ -355,7 +355,7 @@ impl GroupMember {
     }
 }
 
-impl Drop for GroupMember {
+impl Drop for SharedGroupMember {
     fn drop(&mut self) {
         // Return the unsent messages first, so that none of them counts as delivered.
         self.set_window(0);

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_proto::schema::node::GroupDepth;
-use rollcall_proto::schema::shard::InboxLimits;
+use rollcall_schema::node::GroupDepth;
+use rollcall_schema::shard::InboxLimits;
 use tokio::time::Instant;
 
 /// How long an estimate is used before the backlog is read again.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_proto::ids::LogTime;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::message::WireMessage;
-use rollcall_proto::schema::shard::entry_note;
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::message::WireMessage;
+use rollcall_schema::shard::entry_note;
 use rollcall_state::shared_group::ShareStrategy;
 use rollcall_state::shared_group::scheduler::{MessageRequirements, QueueItem, QueueSource};
 

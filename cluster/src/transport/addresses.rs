@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::NodeId;
 use rollcall_util::clock::boottime;
 
 use crate::replica::RosterReplica;

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen, ForwardedMessage};
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::{ForwardAck, ForwardFrame, ForwardOpen, ForwardedMessage};
 use rollcall_state::message;
 use rollcall_util::clock::boottime;
 use rollcall_util::retry::wait_until;

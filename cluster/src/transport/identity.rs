@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::NodeId;
 use rollcall_util::clock::boottime;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;

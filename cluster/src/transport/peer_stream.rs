@@ -13,7 +13,7 @@ use futures_util::stream::{self, BoxStream, PollNext};
 use futures_util::{Stream, StreamExt as _};
 use parking_lot::Mutex;
 use prost::Message as _;
-use rollcall_proto::schema::node::{PeerReply, PeerRequest, peer_reply, peer_request};
+use rollcall_schema::node::{PeerReply, PeerRequest, peer_reply, peer_request};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 

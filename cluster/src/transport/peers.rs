@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use futures_util::stream;
 use parking_lot::Mutex;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::{PeerReply, PeerRequest, PingReply, PingRequest};
-use rollcall_rpc::node_client::NodeClient;
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::{PeerReply, PeerRequest, PingReply, PingRequest};
 use tokio::time::timeout;
 
 use super::channel::{ChannelSettings, PeerChannel};
@@ -17,6 +16,7 @@ use super::peer_stream::{MessageStream, PeerStream};
 use super::socket::{NodeSocket, connect};
 use crate::node::config::ClusterNodeConfig;
 use crate::node::tls::NodeTlsContext;
+use crate::transport::rpc::node_client::NodeClient;
 
 /// The size limit of a gRPC message. The largest holds one MQTT packet of up to 256 MiB and its metadata.
 pub(crate) const MAX_RPC_MESSAGE_BYTES: usize = 320 << 20;

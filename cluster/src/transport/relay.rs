@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::{RelayChunk, RelayRequest};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::{RelayChunk, RelayRequest};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 

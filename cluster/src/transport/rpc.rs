@@ -1,6 +1,6 @@
-//! The gRPC service between nodes: [`node_client`] and [`node_server`], generated from `proto/schema/node.proto`.
+//! The gRPC service between nodes: [`node_client`] and [`node_server`], generated from `cluster/schema/proto/node.proto`.
 //!
-//! It is separate from `rollcall-proto` so that the MQTT codec and the state machines do not depend on tonic.
+//! It is not in `rollcall-schema`, so that the state machines do not depend on tonic.
 
 #![allow(clippy::all, clippy::unwrap_used, clippy::too_many_lines, reason = "generated code")]
 

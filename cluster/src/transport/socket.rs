@@ -9,7 +9,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use rollcall_util::net::{TcpListener, TcpStream};
-use rollcall_util::supervisor::Supervisor;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::{Semaphore, mpsc};
@@ -17,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
+use crate::node::supervisor::Supervisor;
 use crate::node::task::spawn_boxed;
 use crate::node::tls::NodeTlsContext;
 use crate::transport::handshake_limiter::HandshakeLimiter;

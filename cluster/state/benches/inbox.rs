@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_proto::ids::{GroupId, LogTime};
-use rollcall_proto::schema::message::WireMessage;
-use rollcall_proto::schema::shard::{
+use rollcall_schema::ids::{GroupId, LogTime};
+use rollcall_schema::message::WireMessage;
+use rollcall_schema::shard::{
     Acknowledge, Enqueue, InboxLimits, InboxTarget, OpenInbox, SetRetained, ShardBatch, ShardCommand, shard_command,
 };
 use rollcall_state::inbox::Shard;

@@ -6,10 +6,8 @@
 
 use std::time::Duration;
 
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::roster::{
-    Claim, NodeDown, NodeUp, ReapOrphans, RosterBatch, RosterCommand, roster_command,
-};
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::roster::{Claim, NodeDown, NodeUp, ReapOrphans, RosterBatch, RosterCommand, roster_command};
 use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
 

@@ -5,13 +5,15 @@
 //! Run it with `cargo bench -p rollcall-state --bench roster`. It measures CPU time, so that other processes have
 //! little effect.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark is not part of the state machine")]
+
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Write as _};
 use std::ops::Range;
 use std::time::Duration;
 
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::roster::{
     Claim, NodeUp, Release, RosterBatch, RosterCommand, SubscribeCommand, Subscription, SubscriptionOptions,
     roster_command,
 };

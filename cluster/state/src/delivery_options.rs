@@ -2,7 +2,7 @@
 
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::SubscriptionOptions;
+use rollcall_schema::roster::SubscriptionOptions;
 
 /// Collects the options of one session's subscriptions that match one topic.
 #[derive(Debug, Default)]

@@ -5,10 +5,10 @@ use serde_json::{Map, Value};
 /// A parsed client group query. It compares `attributes.NAME` using `=`, `<>`, `!=`, `<`, `>`, `<=`, `>=` or `IN`, and
 /// combines comparisons with `and`, `or` and parentheses.
 #[derive(Clone, Debug, PartialEq)]
-pub enum GroupQuery {
+pub enum PresenceGroupQuery {
     Compare(String, ComparisonOperator, Vec<Value>),
-    All(Vec<GroupQuery>),
-    Any(Vec<GroupQuery>),
+    All(Vec<PresenceGroupQuery>),
+    Any(Vec<PresenceGroupQuery>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub enum QueryToken {
     Sign(char),
 }
 
-impl GroupQuery {
+impl PresenceGroupQuery {
     /// Parses a query.
     ///
     /// # Errors
@@ -83,9 +83,9 @@ impl GroupQuery {
     /// Returns whether a client with these attributes belongs to the group.
     pub fn matches(&self, attributes: &Map<String, Value>) -> bool {
         match self {
-            GroupQuery::All(all) => all.iter().all(|query| query.matches(attributes)),
-            GroupQuery::Any(any) => any.iter().any(|query| query.matches(attributes)),
-            GroupQuery::Compare(name, operator, values) => {
+            PresenceGroupQuery::All(all) => all.iter().all(|query| query.matches(attributes)),
+            PresenceGroupQuery::Any(any) => any.iter().any(|query| query.matches(attributes)),
+            PresenceGroupQuery::Compare(name, operator, values) => {
                 // A missing attribute is unequal to everything; all other comparisons with it are false.
                 let Some(found) = attributes.get(name) else { return *operator == ComparisonOperator::Unequal };
                 let equal = |value: &Value| match found {
@@ -135,23 +135,23 @@ impl QueryParser {
     }
 
     /// Parses terms joined by `or`, which binds less tightly than `and`.
-    fn parse_or(&mut self, depth: usize) -> Result<GroupQuery, QueryError> {
+    fn parse_or(&mut self, depth: usize) -> Result<PresenceGroupQuery, QueryError> {
         let mut queries = vec![self.parse_and(depth)?];
         while self.consume_if(&QueryToken::Word("or".into())) {
             queries.push(self.parse_and(depth)?);
         }
-        Ok(GroupQuery::Any(queries))
+        Ok(PresenceGroupQuery::Any(queries))
     }
 
-    fn parse_and(&mut self, depth: usize) -> Result<GroupQuery, QueryError> {
+    fn parse_and(&mut self, depth: usize) -> Result<PresenceGroupQuery, QueryError> {
         let mut queries = vec![self.parse_term(depth)?];
         while self.consume_if(&QueryToken::Word("and".into())) {
             queries.push(self.parse_term(depth)?);
         }
-        Ok(GroupQuery::All(queries))
+        Ok(PresenceGroupQuery::All(queries))
     }
 
-    fn parse_term(&mut self, depth: usize) -> Result<GroupQuery, QueryError> {
+    fn parse_term(&mut self, depth: usize) -> Result<PresenceGroupQuery, QueryError> {
         if self.consume_if(&QueryToken::Sign('(')) {
             if depth >= MAX_NESTING_DEPTH {
                 return Err(QueryError::TooDeep);
@@ -172,11 +172,11 @@ impl QueryParser {
             other => return Err(QueryError::ExpectedAttribute(other)),
         };
         if self.consume_if(&QueryToken::Word("in".into())) {
-            return Ok(GroupQuery::Compare(name, ComparisonOperator::In, self.parse_list()?));
+            return Ok(PresenceGroupQuery::Compare(name, ComparisonOperator::In, self.parse_list()?));
         }
         match (self.next(), self.next()) {
             (Some(QueryToken::Operator(operator)), Some(QueryToken::Literal(value))) => {
-                Ok(GroupQuery::Compare(name, operator, vec![value]))
+                Ok(PresenceGroupQuery::Compare(name, operator, vec![value]))
             }
             found => Err(QueryError::ExpectedComparison { name, found: Box::new(found) }),
         }
@@ -253,7 +253,7 @@ mod tests {
             ("attributes.none != 1", true),
             ("attributes.type > 5", false),
         ] {
-            assert_eq!(GroupQuery::parse(text).map(|query| query.matches(attributes)), Ok(expected), "{text}");
+            assert_eq!(PresenceGroupQuery::parse(text).map(|query| query.matches(attributes)), Ok(expected), "{text}");
         }
     }
 
@@ -270,8 +270,8 @@ mod tests {
             "attributes.a = \"b",
             "attributes.a ~ 1",
         ] {
-            assert!(GroupQuery::parse(text).is_err(), "{text}");
+            assert!(PresenceGroupQuery::parse(text).is_err(), "{text}");
         }
-        assert!(GroupQuery::parse(&"(".repeat(10_000)).is_err());
+        assert!(PresenceGroupQuery::parse(&"(".repeat(10_000)).is_err());
     }
 }

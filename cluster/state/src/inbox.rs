@@ -42,7 +42,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::schema::shard::{
+use rollcall_schema::shard::{
     DeadlineExceeded, Handoff, ProposerRecord, ShardBatch, ShardCommand, shard_command, shard_outcome,
 };
 
@@ -57,7 +57,7 @@ use bodies::BodyStore;
 use effects::{done, stale, wrap_outcome};
 use origins::HandoffDeduplicator;
 use retained_order::OutdatedRetainedDetector;
-use rollcall_proto::ids::{GroupId, LogTime};
+use rollcall_schema::ids::{GroupId, LogTime};
 use topics::RetainedTopics;
 
 use crate::page_map::PageMap;

@@ -11,8 +11,8 @@ use prost::Message as _;
 use rollcall_proto::message::{Message, Recipient};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
-use rollcall_proto::schema::message as wire;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::message as wire;
 
 /// Converts a message to its protobuf form, without copying the topic or payload.
 pub fn to_wire(message: &Message) -> wire::WireMessage {

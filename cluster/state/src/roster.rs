@@ -44,7 +44,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     ConnectionLimits, DeadlineExceeded, InitCluster, NodeRecord, NodeState, OrphanedSessions, RosterBatch,
     RosterCommand, ShardPlacement, Stale, roster_command, roster_outcome,
 };
@@ -63,14 +63,15 @@ pub use will::PendingWill;
 pub use zones::NodeZones;
 
 pub use crate::page_map::PageMap;
-use crate::sorted_map::SortedMap;
 use effects::{ProposingNode, conflict, done, stale, unknown_command, wrap_outcome};
 use index::{ClientSessionCounts, DeviceSessions};
 use internal::InternalConnections;
 use presence::PresenceState;
-use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
+use rollcall_schema::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
 use shared_groups::SharedGroupIndex;
 use will::WillStore;
+
+use crate::sorted_map::SortedMap;
 
 /// One node's copy of the roster. The large collections are copy-on-write, so it is cheap to clone for a snapshot or a
 /// long query.

@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, NodeId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::SubscriptionOptions;
-use rollcall_proto::schema::shard::InboxTarget;
 use rollcall_proto::topic::TopicFilter;
 use rollcall_proto::trie::{DecidingLevels, TopicTrie};
+use rollcall_schema::ids::{Epoch, NodeId};
+use rollcall_schema::roster::SubscriptionOptions;
+use rollcall_schema::shard::InboxTarget;
 use smallvec::SmallVec;
 
 use crate::roster::{RouteChange, SessionOwner};

@@ -4,7 +4,7 @@
 //! session joins it above QoS 0. It keeps the queue until it has neither a declaration nor a member.
 //!
 //! The roster decides which queues exist. Their messages and dead letters are in inboxes that no connection opens, and
-//! a [`scheduler::GroupScheduler`] assigns the messages to the members.
+//! a [`scheduler::SharedGroupScheduler`] assigns the messages to the members.
 
 pub mod scheduler;
 mod settings;
@@ -12,11 +12,11 @@ mod settings;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::GroupQueueRecord;
-use rollcall_proto::schema::shard::{DeadLetterNote, EntryNote, InboxLimits, InboxTarget, entry_note};
 use rollcall_proto::topic::{self, SHARE_PREFIX};
+use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_schema::roster::GroupQueueRecord;
+use rollcall_schema::shard::{DeadLetterNote, EntryNote, InboxLimits, InboxTarget, entry_note};
 
 use serde::Serialize;
 

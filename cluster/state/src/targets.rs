@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::shard::{InboxTarget, ShardTargets};
+use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_schema::shard::{InboxTarget, ShardTargets};
 
 use crate::delivery_options::{DeliveryOptions, MatchingSubscriptions};
 use crate::routes::FilterRoute;
@@ -109,7 +109,7 @@ impl DurableSubscriber {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use rollcall_proto::schema::roster::SubscriptionOptions;
+    use rollcall_schema::roster::SubscriptionOptions;
 
     use super::*;
 

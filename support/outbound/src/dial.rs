@@ -1,5 +1,7 @@
 //! Opens TCP and TLS connections to other MQTT brokers.
 
+#![expect(clippy::disallowed_methods, reason = "other servers are not simulated")]
+
 use std::io;
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
 //! Runs blocking work outside of the async runtime.
 
+#![expect(clippy::disallowed_methods, reason = "this is the replacement")]
+
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -7,15 +7,11 @@ pub mod clock;
 pub mod dns;
 pub mod net;
 pub mod open_files;
-pub mod pem;
 pub mod percent;
 pub mod rate;
 pub mod retry;
-pub mod spreadsheet;
-pub mod supervisor;
 pub mod template;
 pub mod text;
-mod thread_safe;
 pub mod throttle;
 
 pub use rollcall_proto::glob;

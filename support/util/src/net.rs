@@ -1,5 +1,7 @@
 //! TCP sockets: Tokio's, or those of the [simulator](rollcall_platform::environment).
 
+#![expect(clippy::disallowed_methods, reason = "this is the replacement")]
+
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;

@@ -76,7 +76,7 @@ pub fn find_tests_by_clause() -> TestsByClause {
 
 /// Returns whether `file` belongs to the conformance suite, whose test functions have no `#[test]` attribute.
 fn is_case_file(file: &Path) -> bool {
-    file.starts_with("tests/tests/conformance")
+    file.starts_with("broker/tests/conformance")
 }
 
 /// Returns the test functions in `text`, each with the clause ids above and inside it. With `cases`, conformance cases

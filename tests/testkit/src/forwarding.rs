@@ -1,7 +1,9 @@
-//! Helpers for tests of sinks: calls of their API, a faulty proxy, and numbered messages that reveal loss, duplicates
+//! Helpers for tests of sinks: calls of their API, Kafka and PostgreSQL servers, a faulty proxy, and numbered messages that reveal loss, duplicates
 //! and reordering.
 
+mod kafka;
 mod numbered;
+mod postgres;
 mod proxy;
 
 use std::time::Duration;
@@ -12,7 +14,9 @@ use serde_json::Value;
 use crate::cluster::TestCluster;
 use crate::http::{ApiError, ensure_success};
 use crate::wait::until;
+pub use kafka::TestKafka;
 pub use numbered::{MessagesMissing, NumberedLoad, PUBLISHER_COUNT};
+pub use postgres::TestPostgres;
 pub use proxy::{FaultProxy, ProxyMode};
 
 /// How long to wait for a sink or its target system: longer than a sink needs to recover from an outage.

@@ -6,7 +6,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use rollcall_tests::backlog::BacklogScenario;
+use rollcall_testkit::backlog::BacklogScenario;
 
 /// Queues messages for offline sessions, drains them, and reports time, memory and disk usage.
 #[derive(Debug, Args)]

@@ -18,8 +18,8 @@ use std::time::Instant;
 
 use clap::Args;
 use futures_util::future::join_all;
-use rollcall_tests::bench::{PeerDirectory, raise_open_file_limit};
-use rollcall_tests::binary::rollcall_binary;
+use rollcall_testkit::bench::{PeerDirectory, raise_open_file_limit};
+use rollcall_testkit::binary::rollcall_binary;
 
 use contestants::{CONTESTANTS, Contestant};
 use measurement::WorkloadRun;

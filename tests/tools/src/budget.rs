@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use rollcall_tests::doc_section;
+use rollcall_testkit::doc_section;
 use tokio::time::sleep;
 
 use callgrind::{CallgrindCluster, CostCounts};

@@ -8,17 +8,16 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
-use clap::Parser;
+use clap::Args;
 use futures_util::future::try_join_all;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
-use rollcall_forwarding_tests::{TestKafka, TestPostgres};
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
-use rollcall_tests::client::{ClientOptions, RawClient, ack};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{NumberedLoad, SINK_TIMEOUT, set_sink, wait_for_sink};
-use rollcall_tests::{doc_section, footprint};
+use rollcall_testkit::client::{ClientOptions, RawClient, ack};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{NumberedLoad, SINK_TIMEOUT, TestKafka, TestPostgres, set_sink, wait_for_sink};
+use rollcall_testkit::{doc_section, footprint};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -26,9 +25,9 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-#[derive(Debug, Parser)]
-#[command(about = "CPU time for each forwarded message, beside a plain consumer.")]
-struct ForwardingCostArgs {
+/// CPU time for each forwarded message, beside a plain consumer.
+#[derive(Debug, Args)]
+pub struct ForwardingCostArgs {
     /// Each result is the median of this many rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -203,8 +202,7 @@ async fn measure(name: &str, by_sink: bool) -> [f64; 2] {
 }
 
 #[tokio::main(worker_threads = 2)]
-async fn main() {
-    let arguments = ForwardingCostArgs::parse();
+pub async fn run(arguments: ForwardingCostArgs) {
     let mut table =
         "| to | with a sink: the nodes | with a consumer: the nodes + the consumer | ratio |\n|---|--:|--:|--:|\n"
             .to_owned();

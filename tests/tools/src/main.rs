@@ -3,6 +3,7 @@
 mod backlog;
 mod bench;
 mod budget;
+mod forwarding;
 mod fuzz;
 mod growth;
 mod hostile;
@@ -20,6 +21,7 @@ enum Tool {
     Backlog(backlog::BacklogArgs),
     Bench(bench::ComparisonArgs),
     Budget(budget::BudgetArgs),
+    Forwarding(forwarding::ForwardingCostArgs),
     Fuzz(fuzz::FuzzArgs),
     Growth(growth::GrowthArgs),
     Hostile(hostile::HostileArgs),
@@ -34,6 +36,7 @@ fn main() -> ExitCode {
         Tool::Backlog(arguments) => return backlog::run(arguments),
         Tool::Bench(arguments) => bench::run(arguments),
         Tool::Budget(arguments) => return budget::run(arguments),
+        Tool::Forwarding(arguments) => forwarding::run(arguments),
         Tool::Fuzz(arguments) => return fuzz::run(arguments),
         Tool::Growth(arguments) => return growth::run(arguments),
         Tool::Hostile(arguments) => return hostile::run(arguments),

@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::RawClient;
-use rollcall_tests::fleet::{DeviceTestCluster, FleetAddresses, FleetDevice};
-use rollcall_tests::http::ApiClient;
+use rollcall_testkit::client::RawClient;
+use rollcall_testkit::fleet::{DeviceTestCluster, FleetAddresses, FleetDevice};
+use rollcall_testkit::http::ApiClient;
 use rollcall_util::retry::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};

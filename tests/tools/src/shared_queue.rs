@@ -21,7 +21,7 @@ mod rabbitmq;
 mod rollcall;
 
 use clap::Subcommand;
-use rollcall_tests::bench::raise_open_file_limit;
+use rollcall_testkit::bench::raise_open_file_limit;
 
 const NODE_COUNT: u16 = 3;
 const CONSUMER_COUNT: usize = 10;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use clap::Args;
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 
 const NODE_COUNT: usize = 3;
 /// How long a node may take to drain, the feature level to rise, or an old node to be refused.
@@ -118,5 +118,5 @@ pub async fn run(arguments: UpgradeArgs) {
     }
     let events = cluster.nodes[0].api().events_after(0).await;
     println!("{} events, without a gap", events.len());
-    rollcall_tests::events::assert_gap_free(&events);
+    rollcall_testkit::events::assert_gap_free(&events);
 }

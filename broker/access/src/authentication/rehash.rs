@@ -72,7 +72,7 @@ async fn replace_hash(
         return;
     }
     let Some(rehashed) = passwords.rehash(account, password).await else { return };
-    match cluster.compare_and_swap_registry_entry(USERS_SECTION, &username, Some(stored), Some(rehashed.into())).await {
+    match cluster.registry().compare_and_swap(USERS_SECTION, &username, Some(stored), Some(rehashed.into())).await {
         Ok(_) => tracing::info!(username, "rehashed password with argon2id"),
         Err(error) => {
             tracing::debug!(username, %error, "failed to store rehashed password; retrying at the next login")

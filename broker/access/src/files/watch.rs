@@ -130,7 +130,7 @@ impl AccessFileWatcher {
         let Some(file) = self.file.as_ref().filter(|file| self.may_replace(cluster, file)) else { return Ok(()) };
         let value = self.history.next_entry(self.id.kind, self.stored.as_ref(), file, &cluster.config().node_name);
         let exchanged =
-            cluster.compare_and_swap_registry_entry(FILES_SECTION, &self.key, self.stored.clone(), Some(value)).await;
+            cluster.registry().compare_and_swap(FILES_SECTION, &self.key, self.stored.clone(), Some(value)).await;
         self.refresh_from_registry(cluster);
         exchanged.map(|_| tracing::info!(key = self.key, "activated this node's access file on all nodes"))
     }
@@ -174,7 +174,7 @@ impl AccessFileWatcher {
         let report = FileReport { version, since_generation, error: self.error.clone() };
         if previous.as_ref() != Some(&report) {
             let after = serde_json::to_vec(&report).ok().map(Bytes::from);
-            cluster.compare_and_swap_registry_entry(REPORTS_SECTION, &name, before, after).await?;
+            cluster.registry().compare_and_swap(REPORTS_SECTION, &name, before, after).await?;
         }
         Ok(())
     }
@@ -214,17 +214,17 @@ async fn withdraw_report(cluster: &Cluster, id: &AccessFileId) -> Result<(), Ope
     let name = report_name(id, &cluster.config().node_name);
     let report = cluster.roster().registry_entry(REPORTS_SECTION, &name).cloned();
     if report.is_some() {
-        cluster.compare_and_swap_registry_entry(REPORTS_SECTION, &name, report, None).await?;
+        cluster.registry().compare_and_swap(REPORTS_SECTION, &name, report, None).await?;
     }
     let key = id.to_string();
     let stored = cluster.roster().registry_entry(FILES_SECTION, &key).cloned();
     if stored.is_some() && reports_by_node(&cluster.roster(), id).all(|(_, report)| report.is_none()) {
-        cluster.compare_and_swap_registry_entry(FILES_SECTION, &key, stored, None).await?;
+        cluster.registry().compare_and_swap(FILES_SECTION, &key, stored, None).await?;
         tracing::info!(key, "deactivated access file that no node has configured any more");
     }
     Ok(())
 }
 
 fn is_connected_to_cluster(cluster: &Cluster) -> bool {
-    cluster.readiness().is_ok() && cluster.leases().may_route()
+    cluster.lifecycle().readiness().is_ok() && cluster.leases().may_route()
 }

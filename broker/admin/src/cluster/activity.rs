@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::{Json, extract::State};
 use rollcall_config::parse_duration;
-use rollcall_proto::schema::node::ActivitySample;
+use rollcall_schema::node::ActivitySample;
 use rollcall_telemetry::activity::{SAMPLE_INTERVAL, downsample, finest_step_ms};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -131,7 +131,7 @@ pub async fn list_node_load_history(
     ApiQuery(query): ApiQuery<LoadHistoryQuery>,
 ) -> Result<Json<NodeLoadHistoryList>, Problem> {
     let (after, step) = query.start_and_step_ms(state.history_retention)?;
-    let nodes = state.cluster()?.activity(after, step).await;
+    let nodes = state.cluster()?.members().activity(after, step).await;
     let last = query.last.unwrap_or(usize::MAX);
     let items = nodes.into_iter().map(|node| NodeLoadHistory::new(node, step, last)).collect();
     Ok(Json(NodeLoadHistoryList { items, next: None, step: step.max(SAMPLE_INTERVAL.as_millis() as u64) }))

@@ -50,7 +50,7 @@ pub async fn get_undecided_write_outcome(
                    whether the change was made";
         Problem::not_found(reason)
     };
-    let (state, detail) = match state.cluster()?.change_status(change).ok_or_else(not_found)? {
+    let (state, detail) = match state.cluster()?.registry().change_status(change).ok_or_else(not_found)? {
         ChangeStatus::Pending => (ChangeState::Undecided, "the cluster may still make the change".into()),
         ChangeStatus::Applied => (ChangeState::Made, "the change was made".into()),
         ChangeStatus::Rejected(reason) => {

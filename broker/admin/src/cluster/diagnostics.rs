@@ -4,7 +4,7 @@ use axum::http::Uri;
 use axum::response::{IntoResponse as _, Response};
 use axum::{Json, extract::State};
 use rollcall_config::SettingView;
-use rollcall_proto::ids::NodeId;
+use rollcall_schema::ids::NodeId;
 use rollcall_telemetry::log_tail::{LOG_TAIL, MAX_TAIL_LINES, TailLine};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

@@ -4,8 +4,8 @@ use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
 use rollcall_cluster::balance::ConnectionMove;
 use rollcall_config::ConfigChanges;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{NodeRecord, NodeState};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::{NodeRecord, NodeState};
 use rollcall_state::roster::Roster;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -61,7 +61,7 @@ pub struct NodeView {
 
 impl NodeView {
     fn new(cluster: &Cluster, node: &NodeRecord) -> Self {
-        let silence = cluster.silence_of(node.id());
+        let silence = cluster.status().silence_of(node.id());
         Self {
             name: node.name.clone(),
             id: format!("{:016x}", node.id),
@@ -114,7 +114,7 @@ pub async fn list_nodes(State(state): State<AdminState>) -> Result<Json<NodeList
     let roster = cluster.roster();
     let mut items: Vec<NodeView> = roster.nodes().map(|node| NodeView::new(cluster, node)).collect();
     items.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Json(NodeList { items, next: None, seq: roster.seq().0, stale: !cluster.has_current_roster() }))
+    Ok(Json(NodeList { items, next: None, seq: roster.seq().0, stale: !cluster.status().has_current_roster() }))
 }
 
 /// Stops a node gracefully, as SIGTERM does.
@@ -136,7 +136,7 @@ pub async fn drain_node(
 ) -> Result<(StatusCode, Json<NodeView>), Problem> {
     let cluster = state.cluster()?;
     let id = node_id_by_name(&cluster.roster(), &name)?;
-    cluster.request_drain(id).await?;
+    cluster.members().request_drain(id).await?;
     Ok((StatusCode::ACCEPTED, node_json_or_not_found(cluster, id, &name)?))
 }
 
@@ -158,7 +158,7 @@ pub async fn remove_node(
 ) -> Result<(StatusCode, Json<NodeView>), Problem> {
     let cluster = state.cluster()?;
     let id = node_id_by_name(&cluster.roster(), &name)?;
-    cluster.remove_node(id).await?;
+    cluster.members().remove_node(id).await?;
     Ok((StatusCode::ACCEPTED, node_json_or_not_found(cluster, id, &name)?))
 }
 
@@ -198,7 +198,7 @@ pub async fn rebalance_clients(
     State(state): State<AdminState>,
 ) -> Result<(StatusCode, Json<RebalanceResponse>), Problem> {
     let cluster = state.cluster()?;
-    let moves = cluster.rebalance().await?;
+    let moves = cluster.members().rebalance().await?;
     let roster = cluster.roster();
     let view = |step: &ConnectionMove| RebalanceClientMove {
         from: node_name(&roster, step.from),

@@ -11,8 +11,8 @@ use axum::{
 use futures_util::{StreamExt as _, stream};
 use rollcall_core::system_topics::cluster_stats::offline_session_node;
 use rollcall_core::system_topics::emqx::{format_rfc3339, protocol_name, split_address};
-use rollcall_proto::schema::roster::SubscriptionOptions;
 use rollcall_proto::topic::{self, TopicFilter};
+use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
 use rollcall_util::percent;
 use serde_json::{Value, json};
@@ -175,7 +175,7 @@ pub async fn disconnect_and_end_session(
     State(state): State<AdminState>,
     ApiPath(client_id): ApiPath<String>,
 ) -> Result<Response, Problem> {
-    let existed = state.cluster()?.kick(&client_id, true).await?;
+    let existed = state.cluster()?.sessions().kick(&client_id, true).await?;
     Ok(if existed { StatusCode::NO_CONTENT.into_response() } else { client_not_found_response() })
 }
 

@@ -60,7 +60,7 @@ impl EmqxPublishRequest {
 /// Publishes a message, and returns the status and the result that EMQX would respond with.
 async fn publish_message(state: &AdminState, message: Arc<Message>) -> (StatusCode, Value) {
     let publishing = async {
-        state.cluster()?.readiness().map_err(Problem::not_ready)?;
+        state.cluster()?.lifecycle().readiness().map_err(Problem::not_ready)?;
         publish_and_await_confirmation(state.router()?.clone(), None, message).await
     };
     let reason_json = |code: ReasonCode, message: &str| json!({ "reason_code": code.byte(), "message": message });

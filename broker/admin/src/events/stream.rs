@@ -10,8 +10,8 @@ use rollcall_cluster::Cluster;
 use rollcall_cluster::feed::RecordedEvent;
 use rollcall_config::EventNodeFormat;
 use rollcall_core::events;
-use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::LifecycleEvent;
+use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::LifecycleEvent;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use std::io;
 
 use rollcall_cluster::Cluster;
 use rollcall_cluster::feed::EventFeed;
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 use rollcall_util::blocking::spawn_blocking;
 
 use super::event_log_read_problem;

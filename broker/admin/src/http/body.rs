@@ -11,7 +11,7 @@ use axum::body::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::idle::IdleTracker;
+use crate::http::idle::IdleTracker;
 
 /// How far a request body may fall behind [`MIN_BODY_BYTES_PER_SECOND`]. This is also the longest allowed pause.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);

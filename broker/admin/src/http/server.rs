@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
-use futures_util::FutureExt as _;
-use futures_util::TryFutureExt as _;
 use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -28,9 +27,9 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
 
-use crate::body::{RequestBody, ResponseBody};
-use crate::idle::{IdleConnections, IdleTracker, MIN_IDLE_TIME};
-use crate::span::with_request_span;
+use crate::http::body::{RequestBody, ResponseBody};
+use crate::http::idle::{IdleConnections, IdleTracker, MIN_IDLE_TIME};
+use crate::http::span::with_request_span;
 
 /// The pause after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);

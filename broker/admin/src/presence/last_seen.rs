@@ -7,7 +7,7 @@ use axum::{Json, extract::State};
 use futures_util::future::join_all;
 use rollcall_core::node_query::NodeQuery;
 use rollcall_presence::ClientPresence;
-use rollcall_proto::ids::NodeId;
+use rollcall_schema::ids::NodeId;
 use rollcall_util::clock::boottime;
 use serde::Deserialize;
 

@@ -6,13 +6,13 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Response};
+use rollcall_access::spreadsheet::escape_cell;
 use rollcall_config::parse_duration;
 use rollcall_core::events::reason_name;
 use rollcall_core::system_topics::emqx::format_rfc3339;
 use rollcall_presence::{ClientPresence, ListPosition, PresenceFilter};
-use rollcall_proto::schema::roster::Reason;
+use rollcall_schema::roster::Reason;
 use rollcall_state::roster::{SessionOrder, SortKey};
-use rollcall_util::spreadsheet::escape_cell;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

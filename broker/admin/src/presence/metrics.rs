@@ -23,7 +23,7 @@ pub(crate) async fn render_presence_metrics(state: &AdminState) -> String {
     page.add(&table::PRESENCE_CUT, (cut_at_ms.unwrap_or(0) / 1_000) as f64);
     let previous = GroupSizes::previous(state);
     let sizes = timeout(COUNT_TIMEOUT, GroupSizes::current(state)).await.ok().and_then(Result::ok).or(previous);
-    let is_current = cluster.has_current_roster();
+    let is_current = cluster.status().has_current_roster();
     let roster = cluster.roster();
     let series = roster.group_connections().flat_map(|(group, online)| {
         let offline = sizes.as_ref().and_then(|sizes| sizes.offline_count(&group.name, online));
@@ -32,8 +32,8 @@ pub(crate) async fn render_presence_metrics(state: &AdminState) -> String {
     });
     page.add_labeled(&table::GROUP_CLIENTS, series.filter(|_| is_current));
     drop(roster);
-    if let Ok(router) = state.router() {
-        router.group_metrics.meters.collect(&mut page);
+    if let Ok(monitoring) = state.monitoring() {
+        monitoring.presence_groups.meters.collect(&mut page);
     }
     page.into_text()
 }

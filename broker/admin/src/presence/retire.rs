@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use rollcall_proto::schema::roster::ErasePresence;
+use rollcall_schema::roster::ErasePresence;
 
 use super::{QueryScope, run_query, unknown_client_problem};
 use crate::extract::ApiPath;
@@ -36,6 +36,6 @@ pub(crate) async fn retire_client(
         }
         Ok(ErasePresence { client_id, registered_name, one_time: None })
     });
-    state.cluster()?.erase_presence(planning.await?).await?;
+    state.cluster()?.registry().erase_presence(planning.await?).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -4,10 +4,10 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Response};
+use rollcall_access::spreadsheet::escape_cell;
 use rollcall_core::system_topics::emqx::format_rfc3339;
 use rollcall_presence::{MemberUptime, TimeRange, UptimeRequest};
 use rollcall_state::roster::presence::PRESENCE_GROUPS_SECTION;
-use rollcall_util::spreadsheet::escape_cell;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use rollcall_access::certificate::{CaCertificateEntry, CertificateError, CertificateStatus};
 use rollcall_access::{CA_CERTIFICATES_SECTION, certificate};
 use rollcall_cluster::OperationError;
-use rollcall_proto::schema::roster::{ExpectedValue, SetRegistryEntry};
+use rollcall_schema::roster::{ExpectedValue, SetRegistryEntry};
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -92,7 +92,7 @@ pub async fn get_or_create_registration_code(
         ..SetRegistryEntry::default()
     };
     // The write only succeeds if there is no code yet, so a conflict means that the existing one applies.
-    let created = cluster.set_registry_entry(command).await;
+    let created = cluster.registry().set_entry(command).await;
     match (stored_registration_code(&state)?, created) {
         (Some(code), Ok(_) | Err(OperationError::Rejected(_))) => Ok(Json(CaRegistrationCode { code })),
         (None, Ok(_)) => Err(Problem::unavailable("the code has not reached this node yet: try again")),
@@ -131,7 +131,7 @@ pub async fn register_ca(
         expected: Some(ExpectedValue { value: None }),
         ..SetRegistryEntry::default()
     };
-    state.cluster()?.set_registry_entry(command).await?;
+    state.cluster()?.registry().set_entry(command).await?;
     Ok((StatusCode::CREATED, Json(CaCertificateView { sn, authority })))
 }
 
@@ -309,6 +309,6 @@ async fn edit_and_store_ca_entry(
         expected: Some(ExpectedValue { value: Some(before) }),
         ..SetRegistryEntry::default()
     };
-    state.cluster()?.set_registry_entry(command).await?;
+    state.cluster()?.registry().set_entry(command).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use rollcall_access::CLIENTS_SECTION;
 use rollcall_access::client::{ClientDefinition, ClientEntry, client_key};
 use rollcall_cluster::Cluster;
-use rollcall_proto::schema::roster::{ClientChange, ExpectedValue, SetRegistryEntry};
+use rollcall_schema::roster::{ClientChange, ExpectedValue, SetRegistryEntry};
 use rollcall_state::roster::{RosterSession, SessionFilter};
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
@@ -144,7 +144,7 @@ async fn end_offline_sessions_of_client(cluster: &Cluster, name: &str) -> Result
         let page = roster.list_sessions(&offline, after.as_deref(), usize::MAX);
         let is_own = |session: &RosterSession| session.registered && session.peer.username() == Some(name);
         let own = page.items.iter().filter(|(_, session)| is_own(session)).map(|(client_id, _)| *client_id);
-        try_join_all(own.map(|client_id| cluster.kick(client_id, true))).await?;
+        try_join_all(own.map(|client_id| cluster.sessions().kick(client_id, true))).await?;
         let Some(next) = page.next_cursor else { return Ok(()) };
         after = Some(next);
     }
@@ -175,6 +175,6 @@ async fn store_or_delete_client_with_event(
         client: Some(change),
         ..SetRegistryEntry::default()
     };
-    state.cluster()?.set_registry_entry(command).await?;
+    state.cluster()?.registry().set_entry(command).await?;
     Ok(())
 }

@@ -8,7 +8,7 @@ use rollcall_access::certificate::{
 use rollcall_access::{
     CA_CERTIFICATES_SECTION, DEVICE_CERTIFICATES_SECTION, PeerCertificate, certificate, registration_command,
 };
-use rollcall_proto::schema::roster::{CertificateEvent, CertificateStep, ExpectedValue, SetRegistryEntry};
+use rollcall_schema::roster::{CertificateEvent, CertificateStep, ExpectedValue, SetRegistryEntry};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -77,7 +77,7 @@ pub async fn register_device_certificate(
         }
     };
     let (presented, device) = verify_issuer_and_build_entry(new, &authority).map_err(Problem::invalid)?;
-    cluster.set_registry_entry(registration_command(&presented, &device, "")).await?;
+    cluster.registry().set_entry(registration_command(&presented, &device, "")).await?;
     Ok((StatusCode::CREATED, Json(DeviceCertificateView { sn: presented.sn, device })))
 }
 
@@ -235,6 +235,6 @@ async fn set_certificate_status_or_remove(
         certificate: Some(changed),
         ..SetRegistryEntry::default()
     };
-    state.cluster()?.set_registry_entry(command).await?;
+    state.cluster()?.registry().set_entry(command).await?;
     Ok(StatusCode::NO_CONTENT)
 }

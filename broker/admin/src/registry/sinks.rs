@@ -220,7 +220,7 @@ pub async fn remove_sink(
     // With the sink removed, nothing writes these entries any more.
     write_entry(&state, POSITIONS_SECTION, &name, None).await?;
     write_entry(&state, WEBHOOK_PERMISSIONS_SECTION, &name, None).await?;
-    state.cluster()?.end_internal_session(&sink_client_id(&name)).await?;
+    state.cluster()?.sessions().end_internal_session(&sink_client_id(&name)).await?;
     write_entry(&state, DEPTHS_SECTION, &name, None).await?;
     let roster: Roster = state.cluster()?.roster().clone();
     let letters =
@@ -374,7 +374,8 @@ pub async fn grant_webhook_delivery_permission(
     let permission = decode_entry::<WebhookPermission>(&name, &before)?.grant(&query.code, rate).ok_or_else(invalid)?;
     state
         .cluster()?
-        .compare_and_swap_registry_entry(WEBHOOK_PERMISSIONS_SECTION, &name, Some(before), encode_entry(&permission)?)
+        .registry()
+        .compare_and_swap(WEBHOOK_PERMISSIONS_SECTION, &name, Some(before), encode_entry(&permission)?)
         .await?;
     Ok("The webhook is called from now on.\n")
 }

@@ -92,7 +92,7 @@ pub async fn disconnect_block_or_forget_clients(
 /// Disconnects the listed clients, and with `purge` also ends their sessions. Returns how many of them had a session.
 async fn disconnect_clients(state: &AdminState, clientids: &[String], purge: bool) -> Result<usize, Problem> {
     let cluster = state.cluster()?;
-    let ended = try_join_all(clientids.iter().map(|client_id| cluster.kick(client_id, purge))).await?;
+    let ended = try_join_all(clientids.iter().map(|client_id| cluster.sessions().kick(client_id, purge))).await?;
     Ok(ended.into_iter().filter(|existed| *existed).count())
 }
 

@@ -138,13 +138,13 @@ impl NodeDrops {
                 nearest_limit: QueueLimit::nearest_for(inbox),
             })
         });
-        let router = state.router()?;
-        let mailbox = router.mailbox_of(client_id);
+        let accounting = &state.monitoring()?.accounting;
+        let mailbox = state.router()?.mailbox_of(client_id);
         Ok(NodeDrops {
-            records: router.accounting.drops.records_of(client_id),
+            records: accounting.drops.records_of(client_id),
             backlog: mailbox.as_ref().map_or(0, |mailbox| mailbox.backlog()),
             inbox,
-            last_denial: router.accounting.denials.last_of(client_id),
+            last_denial: accounting.denials.last_of(client_id),
             has_unproven_username: mailbox.is_some_and(|mailbox| mailbox.has_unproven_username()),
         })
     }

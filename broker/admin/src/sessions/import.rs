@@ -124,7 +124,7 @@ pub async fn import_data_from_other_broker(
 
 async fn validate_and_import_items(state: &AdminState, body: Value) -> Result<ImportSummary, Problem> {
     let cluster = state.cluster()?;
-    cluster.readiness().map_err(Problem::not_ready)?;
+    cluster.lifecycle().readiness().map_err(Problem::not_ready)?;
     let request_digest = BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, body.to_string().as_bytes()));
     let ImportRequest { items } = deserialize_naming_field(body).map_err(Problem::invalid)?;
     if items.len() > paging::MAX_PAGE_SIZE {
@@ -232,7 +232,7 @@ async fn insert_registry_entry_if_absent(
     if present.is_some() {
         return Ok(if present == value { ImportItemOutcome::AlreadyPresent } else { ImportItemOutcome::Conflict });
     }
-    match cluster.compare_and_swap_registry_entry(section, &name, None, value).await {
+    match cluster.registry().compare_and_swap(section, &name, None, value).await {
         Ok(_) => Ok(ImportItemOutcome::Added),
         // The entry was created concurrently.
         Err(OperationError::Rejected(_)) => Ok(ImportItemOutcome::Conflict),

@@ -13,9 +13,9 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt as _, select_all};
-use rollcall_core::router::recordings::{MAX_RECORDINGS, RecordingReader};
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::NodeState;
+use rollcall_core::monitoring::recordings::{MAX_RECORDINGS, RecordingReader};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::NodeState;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -109,7 +109,8 @@ pub async fn stream_live_client_packets(
         return Err(Problem::bad_request(format!("seconds={seconds}: it must be from 1 to {MAX_RECORDING_SECS}")));
     }
     let router = state.router()?;
-    let reader = router.recordings.start(&client_id).ok_or_else(|| Problem::too_many_recordings(MAX_RECORDINGS))?;
+    let reader =
+        state.monitoring()?.recordings.start(&client_id).ok_or_else(|| Problem::too_many_recordings(MAX_RECORDINGS))?;
     // Attach to the current connection. A later one finds the recording by itself.
     if let Some(mailbox) = router.mailbox_of(&client_id) {
         mailbox.notify_recording_started();

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::{Extension, Json, extract::State};
 use rollcall_cluster::{Cluster, ClusterError};
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::node::StoredGroupMessage;
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::node::StoredGroupMessage;
 use rollcall_state::message::from_stamped_body;
 use rollcall_state::roster::level::GROUP_ACCOUNTING;
 use rollcall_state::shared_group::{GroupQueue, dead_letter_inbox_id};
@@ -110,7 +110,10 @@ async fn read_page<T>(
     let Some(queue) = select_queue(cluster, name, query.filter.as_deref())? else {
         return Ok(Json(List { items: Vec::new(), next: None }));
     };
-    let page = cluster.read_group_messages(queue.shard, inbox_of(&queue.inbox_id), after, limit as u32).await?;
+    let page = cluster
+        .shared_queues()
+        .read_group_messages(queue.shard, inbox_of(&queue.inbox_id), after, limit as u32)
+        .await?;
     let next = page.messages.last().filter(|_| page.has_more).map(|last| last.position.to_string());
     Ok(Json(List { items: page.messages.into_iter().map(to_view).collect::<Result<_, _>>()?, next }))
 }
@@ -177,7 +180,7 @@ pub(crate) async fn retry_shared_group_dead_letters(
 ) -> Result<Json<GroupDeadLetterChange>, Problem> {
     let cluster = state.cluster()?;
     let Some(queue) = select_queue_with_dead_letters(cluster, &name, &query)? else { return Ok(Json(NO_CHANGE)) };
-    let messages = cluster.retry_dead_letters(&queue, query.seq).await?;
+    let messages = cluster.shared_queues().retry_dead_letters(&queue, query.seq).await?;
     Ok(describe_change(cluster, &queue, messages).await)
 }
 
@@ -197,7 +200,7 @@ pub(crate) async fn discard_shared_group_dead_letters(
 ) -> Result<Json<GroupDeadLetterChange>, Problem> {
     let cluster = state.cluster()?;
     let Some(queue) = select_queue_with_dead_letters(cluster, &name, &query)? else { return Ok(Json(NO_CHANGE)) };
-    let messages = cluster.discard_dead_letters(&queue, query.seq).await?;
+    let messages = cluster.shared_queues().discard_dead_letters(&queue, query.seq).await?;
     Ok(describe_change(cluster, &queue, messages).await)
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use futures_util::future::join_all;
 use rollcall_cluster::Cluster;
-use rollcall_proto::schema::node::GroupDepth;
+use rollcall_schema::node::GroupDepth;
 use rollcall_state::roster::Roster;
 use rollcall_state::shared_group::{NoQueueReason, SharedGroup};
 use rollcall_telemetry::exposition::MetricsText;
@@ -43,7 +43,7 @@ impl ShareNameTotals {
 
 /// Renders the metrics in the Prometheus text format. There are none while the node is starting or has no majority.
 pub(crate) async fn render_shared_group_metrics(state: &AdminState, headers: &HeaderMap) -> String {
-    let Some(cluster) = state.cluster().ok().filter(|cluster| cluster.has_current_roster()) else {
+    let Some(cluster) = state.cluster().ok().filter(|cluster| cluster.status().has_current_roster()) else {
         return String::new();
     };
     let roster = cluster.roster().clone();
@@ -99,7 +99,7 @@ async fn read_depths<'a>(
     }
     let reads = by_shard.into_values().map(|groups| async move {
         let queues: Vec<_> = groups.iter().filter_map(|group| group.queue()).cloned().collect();
-        let depths = timeout(shard_timeout, cluster.group_queue_depths(&queues)).await;
+        let depths = timeout(shard_timeout, cluster.shared_queues().group_queue_depths(&queues)).await;
         let mut depths = depths.unwrap_or_default().into_iter();
         groups.into_iter().map(move |group| (group, depths.next().flatten()))
     });

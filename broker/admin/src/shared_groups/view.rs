@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rollcall_cluster::Cluster;
 use rollcall_config::format_duration;
-use rollcall_proto::schema::node::GroupDepth;
+use rollcall_schema::node::GroupDepth;
 use rollcall_state::roster::Roster;
 use rollcall_state::shared_group::{ErrorAckAction, NoQueueReason, QueueOverflow, ShareStrategy, SharedGroup};
 use rollcall_util::clock::wall_ms;
@@ -109,7 +109,7 @@ impl SharedGroupView {
     /// Reads the backlogs of `groups` from their shards, and returns the views in the same order.
     pub(super) async fn read_all(cluster: &Cluster, roster: &Roster, groups: &[SharedGroup]) -> Vec<Self> {
         let queues: Vec<_> = groups.iter().filter_map(SharedGroup::queue).cloned().collect();
-        let mut depths = cluster.group_queue_depths(&queues).await.into_iter();
+        let mut depths = cluster.shared_queues().group_queue_depths(&queues).await.into_iter();
         let views = groups.iter().map(|group| {
             let depth = group.queue().and_then(|_| depths.next().flatten());
             Self::new(cluster, roster, group, depth)

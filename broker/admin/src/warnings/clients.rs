@@ -36,7 +36,7 @@ pub(crate) struct NodeClientProblems {
 
 impl NodeClientProblems {
     fn local(state: &AdminState) -> Result<Self, Problem> {
-        let accounting = &state.router()?.accounting;
+        let accounting = &state.monitoring()?.accounting;
         let drops = accounting.drops.needing_attention.top(Measure::Events, MAX_CLIENTS_PER_NODE);
         let causes = drops.items.iter().filter_map(|(client_id, _)| {
             let records = accounting.drops.records_of(client_id).into_iter();

@@ -27,8 +27,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use crate::device::{DEVICES_SECTION, PRODUCTS_SECTION, ProductEntry, RegistrationMode, is_product_key};
-use crate::platform::DevicePlatform;
+use crate::alibaba::device::{DEVICES_SECTION, PRODUCTS_SECTION, ProductEntry, RegistrationMode, is_product_key};
+use crate::alibaba::platform::DevicePlatform;
 
 /// Holds the node's [`DevicePlatform`] once it has started. The admin API is served before that.
 #[derive(Clone, Default)]
@@ -152,12 +152,8 @@ pub(super) async fn set_product(
             product.product_secret = decode_entry::<ProductEntry>(&product_key, existing)?.product_secret;
             // Fails if the product was changed concurrently, which could otherwise restore a replaced secret.
             cluster
-                .compare_and_swap_registry_entry(
-                    PRODUCTS_SECTION,
-                    &product_key,
-                    before.clone(),
-                    encode_entry(&product)?,
-                )
+                .registry()
+                .compare_and_swap(PRODUCTS_SECTION, &product_key, before.clone(), encode_entry(&product)?)
                 .await?
         }
         Some(_) | None => write_entry(&state, PRODUCTS_SECTION, &product_key, encode_entry(&product)?).await?,

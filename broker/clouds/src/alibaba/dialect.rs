@@ -13,9 +13,9 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::session::{ConnectRequest, KeepAliveOutOfRange, SessionConfig};
 
-use crate::device::{ClientIdParameters, ConnectedDevice, DeviceDirectory};
-use crate::platform::alink::AlinkRequest;
-use crate::platform::{DevicePlatform, alink};
+use crate::alibaba::device::{ClientIdParameters, ConnectedDevice, DeviceDirectory};
+use crate::alibaba::platform::alink::AlinkRequest;
+use crate::alibaba::platform::{DevicePlatform, alink};
 
 /// The [`Dialect`] of Alibaba Cloud's IoT platform.
 pub struct AlibabaDialect {

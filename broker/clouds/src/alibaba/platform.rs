@@ -87,7 +87,7 @@ impl DevicePlatform {
     ) -> bool {
         // Serializing strings and numbers cannot fail.
         let value = serde_json::to_vec(entry).ok().map(Bytes::from);
-        let written = self.cluster.compare_and_swap_registry_entry(section, name, before, value).await;
+        let written = self.cluster.registry().compare_and_swap(section, name, before, value).await;
         written.inspect_err(|error| tracing::debug!(section, name, %error, "failed to write registry entry")).is_ok()
     }
 }

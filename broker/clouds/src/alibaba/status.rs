@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use chrono::{DateTime, Local, Utc};
 use rollcall_core::plugin::StatusFormat;
-use rollcall_proto::schema::roster::{LifecycleEvent, Reason, lifecycle_event};
 use rollcall_proto::topic::EVENT_TOPIC_ROOTS;
+use rollcall_schema::roster::{LifecycleEvent, Reason, lifecycle_event};
 use serde::Serialize;
 
-use crate::device::DeviceId;
-use crate::device::ticket::iot_id;
+use crate::alibaba::device::DeviceId;
+use crate::alibaba::device::ticket::iot_id;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -112,7 +112,7 @@ fn format_utc(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rollcall_proto::schema::roster::{ConnectedEvent, DisconnectedEvent};
+    use rollcall_schema::roster::{ConnectedEvent, DisconnectedEvent};
     use serde_json::Value;
 
     use super::*;

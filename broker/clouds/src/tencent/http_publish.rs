@@ -20,12 +20,12 @@ use bytestring::ByteString;
 use parking_lot::Mutex;
 use rollcall_access::PeerCertificate;
 use rollcall_access::quota::RateQuota;
+use rollcall_admin::http::server::{HttpConnection, serve_connection};
 use rollcall_cluster::{ClusterError, HandshakePermit};
 use rollcall_core::accounting::drop_cause::DropCause;
 use rollcall_core::connection::{AdmissionError, ListenerContext, NewConnection, SessionlessClient};
 use rollcall_core::listener::handshake::AcceptedConnection;
 use rollcall_core::listener::transport::LayeredStream;
-use rollcall_http::server::{HttpConnection, serve_connection};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Publish, QoS, Version};
 use rollcall_proto::properties::{ConnectProperties, PublishProperties, UserProperties};
@@ -36,7 +36,7 @@ use rollcall_util::clock::boottime;
 use tokio::task::JoinError;
 use tokio::time::{sleep, timeout};
 
-use crate::p2p_recipient;
+use crate::tencent::p2p_recipient;
 
 /// How long the cluster may take to accept a message. It is shorter than the usual timeout of HTTP clients.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);

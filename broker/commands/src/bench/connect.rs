@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rollcall_terminal::{parse_duration_arg, progress_bar};
 use serde_json::{Value, json};
 use tokio::time::{sleep, sleep_until};
 
@@ -15,6 +14,7 @@ use super::cpu::CpuMeter;
 use super::error::BenchError;
 use super::stats::{LatencySamples, parse_rate_arg, rate_per_second, rounded_seconds};
 use super::target::TargetBroker;
+use crate::terminal::{parse_duration_arg, progress_bar};
 
 #[derive(Debug, Args)]
 pub struct ConnectBenchmark {

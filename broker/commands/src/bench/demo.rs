@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 pub use catalog::demo_resources;
 pub use history::simulate_history;
 
-use crate::error::BenchError;
+use crate::bench::error::BenchError;
 
 /// The delay between the first connects of two clients.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(10);

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use rollcall_util::pem::PemError;
+use rollcall_x509::pem::PemError;
 
 /// Why a benchmark failed.
 #[derive(Debug, thiserror::Error)]

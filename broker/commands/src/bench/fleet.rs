@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use bytestring::ByteString;
 use clap::{Args, ValueEnum};
 use rollcall_proto::packet::QoS;
-use rollcall_terminal::{parse_duration_arg, progress_bar};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -23,6 +22,7 @@ use super::subscribers::{SubscriberSettings, SubscriberTasks};
 use super::target::TargetBroker;
 use super::tasks::{MAX_CONCURRENT_OPERATIONS, join_tasks, run_concurrently, run_with_concurrency};
 use super::timer::PreciseTimer;
+use crate::terminal::{parse_duration_arg, progress_bar};
 
 /// How many messages a device may be behind its schedule before the other devices wait for it.
 const MAX_PENDING_TRIGGERS: usize = 100;

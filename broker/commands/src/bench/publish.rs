@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use bytestring::ByteString;
 use clap::{Args, ValueEnum};
 use rollcall_proto::packet::QoS;
-use rollcall_terminal::{parse_duration_arg, progress_bar};
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -21,6 +20,7 @@ use super::stats::DeliveryTotals;
 use super::subscribers::{ArrivalCounter, SubscriberSettings, SubscriberTasks};
 use super::target::TargetBroker;
 use super::tasks::join_tasks;
+use crate::terminal::{parse_duration_arg, progress_bar};
 
 #[derive(Debug, Args)]
 pub struct PublishBenchmark {

@@ -7,7 +7,6 @@ use bytestring::ByteString;
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rollcall_proto::packet::QoS;
-use rollcall_terminal::progress_bar;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -19,6 +18,7 @@ use super::publish::BenchPublisher;
 use super::stats::{rate_per_second, rounded_seconds};
 use super::subscribers::receive_buffered;
 use super::target::TargetBroker;
+use crate::terminal::progress_bar;
 
 const NO_TIME_LIMIT: Duration = Duration::from_secs(1 << 32);
 

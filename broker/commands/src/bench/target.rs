@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use rollcall_terminal::parse_duration_arg;
-use rollcall_util::pem::{PemError, PemFile};
+use rollcall_x509::pem::{PemError, PemFile};
 use rollcall_x509::{ChainVerifier, ServerVerifier};
 use rustls::ClientConfig;
+
+use crate::terminal::parse_duration_arg;
 
 /// The broker, and how clients connect to it.
 #[derive(Debug, Args)]

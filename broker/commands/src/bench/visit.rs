@@ -7,7 +7,6 @@ use bytestring::ByteString;
 use clap::Args;
 use rollcall_proto::packet::{QoS, Will};
 use rollcall_proto::properties::WillProperties;
-use rollcall_terminal::progress_bar;
 use serde_json::{Value, json};
 
 use super::client::BenchClient;
@@ -17,6 +16,7 @@ use super::payload::encode_payload;
 use super::stats::{LatencySamples, rate_per_second, rounded_seconds};
 use super::subscribers::{SubscriberSettings, SubscriberTasks};
 use super::target::TargetBroker;
+use crate::terminal::progress_bar;
 
 const VISIT_QOS: QoS = QoS::AtLeastOnce;
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use rollcall_util::pem::PemError;
+use rollcall_x509::pem::PemError;
 
 /// A failure to read, write or issue a certificate or key.
 #[derive(Debug, thiserror::Error)]

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{format_field, format_labeled, format_value, parse_duration_arg, print_json_table};
 use rollcall_util::clock::wall_ms;
 use rollcall_util::percent;
 use serde::Serialize;
@@ -16,6 +15,7 @@ use super::error::CtlError;
 use super::input::{read_entry, strip_read_only_fields};
 use super::sessions::KickArgs;
 use super::status::CLUSTER_PATH;
+use crate::terminal::{format_field, format_labeled, format_value, parse_duration_arg, print_json_table};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum PolicyCommand {

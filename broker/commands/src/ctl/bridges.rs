@@ -1,13 +1,13 @@
 //! The `bridges` commands. A bridge is a sink of the type `bridge`, so these are shortcuts for the `sinks` commands.
 
 use clap::Subcommand;
-use rollcall_terminal::{TextTable, format_value};
 use rollcall_util::percent;
 use serde_json::json;
 
-use crate::client::AdminClient;
-use crate::error::CtlError;
-use crate::sinks::{PROGRESS_COLUMNS, SinkCommand, prompt_secret, sink_row};
+use crate::ctl::client::AdminClient;
+use crate::ctl::error::CtlError;
+use crate::ctl::sinks::{PROGRESS_COLUMNS, SinkCommand, prompt_secret, sink_row};
+use crate::terminal::{TextTable, format_value};
 
 const BRIDGE_TYPE: &str = "bridge";
 

@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use clap::Args;
 use rollcall_outbound::web;
-use rollcall_terminal::{TextTable, print_all_fields, print_json};
-use rollcall_util::percent;
-use rollcall_util::text;
+use rollcall_util::{percent, text};
 use serde_json::Value;
 use ureq::http::{Request, Response, request};
 use ureq::{Agent, AsSendBody, Body, SendBody};
 
 use super::error::{ArgumentError, CtlError};
+use crate::terminal::{TextTable, print_all_fields, print_json};
 
 /// How long a response may stall. Nodes send keep-alive comments on idle streams more often than this.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);

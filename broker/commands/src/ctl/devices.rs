@@ -4,16 +4,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use rollcall_terminal::{format_value, parse_duration_arg, print_scalar_fields, progress_bar};
+use rollcall_access::spreadsheet::credentials::{AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header};
+use rollcall_access::spreadsheet::{CsvTable, escape_cell};
 use rollcall_util::percent;
-use rollcall_util::spreadsheet::credentials::{AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header};
-use rollcall_util::spreadsheet::{CsvTable, escape_cell};
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::{read_secret, read_text_file};
+use crate::terminal::{format_value, parse_duration_arg, print_scalar_fields, progress_bar};
 
 /// How many lines of a device import are sent in one request.
 const IMPORT_LINES_PER_REQUEST: usize = 2_000;

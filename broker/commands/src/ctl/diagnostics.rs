@@ -2,12 +2,12 @@
 
 use clap::Args;
 use clap::builder::PossibleValue;
-use rollcall_terminal::{TextTable, format_field, format_value};
 use rollcall_util::percent;
 use serde_json::Value;
 
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
+use crate::terminal::{TextTable, format_field, format_value};
 
 #[derive(Debug, Args)]
 pub(super) struct LogArgs {

@@ -29,7 +29,7 @@ pub enum CtlError {
     ArgumentBeforeCommand { example: &'static str },
     #[error("`rollcall ctl session` takes one client id; `rollcall ctl sessions --help` lists the other commands")]
     TooManyClientIds,
-    #[error("404: {detail}\n{}", crate::sessions::PRESENCE_HINT)]
+    #[error("404: {detail}\n{}", crate::ctl::sessions::PRESENCE_HINT)]
     NoSession { detail: String },
     #[error("there is no node {name}; the nodes are {known_names}")]
     UnknownNode { name: String, known_names: String },

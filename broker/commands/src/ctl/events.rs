@@ -3,13 +3,13 @@
 use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal as _};
 
 use clap::Args;
-use rollcall_terminal::{format_field, format_value, print_json};
 use serde_json::Value;
 
 use super::choices::disconnect_reasons;
 use super::client::{AdminClient, PAGE_SIZE, query_suffix};
 use super::error::CtlError;
 use super::time_arg::{TIME_HELP, TimeArg};
+use crate::terminal::{format_field, format_value, print_json};
 
 /// The values of an event's field `event`, as in `docs/events.schema.json`.
 const EVENT_NAMES: [&str; 12] = [
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn event_names_are_those_of_the_schema() {
-        let schema: Value = serde_json::from_str(include_str!("../../../docs/events.schema.json")).unwrap();
+        let schema: Value = serde_json::from_str(include_str!("../../../../docs/events.schema.json")).unwrap();
         let shapes = schema["$defs"].as_object().unwrap().values();
         let names = shapes.filter_map(|shape| shape["properties"]["event"]["enum"].as_array()).flatten();
         let names: BTreeSet<&str> = names.filter_map(Value::as_str).filter(|name| *name != "unknown").collect();

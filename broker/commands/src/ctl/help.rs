@@ -47,7 +47,7 @@ mod tests {
     use clap::Args as _;
 
     use super::*;
-    use crate::CtlOptions;
+    use crate::ctl::CtlOptions;
 
     #[test]
     fn every_command_is_listed_once_and_fits_80_columns() {

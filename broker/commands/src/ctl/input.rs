@@ -6,11 +6,11 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use console::Term;
-use rollcall_terminal::{InvalidDurationArg, parse_duration_arg};
 use rollcall_util::text::decode;
 use serde_json::Value;
 
 use super::error::CtlError;
+use crate::terminal::{InvalidDurationArg, parse_duration_arg};
 
 /// Reads a text file, or standard input if `file` is `-`.
 pub fn read_text_file(file: &Path) -> Result<String, CtlError> {

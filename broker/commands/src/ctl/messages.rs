@@ -4,13 +4,13 @@ use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::num::NonZeroUsize;
 
 use clap::Args;
-use rollcall_terminal::format_value;
 use rollcall_util::percent;
 use serde_json::Value;
 
 use super::client::AdminClient;
 use super::error::CtlError;
 use super::retained::with_payload_preview;
+use crate::terminal::format_value;
 
 #[derive(Debug, Args)]
 pub(super) struct WatchMessagesArgs {

@@ -4,13 +4,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{format_value, progress_bar, spinner};
 use rollcall_util::percent;
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
 use super::diagnostics::LogArgs;
 use super::error::{ArgumentError, CtlError};
+use crate::terminal::{format_value, progress_bar, spinner};
 
 /// The interval between two progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use clap::builder::PossibleValue;
 use clap::{Args, Subcommand};
-use rollcall_terminal::{format_value, print_all_fields, progress_bar};
 use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
 use super::error::CtlError;
+use crate::terminal::{format_value, print_all_fields, progress_bar};
 
 /// The interval between two requests for a campaign's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

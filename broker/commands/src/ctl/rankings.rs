@@ -5,12 +5,12 @@ use std::thread;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
-use rollcall_terminal::{TextTable, format_bytes, format_value, print_json};
 use serde_json::{Value, json};
 
-use crate::client::AdminClient;
-use crate::error::CtlError;
-use crate::stats::missing_nodes_warning;
+use crate::ctl::client::AdminClient;
+use crate::ctl::error::CtlError;
+use crate::ctl::stats::missing_nodes_warning;
+use crate::terminal::{TextTable, format_bytes, format_value, print_json};
 
 const DEFAULT_LIMIT: u16 = 10;
 /// The default number of rows in each table of the summary.

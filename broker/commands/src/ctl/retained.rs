@@ -1,12 +1,12 @@
 //! The commands that list and clear retained messages.
 
 use clap::Subcommand;
-use rollcall_terminal::TextTable;
 use rollcall_util::percent;
 use serde_json::{Value, json};
 
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
+use crate::terminal::TextTable;
 
 /// How many characters of a payload are shown in a table.
 const MAX_PREVIEW_CHARS: usize = 60;

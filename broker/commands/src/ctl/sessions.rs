@@ -6,12 +6,12 @@ use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{TextTable, print_json};
 use rollcall_util::percent;
 use serde_json::{Value, json};
 
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
+use crate::terminal::{TextTable, print_json};
 
 /// Where to look for a client that has no session.
 pub(crate) const PRESENCE_HINT: &str =

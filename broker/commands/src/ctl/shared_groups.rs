@@ -1,14 +1,14 @@
 //! The `shared-groups` commands, which show and manage the groups of shared subscriptions.
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{print_json_table, print_scalar_fields};
 use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::client::AdminClient;
-use crate::error::CtlError;
-use crate::input::validate_duration;
+use crate::ctl::client::AdminClient;
+use crate::ctl::error::CtlError;
+use crate::ctl::input::validate_duration;
+use crate::terminal::{print_json_table, print_scalar_fields};
 
 const SHARED_GROUPS_PATH: &str = "shared-groups";
 

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{TextTable, format_value};
 use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -12,6 +11,7 @@ use serde_json::{Value, json};
 use super::client::AdminClient;
 use super::error::{ArgumentError, CtlError};
 use super::input::{read_entry, read_secret};
+use crate::terminal::{TextTable, format_value};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SinkCommand {

@@ -1,7 +1,8 @@
 //! The cluster's totals, under the labels of the live page. `ctl status` and `rollcall top` show them.
 
-use rollcall_terminal::{format_bytes, format_value};
 use serde_json::Value;
+
+use crate::terminal::{format_bytes, format_value};
 
 /// Not "Offline", which in presence also counts the clients that have no session.
 const DISCONNECTED_LABEL: &str = "Disconnected sessions";

@@ -4,12 +4,12 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rollcall_terminal::{TextTable, format_field, format_labeled, format_value, print_json_table};
 use serde_json::{Value, json};
 
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
 use super::stats::{cluster_totals, format_rate, missing_nodes_warning};
+use crate::terminal::{TextTable, format_field, format_labeled, format_value, print_json_table};
 
 /// The interval between two readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,11 +1,11 @@
 //! The `subscriptions` command.
 
 use clap::Args;
-use rollcall_terminal::TextTable;
 
-use crate::client::{AdminClient, query_suffix};
-use crate::error::CtlError;
-use crate::sessions::with_online_status;
+use crate::ctl::client::{AdminClient, query_suffix};
+use crate::ctl::error::CtlError;
+use crate::ctl::sessions::with_online_status;
+use crate::terminal::TextTable;
 
 #[derive(Debug, Args)]
 pub(super) struct SubscriptionsArgs {

@@ -1,9 +1,9 @@
 //! Times on the command line: the forms that the HTTP API accepts, and dates and times of day in the local time zone.
 
+use crate::terminal::parse_duration_arg;
 use chrono::{
     DateTime, Datelike as _, Local, MappedLocalTime, Months, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, TimeZone,
 };
-use rollcall_terminal::parse_duration_arg;
 
 use super::client::query_suffix;
 use super::error::ArgumentError;

@@ -12,9 +12,9 @@ use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use serde_json::Value;
 
-use crate::rankings::{FetchedRanking, RankingSubject};
-use crate::status::{CLUSTER_PATH, RECENT_ACTIVITY_PATH, rate_per_second};
-use crate::{AdminClient, ConnectArgs, CtlError};
+use crate::ctl::rankings::{FetchedRanking, RankingSubject};
+use crate::ctl::status::{CLUSTER_PATH, RECENT_ACTIVITY_PATH, rate_per_second};
+use crate::ctl::{AdminClient, ConnectArgs, CtlError};
 
 /// The arguments of `rollcall top`.
 #[derive(Debug, Args)]

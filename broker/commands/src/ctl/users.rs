@@ -10,17 +10,17 @@ use std::thread;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
+use rollcall_access::spreadsheet::credentials::{ambiguous_line, is_header, name_column, secret_column};
+use rollcall_access::spreadsheet::{CsvRow, CsvTable};
 use rollcall_access::{hash, mosquitto};
-use rollcall_terminal::progress_bar;
 use rollcall_util::percent;
-use rollcall_util::spreadsheet::credentials::{ambiguous_line, is_header, name_column, secret_column};
-use rollcall_util::spreadsheet::{CsvRow, CsvTable};
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::{read_secret, read_text_file};
+use crate::terminal::progress_bar;
 
 /// How many users are sent concurrently, so that the cluster can commit them together.
 const MAX_CONCURRENT_IMPORTS: usize = 32;

@@ -3,10 +3,10 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
-use rollcall_certs as certs;
 use rollcall_config::ConfigErrors;
 use rollcall_core::node::NodeStartError;
-use rollcall_ctl as ctl;
+
+use crate::{certs, ctl};
 
 /// Why an import failed. Each message says how far the import got.
 #[derive(Debug, thiserror::Error)]

@@ -5,13 +5,13 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use rollcall_certs::{self as certs, FileVisibility};
 use rollcall_config::{ConfigSources, EffectiveConfig};
 use rollcall_core::node::check_files;
 use rollcall_sinks::config_sync::check_bridges;
 
 use super::error::ImportError;
 use super::plan::ImportPlan;
+use crate::certs::{self, FileVisibility};
 
 const CONFIG_FILE_NAME: &str = "rollcall.toml";
 const CONFIG_HEADER: &str =

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rollcall_access::certificate::{common_name, expires_at_ms, parse};
 use rollcall_util::clock::wall_ms;
-use rollcall_util::pem::PemFile;
+use rollcall_x509::pem::PemFile;
 
 use super::error::ImportError;
 use super::plan::ImportPlan;

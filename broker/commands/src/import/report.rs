@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use rollcall_terminal::format_value;
+use crate::terminal::format_value;
 
 /// How faithfully a setting was imported. The report prints the variants in this order, so the most important stay on
 /// the screen.

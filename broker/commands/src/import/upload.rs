@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use rollcall_ctl::{self as ctl, AdminClient};
-use rollcall_terminal::{format_value, spinner};
 use serde_json::{Value, json};
 
 use super::error::ImportError;
 use super::plan::{FALLBACK_PRIORITY, ImportPlan};
+use crate::ctl::{self, AdminClient};
+use crate::terminal::{format_value, spinner};
 
 /// Maximum number of items in one request.
 ///

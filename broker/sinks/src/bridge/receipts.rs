@@ -4,9 +4,9 @@ use futures_util::future::try_join_all;
 use rollcall_cluster::{Cluster, ClusterError, InboxReader};
 use rollcall_core::router::Qos2Receipt;
 use rollcall_core::router::internal_session::InternalSession;
-use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::packet::PacketId;
-use rollcall_proto::schema::shard::{Acknowledge, CompleteQos2, shard_command};
+use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_schema::shard::{Acknowledge, CompleteQos2, shard_command};
 
 /// Stores the QoS 2 state of a bridge in its inbox, so that it survives a move to another node.
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl BridgeQos2Store {
         let epoch = self.epoch.0;
         let record =
             Acknowledge { client_id, incarnation, epoch, pubrec_received: positions, ..Acknowledge::default() };
-        self.cluster.acknowledge(self.shard, record).await.map(drop)
+        self.cluster.inboxes().acknowledge(self.shard, record).await.map(drop)
     }
 
     /// Builds the receipt that is stored together with an incoming QoS 2 message.

@@ -1,6 +1,6 @@
 //! Tests of the validation, redaction and filters of sink definitions.
 
-use rollcall_proto::schema::roster::{ConnectedEvent, lifecycle_event};
+use rollcall_schema::roster::{ConnectedEvent, lifecycle_event};
 
 use super::*;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rollcall_cluster::OperationError;
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 use tokio::sync::mpsc;
 
-use super::client::{FetchContext, FetchedBatch, KafkaReader, PartitionCursor, PartitionCursors, SharedOffsets};
+use super::reader::{FetchContext, FetchedBatch, KafkaReader, PartitionCursor, PartitionCursors, SharedOffsets};
 use crate::format::RecordFormatter;
 use crate::journal::{BacklogDepth, PartitionOffsets, SinkJournal, StoredContent, StoredItem};
 use crate::outcome::SharedIngressStatus;

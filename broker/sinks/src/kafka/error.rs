@@ -1,7 +1,7 @@
 //! The errors of a Kafka sink's or source's definition, and of single records.
 
 use rollcall_proto::topic::TopicError;
-use rollcall_util::pem::PemError;
+use rollcall_x509::pem::PemError;
 
 use crate::outcome::with_sensitive_details;
 use crate::template::RecordTemplateError;

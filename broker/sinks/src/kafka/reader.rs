@@ -1,4 +1,4 @@
-//! The interface to the Kafka client library, which the crate `rollcall-kafka` implements.
+//! What the worker of a Kafka source exchanges with the client library, which reads on threads of its own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -7,38 +7,9 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::error::KafkaDefinitionError;
-use crate::definition::Sink;
-use crate::destination::Destination;
-use crate::format::RecordFormatter;
 use crate::journal::PartitionOffsets;
 use crate::outcome::{SendOutcome, SharedIngressStatus};
 use crate::record::SinkRecord;
-
-/// Creates the producers of Kafka sinks and the consumers of Kafka sources, without connecting.
-///
-/// The implementation registers itself with `inventory::submit!`, so a program supports Kafka exactly if it links that
-/// crate. A Cargo feature would apply to the whole workspace, and every test build would compile OpenSSL.
-pub trait KafkaClient: Sync {
-    /// Creates the destination of the sink in `format`.
-    ///
-    /// # Errors
-    /// Fails if a template or a connection setting is invalid.
-    fn destination(&self, format: RecordFormatter) -> Result<Arc<dyn Destination>, KafkaDefinitionError>;
-
-    /// Creates the reader of a source, which commits to `default_group` unless it names a consumer group.
-    ///
-    /// # Errors
-    /// Fails if the topics, the group or the connection settings are invalid.
-    fn reader(&self, source: &Sink, default_group: String) -> Result<Box<dyn KafkaReader>, KafkaDefinitionError>;
-}
-
-inventory::collect!(&'static dyn KafkaClient);
-
-/// Returns the Kafka client, or `None` if this program was built without it.
-pub(crate) fn linked_client() -> Option<&'static dyn KafkaClient> {
-    inventory::iter::<&'static dyn KafkaClient>.into_iter().next().copied()
-}
 
 /// Reads the committed records of a Kafka source's topics.
 pub trait KafkaReader: Send {

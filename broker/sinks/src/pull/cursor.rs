@@ -2,7 +2,7 @@
 //!
 //! This is a pure state machine. Times are in the roster's log time.
 
-use rollcall_proto::ids::{LogTime, Seq};
+use rollcall_schema::ids::{LogTime, Seq};
 use serde::{Deserialize, Serialize};
 
 use crate::journal::SinkPosition;

@@ -9,7 +9,7 @@ use rollcall_access::registry::parse_value;
 use rollcall_cluster::feed::RecordedEvent;
 use rollcall_cluster::{Cluster, ClusterError, OperationError};
 use rollcall_core::events;
-use rollcall_proto::ids::{LogTime, Seq};
+use rollcall_schema::ids::{LogTime, Seq};
 use rollcall_state::roster::Roster;
 use subtle::ConstantTimeEq as _;
 
@@ -90,7 +90,7 @@ impl PullSubscription {
     pub(super) async fn store_cursor(&self, before: Option<Bytes>, cursor: &PullCursor) -> Result<bool, PullError> {
         // Serializing plain strings and numbers cannot fail.
         let value = serde_json::to_vec(cursor).ok().map(Bytes::from);
-        match self.cluster.compare_and_swap_registry_entry(POSITIONS_SECTION, &self.name, before, value).await {
+        match self.cluster.registry().compare_and_swap(POSITIONS_SECTION, &self.name, before, value).await {
             // The write is committed. A node that has not applied it yet cannot change the cursor.
             Ok(_) | Err(OperationError::Unavailable(ClusterError::BarrierTimeout)) => Ok(true),
             Err(OperationError::Rejected(_)) => Ok(false),

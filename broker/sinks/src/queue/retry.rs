@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 
 use super::{BacklogItem, DeliveryQueue, MAX_RECOVERY_DELAY_MS};
 use crate::outcome::{SendOutcome, strip_sensitive_details};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use rollcall_cluster::feed::RecordedEvent;
-use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::LifecycleEvent;
+use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::LifecycleEvent;
 
 use super::*;
 use crate::outcome::SendOutcome;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use rollcall_bench::demo::{DemoFleet, demo_resources, simulate_history};
-use rollcall_ctl::{AdminClient, ConnectArgs, CtlError};
+use rollcall_commands::bench::demo::{DemoFleet, demo_resources, simulate_history};
+use rollcall_commands::ctl::{AdminClient, ConnectArgs, CtlError};
 use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::retry::{Backoff, retry_blocking};

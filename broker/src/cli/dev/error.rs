@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use rollcall_bench::BenchError;
+use rollcall_commands::bench::BenchError;
+use rollcall_commands::ctl::CtlError;
 use rollcall_config::ConfigErrors;
-use rollcall_ctl::CtlError;
 
 /// Why a development cluster could not be started.
 #[derive(Debug, thiserror::Error)]

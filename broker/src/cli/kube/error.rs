@@ -3,9 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use rollcall_certs as certs;
-use rollcall_ctl as ctl;
-use rollcall_util::pem::PemError;
+use rollcall_commands::{certs, ctl};
+use rollcall_x509::pem::PemError;
 
 /// Why `rollcall kube` failed.
 #[derive(Debug, thiserror::Error)]

@@ -4,16 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::time::Duration;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rand::distr::{Alphanumeric, SampleString as _};
-use rollcall_certs::{
-    self as certs, CertificateAuthority, CertificateFile, CertificateSubject, KeyPurpose, parse_private_key,
+use rollcall_commands::certs::{
+    self, CertificateAuthority, CertificateFile, CertificateSubject, KeyPurpose, parse_private_key,
 };
-use rollcall_util::pem::PemFile;
+use rollcall_x509::pem::PemFile;
 use serde_json::{Value, json};
 
 use super::api::{KubeClient, SECRETS};

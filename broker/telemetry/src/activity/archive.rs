@@ -9,7 +9,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use rollcall_proto::schema::node::ActivitySample;
+use rollcall_schema::node::ActivitySample;
 
 use super::SAMPLE_INTERVAL;
 

@@ -1,8 +1,8 @@
 //! Clients that connect with the protocol level 0x83 or 0x84, as Mosquitto's bridges do.
 
 use rollcall_proto::packet::{Connect, Publish, QoS, Version};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
 
 use crate::PROFILE;
 

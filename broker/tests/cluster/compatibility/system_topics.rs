@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::profile::SHORT_LEASES;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::profile::SHORT_LEASES;
 use serde_json::{Value, json};
 
 use crate::PROFILE;

@@ -11,11 +11,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use ring::pbkdf2::{PBKDF2_HMAC_SHA512, derive};
 use rollcall_proto::packet::QoS::AtMostOnce;
-use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, may_publish, user_options};
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::http::spawn_http_server;
-use rollcall_tests::import::{LegacyHost, assert_contains_all, can_connect, free_address, section_under};
-use rollcall_tests::tunnel;
+use rollcall_testkit::access::{BCRYPT_HASH, PASSWORD, may_publish, user_options};
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::http::spawn_http_server;
+use rollcall_testkit::import::{LegacyHost, assert_contains_all, can_connect, free_address, section_under};
+use rollcall_testkit::tunnel;
 use serde_json::{Value, json};
 
 const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --write out";

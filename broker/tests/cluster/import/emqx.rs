@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rollcall_tests::import::{LegacyHost, assert_contains_all, documented_commands, free_address, section_under};
+use rollcall_testkit::import::{LegacyHost, assert_contains_all, documented_commands, free_address, section_under};
 
 #[tokio::test]
 async fn http_and_jwt_backends_are_imported_and_unsupported_rules_deny() {

@@ -1,9 +1,9 @@
 //! The import report for Mosquitto's settings, and the errors for invalid ones.
 
-use rollcall_tests::access::BCRYPT_HASH;
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::binary::workspace_root;
-use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under};
+use rollcall_testkit::access::BCRYPT_HASH;
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::binary::workspace_root;
+use rollcall_testkit::import::{LegacyHost, assert_contains_all, section_under};
 
 const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --root . --write out";
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use futures_util::future::join_all;
-use rollcall_tests::access::delete;
-use rollcall_tests::wait::Deadline;
+use rollcall_testkit::access::delete;
+use rollcall_testkit::wait::Deadline;
 
 use super::*;
 use crate::backup::{back_up, combined_output, restore, wipe_disks};

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use reqwest::{Method, StatusCode};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{delete, put};
-use rollcall_tests::authority::{IssuedCertificate, TestCa};
-use rollcall_tests::client::{ClientOptions, RawClient};
-use rollcall_tests::import::{can_connect, free_address};
-use rollcall_tests::tunnel;
+use rollcall_testkit::access::{delete, put};
+use rollcall_testkit::authority::{IssuedCertificate, TestCa};
+use rollcall_testkit::client::{ClientOptions, RawClient};
+use rollcall_testkit::import::{can_connect, free_address};
+use rollcall_testkit::tunnel;
 use rustls::version::TLS13;
 use serde_json::json;
 use tempfile::TempDir;

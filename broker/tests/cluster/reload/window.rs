@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rollcall_proto::packet::{Packet, QoS};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
 
 use super::ReloadFixture;
 

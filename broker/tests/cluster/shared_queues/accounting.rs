@@ -4,11 +4,11 @@ use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS, SubscribeOptions};
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{delete, put};
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::samples::{fetch_samples, sum_samples};
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::{delete, put};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::samples::{fetch_samples, sum_samples};
+use rollcall_testkit::wait::until;
 use serde_json::json;
 
 use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without_ack, reject};

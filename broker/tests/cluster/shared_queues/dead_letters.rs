@@ -3,8 +3,8 @@
 use reqwest::Method;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::cluster::TestCluster;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::cluster::TestCluster;
 use serde_json::json;
 
 use super::group::{TestGroup, expect_and_ack, expect_without_ack, number_of, reject, user_property};

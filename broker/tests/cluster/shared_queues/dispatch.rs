@@ -3,10 +3,10 @@
 use reqwest::StatusCode;
 use rollcall_proto::packet::{Publish, QoS, SubscribeOptions};
 use rollcall_proto::properties::{PublishProperties, SubscribeProperties};
-use rollcall_tests::access::put;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::put;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 use serde_json::json;
 
 use super::NO_ACK_TIMEOUT;

@@ -7,10 +7,10 @@ use std::ops::Range;
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{Ack, Connect, Packet, Publish, QoS};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::http::{ApiClient, ApiError};
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::http::{ApiClient, ApiError};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 /// The shared subscription `$share/NAME/NAME/#`. The ids of its clients start with `NAME-`.

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use rollcall_proto::packet::{Publish, QoS};
-use rollcall_tests::client::{RawClient, next_message_of_any};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_testkit::client::{RawClient, next_message_of_any};
+use rollcall_testkit::cluster::TestCluster;
 use serde_json::json;
 
 use super::NO_ACK_TIMEOUT;

@@ -1,10 +1,10 @@
 //! When a group's queue ends, and how much it holds.
 
 use reqwest::StatusCode;
-use rollcall_tests::access::delete;
-use rollcall_tests::client::ClientOptions;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::samples::{fetch_samples, sum_samples};
+use rollcall_testkit::access::delete;
+use rollcall_testkit::client::ClientOptions;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::samples::{fetch_samples, sum_samples};
 use serde_json::json;
 
 use super::NO_ACK_TIMEOUT;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::profile::SHORT_LEASES;
-use rollcall_tests::wait::until;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::profile::SHORT_LEASES;
+use rollcall_testkit::wait::until;
 use serde_json::json;
 
 use super::NO_ACK_TIMEOUT;

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{HANG_TIMEOUT, new_publish};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_testkit::client::{HANG_TIMEOUT, new_publish};
+use rollcall_testkit::cluster::TestCluster;
 use serde_json::json;
 
 use super::group::{

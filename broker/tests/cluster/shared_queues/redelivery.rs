@@ -1,7 +1,7 @@
 //! What happens to the unacknowledged messages of a member that disconnects, unsubscribes or hangs.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::cluster::TestCluster;
+use rollcall_testkit::cluster::TestCluster;
 use serde_json::json;
 
 use super::NO_ACK_TIMEOUT;

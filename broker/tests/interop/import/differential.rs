@@ -10,7 +10,7 @@ mod observe;
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
-use rollcall_tests::import::{LegacyHost, section_under};
+use rollcall_testkit::import::{LegacyHost, section_under};
 
 use super::mosquitto::start_mosquitto;
 use super::pki::OpensslPki;

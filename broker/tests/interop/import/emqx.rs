@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use rollcall_proto::packet::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::import::{
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::import::{
     ADMIN_TOKEN, LegacyHost, assert_contains_all, can_connect, section_under, upload_command,
 };
-use rollcall_tests::tunnel;
+use rollcall_testkit::tunnel;
 
 fn client_options(client_id: &str, user: &str) -> ClientOptions {
     ClientOptions::v5(client_id).credentials(user, "secret")

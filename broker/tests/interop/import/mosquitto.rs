@@ -9,16 +9,16 @@ use reqwest::Method;
 use rollcall_proto::packet::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use rollcall_proto::packet::{Publish, SubscribeOptions};
 use rollcall_proto::properties::{PublishProperties, SubscribeProperties};
-use rollcall_tests::access::{delete, put};
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::RunningProgram;
-use rollcall_tests::import::{
+use rollcall_testkit::access::{delete, put};
+use rollcall_testkit::authority::TestCa;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::RunningProgram;
+use rollcall_testkit::import::{
     LegacyHost, assert_contains_all, can_connect, documented_commands, section_under, upload_command,
 };
-use rollcall_tests::wait::until;
-use rollcall_tests::{ports, tunnel};
+use rollcall_testkit::wait::until;
+use rollcall_testkit::{ports, tunnel};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;

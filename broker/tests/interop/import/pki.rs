@@ -3,8 +3,8 @@
 use std::fs;
 use std::sync::Arc;
 
-use rollcall_tests::external::{command, run_successfully};
-use rollcall_tests::import::LegacyHost;
+use rollcall_testkit::external::{command, run_successfully};
+use rollcall_testkit::import::LegacyHost;
 use rollcall_x509::{CertificateProfile, ChainVerifier, ServerVerifier, TrustedCertificates};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::process::Stdio;
 
-use rollcall_tests::access::may_publish;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::command;
-use rollcall_tests::import::{LegacyHost, assert_contains_all, can_connect, free_address, section_under};
-use rollcall_tests::tunnel;
-use rollcall_tests::wait::until;
+use rollcall_testkit::access::may_publish;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::command;
+use rollcall_testkit::import::{LegacyHost, assert_contains_all, can_connect, free_address, section_under};
+use rollcall_testkit::tunnel;
+use rollcall_testkit::wait::until;
 use rustls::version::{TLS12, TLS13};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 

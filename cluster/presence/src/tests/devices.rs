@@ -1,6 +1,6 @@
 //! Who counts as one member of a group, and for which times.
 
-use rollcall_proto::schema::roster::ErasePresence;
+use rollcall_schema::roster::ErasePresence;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Refusals, registered clients, conflicts, paging and unusual inputs.
 
-use rollcall_proto::schema::roster::TakeoverKind;
+use rollcall_schema::roster::TakeoverKind;
 use rollcall_state::roster::{SessionOrder, SortKey};
 
 use super::*;

@@ -3,8 +3,8 @@
 use std::os::unix::fs::FileExt as _;
 
 use redb::{BackendError, StorageBackend as _};
-use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::{Claim, ErasePresence, Release};
+use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::{Claim, ErasePresence, Release};
 
 use super::*;
 use crate::verified_file::VerifiedFile;

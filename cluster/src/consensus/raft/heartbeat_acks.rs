@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::NodeId;
 use rollcall_util::clock::boottime;
 use tokio::sync::watch;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
-use rollcall_proto::ids::{GroupId, NodeId};
+use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 

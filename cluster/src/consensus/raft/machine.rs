@@ -9,8 +9,8 @@ use futures_util::{Stream, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use prost::Message as _;
-use rollcall_proto::ids::{GroupId, LogIndex};
-use rollcall_proto::schema::node as wire;
+use rollcall_schema::ids::{GroupId, LogIndex};
+use rollcall_schema::node as wire;
 use rollcall_storage::{SnapshotStore, StoredSnapshot};
 use rollcall_util::open_files;
 
@@ -59,7 +59,7 @@ impl SnapshotFile {
 }
 
 /// The openraft state machine of the roster or of one shard.
-pub(crate) struct GroupStateMachine {
+pub(crate) struct RaftGroupStateMachine {
     group: GroupId,
     state: Arc<dyn ReplicatedState>,
     pub capture: Arc<StateCapture>,
@@ -77,13 +77,20 @@ const MIN_BATCHES_BETWEEN_CHECKS: u64 = if cfg!(test) { 4 } else { 64 };
 /// never takes longer than applying.
 const CHECKED_BYTES_PER_BATCH: u64 = 4 << 10;
 
-impl GroupStateMachine {
+impl RaftGroupStateMachine {
     /// Restores the state from the latest snapshot, if any. Raft then replays the log after it. It does blocking I/O.
     pub(crate) fn open(group: GroupId, state: Arc<dyn ReplicatedState>, snapshots: SnapshotStore) -> io::Result<Self> {
         let membership = StoredMembership::default();
         let capture = Arc::new(StateCapture::new(state.clone()));
-        let mut machine =
-            GroupStateMachine { group, state, capture, snapshots, applied: None, membership, batches_since_check: 0 };
+        let mut machine = RaftGroupStateMachine {
+            group,
+            state,
+            capture,
+            snapshots,
+            applied: None,
+            membership,
+            batches_since_check: 0,
+        };
         if let Some(file) = machine.latest_snapshot() {
             let meta = file.meta()?;
             file.restore(&*machine.state, LogIndex(last_index_of(&meta)))?;
@@ -131,9 +138,9 @@ fn last_index_of(meta: &SnapshotMeta) -> u64 {
     meta.last_log_id.map_or(0, |id| id.index)
 }
 
-impl RaftStateMachine<TypeConfig> for GroupStateMachine {
+impl RaftStateMachine<TypeConfig> for RaftGroupStateMachine {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = GroupSnapshotBuilder;
+    type SnapshotBuilder = RaftGroupSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.applied, self.membership.clone()))
@@ -166,8 +173,8 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         if has_entries { Ok(()) } else { Err(io::Error::new(io::ErrorKind::NotFound, "the group's log was removed")) }
     }
 
-    async fn get_snapshot_builder(&mut self) -> GroupSnapshotBuilder {
-        GroupSnapshotBuilder {
+    async fn get_snapshot_builder(&mut self) -> RaftGroupSnapshotBuilder {
+        RaftGroupSnapshotBuilder {
             group: self.group,
             frozen: Arc::from(self.state.clone().freeze()),
             snapshots: self.snapshots.clone(),
@@ -190,14 +197,14 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
 }
 
 /// Writes a frozen copy of the state as a snapshot, while further entries are applied.
-pub(crate) struct GroupSnapshotBuilder {
+pub(crate) struct RaftGroupSnapshotBuilder {
     group: GroupId,
     frozen: Arc<dyn FrozenState>,
     snapshots: SnapshotStore,
     meta: SnapshotMeta,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
+impl RaftSnapshotBuilder<TypeConfig> for RaftGroupSnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {

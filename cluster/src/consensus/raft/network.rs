@@ -12,8 +12,8 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkV2};
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{self as wire, peer_reply};
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::{self as wire, peer_reply};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::heartbeat_acks::HeartbeatAcks;
@@ -21,7 +21,7 @@ use super::heartbeat_client::HeartbeatClient;
 use super::machine::SnapshotFile;
 use super::wire::{decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote};
 use super::{MemberInfo, RaftSnapshot, TypeConfig, Vote};
-use crate::consensus::groups::GroupEnvironment;
+use crate::consensus::groups::RaftGroupEnvironment;
 use crate::node::blocking::run_blocking;
 use crate::transport::peer_stream::StreamClosed;
 use crate::transport::peers::PeerClient;
@@ -32,13 +32,13 @@ const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 const MAX_BUFFERED_SNAPSHOT_CHUNKS: usize = 8;
 
 /// Creates the [`RaftPeer`]s of one group.
-pub(crate) struct GroupNetwork {
+pub(crate) struct RaftGroupNetwork {
     pub(crate) group: GroupId,
-    pub(crate) env: Arc<GroupEnvironment>,
+    pub(crate) env: Arc<RaftGroupEnvironment>,
     pub(crate) heartbeat_acks: Arc<HeartbeatAcks>,
 }
 
-impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
+impl RaftNetworkFactory<TypeConfig> for RaftGroupNetwork {
     type Network = RaftPeer;
 
     async fn new_client(&mut self, target: NodeId, node: &MemberInfo) -> RaftPeer {
@@ -56,7 +56,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
 pub(crate) struct RaftPeer {
     group: GroupId,
     id: NodeId,
-    env: Arc<GroupEnvironment>,
+    env: Arc<RaftGroupEnvironment>,
     /// The address in Raft's membership, used if no newer one is known.
     membership_address: String,
     /// Set if this client sends heartbeats, which go as single requests ahead of the replication traffic.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_proto::ids::{LogIndex, LogTime};
+use rollcall_schema::ids::{LogIndex, LogTime};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

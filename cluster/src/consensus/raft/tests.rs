@@ -8,26 +8,26 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, StorageError};
 use prost::Message as _;
-use rollcall_proto::ids::{GroupId, NodeId};
+use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_storage::{EventLog, EventLogOptions, RaftLog, RaftLogOptions, SnapshotStore};
 use tempfile::TempDir;
 
 use super::RaftSnapshot;
 use super::log::LogStore;
-use super::machine::{GroupSnapshotBuilder, GroupStateMachine, SnapshotFile};
+use super::machine::{RaftGroupSnapshotBuilder, RaftGroupStateMachine, SnapshotFile};
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 
 /// Wraps the state machine and copies each snapshot to the local disk before it is installed, as the gRPC service does.
 struct SnapshotCopyingMachine {
-    machine: GroupStateMachine,
+    machine: RaftGroupStateMachine,
     snapshots: SnapshotStore,
 }
 
 impl RaftStateMachine<TypeConfig> for SnapshotCopyingMachine {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = GroupSnapshotBuilder;
+    type SnapshotBuilder = RaftGroupSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         self.machine.applied_state().await
@@ -40,7 +40,7 @@ impl RaftStateMachine<TypeConfig> for SnapshotCopyingMachine {
         self.machine.apply(entries).await
     }
 
-    async fn get_snapshot_builder(&mut self) -> GroupSnapshotBuilder {
+    async fn get_snapshot_builder(&mut self) -> RaftGroupSnapshotBuilder {
         self.machine.get_snapshot_builder().await
     }
 
@@ -68,7 +68,7 @@ impl StoreBuilder<TypeConfig, LogStore, SnapshotCopyingMachine, TempDir> for Dis
         let snapshots = SnapshotStore::open(&dir.path().join("snapshots"), GroupId::ROSTER.0).unwrap();
         let events = EventLog::open(&dir.path().join("events"), EventLogOptions::default()).unwrap();
         let replica = Arc::new(RosterReplica::new(NodeId(1), EventFeed::new(events, 100, 100)));
-        let machine = GroupStateMachine::open(GroupId::ROSTER, replica, snapshots.clone()).unwrap();
+        let machine = RaftGroupStateMachine::open(GroupId::ROSTER, replica, snapshots.clone()).unwrap();
         Ok((dir, LogStore::new(log, GroupId::ROSTER), SnapshotCopyingMachine { machine, snapshots }))
     }
 }

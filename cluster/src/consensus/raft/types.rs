@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use rollcall_proto::ids::{LogTime, NodeId};
+use rollcall_schema::ids::{LogTime, NodeId};
 
 /// The payload of a Raft log entry: a batch of commands with the log time that the leader gave it.
 #[derive(Debug, Clone, PartialEq)]

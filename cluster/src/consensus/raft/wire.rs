@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership};
-use rollcall_proto::ids::{LogTime, NodeId, Seq};
-use rollcall_proto::schema::node as wire;
+use rollcall_schema::ids::{LogTime, NodeId, Seq};
+use rollcall_schema::node as wire;
 
 use super::types::{LogId, MemberInfo, RaftLogEntry, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig, Vote};
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::roster::{PlaceShards, ShardPlacement, roster_command};
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::roster::{PlaceShards, ShardPlacement, roster_command};
 use rollcall_state::roster::plan_placements_in_zones;
 use tokio::time::Instant;
 

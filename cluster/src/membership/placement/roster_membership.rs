@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft::ChangeMembers;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::DrainRequest;
-use rollcall_proto::schema::roster::{NodeRecord, NodeRemoved, roster_command};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::DrainRequest;
+use rollcall_schema::roster::{NodeRecord, NodeRemoved, roster_command};
 use rollcall_state::roster::NodeZones;
 use tokio::time::timeout;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{ChangeMembers, Instant as _};
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{NodeState, PlaceShards, ShardPlacement, roster_command};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::{NodeState, PlaceShards, ShardPlacement, roster_command};
 use tokio::time::{Instant, timeout};
 
 use super::raft_member;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_proto::schema::backup::{BackupHeader, BackupRecord, backup_record::Kind};
+use rollcall_schema::backup::{BackupHeader, BackupRecord, backup_record::Kind};
 use rollcall_storage::{BackupError, BackupReader, BackupWriter};
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use rollcall_proto::ids::{GroupId, LogIndex, Seq};
-use rollcall_proto::schema::node::{BackupPart, BackupStep, PingRequest};
+use rollcall_schema::ids::{GroupId, LogIndex, Seq};
+use rollcall_schema::node::{BackupPart, BackupStep, PingRequest};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -37,7 +37,7 @@ type ResponseStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Se
 /// The backup of one group has failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {cause}", group_label(*.group))]
-pub(super) struct GroupCaptureError {
+pub(super) struct RaftGroupCaptureError {
     group: GroupId,
     cause: CaptureFailure,
 }
@@ -60,7 +60,7 @@ enum CaptureFailure {
 }
 
 /// The requesting side of the backup of one group.
-pub(super) struct GroupBackupStream {
+pub(super) struct RaftGroupBackupStream {
     pub group: GroupId,
     /// The log index that the frozen state covers.
     pub index: LogIndex,
@@ -80,8 +80,8 @@ pub(super) struct LeaderConnection {
 impl LeaderConnection {
     /// Finds a group's leader and connects to it. This happens before any group is paused, so that none waits for an
     /// election or a handshake.
-    pub(super) async fn connect(context: &Arc<NodeContext>, group: GroupId) -> Result<Self, GroupCaptureError> {
-        let failed = |cause| GroupCaptureError { group, cause };
+    pub(super) async fn connect(context: &Arc<NodeContext>, group: GroupId) -> Result<Self, RaftGroupCaptureError> {
+        let failed = |cause| RaftGroupCaptureError { group, cause };
         let leader = LeaderClient::new(context.clone(), group).find_leader().await;
         let leader = leader.ok_or_else(|| failed(CaptureFailure::NoLeader))?;
         if leader.node == context.replica.node_id() {
@@ -100,14 +100,14 @@ fn group_label(group: GroupId) -> String {
     if group == GroupId::ROSTER { "the roster".into() } else { format!("shard {group}") }
 }
 
-impl GroupBackupStream {
+impl RaftGroupBackupStream {
     /// Has the leader pause its group and freeze the state. The pause lasts until [`Self::resume`], or for
     /// [`MAX_PAUSE`].
     pub(super) async fn pause(
         context: &Arc<NodeContext>,
         LeaderConnection { group, client }: LeaderConnection,
-    ) -> Result<Self, GroupCaptureError> {
-        let failed = |cause| GroupCaptureError { group, cause };
+    ) -> Result<Self, RaftGroupCaptureError> {
+        let failed = |cause| RaftGroupCaptureError { group, cause };
         let (steps, step_stream) = mpsc::channel(1);
         let step_stream = ReceiverStream::new(step_stream);
         let responses: ResponseStream = if let Some(mut client) = client {
@@ -119,7 +119,7 @@ impl GroupBackupStream {
             let local_group = context.groups.get(group).ok_or_else(|| failed(CaptureFailure::Moved))?;
             Box::pin(serve_backup(local_group, step_stream.map(Ok)))
         };
-        let mut part = GroupBackupStream { group, index: LogIndex(0), seq: Seq(0), steps, responses };
+        let mut part = RaftGroupBackupStream { group, index: LogIndex(0), seq: Seq(0), steps, responses };
         let first = part.next_response().await?;
         part.index = first.index();
         part.seq = first.seq();
@@ -127,29 +127,29 @@ impl GroupBackupStream {
     }
 
     /// Ends the pause. Call it once all groups are paused. An error means that the group did not stay paused.
-    pub(super) async fn resume(&mut self) -> Result<(), GroupCaptureError> {
+    pub(super) async fn resume(&mut self) -> Result<(), RaftGroupCaptureError> {
         self.send_step().await?;
         self.next_response().await.map(drop)
     }
 
     /// Tells the leader to take the next step. After [`Self::resume`], that is streaming the state.
-    pub(super) async fn send_step(&mut self) -> Result<(), GroupCaptureError> {
+    pub(super) async fn send_step(&mut self) -> Result<(), RaftGroupCaptureError> {
         self.steps.send(BackupStep::default()).await.map_err(|_| self.error(CaptureFailure::Disconnected))
     }
 
     /// Returns the next chunk of the state, or `None` after the last.
-    pub(super) async fn next_chunk(&mut self) -> Result<Option<Bytes>, GroupCaptureError> {
+    pub(super) async fn next_chunk(&mut self) -> Result<Option<Bytes>, RaftGroupCaptureError> {
         let part = self.next_response().await?;
         Ok((!part.is_last).then_some(part.state))
     }
 
-    async fn next_response(&mut self) -> Result<BackupPart, GroupCaptureError> {
+    async fn next_response(&mut self) -> Result<BackupPart, RaftGroupCaptureError> {
         let response = self.responses.next().await.ok_or_else(|| self.error(CaptureFailure::Disconnected))?;
         response.map_err(|status| self.error(CaptureFailure::Rpc(status)))
     }
 
-    fn error(&self, cause: CaptureFailure) -> GroupCaptureError {
-        GroupCaptureError { group: self.group, cause }
+    fn error(&self, cause: CaptureFailure) -> RaftGroupCaptureError {
+        RaftGroupCaptureError { group: self.group, cause }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the event feed on a real disk.
 
-use rollcall_proto::ids::{Epoch, Seq};
-use rollcall_proto::schema::roster::DisconnectedEvent;
+use rollcall_schema::ids::{Epoch, Seq};
+use rollcall_schema::roster::DisconnectedEvent;
 use rollcall_storage::EventLogOptions;
 use tempfile::TempDir;
 

@@ -1,8 +1,8 @@
 //! Tests of matching outcomes to callers, and of releasing abandoned claims.
 
 use futures_util::FutureExt as _;
-use rollcall_proto::ids::{Epoch, LogIndex, NodeEpoch};
-use rollcall_proto::schema::roster::{Claim, ClaimGranted, Done, KickSession};
+use rollcall_schema::ids::{Epoch, LogIndex, NodeEpoch};
+use rollcall_schema::roster::{Claim, ClaimGranted, Done, KickSession};
 
 use super::*;
 

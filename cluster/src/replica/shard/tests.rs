@@ -1,7 +1,7 @@
 //! Tests when a shard replica spills message bodies.
 
-use rollcall_proto::schema::message::WireMessage;
-use rollcall_proto::schema::shard::{SetRetained, ShardCommand, shard_command};
+use rollcall_schema::message::WireMessage;
+use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command};
 use tempfile::TempDir;
 
 use super::*;

@@ -13,7 +13,7 @@ use futures_util::future::ready;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
 use prost::Message;
-use rollcall_proto::schema::node::{ForwardAck, ForwardFrame};
+use rollcall_schema::node::{ForwardAck, ForwardFrame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};

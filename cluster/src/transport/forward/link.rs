@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use metrics::Histogram;
 use parking_lot::Mutex;
-use rollcall_proto::ids::NodeEpoch;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::NodeEpoch;
 use rollcall_util::clock::boottime;
 use tokio::sync::Notify;
 use tokio::time::sleep;

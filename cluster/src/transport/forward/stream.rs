@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::{ForwardAck, ForwardFrame, ForwardOpen};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;

@@ -1,13 +1,13 @@
 //! Tests of a link's send window and of the receiver's deduplication, without a network.
 
 use bytes::Bytes;
-use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
-use rollcall_proto::schema::node::ShareRecipient;
-use rollcall_proto::schema::roster::{NodeUp, RosterBatch, RosterCommand, roster_command};
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::{LogIndex, LogTime, NodeEpoch, NodeId};
+use rollcall_schema::node::ShareRecipient;
+use rollcall_schema::roster::{NodeUp, RosterBatch, RosterCommand, roster_command};
 use rollcall_storage::{EventLog, EventLogOptions};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;

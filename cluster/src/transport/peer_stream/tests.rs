@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rollcall_proto::schema::node::{ConfirmRequest, LogId, LogMatch, LoggedBatch, RaftEntry, raft_entry};
+use rollcall_schema::node::{ConfirmRequest, LogId, LogMatch, LoggedBatch, RaftEntry, raft_entry};
 use tokio::time::timeout;
 
 use super::*;

@@ -5,7 +5,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use rollcall_proto::ids::LogTime;
+use rollcall_schema::ids::LogTime;
 
 use super::effects::ShardEffects;
 use super::entries::MemoryMeter;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::{Done, ShardOutcome, Stale, shard_outcome};
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::shard::{Done, ShardOutcome, Stale, shard_outcome};
 
 /// The outcomes and side effects of applying one batch to a shard. The state machine does no I/O, so the caller acts on
 /// them.

@@ -12,9 +12,9 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rollcall_proto::ids::LogTime;
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
+use rollcall_schema::ids::LogTime;
 
 use super::queue::InboxEntry;
 

@@ -1,6 +1,6 @@
 //! The state that few inboxes need. It is boxed, so that the others stay small.
 
-use rollcall_proto::schema::shard::{RemovalCounts, ShardTargets, entry_note};
+use rollcall_schema::shard::{RemovalCounts, ShardTargets, entry_note};
 
 use super::queue::Inbox;
 use crate::sorted_map::SortedMap;

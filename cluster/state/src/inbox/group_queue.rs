@@ -1,7 +1,7 @@
 //! The commands that only the queue of a shared subscription and its dead letters need. Otherwise these are ordinary
 //! inboxes, which stay at epoch 0.
 
-use rollcall_proto::schema::shard::{
+use rollcall_schema::shard::{
     Acknowledge, Claimed, HandoffOrigin, InboxLimits, InboxTarget, MoveDeadLetter, OriginKind, Overflow, PurgeGroup,
     ReleaseClaim, RetryDeadLetters, ShardTargets, TakeFromGroup, entry_note, shard_outcome,
 };

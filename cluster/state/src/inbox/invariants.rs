@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rollcall_proto::ids::LogTime;
+use rollcall_schema::ids::LogTime;
 
 use super::Shard;
 use super::bodies::BodyRef;

@@ -7,8 +7,8 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::shard::{ForgetOrigins, HandoffOrigin, OriginKind, OriginMarkRecord};
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::shard::{ForgetOrigins, HandoffOrigin, OriginKind, OriginMarkRecord};
 
 use crate::sorted_map::SortedMap;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::shard::{InboxLimits, Overflow};
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::shard::{InboxLimits, Overflow};
 
 use super::bodies::BodyStore;
 use super::effects::ShardEffects;

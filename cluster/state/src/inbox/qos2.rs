@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::shard::{
+use rollcall_schema::shard::{
     CompleteQos2, ConfirmHandoffs, Handoff, HandoffOrigin, OriginKind, ReceiveQos2, ShardTargets, shard_outcome,
 };
 

@@ -1,9 +1,9 @@
 //! A single inbox: its queue and its delivery progress.
 
-use rollcall_proto::ids::{Epoch, LogIndex, LogTime};
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::shard::{DeadLetterNote, InboxLimits, InboxTarget, entry_note};
+use rollcall_schema::ids::{Epoch, LogIndex, LogTime};
+use rollcall_schema::shard::{DeadLetterNote, InboxLimits, InboxTarget, entry_note};
 
 use super::bodies::{BodyStore, StoredBody};
 use super::effects::ShardEffects;

@@ -3,8 +3,8 @@
 use std::ops::{Bound, Range, RangeInclusive};
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, GroupId, LogTime};
-use rollcall_proto::schema::shard::{Handoff, ShardOutcome, entry_note};
+use rollcall_schema::ids::{Epoch, GroupId, LogTime};
+use rollcall_schema::shard::{Handoff, ShardOutcome, entry_note};
 
 use super::Shard;
 use super::bodies::BodyRef;

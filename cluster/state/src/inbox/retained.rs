@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::message::WireMessage;
-use rollcall_proto::schema::shard::{RetainedLimitReached, RetainedLimits, SetRetained, shard_outcome};
 use rollcall_proto::topic::validate_name;
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::message::WireMessage;
+use rollcall_schema::shard::{RetainedLimitReached, RetainedLimits, SetRetained, shard_outcome};
 
 use super::Shard;
 use super::bodies::BodyRef;

@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::message::WireMessage;
-use rollcall_proto::schema::shard::RecentRetained;
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::message::WireMessage;
+use rollcall_schema::shard::RecentRetained;
 
 use crate::page_map::fnv1a;
 use crate::sorted_map::SortedMap;

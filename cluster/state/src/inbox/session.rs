@@ -1,7 +1,7 @@
 //! The commands that make up the life of an inbox: open, enqueue, acknowledge, sweep and close.
 
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::{
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::shard::{
     Acknowledge, CloseInbox, Enqueue, InboxOpened, InboxTarget, OpenInbox, QueueFull, SweepExpired, entry_note,
     shard_outcome,
 };

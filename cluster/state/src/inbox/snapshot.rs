@@ -7,8 +7,8 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::ids::{GroupId, LogTime};
-use rollcall_proto::schema::shard::{self as wire, ShardSnapshotHeader};
+use rollcall_schema::ids::{GroupId, LogTime};
+use rollcall_schema::shard::{self as wire, ShardSnapshotHeader};
 
 use super::Shard;
 use super::bodies::{BodyRef, BodyStore, StoredBody};

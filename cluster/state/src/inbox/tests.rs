@@ -17,9 +17,9 @@ mod sweeps;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_proto::ids::{Epoch, GroupId, LogTime};
-use rollcall_proto::schema::message::WireMessage;
-use rollcall_proto::schema::shard::{
+use rollcall_schema::ids::{Epoch, GroupId, LogTime};
+use rollcall_schema::message::WireMessage;
+use rollcall_schema::shard::{
     Acknowledge, Done, Enqueue, HandoffOrigin, InboxLimits, InboxOpened, InboxTarget, OpenInbox, OriginKind, Overflow,
     ReceiveQos2, RetainedLimitReached, RetainedLimits, SetRetained, ShardBatch, ShardCommand, ShardTargets, Stale,
     shard_command, shard_outcome,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::LogTime;
+use rollcall_schema::ids::LogTime;
 
 use super::bodies::{BodyStore, StoredBody};
 use crate::sorted_map::SortedMap;

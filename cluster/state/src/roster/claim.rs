@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, LogTime, NodeId};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{Epoch, LogTime, NodeId};
+use rollcall_schema::roster::{
     Claim, ClaimGranted, NodeState, Reason, Release, SessionOccupied, TakeoverKind, roster_outcome,
 };
 

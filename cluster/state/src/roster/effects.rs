@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::ids::{Epoch, NodeEpoch, NodeId};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{Epoch, NodeEpoch, NodeId};
+use rollcall_schema::roster::{
     Conflict, Done, LifecycleEvent, Reason, RosterOutcome, Stale, SubscriptionOptions, roster_outcome,
 };
 

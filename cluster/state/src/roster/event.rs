@@ -1,7 +1,7 @@
 //! Builds lifecycle events and assigns their sequence numbers. No other code numbers events.
 
-use rollcall_proto::ids::{Epoch, NodeEpoch, NodeId};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{Epoch, NodeEpoch, NodeId};
+use rollcall_schema::roster::{
     Claim, ConnectedEvent, ConnectionRefused, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event,
     roster_outcome,
 };

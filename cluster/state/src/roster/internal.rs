@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rollcall_proto::ids::{NodeEpoch, NodeId};
+use rollcall_schema::ids::{NodeEpoch, NodeId};
 
 use super::session::RosterSession;
 

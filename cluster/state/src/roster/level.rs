@@ -7,7 +7,7 @@
 //! as older versions do. Each constant here is the level from which a feature is available.
 
 use bytes::Bytes;
-use rollcall_proto::schema::roster::{RaiseLevel, roster_outcome};
+use rollcall_schema::roster::{RaiseLevel, roster_outcome};
 
 use super::Roster;
 use super::effects::{RosterEffects, done, unknown_command};

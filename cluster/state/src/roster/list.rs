@@ -1,6 +1,6 @@
 //! Filtered, paginated listing of sessions in the roster's internal order.
 
-use rollcall_proto::ids::{LogTime, NodeId, Seq};
+use rollcall_schema::ids::{LogTime, NodeId, Seq};
 
 use super::Roster;
 use super::session::RosterSession;

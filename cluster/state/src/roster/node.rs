@@ -1,8 +1,8 @@
 //! The commands of a node's lifecycle: coming up with a new epoch, draining, stopping, being declared down and leaving
 //! the cluster. Also reaps the sessions that an ended epoch still owns.
 
-use rollcall_proto::ids::{NodeEpoch, NodeId};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{NodeEpoch, NodeId};
+use rollcall_schema::roster::{
     self as log, ClusterRecovered, NodeDown, NodeRecord, NodeState, NodeUp, OrphanedSessions, ReapOrphans, Reason,
     roster_outcome,
 };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use rollcall_proto::ids::{GroupId, Slot};
-use rollcall_proto::schema::roster::{InitCluster, PlaceShards, ShardPlacement, roster_outcome};
+use rollcall_schema::ids::{GroupId, Slot};
+use rollcall_schema::roster::{InitCluster, PlaceShards, ShardPlacement, roster_outcome};
 
 use super::Roster;
 use super::effects::{RosterEffects, conflict, done};

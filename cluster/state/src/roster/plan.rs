@@ -5,8 +5,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::ShardPlacement;
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::ShardPlacement;
 
 use super::zones::NodeZones;
 

@@ -15,21 +15,21 @@ mod settled;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     OutageRecord, PresenceRetention, PresenceSettings, RosterSnapshotHeader, roster_outcome,
 };
 
 pub use endings::{NODE_UNREACHABLE_DETAIL, STALE_CONNECTION_DETAIL, takeover_detail};
 pub use groups::{
-    ALL_CLIENTS_GROUP, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, GroupCandidate, PRESENCE_GROUPS_SECTION, PresenceGroup,
-    PresenceGroupEntry, PresenceGroups,
+    ALL_CLIENTS_GROUP, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, PRESENCE_GROUPS_SECTION, PresenceGroup,
+    PresenceGroupCandidate, PresenceGroupEntry, PresenceGroups,
 };
 pub use outages::{Outage, OutageCause};
 
 use super::effects::{done, unknown_command};
 use super::{Roster, level};
 use absences::Absences;
-use counts::GroupCounts;
+use counts::PresenceGroupCounts;
 use online_devices::OnlineDevices;
 
 /// The roster's state for presence.
@@ -49,7 +49,7 @@ pub(super) struct PresenceState {
     /// Derived from the registry.
     groups: Arc<PresenceGroups>,
     /// Derived from the groups and the sessions.
-    counts: GroupCounts,
+    counts: PresenceGroupCounts,
 }
 
 impl PresenceState {

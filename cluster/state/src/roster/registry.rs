@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     CertificateRejected, LifecycleEvent, RegistryUpdated, SetRegistryEntry, lifecycle_event, roster_outcome,
 };
 

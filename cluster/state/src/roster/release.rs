@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     ExpireSessions, InboxOverflowed, KickSession, NotFound, Reason, Release, roster_outcome,
 };
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId};
-use rollcall_proto::schema::roster::{Claim, Reason, Release, SessionWill, TakeoverKind};
+use rollcall_schema::ids::{Epoch, LogTime, NodeEpoch, NodeId};
+use rollcall_schema::roster::{Claim, Reason, Release, SessionWill, TakeoverKind};
 
 use super::effects::{ProposingNode, RouteChange};
 use super::peer::PeerInfo;

@@ -4,9 +4,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{GroupQueueRecord, RosterCommand, roster_command};
 use rollcall_proto::topic::{SHARE_PREFIX, TopicFilter};
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::roster::{GroupQueueRecord, RosterCommand, roster_command};
 
 use super::effects::{QueueChange, RegistryChange, RosterEffects};
 use super::suspended_queues::SuspendedQueues;

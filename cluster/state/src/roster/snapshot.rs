@@ -6,8 +6,8 @@
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, LogTime, NodeId};
-use rollcall_proto::schema::roster::{self as wire, RosterSnapshotHeader, Subscription};
+use rollcall_schema::ids::{Epoch, LogTime, NodeId};
+use rollcall_schema::roster::{self as wire, RosterSnapshotHeader, Subscription};
 
 use super::index::{ClientSessionCounts, DeviceSessions};
 use super::internal::InternalConnections;

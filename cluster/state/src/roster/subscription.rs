@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::roster::{
+use rollcall_proto::topic::EVENT_TOPIC_ROOTS;
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::roster::{
     LifecycleEvent, SubscribeCommand, SubscribeResult, Subscription, SubscriptionOptions, TooManySubscriptions,
     UnsubscribeCommand, UnsubscribeResult, lifecycle_event, roster_outcome,
 };
-use rollcall_proto::topic::EVENT_TOPIC_ROOTS;
 
 use super::effects::{ProposingNode, RosterEffects, RouteChange, stale};
 use super::event::session_event;

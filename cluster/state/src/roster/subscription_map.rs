@@ -3,7 +3,7 @@
 use std::ops::Index;
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::SubscriptionOptions;
+use rollcall_schema::roster::SubscriptionOptions;
 
 use crate::flat_map::FlatMap;
 use crate::sorted_map::SortedMap;

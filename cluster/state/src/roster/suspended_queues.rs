@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{GroupQueueRecord, SuspendedQueueRecord};
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::roster::{GroupQueueRecord, SuspendedQueueRecord};
 
 /// How long a queue can resume.
 const RESUME_PERIOD_MS: u64 = 5 * 60 * 1_000;

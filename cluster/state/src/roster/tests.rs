@@ -24,8 +24,8 @@ mod wills;
 
 use std::collections::BTreeMap;
 
-use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{Epoch, LogTime, NodeEpoch};
+use rollcall_schema::roster::{
     Claim, ClaimGranted, ConnectionLimits, InitCluster, LifecycleEvent, NodeUp, RaiseLevel, Reason, Release,
     RosterBatch, RosterCommand, SubscribeCommand, Subscription, SubscriptionOptions, lifecycle_event, roster_command,
     roster_outcome,

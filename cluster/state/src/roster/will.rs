@@ -14,8 +14,8 @@ mod commands;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{self as wire, SessionWill, WillId, WillState};
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::roster::{self as wire, SessionWill, WillId, WillState};
 
 use crate::sorted_map::SortedMap;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{SetZone, roster_outcome};
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::{SetZone, roster_outcome};
 
 use super::Roster;
 use super::effects::{ProposingNode, done, unknown_command};

@@ -1,6 +1,6 @@
 //! Tests of the route table.
 
-use rollcall_proto::ids::{Epoch, NodeEpoch, NodeId};
+use rollcall_schema::ids::{Epoch, NodeEpoch, NodeId};
 
 use super::*;
 use crate::roster::SessionOwner;

@@ -36,7 +36,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::RangeInclusive;
 
-use rollcall_proto::ids::NodeId;
+use rollcall_schema::ids::NodeId;
 
 pub use assign::{Assignment, RoundEnd};
 pub use member::MAX_UNACKNOWLEDGED_BYTES;
@@ -103,7 +103,7 @@ pub struct FinishedMessages {
 
 /// The delivery state of one queue.
 #[derive(Debug, Default)]
-pub struct GroupScheduler {
+pub struct SharedGroupScheduler {
     pub settings: SharedGroupSettings,
     members: BTreeMap<MemberId, Member>,
     lanes: LaneTable,
@@ -126,7 +126,7 @@ pub struct GroupScheduler {
     redelivery_count: u64,
 }
 
-impl GroupScheduler {
+impl SharedGroupScheduler {
     /// Records that a member holds a message. Returns whether its lane was free.
     fn hold<M>(&mut self, id: MemberId, item: &QueueItem<M>, now_ms: u64) -> bool {
         let is_retry = self.is_retry(item.position);

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hasher as _};
 use std::time::Duration;
 
-use rollcall_proto::schema::shard::{InboxLimits, Overflow};
+use rollcall_schema::shard::{InboxLimits, Overflow};
 use serde::{Deserialize, Serialize};
 
 use super::GroupQueue;

@@ -9,7 +9,7 @@ use crate::ports;
 impl BenchBroker {
     /// Returns the path that the program `name` from `tests/peers` has once it is built.
     pub fn peer_program(name: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/target/release").join(name)
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../peers/target/release").join(name)
     }
 
     /// Starts the program `name` from `tests/peers`, with at most `in_flight` unacknowledged messages per client.

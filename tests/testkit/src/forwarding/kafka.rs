@@ -6,14 +6,15 @@ use std::process::Stdio;
 
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::external::{command, run_successfully};
-use rollcall_tests::forwarding::SINK_TIMEOUT;
-use rollcall_tests::wait::until;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
+
+use crate::client::HANG_TIMEOUT;
+use crate::external::{command, run_successfully};
+use crate::forwarding::SINK_TIMEOUT;
+use crate::wait::until;
 
 /// The address of a Kafka broker, and its process if the test started it.
 pub struct TestKafka {

@@ -5,15 +5,16 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use rollcall_tests::authority::TestCa;
-use rollcall_tests::external::run_successfully;
-use rollcall_tests::forwarding::SINK_TIMEOUT;
-use rollcall_tests::ports;
-use rollcall_tests::wait::until;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
+
+use crate::authority::TestCa;
+use crate::external::run_successfully;
+use crate::forwarding::SINK_TIMEOUT;
+use crate::ports;
+use crate::wait::until;
 
 /// The user that runs the server if the tests run as root, which PostgreSQL refuses.
 const NOBODY_UID: u32 = 65_534;

@@ -1,7 +1,7 @@
 //! The brokers in the comparison. Each has its default configuration, except for queue and in-flight limits and for
 //! settings that make it faster.
 
-use rollcall_tests::bench::{BenchBroker, PeerDirectory, TlsEndpoint};
+use rollcall_testkit::bench::{BenchBroker, PeerDirectory, TlsEndpoint};
 
 use super::workloads::Workload;
 

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use rollcall_tests::latency::Latencies;
+use rollcall_testkit::latency::Latencies;
 
 const SYNC_ROUNDS: usize = 200;
 const WRITE_BYTES: usize = 512;

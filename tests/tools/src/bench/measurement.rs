@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::external::command;
+use rollcall_testkit::bench::BenchBroker;
+use rollcall_testkit::external::command;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};

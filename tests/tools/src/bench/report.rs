@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use rollcall_tests::doc_section;
+use rollcall_testkit::doc_section;
 
 use super::plot;
 use super::workloads::{Workload, WorkloadMetric};

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 
 use futures_util::future::join_all;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
-use rollcall_tests::binary::rollcall_binary;
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{command, run_successfully};
-use rollcall_tests::node::NodeSpec;
-use rollcall_tests::wait::until;
+use rollcall_testkit::binary::rollcall_binary;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{command, run_successfully};
+use rollcall_testkit::node::NodeSpec;
+use rollcall_testkit::wait::until;
 use tempfile::TempDir;
 
 /// The cost of some work.
@@ -148,7 +148,7 @@ const PERIODIC_FUNCTIONS: [&str; 4] = [
     "rollcall_cluster::membership::maintenance::MaintenanceTask::run::{{closure}}",
     "rollcall_cluster::replica::presence_history::PresenceHistory::catch_up_durably",
     "rollcall_cluster::replica::ticker::AdaptiveTicker::tick::{{closure}}",
-    "rollcall_core::router::Router::run_accounting::{{closure}}",
+    "rollcall_core::monitoring::NodeMonitoring::run_accounting::{{closure}}",
 ];
 
 /// A cluster whose nodes run under callgrind.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_testkit::client::{ClientOptions, RawClient};
 use tokio::time::sleep;
 
 use super::callgrind::{CallgrindCluster, CostCounts};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_testkit::client::{ClientOptions, RawClient};
 
 /// An operation with its budget.
 pub struct BudgetedPath {

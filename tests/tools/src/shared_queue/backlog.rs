@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, value_parser};
-use rollcall_tests::footprint::{peak_memory_bytes, resident_memory_bytes};
+use rollcall_testkit::footprint::{peak_memory_bytes, resident_memory_bytes};
 
 use super::deliveries::PAYLOAD_BYTES;
 use super::queue::BenchQueue;

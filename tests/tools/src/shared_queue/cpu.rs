@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum, value_parser};
-use rollcall_tests::bench::PeerDirectory;
+use rollcall_testkit::bench::PeerDirectory;
 
 use super::deliveries::{DeliveryCounts, PAYLOAD_BYTES};
 use super::queue::BenchQueue;

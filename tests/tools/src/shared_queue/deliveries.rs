@@ -4,9 +4,9 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, BufMut as _};
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::latency::Latencies;
-use rollcall_tests::wait::Deadline;
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::latency::Latencies;
+use rollcall_testkit::wait::Deadline;
 
 pub const PAYLOAD_BYTES: usize = 256;
 /// The origin of the times in payloads.

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
-use rollcall_tests::bench::{BenchBroker, PeerDirectory};
-use rollcall_tests::client::HANG_TIMEOUT;
-use rollcall_tests::wait::until;
+use rollcall_testkit::bench::{BenchBroker, PeerDirectory};
+use rollcall_testkit::client::HANG_TIMEOUT;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

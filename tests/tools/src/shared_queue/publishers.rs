@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_testkit::client::{ClientOptions, RawClient};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 

@@ -1,6 +1,6 @@
 //! A queue under benchmark: a running cluster and its consumers.
 
-use rollcall_tests::bench::BenchBroker;
+use rollcall_testkit::bench::BenchBroker;
 use tokio::task::JoinSet;
 
 use super::deliveries::DeliveryLog;

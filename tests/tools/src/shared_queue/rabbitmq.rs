@@ -6,8 +6,8 @@
 use std::net::SocketAddr;
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
-use rollcall_tests::bench::{BenchBroker, PeerDirectory};
-use rollcall_tests::client::HANG_TIMEOUT;
+use rollcall_testkit::bench::{BenchBroker, PeerDirectory};
+use rollcall_testkit::client::HANG_TIMEOUT;
 use tokio::time::timeout;
 
 use super::connection::BufferedConnection;

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use reqwest::Method;
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Packet, QoS, Version};
-use rollcall_tests::bench::BenchBroker;
-use rollcall_tests::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
-use rollcall_tests::wait::until;
+use rollcall_testkit::bench::BenchBroker;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
+use rollcall_testkit::wait::until;
 use serde_json::json;
 
 use super::connection::BufferedConnection;

@@ -64,7 +64,7 @@ pub(super) async fn update_sink_entry(
     let before = find_entry(state, SINKS_SECTION, name)?;
     let mut entry: SinkEntry = decode_entry(name, &before)?;
     change(&mut entry);
-    state.cluster()?.compare_and_swap_registry_entry(SINKS_SECTION, name, Some(before), encode_entry(&entry)?).await?;
+    state.cluster()?.registry().compare_and_swap(SINKS_SECTION, name, Some(before), encode_entry(&entry)?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -172,7 +172,7 @@ pub async fn rewind_sink_for_replay(
         };
         let mut stored = before.as_ref().map(|value| decode_entry(&name, value)).transpose()?.unwrap_or_else(new);
         stored.position = replay.rewind_sink_position(cluster, &sink, stored.position).map_err(Problem::invalid)?;
-        match cluster.compare_and_swap_registry_entry(POSITIONS_SECTION, &name, before, encode_entry(&stored)?).await {
+        match cluster.registry().compare_and_swap(POSITIONS_SECTION, &name, before, encode_entry(&stored)?).await {
             Ok(_) => break,
             Err(OperationError::Rejected(_)) if attempt < MAX_REPLAY_POSITION_WRITE_ATTEMPTS => {}
             Err(error) => return Err(error.into()),

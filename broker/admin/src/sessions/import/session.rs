@@ -11,11 +11,11 @@ use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, InboxReader, Subscri
 use rollcall_core::events::reason_name;
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::{Mailbox, MailboxLimits};
-use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
-use rollcall_proto::schema::roster::{Claim, Reason, Release, Subscription, SubscriptionOptions};
-use rollcall_proto::schema::shard::Acknowledge;
 use rollcall_proto::topic::TopicFilter;
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::roster::{Claim, Reason, Release, Subscription, SubscriptionOptions};
+use rollcall_schema::shard::Acknowledge;
 use rollcall_state::message::to_body;
 use rollcall_state::roster::NEVER_EXPIRES;
 use serde::Deserialize;
@@ -152,7 +152,7 @@ impl ValidatedImportSession {
         cluster: &Cluster,
         claim: Claim,
     ) -> Result<ImportItemOutcome, Problem> {
-        let (epoch, outcome) = match cluster.claim(claim).await? {
+        let (epoch, outcome) = match cluster.sessions().claim(claim).await? {
             ClaimOutcome::Refused(reason) => {
                 return Err(Problem::unavailable(format!("{:?} is refused: {}", self.client_id, reason_name(reason))));
             }
@@ -172,7 +172,7 @@ impl ValidatedImportSession {
             session_expiry_secs: Some(if outcome.is_ok() { self.expiry_secs } else { 0 }),
             ..Release::default()
         };
-        cluster.release(release).await;
+        cluster.sessions().release(release).await;
         let outcome = outcome?;
         // `release` also returns if this node went down before the release was committed, so check the roster.
         let roster = cluster.roster();
@@ -199,7 +199,13 @@ impl ValidatedImportSession {
             if cluster.shards().is_low_on_disk(shard) {
                 return Err(ClusterError::DiskFull);
             }
-            pending_commands.push(cluster.enqueue_for_session(shard, &self.client_id, incarnation, delivery, None));
+            pending_commands.push(cluster.inboxes().enqueue_for_session(
+                shard,
+                &self.client_id,
+                incarnation,
+                delivery,
+                None,
+            ));
         }
         // Record that nothing was sent yet. Otherwise the client would receive all messages with the DUP flag.
         let nothing_sent = Acknowledge {
@@ -209,10 +215,11 @@ impl ValidatedImportSession {
             closed: true,
             ..Acknowledge::default()
         };
-        pending_commands.push(cluster.acknowledge(shard, nothing_sent));
+        pending_commands.push(cluster.inboxes().acknowledge(shard, nothing_sent));
         try_join_all(pending_commands).await?;
         if !self.subscriptions.is_empty() {
             cluster
+                .sessions()
                 .subscribe(&self.client_id, epoch, self.subscriptions.clone(), SubscriptionLimits::UNLIMITED)
                 .await?;
         }

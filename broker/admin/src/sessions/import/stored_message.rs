@@ -95,8 +95,9 @@ pub(super) async fn store_retained_if_absent(
         return Ok(ImportItemOutcome::Expired);
     }
     let shard = cluster.shard_of(&message.topic);
-    let read_point = cluster.retained_read_point(shard).await?;
+    let read_point = cluster.retained().retained_read_point(shard).await?;
     let found = cluster
+        .retained()
         .read_retained_page(shard, &message.topic, None, ReadLimit { messages: 1, bytes: usize::MAX }, read_point)
         .await?;
     if let Some(present) = found.messages.first() {
@@ -106,9 +107,9 @@ pub(super) async fn store_retained_if_absent(
             ImportItemOutcome::Conflict
         });
     }
-    if cluster.is_disk_too_full_to_retain(&message) {
+    if cluster.retained().is_disk_too_full_to_retain(&message) {
         return Err(ClusterError::DiskFull.into());
     }
-    cluster.retain(&message, 0).await?;
+    cluster.retained().retain(&message, 0).await?;
     Ok(ImportItemOutcome::Added)
 }

@@ -1,9 +1,8 @@
 //! Routes for firmware campaigns, each of which rolls out one firmware version to the devices of a product.
 
-use axum::Extension;
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use bytes::Bytes;
 use rollcall_access::registry::{entries_with_prefix, parse_value};
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
@@ -22,11 +21,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::PlatformSlot;
-use crate::platform::campaign::{
+use crate::alibaba::platform::campaign::{
     CAMPAIGNS_SECTION, Campaign, CampaignEntry, CampaignStage, DeviceUpgrade, UPGRADES_SECTION, UpgradeCounts,
     UpgradeState,
 };
-use crate::platform::firmware::{is_replicated, lookup_firmware};
+use crate::alibaba::platform::firmware::{is_replicated, lookup_firmware};
 
 /// A firmware campaign and the progress of its devices.
 #[derive(Debug, Serialize, ToSchema)]
@@ -150,7 +149,7 @@ pub async fn set_campaign(
         None => (CampaignStage::Running, wall_ms()),
     };
     let value = encode_entry(&CampaignEntry { campaign, stage, created_at })?;
-    state.cluster()?.compare_and_swap_registry_entry(CAMPAIGNS_SECTION, &name, before, value).await?;
+    state.cluster()?.registry().compare_and_swap(CAMPAIGNS_SECTION, &name, before, value).await?;
     Ok(if existing.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED })
 }
 
@@ -193,12 +192,8 @@ pub async fn change_campaign(
     };
     state
         .cluster()?
-        .compare_and_swap_registry_entry(
-            CAMPAIGNS_SECTION,
-            &name,
-            Some(before),
-            encode_entry(&CampaignEntry { stage, ..entry })?,
-        )
+        .registry()
+        .compare_and_swap(CAMPAIGNS_SECTION, &name, Some(before), encode_entry(&CampaignEntry { stage, ..entry })?)
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -10,6 +10,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use rollcall_access::client::ClientState;
 use rollcall_access::registry::parse_value;
+use rollcall_access::spreadsheet::CsvTable;
+use rollcall_access::spreadsheet::credentials::{
+    AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header, name_column, secret_column,
+};
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
 use rollcall_admin::registry::{decode_entry, entry_not_found, find_entry, list_entries_with_prefix, write_entry};
@@ -18,18 +22,14 @@ use rollcall_admin::responses::{
 };
 use rollcall_admin::{AdminState, Problem};
 use rollcall_state::roster::Roster;
-use rollcall_util::spreadsheet::CsvTable;
-use rollcall_util::spreadsheet::credentials::{
-    AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header, name_column, secret_column,
-};
 use rollcall_util::text::decode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::check_secret;
-use crate::device::registration::generate_secret;
-use crate::device::{DEVICES_SECTION, DeviceEntry, DeviceId, PRODUCTS_SECTION};
-use crate::platform::campaign::{ReportedVersion, VERSIONS_SECTION};
+use crate::alibaba::device::registration::generate_secret;
+use crate::alibaba::device::{DEVICES_SECTION, DeviceEntry, DeviceId, PRODUCTS_SECTION};
+use crate::alibaba::platform::campaign::{ReportedVersion, VERSIONS_SECTION};
 
 /// How many devices of an import are written concurrently.
 const MAX_CONCURRENT_IMPORTS: usize = 256;

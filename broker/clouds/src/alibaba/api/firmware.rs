@@ -1,10 +1,9 @@
 //! Routes that upload, list and remove the firmware of a product.
 
-use axum::Extension;
-use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use bytes::Bytes;
 use rollcall_access::registry::parse_value;
 use rollcall_admin::extract::{ApiPath, ApiQuery};
@@ -18,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::PlatformSlot;
-use crate::device::PRODUCTS_SECTION;
-use crate::platform::campaign::{CAMPAIGNS_SECTION, CampaignEntry, CampaignStage};
-use crate::platform::firmware::{
+use crate::alibaba::device::PRODUCTS_SECTION;
+use crate::alibaba::platform::campaign::{CAMPAIGNS_SECTION, CampaignEntry, CampaignStage};
+use crate::alibaba::platform::firmware::{
     ExpectedFile, FIRMWARE_SECTION, FirmwareEntry, UploadError, firmware_entry_name, is_replicated, nodes_with_copy,
 };
 

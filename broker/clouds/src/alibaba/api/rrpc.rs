@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use axum::Extension;
-use axum::Json;
+use axum::{Extension, Json};
 use rollcall_admin::Problem;
 use rollcall_admin::extract::ApiJson;
 use rollcall_admin::message::PayloadEncoding;
@@ -13,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::PlatformSlot;
-use crate::device::{DEVICES_SECTION, DeviceId};
-use crate::platform::calls::CallError;
+use crate::alibaba::device::{DEVICES_SECTION, DeviceId};
+use crate::alibaba::platform::calls::CallError;
 
 const MAX_CALL_TIMEOUT_MS: u64 = 60_000;
 

@@ -7,7 +7,7 @@ use rollcall_access::{Authenticator, ClientAttributes, Login, PeerCertificate, P
 use serde_json::json;
 
 use super::{ClientIdParameters, ConnectedDevice, DeviceId, SignMethod, VerifiedDevice, registration, ticket};
-use crate::device::{DeviceDirectory, PRODUCTS_SECTION};
+use crate::alibaba::device::{DeviceDirectory, PRODUCTS_SECTION};
 
 /// The policy variables for a device's product key and name.
 const POLICY_VARIABLES: [&str; 2] = ["Device.ProductKey", "Device.Name"];

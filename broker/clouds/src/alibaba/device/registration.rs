@@ -11,7 +11,7 @@ use rollcall_util::clock::wall_ms;
 use serde_json::json;
 
 use super::{ClientIdParameters, DeviceEntry, DeviceId, RegistrationMode, SignMethod, VerifiedDevice};
-use crate::device::{DEVICES_SECTION, DeviceDirectory};
+use crate::alibaba::device::{DEVICES_SECTION, DeviceDirectory};
 
 /// Why dynamic registration failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +45,7 @@ impl DeviceEntry {
     /// Writes the device's registry entry if the current one is still `before`. Returns whether an entry existed.
     ///
     /// # Errors
-    /// As [`Cluster::compare_and_swap_registry_entry`].
+    /// As [`rollcall_cluster::Registry::compare_and_swap`].
     pub async fn compare_and_store(
         &self,
         cluster: &Cluster,
@@ -54,7 +54,7 @@ impl DeviceEntry {
     ) -> Result<bool, rollcall_cluster::OperationError> {
         // Serializing strings and numbers cannot fail.
         let value = serde_json::to_vec(self).ok().map(Into::into);
-        cluster.compare_and_swap_registry_entry(DEVICES_SECTION, &id.to_string(), before, value).await
+        cluster.registry().compare_and_swap(DEVICES_SECTION, &id.to_string(), before, value).await
     }
 }
 

@@ -6,8 +6,8 @@ use rollcall_access::Refusal;
 use serde_json::{Value, json};
 
 use super::{DeviceId, SignMethod, VerifiedDevice};
-use crate::device::DeviceDirectory;
-use crate::platform::calls::CUSTOM_RRPC_PREFIX;
+use crate::alibaba::device::DeviceDirectory;
+use crate::alibaba::platform::calls::CUSTOM_RRPC_PREFIX;
 
 /// How many sub-devices one gateway can have logged in at a time.
 const MAX_SUB_DEVICES: usize = 1500;
@@ -155,7 +155,7 @@ fn signed_field(name: &str, value: &Value) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::device::DeviceEntry;
+    use crate::alibaba::device::DeviceEntry;
 
     #[test]
     fn sub_device_topic_maps_to_the_equivalent_gateway_topic() {

@@ -13,7 +13,7 @@ use rollcall_util::clock::wall_ms;
 use sha2::{Digest as _, Sha256};
 
 use super::{DeviceId, VerifiedDevice};
-use crate::device::DEVICES_SECTION;
+use crate::alibaba::device::DEVICES_SECTION;
 
 /// How long an `iotToken` is valid.
 const TOKEN_TTL_SECS: u64 = 7 * 24 * 3600;

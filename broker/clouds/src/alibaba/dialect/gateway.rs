@@ -4,9 +4,9 @@ use rollcall_core::connection::ClientHandle;
 use rollcall_proto::message::Message;
 use serde_json::Value;
 
-use crate::device::sub_device::{SubDeviceError, device_from_json, split_at_device};
-use crate::device::{ClientIdParameters, ConnectedDevice, DeviceDirectory, DeviceId};
-use crate::platform::alink::{self, GatewayOperation};
+use crate::alibaba::device::sub_device::{SubDeviceError, device_from_json, split_at_device};
+use crate::alibaba::device::{ClientIdParameters, ConnectedDevice, DeviceDirectory, DeviceId};
+use crate::alibaba::platform::alink::{self, GatewayOperation};
 
 /// Executes a gateway's request, and sends the reply.
 pub(super) fn handle_request(

@@ -5,8 +5,8 @@ use rollcall_util::clock::wall_ms;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::device::DeviceId;
-use crate::device::sub_device::{SubDeviceError, device_to_json};
+use crate::alibaba::device::DeviceId;
+use crate::alibaba::device::sub_device::{SubDeviceError, device_to_json};
 
 const CODE_SUCCESS: u16 = 200;
 /// The platform's error code for a payload that is not JSON.

@@ -17,7 +17,7 @@ use rollcall_proto::packet::QoS;
 use tokio::time::timeout;
 
 use super::DevicePlatform;
-use crate::device::DeviceId;
+use crate::alibaba::device::DeviceId;
 
 /// The prefix of RRPC on custom topics. It is followed by the call id and then the custom topic.
 pub const CUSTOM_RRPC_PREFIX: &str = "/ext/rrpc/";

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
-use crate::device::DeviceId;
+use crate::alibaba::device::DeviceId;
 
 /// The registry section of campaigns, by name.
 pub const CAMPAIGNS_SECTION: &str = "campaigns";

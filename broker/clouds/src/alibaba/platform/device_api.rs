@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::DefaultBodyLimit;
 use axum::extract::rejection::FormRejection;
-use axum::extract::{Path, Query, Request, State};
+use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -25,8 +24,8 @@ use tower_http::services::ServeFile;
 use super::DevicePlatform;
 use super::firmware::{firmware_entry_name, lookup_firmware};
 use super::notification::url_signature;
-use crate::device::registration::RegistrationError;
-use crate::device::{DeviceDirectory, DeviceId, SignMethod, ticket};
+use crate::alibaba::device::registration::RegistrationError;
+use crate::alibaba::device::{DeviceDirectory, DeviceId, SignMethod, ticket};
 
 /// The size limit of a request body. It is small because requests are parsed before they are authenticated, and a
 /// parsed form takes many times its size.
@@ -213,7 +212,7 @@ async fn download(
     if !is_authentic || signed.expires <= wall_ms() / 1000 {
         return (StatusCode::FORBIDDEN, "the URL is invalid or has expired: request a new one").into_response();
     }
-    let Some(path) = cluster.files().path(&found.sha256) else {
+    let Some(path) = cluster.files().store().path(&found.sha256) else {
         // This node is still fetching the file from another one.
         let retry_after = [(header::RETRY_AFTER, "1")];
         return (StatusCode::SERVICE_UNAVAILABLE, retry_after, "this node does not have it yet").into_response();

@@ -17,7 +17,7 @@ use super::campaign::{
     reported_versions, upgrade_entry_name,
 };
 use super::firmware::{FirmwareEntry, lookup_firmware};
-use crate::device::DeviceId;
+use crate::alibaba::device::DeviceId;
 
 /// The interval at which running campaigns are advanced.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
@@ -79,7 +79,7 @@ impl DevicePlatform {
 
     /// Returns the running campaigns, or none unless this node is the leader and ready.
     fn running_campaigns(&self) -> Vec<(String, CampaignEntry)> {
-        if self.cluster.leader_term().is_none() || self.cluster.readiness().is_err() {
+        if self.cluster.status().leader_term().is_none() || self.cluster.lifecycle().readiness().is_err() {
             return Vec::new();
         }
         let roster = self.cluster.roster();

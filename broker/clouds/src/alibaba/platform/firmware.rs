@@ -10,8 +10,8 @@ use futures_util::{Stream, StreamExt as _};
 use md5::{Digest as _, Md5};
 use rollcall_access::registry::{entries_with_prefix, parse_value};
 use rollcall_cluster::{FileStoreError, next_tick};
-use rollcall_proto::ids::LogIndex;
-use rollcall_proto::schema::roster::SetRegistryEntry;
+use rollcall_schema::ids::LogIndex;
+use rollcall_schema::roster::SetRegistryEntry;
 use rollcall_state::roster::Roster;
 use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::clock::wall_ms;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use super::DevicePlatform;
-use crate::device::registration::generate_secret;
+use crate::alibaba::device::registration::generate_secret;
 
 /// The registry section of firmware versions, named `PRODUCT_KEY/VERSION`.
 pub const FIRMWARE_SECTION: &str = "firmware";
@@ -141,7 +141,7 @@ impl DevicePlatform {
         body: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<(u64, String, String), UploadError> {
         let max_bytes = self.config.max_firmware_size;
-        let files = self.cluster.files().clone();
+        let files = self.cluster.files().store().clone();
         let mut file = spawn_blocking(move || files.begin()).await.map_err(io::Error::other)??;
         let mut md5 = Md5::new();
         let mut body = std::pin::pin!(body);
@@ -186,7 +186,7 @@ impl DevicePlatform {
             next_tick(SYNC_INTERVAL).await;
             // Skip the check if nothing was applied since this node last had all files.
             let applied = *self.cluster.replica().applied().borrow();
-            if applied == synced_index || self.cluster.readiness().is_err() {
+            if applied == synced_index || self.cluster.lifecycle().readiness().is_err() {
                 continue;
             }
             let referenced: BTreeSet<String> = {
@@ -214,7 +214,7 @@ impl DevicePlatform {
     async fn ensure_local_copy(&self, sha256: &str) -> bool {
         let local_name = &self.cluster.config().node_name;
         let name = format!("{sha256}/{local_name}");
-        let is_local = self.cluster.files().path(sha256).is_some() || self.fetch_copy(sha256, local_name).await;
+        let is_local = self.cluster.files().store().path(sha256).is_some() || self.fetch_copy(sha256, local_name).await;
         if self.cluster.roster().registry_entry(FIRMWARE_COPIES_SECTION, &name).is_some() == is_local {
             return is_local;
         }
@@ -223,14 +223,14 @@ impl DevicePlatform {
         let value = is_local.then(|| Bytes::from_static(b"{}"));
         let command =
             SetRegistryEntry { section: FIRMWARE_COPIES_SECTION.into(), name, value, ..SetRegistryEntry::default() };
-        self.cluster.set_registry_entry(command).await.is_ok() && is_local
+        self.cluster.registry().set_entry(command).await.is_ok() && is_local
     }
 
     /// Downloads a file from any other node that has it. Returns whether that succeeded.
     async fn fetch_copy(&self, sha256: &str, local_name: &str) -> bool {
         let holders = nodes_with_copy(&self.cluster.roster(), sha256);
         for node in holders.iter().filter(|node| *node != local_name) {
-            match self.cluster.fetch_file(sha256, node).await {
+            match self.cluster.files().fetch(sha256, node).await {
                 Ok(()) => return true,
                 Err(error) => tracing::debug!(sha256, node, %error, "failed to fetch firmware from peer"),
             }
@@ -239,7 +239,7 @@ impl DevicePlatform {
     }
 
     fn remove_unused_files(&self, referenced: &BTreeSet<String>) {
-        let files = self.cluster.files();
+        let files = self.cluster.files().store();
         for sha256 in files.list().unwrap_or_default().iter().filter(|name| !referenced.contains(*name)) {
             let changed = files.path(sha256).and_then(|path| path.metadata().ok()?.modified().ok());
             let age = changed.and_then(|at| SystemTime::now().duration_since(at).ok());

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::DevicePlatform;
 use super::firmware::{FirmwareEntry, firmware_entry_name};
-use crate::device::DeviceId;
+use crate::alibaba::device::DeviceId;
 
 /// The URL signature is truncated to this length, because URLs must fit into the buffers of devices.
 const URL_SIGNATURE_BYTES: usize = 16;

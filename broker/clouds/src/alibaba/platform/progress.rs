@@ -15,7 +15,7 @@ use super::campaign::{
 };
 use super::firmware::{FirmwareEntry, lookup_firmware};
 use super::reports::{OtaReport, OtaReportKind};
-use crate::device::DeviceId;
+use crate::alibaba::device::DeviceId;
 
 /// The maximum length of a version in characters, and of a module name in bytes.
 const MAX_NAME_LEN: usize = 64;

@@ -9,7 +9,7 @@ use rollcall_proto::message::Message;
 use rollcall_telemetry::table;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::device::DeviceId;
+use crate::alibaba::device::DeviceId;
 
 /// The number of queues, and so of reports that are handled concurrently.
 const REPORT_QUEUE_COUNT: usize = 64;

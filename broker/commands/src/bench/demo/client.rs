@@ -14,8 +14,8 @@ use rollcall_util::retry::Backoff;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::client::{BenchClient, ConnectOptions};
-use crate::error::BenchError;
+use crate::bench::client::{BenchClient, ConnectOptions};
+use crate::bench::error::BenchError;
 
 const KEEP_ALIVE_SECS: u16 = 60;
 /// How often a client pings. If it receives nothing between two pings, it reconnects.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use prost::Message as _;
 use rand::random_range;
 use rand::seq::IndexedRandom as _;
-use rollcall_proto::schema::roster::{ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event};
+use rollcall_schema::roster::{ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event};
 
 use super::catalog::client_profiles;
 use super::client::{ClientProfile, Connectivity};

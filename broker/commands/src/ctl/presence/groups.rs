@@ -7,9 +7,9 @@ use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::client::AdminClient;
-use crate::error::CtlError;
-use crate::input::{read_entry, validate_duration};
+use crate::ctl::client::AdminClient;
+use crate::ctl::error::CtlError;
+use crate::ctl::input::{read_entry, validate_duration};
 
 const SECTION: &str = "presence-groups";
 

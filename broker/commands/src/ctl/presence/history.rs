@@ -3,15 +3,15 @@
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
 
 use clap::Args;
-use rollcall_terminal::{TextTable, format_field, format_value};
 use rollcall_util::percent;
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
 use super::format_count;
-use crate::client::{AdminClient, PAGE_SIZE};
-use crate::error::CtlError;
-use crate::time_arg::TimeArg;
+use crate::ctl::client::{AdminClient, PAGE_SIZE};
+use crate::ctl::error::CtlError;
+use crate::ctl::time_arg::TimeArg;
+use crate::terminal::{TextTable, format_field, format_value};
 
 #[derive(Debug, Args)]
 pub(super) struct HistoryArgs {

@@ -1,12 +1,12 @@
 //! `presence show`, which describes one client's presence record in words, and `presence retire`.
 
-use rollcall_terminal::{field_label, format_field, format_value, print_json};
 use rollcall_util::percent;
 use serde_json::{Value, json};
 
-use crate::client::{AdminClient, query_suffix};
-use crate::error::CtlError;
-use crate::time_arg::TimeArg;
+use crate::ctl::client::{AdminClient, query_suffix};
+use crate::ctl::error::CtlError;
+use crate::ctl::time_arg::TimeArg;
+use crate::terminal::{field_label, format_field, format_value, print_json};
 
 impl AdminClient<'_> {
     pub(super) fn show_presence(&self, client_id: &str, at: Option<&TimeArg>) -> Result<(), CtlError> {

@@ -1,13 +1,13 @@
 //! `session`: shows one client's session, with its queue, dropped messages, subscriptions and latest events.
 
-use rollcall_terminal::{format_bytes, format_field, format_labeled, format_value, print_json_table};
 use rollcall_util::percent;
 use serde_json::Value;
 
-use crate::access::describe_denial;
-use crate::client::AdminClient;
-use crate::error::CtlError;
-use crate::events::{EVENT_TABLE_HEADER, format_event_row};
+use crate::ctl::access::describe_denial;
+use crate::ctl::client::AdminClient;
+use crate::ctl::error::CtlError;
+use crate::ctl::events::{EVENT_TABLE_HEADER, format_event_row};
+use crate::terminal::{format_bytes, format_field, format_labeled, format_value, print_json_table};
 
 /// How many events are shown with a session.
 const RECENT_EVENT_COUNT: usize = 10;

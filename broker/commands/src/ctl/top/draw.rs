@@ -10,15 +10,15 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize as _};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Cell, Paragraph, Row, Sparkline, Table, Wrap};
-use rollcall_terminal::format_value;
 use serde_json::Value;
 
 use super::{ClusterSnapshot, TopScreen};
-use crate::error::CtlError;
-use crate::events::event_cells;
-use crate::rankings::{FetchedRanking, format_share};
-use crate::stats::{cluster_totals, missing_nodes_warning};
-use crate::status::{activity_row, condition_summary};
+use crate::ctl::error::CtlError;
+use crate::ctl::events::event_cells;
+use crate::ctl::rankings::{FetchedRanking, format_share};
+use crate::ctl::stats::{cluster_totals, missing_nodes_warning};
+use crate::ctl::status::{activity_row, condition_summary};
+use crate::terminal::format_value;
 
 /// The heading and width of each column of the node table. Columns that do not fit are left out, from the right.
 const NODE_COLUMNS: [(&str, u16); 9] = [

@@ -8,10 +8,10 @@ use super::export::EmqxExport;
 use super::http;
 use super::section::{HoconSection, ValueFormat};
 use super::skip::SkipReason;
-use crate::error::ImportError;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
-use crate::source::PathResolver;
+use crate::import::error::ImportError;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
+use crate::import::source::PathResolver;
 
 /// How the built-in database hashes passwords. It comes from the configuration, because the user records do not store
 /// it.

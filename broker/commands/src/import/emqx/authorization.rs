@@ -7,10 +7,10 @@ use super::section::{HoconSection, ValueFormat};
 use super::skip::SkipReason;
 use super::term::ErlangTerm;
 use super::{http, rule};
-use crate::error::ImportError;
-use crate::plan::{FALLBACK_PRIORITY, ImportPlan};
-use crate::report::ImportOutcome::{MorePermissive, Skipped, Unchanged};
-use crate::source::PathResolver;
+use crate::import::error::ImportError;
+use crate::import::plan::{FALLBACK_PRIORITY, ImportPlan};
+use crate::import::report::ImportOutcome::{MorePermissive, Skipped, Unchanged};
+use crate::import::source::PathResolver;
 
 /// The rule that is imported if `acl.conf` is missing: the deny rule of a new EMQX installation.
 const DEFAULT_ACL_RULES: &str = r##"{deny, all, subscribe, ["$SYS/#", {eq, "#"}, {eq, "+/#"}]}."##;

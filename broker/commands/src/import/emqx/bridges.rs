@@ -3,8 +3,8 @@
 //! They are not imported, because EMQX's rules and templates decide where their messages go.
 
 use super::section::HoconSection;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::Skipped;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::Skipped;
 
 /// Reports each MQTT bridge as skipped, with a suggestion for its `[bridges.NAME]` section.
 pub fn translate(config: &mut HoconSection, plan: &mut ImportPlan) {

@@ -11,8 +11,8 @@ use rollcall_util::text;
 use serde_json::{Value, json};
 
 use super::{hocon, term::ErlangTerm};
-use crate::error::ImportError;
-use crate::source::{self, take_be_number, take_bytes};
+use crate::import::error::ImportError;
+use crate::import::source::{self, take_be_number, take_bytes};
 
 /// Maximum size of an archive after decompression.
 const MAX_UNPACKED_BYTES: u64 = 4 << 30;

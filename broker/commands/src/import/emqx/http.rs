@@ -6,8 +6,8 @@ use rollcall_config::{ConfigSources, EffectiveConfig};
 
 use super::section::{HoconSection, ValueFormat};
 use super::skip::SkipReason;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Unchanged};
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, Unchanged};
 
 const TOKEN_KEY: &str = "access.http.token";
 

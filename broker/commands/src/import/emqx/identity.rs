@@ -4,8 +4,8 @@
 
 use super::listeners::ImportedListener;
 use super::section::HoconSection;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::Skipped;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::Skipped;
 
 const USERNAME_KEY: &str = "peer_cert_as_username";
 const CLIENT_ID_KEY: &str = "peer_cert_as_clientid";

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::hocon::{self, IncludeDirective};
-use crate::error::ImportError;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{MorePermissive, Unchanged};
-use crate::source::{self, PathResolver};
+use crate::import::error::ImportError;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{MorePermissive, Unchanged};
+use crate::import::source::{self, PathResolver};
 
 /// Maximum nesting of includes, which also stops include cycles.
 const MAX_DEPTH: usize = 16;

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use super::identity::IDENTITY_KEYS;
 use super::section::{HoconSection, ValueFormat};
-use crate::error::ImportError;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
-use crate::source::PathResolver;
+use crate::import::error::ImportError;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped};
+use crate::import::source::PathResolver;
 
 /// A listener that was added to the plan.
 pub struct ImportedListener {

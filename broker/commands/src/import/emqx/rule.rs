@@ -5,8 +5,8 @@ use rollcall_access::emqx::RuleTopics;
 use serde_json::{Value, json};
 
 use super::term::ErlangTerm;
-use crate::plan::{ImportPlan, exact_match, merge_objects};
-use crate::report::ImportOutcome::Different;
+use crate::import::plan::{ImportPlan, exact_match, merge_objects};
+use crate::import::report::ImportOutcome::Different;
 
 /// Maximum number of policies into which one `and` condition may expand.
 const MAX_COMBINATIONS: usize = 1_000;

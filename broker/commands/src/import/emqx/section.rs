@@ -5,11 +5,11 @@ use std::fmt;
 use rollcall_config::{format_size, parse_duration, parse_size};
 use serde_json::Value;
 
-use crate::error::ImportError;
-use crate::pem::PemText;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped};
-use crate::source::PathResolver;
+use crate::import::error::ImportError;
+use crate::import::pem::PemText;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, Skipped};
+use crate::import::source::PathResolver;
 
 /// A subtree of EMQX's configuration. It is displayed as its dotted path.
 pub struct HoconSection {

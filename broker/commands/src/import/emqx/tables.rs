@@ -13,10 +13,10 @@ use super::export::EmqxExport;
 use super::rule::regex_to_glob;
 use super::skip::CredentialSkipReason;
 use super::term::ErlangTerm;
-use crate::error::ImportError;
-use crate::plan::{ImportPlan, exact_match, merge_objects};
-use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
-use crate::stored::ImportedMessage;
+use crate::import::error::ImportError;
+use crate::import::plan::{ImportPlan, exact_match, merge_objects};
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
+use crate::import::stored::ImportedMessage;
 
 /// Adds these tables to the plan, and reports the export's remaining files as skipped.
 pub fn translate(mut export: EmqxExport, plan: &mut ImportPlan) -> Result<(), ImportError> {

@@ -1,7 +1,7 @@
 //! Parses Erlang terms: in the binary External Term Format, as in Mnesia tables, and as text, as in `acl.conf`.
 
 use super::hocon::take_quoted;
-use crate::source::{take_be_number, take_bytes};
+use crate::import::source::{take_be_number, take_bytes};
 
 /// Maximum nesting of tuples, lists and maps.
 const MAX_DEPTH: usize = 64;

@@ -6,11 +6,11 @@ use rollcall_sinks::bridge::mapping::{TopicMapping, split_words};
 
 use super::conf::{ConfLine, ConfLines};
 use super::tls;
-use crate::error::ImportError;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped, Unchanged};
-use crate::source::PathResolver;
-use crate::stored::ImportedSession;
+use crate::import::error::ImportError;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, Skipped, Unchanged};
+use crate::import::source::PathResolver;
+use crate::import::stored::ImportedSession;
 
 /// How many characters of Mosquitto's bridge name are kept, which leaves room for a numeric suffix.
 const MAX_NAME_CHARS: usize = 60;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
-use crate::error::ImportError;
-use crate::source::{self, PathResolver};
+use crate::import::error::ImportError;
+use crate::import::source::{self, PathResolver};
 
 /// The keys that belong to the preceding `listener`.
 const LISTENER_KEYS: &str = "accept_protocol_versions bind_interface cafile capath certfile ciphers ciphers_tls1.3 crlfile \

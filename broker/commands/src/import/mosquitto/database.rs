@@ -15,11 +15,11 @@ use rollcall_proto::topic::TopicFilter;
 use serde_json::json;
 
 use super::conf::ConfLines;
-use crate::error::ImportError;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, Skipped, Unchanged};
-use crate::source::{self, PathResolver, take_be_number, take_bytes};
-use crate::stored::{ImportedDelivery, ImportedMessage, ImportedSession, MAX_IMPORT_BYTES};
+use crate::import::error::ImportError;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, Skipped, Unchanged};
+use crate::import::source::{self, PathResolver, take_be_number, take_bytes};
+use crate::import::stored::{ImportedDelivery, ImportedMessage, ImportedSession, MAX_IMPORT_BYTES};
 
 const FILE_MAGIC: &[u8] = b"\0\xB5\0mosquitto db";
 

@@ -11,10 +11,10 @@ use rollcall_access::mosquitto::{literal_resource, pattern_resource};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::error::ImportError;
-use crate::plan::{FALLBACK_PRIORITY, ImportPlan, exact_match, merge_objects};
-use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
-use crate::source;
+use crate::import::error::ImportError;
+use crate::import::plan::{FALLBACK_PRIORITY, ImportPlan, exact_match, merge_objects};
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped};
+use crate::import::source;
 
 /// Each ACL type with our action and match mode. Literal subscriptions are evaluated before patterns.
 const ACL_TYPES: [(&str, &str, Option<&str>); 4] = [

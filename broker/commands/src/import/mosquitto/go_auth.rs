@@ -6,10 +6,10 @@ mod files;
 
 use super::conf::{ConfLine, ConfLines};
 use super::security::ListenerAccess;
-use crate::error::ImportError;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
-use crate::source::PathResolver;
+use crate::import::error::ImportError;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
+use crate::import::source::PathResolver;
 
 /// The plugin's `auth_cache_seconds` and `acl_cache_seconds` if they are not set.
 const DEFAULT_CACHE_SECONDS: u64 = 30;

@@ -3,9 +3,9 @@
 use rollcall_config::format_size;
 
 use super::conf::{ConfLine, ConfLines};
-use crate::error::ImportError;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, MorePermissive, Unchanged};
+use crate::import::error::ImportError;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Unchanged};
 
 /// The minimum of `listeners.NAME.max_packet_size`.
 const MIN_PACKET_BYTES: u64 = 1_024;

@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::conf::{ConfLine, ConfLines};
 use super::tls;
-use crate::error::ImportError;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
-use crate::source::PathResolver;
+use crate::import::error::ImportError;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
+use crate::import::source::PathResolver;
 
 /// Adds one listener to the plan, and returns its name. Its security settings are left in `lines`.
 pub fn translate(

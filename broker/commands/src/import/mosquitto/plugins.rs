@@ -7,10 +7,10 @@ use serde_json::json;
 use super::conf::{ConfLine, ConfLines};
 use super::security::{AccessFile, ListenerAccess, ListenerLines};
 use super::{dynamic_security, go_auth, remaining};
-use crate::error::ImportError;
-use crate::plan::{FALLBACK_PRIORITY, ImportPlan};
-use crate::report::ImportOutcome::{Different, Skipped, Unchanged};
-use crate::source::{self, PathResolver};
+use crate::import::error::ImportError;
+use crate::import::plan::{FALLBACK_PRIORITY, ImportPlan};
+use crate::import::report::ImportOutcome::{Different, Skipped, Unchanged};
+use crate::import::source::{self, PathResolver};
 
 /// A plugin that the configuration loads, with its options.
 pub struct LoadedPlugin {

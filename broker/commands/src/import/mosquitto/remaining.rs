@@ -1,8 +1,8 @@
 //! The report's explanations for Mosquitto settings that have no equivalent key.
 
 use super::conf::{ConfLine, ConfLines};
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{self, Different, MorePermissive, Skipped, Unchanged};
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{self, Different, MorePermissive, Skipped, Unchanged};
 
 /// Adds a report row for each line that was overridden, or that no translator has taken.
 pub fn report(lines: &ConfLines, plan: &mut ImportPlan) {

@@ -5,10 +5,10 @@ use rollcall_access::{Account, Policy, mosquitto};
 
 use super::conf::{ConfLine, ConfLines};
 use super::{plugins, remaining};
-use crate::error::ImportError;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
-use crate::source::{self, PathResolver};
+use crate::import::error::ImportError;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped};
+use crate::import::source::{self, PathResolver};
 
 /// An imported listener's name, and its own security settings.
 pub struct ListenerLines {

@@ -1,11 +1,11 @@
 //! Translates the TLS settings of Mosquitto's listeners and bridges.
 
 use super::conf::{ConfLine, ConfLines, list_files};
-use crate::error::ImportError;
-use crate::pem::PemText;
-use crate::plan::ImportPlan;
-use crate::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
-use crate::source::{self, PathResolver};
+use crate::import::error::ImportError;
+use crate::import::pem::PemText;
+use crate::import::plan::ImportPlan;
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
+use crate::import::source::{self, PathResolver};
 
 /// The directories in which Linux distributions keep the system's CA certificates.
 const SYSTEM_CA_DIRS: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];

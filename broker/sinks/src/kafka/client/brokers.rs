@@ -12,15 +12,15 @@ use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
 use rollcall_outbound::web::{self, SYSTEM_ROOT_CERTIFICATES};
-use rollcall_sinks::definition::{SaslMechanism, Sink};
-use rollcall_sinks::kafka::{InvalidKafkaTopic, KafkaDefinitionError, MAX_TOPIC_CHARS};
-use rollcall_sinks::tls;
-use rollcall_util::pem::{PemError, PemFile};
+use rollcall_x509::pem::{PemError, PemFile};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::Notify;
 
-use crate::ffi;
-use crate::token::TokenRefresher;
+use crate::definition::{SaslMechanism, Sink};
+use crate::kafka::client::ffi;
+use crate::kafka::client::token::TokenRefresher;
+use crate::kafka::{InvalidKafkaTopic, KafkaDefinitionError, MAX_TOPIC_CHARS};
+use crate::tls;
 
 const COMMON_SETTINGS: [(&str, &str); 7] = [
     ("client.id", "rollcall"),

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use rdkafka::producer::{FutureProducer, Producer as _};
-use rollcall_sinks::destination::{CheckFinding, CheckResult, check_blocking, with_timeout};
-use rollcall_sinks::outcome::SendOutcome;
 
-use crate::brokers::{KafkaCallbacks, KafkaClientSettings, describe_creation_error};
+use crate::destination::{CheckFinding, CheckResult, check_blocking, with_timeout};
+use crate::kafka::client::brokers::{KafkaCallbacks, KafkaClientSettings, describe_creation_error};
+use crate::outcome::SendOutcome;
 
 impl KafkaClientSettings {
     /// Checks that a broker accepts the connection and has `topic`, if one is given. It creates no topic.

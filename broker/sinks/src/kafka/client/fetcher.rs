@@ -20,20 +20,20 @@ use rdkafka::{Message as _, Offset, TopicPartitionList};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
-use rollcall_sinks::definition::{KafkaStartOffset, Sink};
-use rollcall_sinks::journal::PartitionOffsets;
-use rollcall_sinks::kafka::{
-    FetchContext, FetchedBatch, KAFKA_TOPIC_PROPERTY, KafkaDefinitionError, KafkaReader, PartitionCursor,
-    PartitionCursors, SharedOffsets,
-};
-use rollcall_sinks::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
-use rollcall_sinks::record::SinkRecord;
 use rollcall_util::blocking::spawn_blocking;
 use tokio::sync::mpsc;
 
-use crate::brokers::{KafkaCallbacks, KafkaClientSettings, check_topic, describe_creation_error};
-use crate::ffi;
-use crate::token::{KafkaTokenError, TokenRefresher};
+use crate::definition::{KafkaStartOffset, Sink};
+use crate::journal::PartitionOffsets;
+use crate::kafka::client::brokers::{KafkaCallbacks, KafkaClientSettings, check_topic, describe_creation_error};
+use crate::kafka::client::ffi;
+use crate::kafka::client::token::{KafkaTokenError, TokenRefresher};
+use crate::kafka::{
+    FetchContext, FetchedBatch, KAFKA_TOPIC_PROPERTY, KafkaDefinitionError, KafkaReader, PartitionCursor,
+    PartitionCursors, SharedOffsets,
+};
+use crate::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
+use crate::record::SinkRecord;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a poll waits for a record. After it, the thread checks whether it should stop.

@@ -19,15 +19,15 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use rollcall_sinks::definition::KafkaCompression;
-use rollcall_sinks::destination::{BatchLimits, CheckResult, Destination, SendAttempt, send_async};
-use rollcall_sinks::format::RecordFormatter;
-use rollcall_sinks::kafka::{KafkaDefinitionError, describe_unusable_topic, originates_from_topic};
-use rollcall_sinks::outcome::SendOutcome;
-use rollcall_sinks::record::SinkRecord;
 use tokio::time::{Instant, sleep};
 
-use crate::brokers::KafkaClientSettings;
+use crate::definition::KafkaCompression;
+use crate::destination::{BatchLimits, CheckResult, Destination, SendAttempt, send_async};
+use crate::format::RecordFormatter;
+use crate::kafka::client::brokers::KafkaClientSettings;
+use crate::kafka::{KafkaDefinitionError, describe_unusable_topic, originates_from_topic};
+use crate::outcome::SendOutcome;
+use crate::record::SinkRecord;
 use client::{ClientSlot, DeliveryReport, ProducerClient};
 use errors::{ErrorScope, describe_error};
 use record::RecordEncoder;

@@ -9,14 +9,14 @@ use chrono::Utc;
 use rdkafka::client::NativeClient;
 use rollcall_outbound::web::{self, WebError};
 use rollcall_outbound::{SecretUrl, aws};
-use rollcall_sinks::definition::{SaslMechanism, Sink};
-use rollcall_sinks::kafka::{presigned_msk_url, region_in};
 use rollcall_util::clock::wall_ms;
 use rollcall_util::percent;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::ffi;
+use crate::definition::{SaslMechanism, Sink};
+use crate::kafka::client::ffi;
+use crate::kafka::{presigned_msk_url, region_in};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of tokens whose server states none, and of tokens for Amazon MSK.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
-use rollcall_tests::import::{LegacyHost, free_address};
+use rollcall_testkit::import::{LegacyHost, free_address};
 use tokio::process::Child;
 
 use crate::import::mosquitto::start_mosquitto;

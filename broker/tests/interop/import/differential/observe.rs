@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use rollcall_proto::packet::Publish;
 use rollcall_proto::packet::QoS::{AtLeastOnce, AtMostOnce};
-use rollcall_tests::client::{ClientOptions, RawClient, new_publish};
-use rollcall_tests::tunnel;
+use rollcall_testkit::client::{ClientOptions, RawClient, new_publish};
+use rollcall_testkit::tunnel;
 use rustls::version::{TLS12, TLS13};
 
 use super::generate::{ClientSpec, ImportScenario};

@@ -2,7 +2,7 @@
 
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
-use rollcall_proto::ids::{LogTime, NodeId, Seq};
+use rollcall_schema::ids::{LogTime, NodeId, Seq};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests of the `Acknowledge` command.
 
-use rollcall_proto::ids::Epoch;
+use rollcall_schema::ids::Epoch;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests of batch numbering, retries and node epochs in a shard.
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::shard::ShardOutcome;
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::shard::ShardOutcome;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests of storing, spilling and freeing message bodies.
 
-use rollcall_proto::ids::Epoch;
+use rollcall_schema::ids::Epoch;
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! Tests of the `Enqueue` command and of handoff deduplication.
 
-use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::shard::ForgetOrigins;
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::shard::ForgetOrigins;
 
 use super::*;
 use crate::inbox::{MAX_INBOX_PACKET_ID, OriginKey, packet_id};

@@ -1,6 +1,6 @@
 //! Tests of the inbox that holds the queue of a shared subscription.
 
-use rollcall_proto::schema::shard::{PurgeGroup, TakeFromGroup};
+use rollcall_schema::shard::{PurgeGroup, TakeFromGroup};
 
 use super::round_trip::round_trip;
 use super::*;

@@ -11,8 +11,8 @@ use proptest::prelude::*;
 use super::round_trip::{round_trip, snapshot_bytes};
 use super::*;
 use naive::NaiveShard;
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::shard::ShardOutcome;
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::shard::ShardOutcome;
 use strategies::{CLIENT_IDS, FILTERS, ModelStep, any_step, to_command};
 
 /// A replica of the shard, with a map as its spill store.

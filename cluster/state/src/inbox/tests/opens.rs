@@ -1,7 +1,7 @@
 //! Tests of the `OpenInbox` and `CloseInbox` commands.
 
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::CloseInbox;
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::shard::CloseInbox;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests of inbox limits and overflow policies.
 
-use rollcall_proto::ids::Epoch;
+use rollcall_schema::ids::Epoch;
 
 use super::*;
 

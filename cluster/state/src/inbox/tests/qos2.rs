@@ -1,7 +1,7 @@
 //! Tests of inbound QoS 2 publishes and their handoffs.
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs};
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests of retained messages.
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::shard::SweepExpired;
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::shard::SweepExpired;
 
 use super::*;
 use crate::inbox::RetainedPage;

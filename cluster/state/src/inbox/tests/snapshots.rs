@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rollcall_proto::ids::{Epoch, LogTime};
+use rollcall_schema::ids::{Epoch, LogTime};
 
 use super::round_trip::{round_trip, snapshot_bytes};
 use super::*;

@@ -1,7 +1,7 @@
 //! Tests of message expiry and the `SweepExpired` command.
 
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::shard::SweepExpired;
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::shard::SweepExpired;
 
 use super::*;
 use crate::page_map::PAGE_COUNT;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, LogTime, NodeId};
-use rollcall_proto::schema::roster::{AbsenceRecord, Reason};
+use rollcall_schema::ids::{Epoch, LogTime, NodeId};
+use rollcall_schema::roster::{AbsenceRecord, Reason};
 
 use crate::roster::PeerInfo;
 use crate::sorted_map::SortedMap;

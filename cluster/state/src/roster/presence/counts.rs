@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{Claim, Reason};
+use rollcall_schema::roster::{Claim, Reason};
 
-use super::groups::{GroupCandidate, PresenceGroup, parse_attributes};
+use super::groups::{PresenceGroup, PresenceGroupCandidate, parse_attributes};
 use crate::roster::internal::is_internal;
 use crate::roster::{RegistryChange, Roster, RosterSession};
 use crate::sorted_map::SortedMap;
 
 /// The numbers of connections, including orphans. They are rebuilt when a snapshot is read.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct GroupCounts {
+pub(super) struct PresenceGroupCounts {
     /// In the order of the groups.
     by_group: Vec<u64>,
     /// Those of `by_group` that are visitors. They count towards a group's limit, but are not its members.
@@ -21,10 +21,10 @@ pub(super) struct GroupCounts {
     by_client: SortedMap<Arc<str>, u64>,
 }
 
-impl GroupCounts {
+impl PresenceGroupCounts {
     /// Adds `delta` connections of one session.
     fn add(&mut self, roster: &Roster, client_id: &str, session: &RosterSession, delta: i64) {
-        let Some(client) = GroupCandidate::of_session(client_id, session) else { return };
+        let Some(client) = PresenceGroupCandidate::of_session(client_id, session) else { return };
         for (index, _) in roster.indexed_groups_of(client) {
             self.by_group[index] = self.by_group[index].saturating_add_signed(delta);
             if session.visitor {
@@ -45,7 +45,7 @@ impl GroupCounts {
 impl Roster {
     /// Iterates over the presence groups, each with the number of its members' connections.
     pub fn group_connections(&self) -> impl Iterator<Item = (&PresenceGroup, u64)> {
-        let GroupCounts { by_group, visitors_by_group, .. } = &self.presence.counts;
+        let PresenceGroupCounts { by_group, visitors_by_group, .. } = &self.presence.counts;
         self.presence.groups.iter().zip(by_group.iter().zip(visitors_by_group).map(|(all, visitors)| all - visitors))
     }
 
@@ -67,9 +67,10 @@ impl Roster {
     }
 
     /// Counts the connections of all groups by scanning the sessions.
-    pub(super) fn recount_group_connections(&self) -> GroupCounts {
+    pub(super) fn recount_group_connections(&self) -> PresenceGroupCounts {
         let zeros = vec![0; self.presence.groups.iter().len()];
-        let mut counts = GroupCounts { by_group: zeros.clone(), visitors_by_group: zeros, ..GroupCounts::default() };
+        let mut counts =
+            PresenceGroupCounts { by_group: zeros.clone(), visitors_by_group: zeros, ..PresenceGroupCounts::default() };
         if self.presence.groups.is_empty() {
             return counts;
         }
@@ -82,7 +83,7 @@ impl Roster {
     /// Moves the connections of a registered client between groups after its entry has changed. Returns whether it has
     /// joined a group while connected.
     pub(super) fn recount_registered_client(&mut self, change: &RegistryChange) -> bool {
-        let GroupCounts { by_group, by_client, .. } = &mut self.presence.counts;
+        let PresenceGroupCounts { by_group, by_client, .. } = &mut self.presence.counts;
         let Some(connections) = by_client.get(&*change.name).copied() else { return false };
         let before = change.before.as_ref().and_then(parse_attributes);
         let after = change.after.as_ref().and_then(parse_attributes);
@@ -109,12 +110,12 @@ impl Roster {
         if self.presence.groups.is_empty() || is_internal(claim.registered, username) {
             return None;
         }
-        let client = GroupCandidate { client_id: &claim.client_id, username, registered: claim.registered };
+        let client = PresenceGroupCandidate { client_id: &claim.client_id, username, registered: claim.registered };
         let replaces_member = |group: &PresenceGroup| {
             let other = self.other_session_of_device(claim);
             [Some(&*claim.client_id), other.as_deref()].into_iter().flatten().any(|client_id| {
                 let session = self.sessions.get(client_id).filter(|session| session.owner.is_some());
-                let replaced = session.and_then(|session| GroupCandidate::of_session(client_id, session));
+                let replaced = session.and_then(|session| PresenceGroupCandidate::of_session(client_id, session));
                 replaced.is_some_and(|replaced| self.is_group_member(group, replaced))
             })
         };

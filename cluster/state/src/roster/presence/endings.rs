@@ -3,8 +3,8 @@
 //! The cluster may learn of an end much later: when a dead node is declared down, or when the majority returns. So each
 //! release says when its connection was closed, and the roster remembers when each node was last heard from.
 
-use rollcall_proto::ids::{LogTime, NodeId};
-use rollcall_proto::schema::roster::{Reason, TakeoverKind};
+use rollcall_schema::ids::{LogTime, NodeId};
+use rollcall_schema::roster::{Reason, TakeoverKind};
 
 use crate::roster::session::ConnectionEnd;
 use crate::roster::{Roster, RosterSession, SessionOwner, level};

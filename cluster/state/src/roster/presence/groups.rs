@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_proto::glob;
-use rollcall_proto::schema::roster::{LifecycleEvent, lifecycle_event};
+use rollcall_schema::roster::{LifecycleEvent, lifecycle_event};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::group_query::GroupQuery;
+use crate::group_query::PresenceGroupQuery;
 use crate::roster::{INTERNAL_USERNAME, RegistryChange, Roster, RosterSession};
 
 /// The registry section of [`PresenceGroupEntry`]s.
@@ -43,7 +43,7 @@ pub struct PresenceGroup {
     pub name: Arc<str>,
     pub entry: PresenceGroupEntry,
     /// The query of `entry.client_group`.
-    client_query: Option<GroupQuery>,
+    client_query: Option<PresenceGroupQuery>,
 }
 
 /// All presence groups, sorted by name.
@@ -58,7 +58,7 @@ pub struct PresenceGroups {
 
 /// What decides a client's membership in presence groups.
 #[derive(Debug, Clone, Copy)]
-pub struct GroupCandidate<'a> {
+pub struct PresenceGroupCandidate<'a> {
     pub client_id: &'a str,
     pub username: Option<&'a str>,
     /// Whether the client has authenticated as the registered client that `username` names.
@@ -68,7 +68,7 @@ pub struct GroupCandidate<'a> {
 /// The attributes of a registered client.
 pub(super) type ClientAttributes = Map<String, Value>;
 
-impl<'a> GroupCandidate<'a> {
+impl<'a> PresenceGroupCandidate<'a> {
     /// Returns the client that a connected or disconnected event is about. `None` for other events, and for internal
     /// sessions.
     pub fn of_event(event: &'a LifecycleEvent) -> Option<Self> {
@@ -80,13 +80,17 @@ impl<'a> GroupCandidate<'a> {
         let username = event.username.as_deref();
         // Events from before the feature level for presence lack `registered`. Only internal sessions have no socket.
         let is_internal = username == Some(INTERNAL_USERNAME) && (registered || !has_socket);
-        (!is_internal).then_some(GroupCandidate { client_id: &event.client_id, username, registered })
+        (!is_internal).then_some(PresenceGroupCandidate { client_id: &event.client_id, username, registered })
     }
 
     /// Returns the client of a session, or `None` if the session is internal.
     pub fn of_session(client_id: &'a str, session: &'a RosterSession) -> Option<Self> {
         let username = session.peer.username();
-        (!session.is_internal()).then_some(GroupCandidate { client_id, username, registered: session.registered })
+        (!session.is_internal()).then_some(PresenceGroupCandidate {
+            client_id,
+            username,
+            registered: session.registered,
+        })
     }
 
     /// Returns the client's key in [`CLIENTS_SECTION`], if it is a registered client.
@@ -97,7 +101,7 @@ impl<'a> GroupCandidate<'a> {
 
 impl PresenceGroup {
     /// Returns whether a client is a member. `attributes` is `None` unless it is a registered client.
-    pub(super) fn contains(&self, client: GroupCandidate<'_>, attributes: Option<&ClientAttributes>) -> bool {
+    pub(super) fn contains(&self, client: PresenceGroupCandidate<'_>, attributes: Option<&ClientAttributes>) -> bool {
         let PresenceGroupEntry { client_id, username, .. } = &self.entry;
         let matches_username = |pattern: &str| client.username.is_some_and(|name| glob::matches(pattern, name));
         client_id.as_deref().is_none_or(|pattern| glob::matches(pattern, client.client_id))
@@ -132,12 +136,12 @@ impl Roster {
     }
 
     /// Iterates over the groups that a client is a member of.
-    pub fn groups_of<'a>(&'a self, client: GroupCandidate<'_>) -> impl Iterator<Item = &'a PresenceGroup> {
+    pub fn groups_of<'a>(&'a self, client: PresenceGroupCandidate<'_>) -> impl Iterator<Item = &'a PresenceGroup> {
         self.indexed_groups_of(client).map(|(_, group)| group)
     }
 
     /// Returns whether a client is a member of one group.
-    pub fn is_group_member(&self, group: &PresenceGroup, client: GroupCandidate<'_>) -> bool {
+    pub fn is_group_member(&self, group: &PresenceGroup, client: PresenceGroupCandidate<'_>) -> bool {
         let attributes = group.client_query.as_ref().and_then(|_| self.client_attributes(client));
         group.contains(client, attributes.as_ref())
     }
@@ -145,14 +149,14 @@ impl Roster {
     /// Like [`Self::groups_of`], with the position of each group among all groups.
     pub fn indexed_groups_of<'a>(
         &'a self,
-        client: GroupCandidate<'_>,
+        client: PresenceGroupCandidate<'_>,
     ) -> impl Iterator<Item = (usize, &'a PresenceGroup)> {
         let groups = &self.presence.groups;
         let attributes = groups.uses_client_groups.then(|| self.client_attributes(client)).flatten();
         groups.iter().enumerate().filter(move |(_, group)| group.contains(client, attributes.as_ref()))
     }
 
-    fn client_attributes(&self, client: GroupCandidate<'_>) -> Option<ClientAttributes> {
+    fn client_attributes(&self, client: PresenceGroupCandidate<'_>) -> Option<ClientAttributes> {
         parse_attributes(self.registry_entry(CLIENTS_SECTION, &client.client_key()?)?)
     }
 
@@ -189,17 +193,19 @@ impl Roster {
     }
 
     /// Returns the query of a client group. That of a missing group matches no client.
-    fn client_group_query(&self, name: &str) -> GroupQuery {
+    fn client_group_query(&self, name: &str) -> PresenceGroupQuery {
         #[derive(Deserialize)]
         struct StoredClientGroup {
             query: String,
         }
         if name == ALL_CLIENTS_GROUP {
-            return GroupQuery::All(Vec::new());
+            return PresenceGroupQuery::All(Vec::new());
         }
         let value = self.registry_entry(CLIENT_GROUPS_SECTION, name);
         let stored = value.and_then(|value| serde_json::from_slice::<StoredClientGroup>(value).ok());
-        stored.and_then(|stored| GroupQuery::parse(&stored.query).ok()).unwrap_or(GroupQuery::Any(Vec::new()))
+        stored
+            .and_then(|stored| PresenceGroupQuery::parse(&stored.query).ok())
+            .unwrap_or(PresenceGroupQuery::Any(Vec::new()))
     }
 }
 

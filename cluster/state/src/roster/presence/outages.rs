@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{ClockReading, OutageRecord, RosterBatch, roster_command};
+use rollcall_schema::roster::{ClockReading, OutageRecord, RosterBatch, roster_command};
 
 use crate::roster::{Roster, level};
 

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::roster::{
     ClockReading, ErasePresence, ExpirePresence, LifecycleEvent, NodePresenceConfig, PresenceRetention,
     lifecycle_event, roster_outcome,
 };

@@ -3,13 +3,13 @@
 //! They alternate for each client because of one invariant: its last settled event is `client.online` exactly if it has
 //! a connected session with a nonzero `grace_ms`, or an [`Absence`]. A client is a registered name, or else a client id.
 
-use rollcall_proto::ids::{LogTime, NodeId};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{LogTime, NodeId};
+use rollcall_schema::roster::{
     ErasePresence, LifecycleEvent, OfflineEvent, OnlineEvent, SettlePresence, lifecycle_event, roster_outcome,
 };
 
 use super::absences::{Absence, device_key};
-use super::groups::GroupCandidate;
+use super::groups::PresenceGroupCandidate;
 use crate::page_map::{PAGE_COUNT, PageEntry};
 use crate::roster::effects::{ProposingNode, RosterEffects, done, unknown_command};
 use crate::roster::event::{EventNodeLabel, session_event};
@@ -178,7 +178,7 @@ impl Roster {
         let Some(session) = self.sessions.get(client_id) else { return };
         let Some(owner) = session.owner else { return };
         let username = session.peer.username();
-        let groups = self.group_names(GroupCandidate { client_id, username, registered: session.registered });
+        let groups = self.group_names(PresenceGroupCandidate { client_id, username, registered: session.registered });
         let body = lifecycle_event::Body::Online(OnlineEvent { connected_at_ms: session.connected_at_ms, groups });
         let event = session_event(client_id, session, self.settled_event_node(owner.node, proposer), body);
         self.emit(effects, event);
@@ -191,7 +191,7 @@ impl Roster {
             disconnected_at_ms: absence.disconnected_at_ms,
             ended_at_ms: absence.ended_at_ms,
             reason: absence.reason.into(),
-            groups: self.group_names(GroupCandidate { client_id, username, registered: absence.registered }),
+            groups: self.group_names(PresenceGroupCandidate { client_id, username, registered: absence.registered }),
         });
         let node = self.settled_event_node(absence.node, proposer);
         let event = LifecycleEvent {
@@ -215,7 +215,7 @@ impl Roster {
         }
     }
 
-    fn group_names(&self, client: GroupCandidate<'_>) -> Vec<String> {
+    fn group_names(&self, client: PresenceGroupCandidate<'_>) -> Vec<String> {
         self.groups_of(client).map(|group| group.name.to_string()).collect()
     }
 
@@ -232,7 +232,7 @@ impl Roster {
         if session.visitor || (!has_group_grace && default_ms == 0) {
             return None;
         }
-        let client = GroupCandidate::of_session(client_id, session)?;
+        let client = PresenceGroupCandidate::of_session(client_id, session)?;
         let of_groups = has_group_grace.then(|| self.groups_of(client).filter_map(|group| group.entry.grace_ms).max());
         Some(of_groups.flatten().unwrap_or(default_ms)).filter(|grace_ms| *grace_ms > 0)
     }

@@ -1,7 +1,7 @@
 //! Tests of batch numbering, retries and node epochs in the roster.
 
-use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
-use rollcall_proto::schema::roster::{Conflict, ConnectionLimits, NodeDown, Stale};
+use rollcall_schema::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
+use rollcall_schema::roster::{Conflict, ConnectionLimits, NodeDown, Stale};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests of the `Claim` command: new sessions, takeovers and resumption.
 
-use rollcall_proto::ids::{Epoch, NodeEpoch};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{Epoch, NodeEpoch};
+use rollcall_schema::roster::{
     Claim, ExpireSessions, NodeDraining, Reason, lifecycle_event, roster_command, roster_outcome,
 };
 

@@ -1,6 +1,6 @@
 //! Tests of sessions that belong to registered clients.
 
-use rollcall_proto::schema::roster::{ClientChange, ExpireSessions, SetRegistryEntry};
+use rollcall_schema::roster::{ClientChange, ExpireSessions, SetRegistryEntry};
 
 use super::*;
 use crate::roster::level::{REGISTERED_CLIENTS, REGISTRY};

@@ -1,6 +1,6 @@
 //! A claim loses to a connection whose CONNECT arrived after its own.
 
-use rollcall_proto::schema::roster::{Claim, Reason, roster_outcome};
+use rollcall_schema::roster::{Claim, Reason, roster_outcome};
 
 use super::{A, B, RosterHarness, persistent_claim, release, snapshot_round_trip};
 use crate::roster::level::ORDERED_CONNECTS;

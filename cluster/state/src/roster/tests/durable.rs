@@ -1,7 +1,7 @@
 //! Tests of durable sessions and their routes.
 
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::roster::{Claim, ExpireSessions, KickSession, UnsubscribeCommand};
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::roster::{Claim, ExpireSessions, KickSession, UnsubscribeCommand};
 
 use super::*;
 
@@ -121,7 +121,7 @@ fn new_incarnation_has_own_durable_routes() {
 #[test]
 fn snapshot_keeps_durable_flag_and_will() {
     let mut harness = RosterHarness::new();
-    let will = rollcall_proto::schema::roster::SessionWill { delay_secs: 7, ..Default::default() };
+    let will = rollcall_schema::roster::SessionWill { delay_secs: 7, ..Default::default() };
     harness.claim_granted(A, Claim { will: Some(will), ..persistent_claim("x") });
     harness.claim_granted(A, clean_claim("y"));
     let copy = snapshot_round_trip(&harness.roster);

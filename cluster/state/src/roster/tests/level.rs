@@ -1,6 +1,6 @@
 //! Tests of raising the feature level.
 
-use rollcall_proto::schema::roster::{Conflict, Done, RaiseLevel};
+use rollcall_schema::roster::{Conflict, Done, RaiseLevel};
 
 use super::*;
 use crate::roster::level::{INITIAL_LEVEL, MAX_SUPPORTED_LEVEL};

@@ -1,7 +1,7 @@
 //! Tests of the connection limits.
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{ConnectionLimits, InitCluster, NodeDown, Reason};
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::roster::{ConnectionLimits, InitCluster, NodeDown, Reason};
 
 use super::*;
 use crate::roster::level::ORDERED_TAKEOVER;

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     Claim, ConnectionLimits, DropWills, ExpireSessions, FireWills, InboxOverflowed, KickSession, MatchWills, NodeDown,
     NodeDraining, NodeStopped, ReapOrphans, SessionWill, UnsubscribeCommand,
 };
 
 use super::*;
-use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId};
+use rollcall_schema::ids::{Epoch, LogTime, NodeEpoch, NodeId};
 use watcher::EffectsWatcher;
 use wills::WillTracker;
 

@@ -1,7 +1,7 @@
 //! Tests of the node lifecycle, orphans and reaping.
 
-use rollcall_proto::ids::{Epoch, LogTime, NodeId};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{Epoch, LogTime, NodeId};
+use rollcall_schema::roster::{
     ClusterRecovered, Conflict, Done, NodeDown, NodeDraining, NodeEpochGranted, NodeLeaving, NodeRemoved, NodeState,
     NodeStopped, ReapOrphans, Reason, Stale,
 };
@@ -138,7 +138,7 @@ fn claiming_or_kicking_last_orphan_leaves_nothing_to_reap() {
     connect_clients(&mut harness, A, 2);
     harness.run(B, node_down_command(A, Epoch(1)));
     harness.claim(B, persistent_claim("c0"));
-    let kick = rollcall_proto::schema::roster::KickSession { client_id: "c1".into(), purge: false };
+    let kick = rollcall_schema::roster::KickSession { client_id: "c1".into(), purge: false };
     let (_, effects) = harness.run(B, roster_command::Kind::Kick(kick));
     assert_eq!(
         describe_events(&effects),

@@ -1,9 +1,9 @@
 //! Tests of the `InboxOverflowed` command.
 
-use rollcall_proto::schema::roster::{Claim, Done, InboxOverflowed, NodeDown, Reason, SessionWill, Stale};
+use rollcall_schema::roster::{Claim, Done, InboxOverflowed, NodeDown, Reason, SessionWill, Stale};
 
 use super::*;
-use rollcall_proto::ids::Epoch;
+use rollcall_schema::ids::Epoch;
 
 const DONE: roster_outcome::Kind = roster_outcome::Kind::Done(Done {});
 const STALE: roster_outcome::Kind = roster_outcome::Kind::Stale(Stale {});

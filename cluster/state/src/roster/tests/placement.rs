@@ -1,7 +1,7 @@
 //! Tests of slots and shard placements.
 
-use rollcall_proto::ids::{Epoch, GroupId, NodeId, Slot};
-use rollcall_proto::schema::roster::{Done, PlaceShards, ShardPlacement};
+use rollcall_schema::ids::{Epoch, GroupId, NodeId, Slot};
+use rollcall_schema::roster::{Done, PlaceShards, ShardPlacement};
 
 use super::*;
 use crate::roster::{SLOT_COUNT, slot_of};

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::ShardPlacement;
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::ShardPlacement;
 
 use crate::roster::plan_placements;
 

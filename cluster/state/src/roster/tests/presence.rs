@@ -6,7 +6,7 @@ mod outages;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     ExpirePresence, NodeDown, PresenceSettings, ReapOrphans, SetRegistryEntry, SettlePresence,
 };
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Tests of the registry.
 
 use bytes::Bytes;
-use rollcall_proto::schema::roster::{
+use rollcall_schema::roster::{
     CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, RegistryUpdated, SetRegistryEntry,
 };
 

@@ -1,9 +1,7 @@
 //! Tests of the commands that end connections and sessions.
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{
-    Claim, Done, ExpireSessions, KickSession, NotFound, Reason, Stale, lifecycle_event,
-};
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::roster::{Claim, Done, ExpireSessions, KickSession, NotFound, Reason, Stale, lifecycle_event};
 
 use super::*;
 use crate::roster::RouteChange;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{KickSession, SetRegistryEntry, UnsubscribeCommand};
+use rollcall_schema::roster::{KickSession, SetRegistryEntry, UnsubscribeCommand};
 
 use super::*;
 use crate::roster::INTERNAL_USERNAME;

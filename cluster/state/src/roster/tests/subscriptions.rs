@@ -1,9 +1,7 @@
 //! Tests of subscribing and unsubscribing.
 
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::roster::{
-    Stale, SubscribeResult, TooManySubscriptions, UnsubscribeCommand, UnsubscribeResult,
-};
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::roster::{Stale, SubscribeResult, TooManySubscriptions, UnsubscribeCommand, UnsubscribeResult};
 
 use super::*;
 use crate::roster::RouteChange;

@@ -1,7 +1,7 @@
 //! Tests of the will lifecycle.
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::roster::{
     Claim, DropWills, ExpireSessions, FireWills, KickSession, MatchWills, NodeDown, NodeDraining, NodeStopped,
     ReapOrphans, SessionWill, WillId,
 };

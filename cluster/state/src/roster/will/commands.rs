@@ -3,10 +3,8 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{
-    DeliveredWills, DropWills, FireWills, MatchWills, SessionWill, WillId, roster_outcome,
-};
+use rollcall_schema::ids::{Epoch, LogTime};
+use rollcall_schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, SessionWill, WillId, roster_outcome};
 
 use super::{PendingWill, WillStore};
 use crate::roster::effects::{RosterEffects, done, unknown_command};

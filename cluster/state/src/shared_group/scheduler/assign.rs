@@ -3,7 +3,7 @@
 use super::lanes::LaneState;
 use super::member::Member;
 use super::recipient::Recipient;
-use super::{GroupScheduler, MemberId, QueueItem, QueueSource};
+use super::{MemberId, QueueItem, QueueSource, SharedGroupScheduler};
 
 /// The maximum number of messages that one round assigns, sets aside or forgets.
 const MAX_STEPS_PER_ROUND: usize = 4_096;
@@ -27,7 +27,7 @@ pub struct Assignment<M> {
     pub message: M,
 }
 
-/// Why a call of [`GroupScheduler::assign`] has ended.
+/// Why a call of [`SharedGroupScheduler::assign`] has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RoundEnd {
     /// No message waits for a member's capacity.
@@ -38,7 +38,7 @@ pub enum RoundEnd {
     Interrupted,
 }
 
-/// The limits and the results of one call of [`GroupScheduler::assign`].
+/// The limits and the results of one call of [`SharedGroupScheduler::assign`].
 struct Round<'a, S: QueueSource> {
     source: &'a mut S,
     now_ms: u64,
@@ -47,7 +47,7 @@ struct Round<'a, S: QueueSource> {
     assignments: &'a mut Vec<Assignment<S::Message>>,
 }
 
-impl GroupScheduler {
+impl SharedGroupScheduler {
     /// Assigns messages to the members that have capacity.
     pub fn assign<S: QueueSource>(
         &mut self,

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use super::lanes::Lane;
 use super::member::Member;
-use super::{GroupScheduler, MemberId, QueueItem, QueueSource};
+use super::{MemberId, QueueItem, QueueSource, SharedGroupScheduler};
 
 /// Who can get the next message of a lane.
 #[derive(Debug, Clone, Copy)]
@@ -18,7 +18,7 @@ pub(super) enum Recipient {
     Nobody,
 }
 
-impl GroupScheduler {
+impl SharedGroupScheduler {
     /// Like [`Self::find_recipient`], but passes over the members that are known to refuse this message.
     pub(super) fn find_able_recipient<S: QueueSource>(
         &mut self,

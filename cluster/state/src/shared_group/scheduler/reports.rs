@@ -2,15 +2,15 @@
 
 use std::collections::HashSet;
 
-use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::{GroupMemberJoined, GroupMemberReport, GroupReport};
-use rollcall_proto::schema::shard::DeadLetterReason;
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::{GroupMemberJoined, GroupMemberReport, GroupReport};
+use rollcall_schema::shard::DeadLetterReason;
 
 use super::member::{HeldMessage, Member};
-use super::{GroupScheduler, MemberId, QueueSource};
+use super::{MemberId, QueueSource, SharedGroupScheduler};
 use crate::shared_group::ErrorAckAction;
 
-impl GroupScheduler {
+impl SharedGroupScheduler {
     /// Applies a report of a node. The first one on a stream replaces what is known about the node's members.
     pub fn apply_report(&mut self, node: NodeId, report: &GroupReport, source: &mut impl QueueSource, now_ms: u64) {
         for member in &report.members {

@@ -1,10 +1,10 @@
 //! What a scheduler does with messages that are not acknowledged: retries with backoff, parking, dead letters and timers.
 
-use rollcall_proto::schema::shard::DeadLetterReason;
+use rollcall_schema::shard::DeadLetterReason;
 
 use super::lanes::LaneState;
 use super::member::{HeldMessage, Member};
-use super::{GroupScheduler, MemberId};
+use super::{MemberId, SharedGroupScheduler};
 
 /// How often the parked lanes are offered again, since an authorization server may change its decisions at any time.
 const RECHECK_INTERVAL_MS: u64 = 10_000;
@@ -35,7 +35,7 @@ pub(super) struct DeliveryRecord {
     pub last_session: Option<u64>,
 }
 
-/// A message that must become a dead letter. Its lane waits for [`GroupScheduler::finish_dead_letter`].
+/// A message that must become a dead letter. Its lane waits for [`SharedGroupScheduler::finish_dead_letter`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeadLetter {
     pub position: u64,
@@ -44,7 +44,7 @@ pub struct DeadLetter {
     key: u64,
 }
 
-impl GroupScheduler {
+impl SharedGroupScheduler {
     /// Ends delays, and takes the messages back from members whose node has been unreachable for `detach_timeout_ms`.
     pub fn handle_timeouts(&mut self, now_ms: u64, detach_timeout_ms: u64) {
         let ids: Vec<MemberId> = self.members.keys().copied().collect();

@@ -6,7 +6,7 @@ mod refusals;
 
 use std::time::Duration;
 
-use rollcall_proto::schema::node::{GroupMemberJoined, GroupMemberReport, GroupReport, GroupStreamOpen};
+use rollcall_schema::node::{GroupMemberJoined, GroupMemberReport, GroupReport, GroupStreamOpen};
 
 use super::*;
 
@@ -52,12 +52,12 @@ impl QueueSource for TestQueue {
 
 /// A scheduler under test with a manual clock. Each member is on its own node, which has the member's number.
 struct SchedulerHarness {
-    scheduler: GroupScheduler,
+    scheduler: SharedGroupScheduler,
     queue: TestQueue,
     now_ms: u64,
 }
 
-fn new_scheduler() -> GroupScheduler {
+fn new_scheduler() -> SharedGroupScheduler {
     let ack_timeout = Duration::from_millis(ACK_TIMEOUT_MS);
     let settings = SharedGroupSettings {
         ack_timeout,
@@ -65,7 +65,7 @@ fn new_scheduler() -> GroupScheduler {
         max_deliveries: MAX_DELIVERIES,
         ..Default::default()
     };
-    GroupScheduler { settings, ..GroupScheduler::default() }
+    SharedGroupScheduler { settings, ..SharedGroupScheduler::default() }
 }
 
 impl SchedulerHarness {

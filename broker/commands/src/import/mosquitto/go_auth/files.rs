@@ -10,12 +10,12 @@ use rollcall_access::mosquitto::{content_lines, literal_resource, pattern_resour
 use serde_json::{Value, json};
 
 use super::PluginOptions;
-use crate::error::ImportError;
-use crate::mosquitto::conf::ConfLine;
-use crate::mosquitto::security::{AccessFile, placeholder_if_empty};
-use crate::plan::{ImportPlan, exact_match, merge_objects, parse_policy};
-use crate::report::ImportOutcome::{Different, MorePermissive, Skipped};
-use crate::source::{self, PathResolver};
+use crate::import::error::ImportError;
+use crate::import::mosquitto::conf::ConfLine;
+use crate::import::mosquitto::security::{AccessFile, placeholder_if_empty};
+use crate::import::plan::{ImportPlan, exact_match, merge_objects, parse_policy};
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped};
+use crate::import::source::{self, PathResolver};
 
 const DENY_PRIORITY: u32 = 1_000;
 const ALLOW_PRIORITY: u32 = 1_001;

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _};
-use rollcall_sinks::outcome::{SendOutcome, with_sensitive_details};
 use rollcall_util::blocking::spawn_blocking;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -17,9 +16,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::errors::ErrorScope;
 use super::record::EncodedRecord;
 use super::topics::TopicState;
-use crate::brokers::{KafkaCallbacks, KafkaClientSettings, KafkaClientStatus, describe_creation_error};
-use crate::ffi;
-use crate::token::TokenRefresher;
+use crate::kafka::client::brokers::{KafkaCallbacks, KafkaClientSettings, KafkaClientStatus, describe_creation_error};
+use crate::kafka::client::ffi;
+use crate::kafka::client::token::TokenRefresher;
+use crate::outcome::{SendOutcome, with_sensitive_details};
 
 /// The size limit of one chunk, unless a single record is larger. Kafka and Event Hubs accept about 1 MiB by default.
 const MAX_CHUNK_BYTES: usize = 900 << 10;

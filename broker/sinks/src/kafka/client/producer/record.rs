@@ -1,13 +1,13 @@
 //! Converts a sink's record to a Kafka record: its topic, key, body and headers.
 
 use rdkafka::message::{Header, Headers as _, OwnedHeaders};
-use rollcall_sinks::cloudevents::format_rfc3339;
-use rollcall_sinks::format::{FormattedRecord, RecordFormatter};
-use rollcall_sinks::kafka::{KafkaDefinitionError, KafkaRecordError};
-use rollcall_sinks::record::SinkRecord;
-use rollcall_sinks::template::RecordTemplate;
 
-use crate::brokers::{check_topic, is_topic_byte};
+use crate::cloudevents::format_rfc3339;
+use crate::format::{FormattedRecord, RecordFormatter};
+use crate::kafka::client::brokers::{check_topic, is_topic_byte};
+use crate::kafka::{KafkaDefinitionError, KafkaRecordError};
+use crate::record::SinkRecord;
+use crate::template::RecordTemplate;
 
 /// At most this many bytes in a batch describe one record, or one of its headers.
 const FRAMING_BYTES: usize = 40;

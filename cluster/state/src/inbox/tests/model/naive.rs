@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs, ForgetOrigins, SweepExpired};
 use rollcall_proto::topic::matches;
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs, ForgetOrigins, SweepExpired};
 
 use super::super::*;
 use crate::inbox::{OriginKey, OriginMark, PendingHandoff};

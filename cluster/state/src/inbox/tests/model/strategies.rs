@@ -2,8 +2,8 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs, ForgetOrigins, SweepExpired};
+use rollcall_schema::ids::Epoch;
+use rollcall_schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs, ForgetOrigins, SweepExpired};
 
 use super::super::*;
 use super::naive::NaiveShard;

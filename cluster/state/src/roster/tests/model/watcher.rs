@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rollcall_proto::ids::Seq;
+use rollcall_schema::ids::Seq;
 
 use super::*;
 use crate::roster::{RouteChange, SessionOwner};

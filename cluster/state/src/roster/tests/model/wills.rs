@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rollcall_proto::ids::{Epoch, LogTime};
+use rollcall_schema::ids::{Epoch, LogTime};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Settled events and groups for registered names and for visitors.
 
-use rollcall_proto::schema::roster::ErasePresence;
+use rollcall_schema::roster::ErasePresence;
 
 use super::*;
 use crate::roster::level::DEVICE_PRESENCE;

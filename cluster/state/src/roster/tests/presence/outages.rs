@@ -1,6 +1,6 @@
 //! The real ends of connections, the cluster's outages, and agreement on the retention.
 
-use rollcall_proto::schema::roster::{DisconnectedEvent, NodePresenceConfig};
+use rollcall_schema::roster::{DisconnectedEvent, NodePresenceConfig};
 
 use super::*;
 use crate::roster::level::DEVICE_PRESENCE;

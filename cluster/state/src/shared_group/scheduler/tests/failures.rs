@@ -1,6 +1,6 @@
 //! Tests of failed deliveries: backoff, timeouts and dead letters.
 
-use rollcall_proto::schema::shard::DeadLetterReason;
+use rollcall_schema::shard::DeadLetterReason;
 
 use super::*;
 use crate::shared_group::ErrorAckAction;
