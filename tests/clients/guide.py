@@ -65,7 +65,7 @@ def follow(folder):
                 else:
                     until("the device is subscribed", is_subscribed)
                 continue
-            environment = {**os.environ, "PATH": f"{folder}/target/debug/examples:{path}"}
+            environment = {**os.environ, "PATH": f"{folder}/target/debug:{path}"}
             ran = subprocess.run(["bash", "-euo", "pipefail", "-c", block], cwd=folder, env=environment, capture_output=True, text=True, timeout=60)
             print(ran.stdout)
             assert ran.returncode == 0, f"{block}\n{ran.stdout}\n{ran.stderr}"
