@@ -247,7 +247,7 @@ impl Connection {
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
             self.set_timer(timer.as_mut());
-            let wake_reason = self.wait_for_wakeup(timer.as_mut()).await;
+            let wake_reason = self.wait_for_wakeup(self.if_armed(timer.as_mut())).await;
             let close = self.run_turn(wake_reason);
             // Traffic before the claim is counted after it, when it can be attributed to a client.
             if self.client.has_claimed() || close.is_some() {

@@ -118,7 +118,7 @@ impl Connection {
             || !self.backlog.is_empty()
             || self.framed.has_unread()
         {
-            let wake_reason = self.wait_for_wakeup(timer.as_mut()).await;
+            let wake_reason = self.wait_for_wakeup(self.if_armed(timer.as_mut())).await;
             if let Some(close) = self.run_turn(wake_reason) {
                 return Some(close);
             }

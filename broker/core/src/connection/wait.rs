@@ -15,7 +15,7 @@ const WAKE_SOURCE_COUNT: u8 = 6;
 
 impl Connection {
     /// Waits until the connection has work to do, and returns what it is.
-    pub(super) async fn wait_for_wakeup(&mut self, mut timer: Pin<&mut Sleep>) -> WakeReason {
+    pub(super) async fn wait_for_wakeup(&mut self, mut timer: Option<Pin<&mut Sleep>>) -> WakeReason {
         let reading = self.may_read() || self.may_read_ahead();
         if self.has_ready_input() {
             // Yield, so that a client that floods cannot starve the other tasks on this thread.
@@ -66,7 +66,9 @@ impl Connection {
                         .pending_acks
                         .poll_acknowledge(&mut self.client.session, cx)
                         .map(|()| WakeReason::PublishesAcknowledged),
-                    5 if self.timer_deadline != TIMER_UNSET => timer.as_mut().poll(cx).map(|()| WakeReason::Timer),
+                    5 => timer
+                        .as_mut()
+                        .map_or(Poll::Pending, |timer| timer.as_mut().poll(cx).map(|()| WakeReason::Timer)),
                     _ => Poll::Pending,
                 };
                 self.next_wake_source = (self.next_wake_source + 1) % WAKE_SOURCE_COUNT;
@@ -76,6 +78,11 @@ impl Connection {
             }
         })
         .await
+    }
+
+    /// Returns the timer if it is armed.
+    pub(super) fn if_armed<T>(&self, timer: T) -> Option<T> {
+        (self.timer_deadline != TIMER_UNSET).then_some(timer)
     }
 
     /// Arms the timer for the earliest deadline. It is only ever moved earlier: a timer that fires too early is armed
