@@ -6,6 +6,8 @@ fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=proto");
     let schema = ["proto/roster.proto", "proto/shard.proto", "proto/node.proto", "proto/backup.proto"];
     let files = protox::compile(schema, ["proto"]).map_err(io::Error::other)?;
+    let mut generator = prost_build::Config::new();
     // A broadcast has many targets, and almost none has a note.
-    prost_build::Config::new().bytes(["."]).boxed(".rollcall.shard.v1.InboxTarget.note").compile_fds(files)
+    generator.boxed(".rollcall.shard.v1.InboxTarget.note");
+    generator.bytes(["."]).include_file("packages.rs").compile_fds(files)
 }

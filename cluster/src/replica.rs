@@ -104,6 +104,11 @@ impl RosterReplica {
         self.me
     }
 
+    /// Returns a node's RPC address, or `None` if it is not in the roster. The caller must not hold the roster lock.
+    pub(crate) fn rpc_address(&self, node: NodeId) -> Option<String> {
+        self.roster().node(node).map(|node| node.rpc_address.clone())
+    }
+
     /// Returns a node's name for logs, or its id if it is not in the roster. The caller must not hold the roster lock.
     pub(crate) fn node_name(&self, node: NodeId) -> String {
         self.roster().node(node).map_or_else(|| node.to_string(), |record| record.name.clone())

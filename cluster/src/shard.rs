@@ -161,7 +161,7 @@ impl ShardRouter {
         if position.node() == me {
             return self.client(shard).ordering_permits().wait_for_release(position, connection).await;
         }
-        let address = self.context.replica.roster().node(position.node()).map(|node| node.rpc_address.clone());
+        let address = self.context.replica.rpc_address(position.node());
         let Some(Ok(mut client)) = address.map(|address| self.context.peers.client(position.node(), &address)) else {
             return;
         };

@@ -10,11 +10,9 @@ mod tests;
 pub mod trust;
 pub mod verification;
 
-use std::net::IpAddr;
-
 use rollcall_outbound::web;
 pub use rollcall_x509::is_signed_by;
-use rollcall_x509::{IssuedSerial, attribute_text, distinguished_name};
+use rollcall_x509::{IssuedSerial, attribute_text, distinguished_name, ip_address, short_name};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
@@ -271,11 +269,7 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<(&'static str, St
         GeneralName::DNSName(name) => Some(("dns", (*name).to_owned())),
         GeneralName::URI(name) => Some(("uri", (*name).to_owned())),
         GeneralName::RFC822Name(name) => Some(("email", (*name).to_owned())),
-        GeneralName::IPAddress(bytes) => {
-            let address = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-            let address = address.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
-            address.ok().map(|address| ("ip", address.to_string()))
-        }
+        GeneralName::IPAddress(bytes) => Some(("ip", ip_address(bytes)?.to_string())),
         _ => None,
     };
     names.value.general_names.iter().filter_map(named).collect()
@@ -283,20 +277,10 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<(&'static str, St
 
 /// Returns the subject's fields as policy attributes, under the short names that OpenSSL prints.
 fn subject_attributes(name: &X509Name<'_>) -> ClientAttributes {
-    const SHORT_NAMES: [(&str, &str); 8] = [
-        ("2.5.4.3", "CN"),
-        ("2.5.4.10", "O"),
-        ("2.5.4.11", "OU"),
-        ("2.5.4.6", "C"),
-        ("2.5.4.7", "L"),
-        ("2.5.4.8", "ST"),
-        ("2.5.4.5", "serialNumber"),
-        ("1.2.840.113549.1.9.1", "emailAddress"),
-    ];
+    const FIELDS: [&str; 8] = ["CN", "O", "OU", "C", "L", "ST", "serialNumber", "emailAddress"];
     let mut found = ClientAttributes::from([(SUBJECT_ATTRIBUTE.to_owned(), distinguished_name(name))]);
     for attribute in name.iter_attributes() {
-        let oid = attribute.attr_type().to_id_string();
-        if let Some((_, short)) = SHORT_NAMES.iter().find(|(known, _)| *known == oid)
+        if let Some(short) = short_name(attribute).filter(|short| FIELDS.contains(short))
             && let Some(value) = attribute_text(attribute)
         {
             found.entry(format!("Certificate.Subject.{short}")).or_insert(value);

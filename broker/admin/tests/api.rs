@@ -65,7 +65,7 @@ async fn start_node() -> ReadyNode {
     let set = [&binds[..], &[&data, "http.max_followers=1"]].concat();
     let config = default_config_with_overrides(&set);
     let joined = JoinedNode::join(&config, None).await.unwrap();
-    let sinks = SinkManager::start(&config, &joined, SecretCipher::new(&config.node).unwrap(), None);
+    let sinks = SinkManager::start(&config, &joined.node, SecretCipher::new(&config.node).unwrap(), None);
     let node = joined.listen(Plugins::default());
     let state = starting_state(&set);
     let cluster = node.cluster.clone();

@@ -54,7 +54,7 @@ pub struct BrokerNode {
     /// Set to `true` to stop the listeners.
     stop_accepting: watch::Sender<bool>,
     drain_config: Arc<ArcSwap<config::DrainSection>>,
-    system_topics: Arc<SystemTopics>,
+    pub system_topics: Arc<SystemTopics>,
     refusal_reporter: Arc<RefusalReporter>,
     pub authenticators: Arc<AuthenticationBackends>,
     plugins: Plugins,

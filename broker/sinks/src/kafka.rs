@@ -1,23 +1,23 @@
-//! Kafka sinks and sources.
+//! Kafka sinks and sources, built on librdkafka.
 //!
-//! - `client`: everything that needs librdkafka; `reader`: its interface for sources; `msk`: signs requests for Amazon MSK
-//! - `consumer` queues a source's records, and `publisher` publishes them as MQTT messages
+//! - `brokers`: client settings; `check`: tests them; `token` and `msk`: sign in; `ffi`: calls that the Rust wrapper lacks
+//! - `producer` sends a sink's records to Kafka
+//! - `fetcher` reads a source's records, `consumer` queues them, and `publisher` publishes them as MQTT messages
 
-// Without the client, definitions are still parsed and stored, but nothing reads or sends.
-#![cfg_attr(not(feature = "kafka"), allow(dead_code))]
-
-#[cfg(feature = "kafka")]
-pub(crate) mod client;
+mod brokers;
+mod check;
 mod consumer;
 mod error;
+mod fetcher;
+mod ffi;
 mod msk;
+mod producer;
 mod publisher;
-mod reader;
+mod token;
 
 pub(crate) use consumer::KafkaBacklog;
 pub use error::{InvalidKafkaTopic, KafkaDefinitionError, KafkaRecordError, MAX_TOPIC_CHARS, describe_unusable_topic};
-pub use msk::{presigned_msk_url, region_in};
-#[cfg(feature = "kafka")]
+pub(crate) use fetcher::SourceTopics;
+pub(crate) use producer::KafkaDestination;
 pub(crate) use publisher::KafkaSourcePublisher;
-pub use publisher::{KAFKA_TOPIC_PROPERTY, originates_from_topic};
-pub use reader::{FetchContext, FetchedBatch, KafkaReader, PartitionCursor, PartitionCursors, SharedOffsets};
+use publisher::{KAFKA_TOPIC_PROPERTY, originates_from_topic};

@@ -31,6 +31,7 @@ mod file;
 pub mod format;
 mod inbox;
 pub mod journal;
+#[cfg(feature = "kafka")]
 pub mod kafka;
 mod log;
 mod manager;

@@ -9,7 +9,7 @@ use rollcall_access::registry::parse_value;
 use rollcall_cluster::{OperationError, Supervisor, next_tick};
 use rollcall_config::{self as config, Config};
 use rollcall_core::listener::socket::reachable_address;
-use rollcall_core::node::JoinedNode;
+use rollcall_core::node::BrokerNode;
 use rollcall_core::plugin::StatusFormat;
 use rollcall_proto::message::Message;
 use rollcall_state::roster::Roster;
@@ -92,7 +92,7 @@ impl SinkManager {
     /// `status`.
     pub fn start(
         config: &Config,
-        node: &JoinedNode<'_>,
+        node: &BrokerNode,
         cipher: SecretCipher,
         status: Option<Arc<dyn StatusFormat>>,
     ) -> Arc<Self> {

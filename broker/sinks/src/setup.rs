@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rollcall_cluster::{Cluster, ClusterError, OperationError};
 use rollcall_config::{self as config, Config};
-use rollcall_core::node::JoinedNode;
+use rollcall_core::node::BrokerNode;
 use rollcall_core::plugin::StatusFormat;
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::MailboxLimits;
@@ -24,9 +24,8 @@ use super::file::FileDestination;
 use super::format::RecordFormatter;
 use super::inbox::InboxBacklog;
 use super::journal::SinkJournal;
-use super::kafka::{KafkaBacklog, KafkaDefinitionError, KafkaReader};
 #[cfg(feature = "kafka")]
-use super::kafka::{KafkaSourcePublisher, client::KafkaDestination, client::SourceTopics};
+use super::kafka::{KafkaBacklog, KafkaDefinitionError, KafkaDestination, KafkaSourcePublisher, SourceTopics};
 use super::log::EventLogBacklog;
 use super::messages;
 use super::outcome::{SendOutcome, SharedIngressStatus};
@@ -49,6 +48,7 @@ pub enum InvalidSinkError {
     Definition(#[from] SinkDefinitionError),
     #[error(transparent)]
     Bridge(#[from] BridgeDefinitionError),
+    #[cfg(feature = "kafka")]
     #[error(transparent)]
     Kafka(#[from] KafkaDefinitionError),
     #[cfg(feature = "postgres")]
@@ -100,8 +100,9 @@ pub enum PreparedSink {
     /// A sink that pushes events or messages to a destination.
     Send(SendTarget),
     Bridge(Box<RemoteBroker>),
-    /// A Kafka source: the reader of its topics, and the destination that publishes their records.
-    KafkaSource(Box<dyn KafkaReader>, SendTarget),
+    /// A Kafka source: its topics, and the destination that publishes their records.
+    #[cfg(feature = "kafka")]
+    KafkaSource(Box<SourceTopics>, SendTarget),
     /// A pull sink, which needs no worker.
     Pull,
 }
@@ -120,12 +121,7 @@ impl SendTarget {
 }
 
 impl SinkFactory {
-    pub fn new(
-        config: &Config,
-        node: &JoinedNode<'_>,
-        base_url: String,
-        status: Option<Arc<dyn StatusFormat>>,
-    ) -> Self {
+    pub fn new(config: &Config, node: &BrokerNode, base_url: String, status: Option<Arc<dyn StatusFormat>>) -> Self {
         SinkFactory {
             cluster: node.cluster.clone(),
             router: node.router.clone(),
@@ -221,9 +217,10 @@ impl SinkFactory {
         let open = || messages::open_session(&self.cluster, &self.router, self.limits, name, sink);
         let (session, reader, destination, ingress) = match prepared {
             PreparedSink::Pull => return Ok(()),
-            PreparedSink::KafkaSource(reader, destination) => {
+            #[cfg(feature = "kafka")]
+            PreparedSink::KafkaSource(topics, destination) => {
                 let mut queue = self.new_queue(sink, Seq(0));
-                let consumer = KafkaBacklog::start(reader, format, ingress.clone(), &mut queue, &journal);
+                let consumer = KafkaBacklog::start(*topics, format, ingress.clone(), &mut queue, &journal);
                 return self.new_worker(consumer, queue, journal, destination, Some(ingress)).run(stop).await;
             }
             PreparedSink::Send(destination) if sink.receives_events() => {
@@ -266,8 +263,9 @@ impl SinkFactory {
         let limit = self.config.timeout;
         let outcome = match self.prepare(name, sink)? {
             PreparedSink::Pull => return Err(SinkTestError::PullSink),
-            PreparedSink::KafkaSource(reader, _) => {
-                return with_timeout(limit, reader.check_reachable()).await.map_err(SinkTestError::NotDelivered);
+            #[cfg(feature = "kafka")]
+            PreparedSink::KafkaSource(topics, _) => {
+                return with_timeout(limit, topics.check_reachable()).await.map_err(SinkTestError::NotDelivered);
             }
             PreparedSink::Bridge(remote) => {
                 let testing = BridgeDestination::test(*remote, record);
@@ -289,8 +287,9 @@ impl SinkFactory {
         match prepared {
             PreparedSink::Send(target) => target.destination.check(limit).await,
             PreparedSink::Bridge(remote) => with_timeout(limit, remote.check_connection()).await,
-            PreparedSink::KafkaSource(reader, _) => {
-                with_timeout(limit, reader.check_reachable()).await?;
+            #[cfg(feature = "kafka")]
+            PreparedSink::KafkaSource(topics, _) => {
+                with_timeout(limit, topics.check_reachable()).await?;
                 Ok(CheckFinding::Verified("connected to Kafka, and found all topics".to_owned()))
             }
             PreparedSink::Pull => Ok(CheckFinding::Verified(NOTHING_TO_CONNECT_TO.to_owned())),

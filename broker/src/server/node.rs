@@ -143,15 +143,16 @@ async fn start_node(
     config_sync::check_bridges(config)?;
     alibaba.bind(&config.device_http)?;
     let joined = JoinedNode::join(config, Some(alibaba.device_registry())).await?;
+    let node = &joined.node;
 
     let mut plugins = Plugins {
         access,
         dialects: vec![(ListenerDialect::Tencent, Arc::new(TencentDialect))],
-        loop_detector: Some(Arc::new(BridgeLoopDetector(joined.cluster.clone()))),
+        loop_detector: Some(Arc::new(BridgeLoopDetector(node.cluster.clone()))),
         status_format: None,
     };
-    alibaba.start(config, joined.cluster.clone(), joined.router.clone(), joined.directory.clone(), &mut plugins);
-    let sinks = SinkManager::start(config, &joined, cipher, plugins.status_format.clone());
+    alibaba.start(config, node.cluster.clone(), node.router.clone(), node.directory.clone(), &mut plugins);
+    let sinks = SinkManager::start(config, node, cipher, plugins.status_format.clone());
     config_sync::start(config, &sinks);
     Ok((Arc::new(joined.listen(plugins)), sinks))
 }

@@ -116,10 +116,8 @@ async fn every_alert_fires_on_its_cause() {
     let clocks = Mutex::new(Vec::new());
     let disks = Mutex::new(Vec::new());
     let (mut cluster, net) = network::start(|spec| {
-        disks
-            .lock()
-            .expect("mutex poisoned")
-            .push(SmallDisk::mount(&spec.data_dir, 400).expect("mounting a small disk needs root"));
+        let disk = SmallDisk::mount(&spec.data_dir, 400).expect("mounting a small disk needs root");
+        disks.lock().expect("mutex poisoned").push(disk);
         let clock = SkewedClock::for_data_dir(&spec.data_dir);
         spec.env = merge_preload_envs(FaultyDisk::for_data_dir(&spec.data_dir).env(), clock.env());
         clocks.lock().expect("mutex poisoned").push(clock);

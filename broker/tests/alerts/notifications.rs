@@ -40,10 +40,8 @@ async fn collect_notifications(
 async fn one_cause_sends_one_notification() {
     let disks = Mutex::new(Vec::new());
     let (mut cluster, net) = network::start(|spec| {
-        disks
-            .lock()
-            .expect("mutex poisoned")
-            .push(SmallDisk::mount(&spec.data_dir, 400).expect("mounting a small disk needs root"));
+        let disk = SmallDisk::mount(&spec.data_dir, 400).expect("mounting a small disk needs root");
+        disks.lock().expect("mutex poisoned").push(disk);
     })
     .await;
     let disks = disks.into_inner().expect("mutex poisoned");

@@ -1,8 +1,9 @@
 //! Which packets are resent when a session is resumed.
 
-use rollcall_proto::packet::{Ack, Packet, QoS};
+use bytestring::ByteString;
+use rollcall_proto::packet::{Ack, Connect, Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_testkit::client::{HANG_TIMEOUT, ack};
+use rollcall_testkit::client::{HANG_TIMEOUT, RawClient, ack};
 
 use crate::broker::{ALL_VERSIONS, Broker, STRICT_VERSIONS};
 use crate::sessions::{create_offline_session, resume_session};
@@ -15,6 +16,14 @@ crate::cases![
     inbound_qos_2_resumes_after_reconnect,
 ];
 
+/// Creates an offline session with one subscription. Returns its topic, its CONNECT, and a client that can publish.
+async fn offline_subscriber(broker: &Broker, version: Version) -> (ByteString, Connect, RawClient) {
+    let topic = broker.topic(version.name());
+    let persistent = broker.persistent_session(version, &format!("stays{}", version.level()));
+    create_offline_session(broker, &persistent, &topic).await;
+    (topic, persistent, broker.connect(broker.clean_v5("publisher")).await)
+}
+
 /// A resumed session gets its unacknowledged messages again, in order, with DUP and the same packet ids.
 ///
 /// [MQTT-3.3.1-1], [MQTT-4.3.2-3], [MQTT-4.3.3-3], [MQTT-4.4.0-1], [MQTT-3.3.1-1/3.1.1], [MQTT-4.3.2-1/3.1.1],
@@ -22,10 +31,7 @@ crate::cases![
 async fn unacked_messages_are_resent_in_order(broker: Broker) {
     const MESSAGES: usize = 6;
     for version in ALL_VERSIONS {
-        let topic = broker.topic(version.name());
-        let persistent = broker.persistent_session(version, &format!("stays{}", version.level()));
-        create_offline_session(&broker, &persistent, &topic).await;
-        let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
+        let (topic, persistent, mut publisher) = offline_subscriber(&broker, version).await;
         for number in 0..MESSAGES {
             let qos = if number % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
             publisher.publish(&topic, number.to_string().as_bytes(), qos).await;
@@ -53,10 +59,7 @@ async fn unacked_messages_are_resent_in_order(broker: Broker) {
 /// [MQTT-4.4.0-1], [MQTT-4.4.0-1/3.1.1]
 async fn acked_messages_are_not_resent(broker: Broker) {
     for version in ALL_VERSIONS {
-        let topic = broker.topic(version.name());
-        let persistent = broker.persistent_session(version, &format!("stays{}", version.level()));
-        create_offline_session(&broker, &persistent, &topic).await;
-        let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
+        let (topic, persistent, mut publisher) = offline_subscriber(&broker, version).await;
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             publisher.publish(&topic, b"done", qos).await;
         }
@@ -75,10 +78,7 @@ async fn acked_messages_are_not_resent(broker: Broker) {
 /// [MQTT-4.3.3-5], [MQTT-4.3.3-6], [MQTT-4.4.0-1], [MQTT-4.3.3-1/3.1.1], [MQTT-4.4.0-1/3.1.1]
 async fn publish_is_not_resent_after_pubrel(broker: Broker) {
     for version in ALL_VERSIONS {
-        let topic = broker.topic(version.name());
-        let persistent = broker.persistent_session(version, &format!("stays{}", version.level()));
-        create_offline_session(&broker, &persistent, &topic).await;
-        let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
+        let (topic, persistent, mut publisher) = offline_subscriber(&broker, version).await;
         publisher.publish(&topic, b"halfway", QoS::ExactlyOnce).await;
         let mut client = resume_session(&broker, &persistent).await;
         let id = client.next_message_without_ack().await.packet_id.expect("missing packet id");
@@ -108,10 +108,7 @@ async fn publish_is_not_resent_after_pubrel(broker: Broker) {
 ///
 /// [MQTT-4.4.0-2]
 async fn rejected_messages_are_not_resent(broker: Broker) {
-    let topic = broker.topic("refused");
-    let persistent = broker.persistent_session(rollcall_proto::packet::Version::V5, "stays");
-    create_offline_session(&broker, &persistent, &topic).await;
-    let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
+    let (topic, persistent, mut publisher) = offline_subscriber(&broker, Version::V5).await;
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         publisher.publish(&topic, b"unwanted", qos).await;
     }

@@ -79,8 +79,8 @@ impl Drop for OpensslOcspProcess {
 }
 
 impl OpensslOcspProcess {
-    /// Starts a responder that reports the certificate `device` as valid, or as revoked.
-    async fn start(dir: &Path, port: u16, device: &Path, revoked: bool) -> Self {
+    /// Starts a responder that reports the certificate `device` as valid, or as revoked, and signs as `signer`.
+    async fn start(dir: &Path, port: u16, signer: &str, device: &Path, revoked: bool) -> Self {
         let sn = serial_number(device).to_uppercase();
         let index = dir.join("index.txt");
         let state = if revoked { "R\t491231235959Z\t250101000000Z" } else { "V\t491231235959Z\t" };
@@ -89,7 +89,7 @@ impl OpensslOcspProcess {
         let log = dir.join("responder.log");
         let mut command = Command::new("openssl");
         command.args(["ocsp", "-index", "index.txt", "-port", &port, "-CA", "root.pem"]);
-        command.args(["-rsigner", "root.pem", "-rkey", "root.key"]).current_dir(dir);
+        command.args(["-rsigner", &format!("{signer}.pem"), "-rkey", &format!("{signer}.key")]).current_dir(dir);
         let output = std::fs::File::create(&log).expect("failed to create file");
         let errors = output.try_clone().expect("failed to clone file handle");
         let child =
@@ -112,29 +112,38 @@ async fn ocsp_responder_named_in_certificate_is_queried() {
     let (authority, prove, _) = create_openssl_pki(dir.path());
     register_ca(&cluster, &authority, prove, true).await;
     let port = ports::reserve_consecutive(1);
-    let issue = |name: &str| {
+    let issue = |name: &str, extension: &str| {
         let run = |arguments: &str| {
             let output = Command::new("openssl").args(arguments.split(' ')).current_dir(dir.path()).output();
             assert!(output.expect("openssl must be installed").status.success(), "{arguments}");
         };
         run(&format!(
-            "req -newkey rsa:2048 -nodes -keyout {name}.key -out {name}.csr -subj /CN={name} -addext authorityInfoAccess=OCSP;URI:http://127.0.0.1:{port}"
+            "req -newkey rsa:2048 -nodes -keyout {name}.key -out {name}.csr -subj /CN={name} -addext {extension}"
         ));
         run(&format!(
             "x509 -req -in {name}.csr -CA root.pem -CAkey root.key -CAcreateserial -copy_extensions copy -days 1 -out {name}.pem"
         ));
         IssuedCertificate { cert: dir.path().join(format!("{name}.pem")), key: dir.path().join(format!("{name}.key")) }
     };
-    let [good, revoked, unasked] = ["good", "revoked", "unasked"].map(issue);
+    let names_responder = format!("authorityInfoAccess=OCSP;URI:http://127.0.0.1:{port}");
+    let [good, revoked, unasked] = ["good", "revoked", "unasked"].map(|name| issue(name, &names_responder));
+    issue("delegate", "extendedKeyUsage=OCSPSigning");
     let client = |device: &IssuedCertificate| server.client_config(&TLS13, Some(device));
     try_connect_device(addresses[0], &client(&unasked), "unasked")
         .await
         .expect("certificate was refused while the responder is down");
-    let responder = OpensslOcspProcess::start(dir.path(), port, &good.cert, false).await;
-    try_connect_device(addresses[0], &client(&good), "good").await.expect("valid certificate was refused");
-    drop(responder);
-    let _responder = OpensslOcspProcess::start(dir.path(), port, &revoked.cert, true).await;
-    assert!(try_connect_device(addresses[1], &client(&revoked), "revoked").await.is_err());
+    // A device has a certificate of the same authority, but may not sign responses. Each node has its own cache.
+    for (node, signer, device, is_revoked, is_accepted) in [
+        (0, "root", &good, false, true),
+        (1, "good", &revoked, true, true),
+        (1, "root", &revoked, true, false),
+        (0, "delegate", &revoked, true, false),
+    ] {
+        let _responder = OpensslOcspProcess::start(dir.path(), port, signer, &device.cert, is_revoked).await;
+        let connected = try_connect_device(addresses[node], &client(device), "device").await;
+        assert_eq!(connected.is_ok(), is_accepted, "signed by {signer}");
+    }
+    let _responder = OpensslOcspProcess::start(dir.path(), port, "root", &good.cert, true).await;
     let event = until("the rejection event is in the log", HANG_TIMEOUT, || async {
         let events = cluster.nodes[0].api().events_after(0).await;
         let found = events.iter().rfind(|event| event["event"] == "certificate.rejected").cloned();

@@ -1,45 +1,21 @@
 //! The protobuf messages that nodes exchange and store on disk, generated from `proto/*.proto`, and the ids in them.
 
-/// The generated code. It mirrors the protobuf package hierarchy, because it uses relative paths between packages.
+/// The generated code, with one module for each protobuf package.
 #[allow(clippy::all, clippy::unwrap_used, clippy::too_many_lines, missing_docs)]
 mod generated {
-    pub mod message {
-        pub mod v1 {
-            include!(concat!(env!("OUT_DIR"), "/rollcall.message.v1.rs"));
-        }
-    }
-    pub mod roster {
-        pub mod v1 {
-            include!(concat!(env!("OUT_DIR"), "/rollcall.roster.v1.rs"));
-        }
-    }
-    pub mod shard {
-        pub mod v1 {
-            include!(concat!(env!("OUT_DIR"), "/rollcall.shard.v1.rs"));
-        }
-    }
-    pub mod node {
-        pub mod v1 {
-            include!(concat!(env!("OUT_DIR"), "/rollcall.node.v1.rs"));
-        }
-    }
-    pub mod backup {
-        pub mod v1 {
-            include!(concat!(env!("OUT_DIR"), "/rollcall.backup.v1.rs"));
-        }
-    }
+    include!(concat!(env!("OUT_DIR"), "/packages.rs"));
 }
 
 /// The protobuf types for the contents of a backup file.
-pub use generated::backup::v1 as backup;
+pub use generated::rollcall::backup::v1 as backup;
 /// The protobuf types for application messages.
-pub use generated::message::v1 as message;
+pub use generated::rollcall::message::v1 as message;
 /// The protobuf types for requests and replies between nodes.
-pub use generated::node::v1 as node;
+pub use generated::rollcall::node::v1 as node;
 /// The protobuf types for the roster's commands, outcomes, events and snapshots.
-pub use generated::roster::v1 as roster;
+pub use generated::rollcall::roster::v1 as roster;
 /// The protobuf types for the shards' commands, outcomes and snapshots.
-pub use generated::shard::v1 as shard;
+pub use generated::rollcall::shard::v1 as shard;
 
 mod fields;
 pub mod ids;

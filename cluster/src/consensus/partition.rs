@@ -89,53 +89,43 @@ mod tests {
         BootTime::from_millis(seconds * 1000)
     }
 
-    fn connection_counts(connections: &[(NodeId, u64)]) -> BTreeMap<NodeId, u64> {
-        connections.iter().copied().collect()
+    /// Takes pairs of a node's id and its number of connections.
+    fn connection_counts(connections: &[(u64, u64)]) -> BTreeMap<NodeId, u64> {
+        connections.iter().map(|(node, count)| (NodeId(*node), *count)).collect()
+    }
+
+    /// Evaluates the reports on the leader, which is node 1.
+    fn isolate(detector: &mut PartitionDetector, nodes: &BTreeMap<NodeId, u64>, seconds: u64) -> Vec<NodeId> {
+        detector.evaluate(NodeId(1), nodes, PARTITION_TIMEOUT, at(seconds))
     }
 
     #[test]
     fn lasting_partition_isolates_node_with_fewer_connections() {
         let mut detector = PartitionDetector::default();
-        let nodes = connection_counts(&[(NodeId(1), 50), (NodeId(2), 7), (NodeId(3), 9)]);
+        let nodes = connection_counts(&[(1, 50), (2, 7), (3, 9)]);
         detector.report(NodeId(2), &[NodeId(3)], at(100));
         detector.report(NodeId(2), &[NodeId(3)], at(109));
-        assert_eq!(detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(109)), NO_NODES);
-        assert_eq!(detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(110)), [NodeId(2)]);
+        assert_eq!(isolate(&mut detector, &nodes, 109), NO_NODES);
+        assert_eq!(isolate(&mut detector, &nodes, 110), [NodeId(2)]);
         assert!(detector.is_isolated(NodeId(2)) && !detector.is_isolated(NodeId(3)));
-        assert_eq!(
-            detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(120)),
-            NO_NODES,
-            "a node is reported only once"
-        );
+        assert_eq!(isolate(&mut detector, &nodes, 120), NO_NODES, "a node is reported only once");
         let mut detector = PartitionDetector::default();
         detector.report(NodeId(3), &[NodeId(2)], at(0));
         detector.report(NodeId(2), &[NodeId(3)], at(5));
-        assert_eq!(
-            detector.evaluate(
-                NodeId(1),
-                &connection_counts(&[(NodeId(1), 0), (NodeId(2), 9), (NodeId(3), 7)]),
-                PARTITION_TIMEOUT,
-                at(10)
-            ),
-            [NodeId(3)],
-            "a report from one side is enough"
-        );
+        let nodes = connection_counts(&[(1, 0), (2, 9), (3, 7)]);
+        assert_eq!(isolate(&mut detector, &nodes, 10), [NodeId(3)], "a report from one side is enough");
     }
 
     #[test]
     fn healed_partition_resets_timeout_and_ends_isolation() {
         let mut detector = PartitionDetector::default();
-        let nodes = connection_counts(&[(NodeId(1), 50), (NodeId(2), 7), (NodeId(3), 9)]);
+        let nodes = connection_counts(&[(1, 50), (2, 7), (3, 9)]);
         detector.report(NodeId(2), &[NodeId(3)], at(0));
         detector.report(NodeId(2), &[], at(9));
         detector.report(NodeId(2), &[NodeId(3)], at(10));
-        assert_eq!(
-            detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(19)),
-            NO_NODES,
-            "the timeout restarts after contact"
-        );
+        assert_eq!(isolate(&mut detector, &nodes, 19), NO_NODES, "the timeout restarts after contact");
         detector.report(NodeId(3), &[NodeId(2)], at(19));
-        assert_eq!(detector.evaluate(NodeId(1), &nodes, PARTITION_TIMEOUT, at(20)), [NodeId(2)]);
+        assert_eq!(isolate(&mut detector, &nodes, 20), [NodeId(2)]);
         detector.report(NodeId(2), &[], at(30));
         assert!(detector.is_isolated(NodeId(2)), "the other does not reach it yet");
         detector.report(NodeId(3), &[], at(31));
@@ -146,46 +136,15 @@ mod tests {
     fn leader_and_majority_are_never_isolated() {
         let mut detector = PartitionDetector::default();
         detector.report(NodeId(1), &[NodeId(2)], at(0));
-        assert_eq!(
-            detector.evaluate(
-                NodeId(1),
-                &connection_counts(&[(NodeId(1), 0), (NodeId(2), 99), (NodeId(3), 0)]),
-                PARTITION_TIMEOUT,
-                at(10)
-            ),
-            [NodeId(2)]
-        );
+        let nodes = connection_counts(&[(1, 0), (2, 99), (3, 0)]);
+        assert_eq!(isolate(&mut detector, &nodes, 10), [NodeId(2)]);
         detector.report(NodeId(3), &[NodeId(1)], at(0));
-        assert_eq!(
-            detector.evaluate(
-                NodeId(1),
-                &connection_counts(&[(NodeId(1), 0), (NodeId(2), 99), (NodeId(3), 0)]),
-                PARTITION_TIMEOUT,
-                at(10)
-            ),
-            NO_NODES,
-            "at most one of three nodes is isolated"
-        );
+        assert_eq!(isolate(&mut detector, &nodes, 10), NO_NODES, "at most one of three nodes is isolated");
         detector.report(NodeId(1), &[], at(11));
         assert!(!detector.is_isolated(NodeId(2)));
-        assert_eq!(
-            detector.evaluate(
-                NodeId(1),
-                &connection_counts(&[(NodeId(1), 0), (NodeId(3), 0)]),
-                PARTITION_TIMEOUT,
-                at(10)
-            ),
-            NO_NODES,
-            "neither of two nodes is isolated"
-        );
-        assert_eq!(
-            detector.evaluate(
-                NodeId(1),
-                &connection_counts(&[(NodeId(1), 0), (NodeId(3), 0), (NodeId(4), 0)]),
-                PARTITION_TIMEOUT,
-                at(10)
-            ),
-            [NodeId(3)]
-        );
+        let nodes = connection_counts(&[(1, 0), (3, 0)]);
+        assert_eq!(isolate(&mut detector, &nodes, 10), NO_NODES, "neither of two nodes is isolated");
+        let nodes = connection_counts(&[(1, 0), (3, 0), (4, 0)]);
+        assert_eq!(isolate(&mut detector, &nodes, 10), [NodeId(3)]);
     }
 }

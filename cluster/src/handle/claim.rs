@@ -214,13 +214,7 @@ impl Sessions {
     /// Fails if that node is down or does not respond in time. A node that is only partitioned is waited for, because
     /// publishes from its clients can take effect until its route lease has expired.
     async fn close_remote_connection(&self, node: NodeId, connection: u64) -> Result<Option<Release>, ClusterError> {
-        let address = self
-            .context
-            .replica
-            .roster()
-            .node(node)
-            .map(|node| node.rpc_address.clone())
-            .ok_or(ClusterError::Unreachable)?;
+        let address = self.context.replica.rpc_address(node).ok_or(ClusterError::Unreachable)?;
         let mut client = self.context.peers.client(node, &address).map_err(|_| ClusterError::Unreachable)?;
         let request_takeover = async {
             let mut immediate_failures = 0;

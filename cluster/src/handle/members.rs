@@ -154,13 +154,7 @@ impl Members {
     /// [`RelayError`] if the request could not be delivered. If the handler rejects it, that shows in the response's
     /// status.
     pub async fn relay(&self, node: NodeId, path_and_query: &str) -> Result<RelayResponse, RelayError> {
-        let address = self
-            .context
-            .replica
-            .roster()
-            .node(node)
-            .map(|node| node.rpc_address.clone())
-            .ok_or(RelayError::UnknownNode)?;
+        let address = self.context.replica.rpc_address(node).ok_or(RelayError::UnknownNode)?;
         RelayService::request(&self.context.peers, node, &address, path_and_query).await
     }
 

@@ -108,12 +108,8 @@ impl RetainedStore {
         limit: ReadLimit,
         read_point: RetainedReadPoint,
     ) -> Result<RetainedMessagePage, ClusterError> {
-        let read = timeout(
-            self.context.config.claim_timeout,
-            self.try_read_retained_page(shard, filter, after, limit, read_point),
-        )
-        .await;
-        let page = read.unwrap_or(Err(ClusterError::Timeout));
+        let read = self.try_read_retained_page(shard, filter, after, limit, read_point);
+        let page = timeout(self.context.config.claim_timeout, read).await.unwrap_or(Err(ClusterError::Timeout));
         if page.is_err() {
             sleep(READ_RETRY_DELAY).await;
         }

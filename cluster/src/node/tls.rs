@@ -68,7 +68,8 @@ impl RustlsConfigs {
         let own = cert.certified_key(key)?;
         let expires_at = chain_expiry_secs(&own);
         let own = Arc::new(SingleCertAndKey::from(own));
-        let verifier = Arc::new(ClientVerifier(ChainVerifier::new(trusted.clone())));
+        let trust = Arc::new(ChainVerifier::new(trusted.clone()));
+        let verifier = Arc::new(ClientVerifier { trust, is_mandatory: true });
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(NodeTlsError::ProtocolVersions)?;
         let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(own.clone());

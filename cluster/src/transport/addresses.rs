@@ -41,7 +41,7 @@ impl AddressBook {
         let announced = self.announced.lock().get(&node).filter(|(_, until)| boottime() < *until).cloned();
         match announced {
             Some((address, _)) => Some(address),
-            None => self.replica.roster().node(node).map(|node| node.rpc_address.clone()),
+            None => self.replica.rpc_address(node),
         }
     }
 

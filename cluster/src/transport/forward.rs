@@ -175,7 +175,7 @@ impl LinkSender {
 
     /// Sends messages and processes acknowledgements over one stream, until it fails.
     async fn transmit(&self) {
-        let Some(address) = self.replica.roster().node(self.node).map(|node| node.rpc_address.clone()) else { return };
+        let Some(address) = self.replica.rpc_address(self.node) else { return };
         let mut next = self.link.first_unacked();
         let open = ForwardOpen {
             node: self.replica.node_id().0,

@@ -137,7 +137,9 @@ impl ChainVerifier {
         // Revocation comes first, because it also refuses a certificate that is trusted by its thumbprint.
         let serials = self.revoked.check(&path)?;
         verdict.result.clone()?;
-        for depth in verdict.chain.len()..path.len() {
+        // OpenSSL takes a peer that has its issuer's name for self-signed, so only its own listing can admit it.
+        let is_own_authority = verdict.chain.len() == 1 && verification.certificate.is_self_issued();
+        for depth in (verdict.chain.len()..path.len()).filter(|_| !is_own_authority) {
             check_listed_issuer(verification, &path[..depth], path[depth])?;
         }
         self.profile.check(verification.certificate)?;

@@ -51,7 +51,7 @@ const SIGNATURE_SCHEMES: [(SignatureScheme, SignatureAlgorithm); 10] = {
 };
 
 /// Returns the signature schemes that a peer may use, in order of preference.
-pub fn signature_schemes() -> Vec<SignatureScheme> {
+pub(crate) fn signature_schemes() -> Vec<SignatureScheme> {
     SIGNATURE_SCHEMES.iter().map(|(scheme, _)| *scheme).collect()
 }
 
@@ -59,7 +59,7 @@ pub fn signature_schemes() -> Vec<SignatureScheme> {
 ///
 /// # Errors
 /// Fails if the signature was not made with the certificate's key.
-pub fn verify_tls12_signature(
+pub(crate) fn verify_tls12_signature(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
@@ -71,7 +71,7 @@ pub fn verify_tls12_signature(
 ///
 /// # Errors
 /// Fails if the signature was not made with the certificate's key.
-pub fn verify_tls13_signature(
+pub(crate) fn verify_tls13_signature(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,

@@ -21,9 +21,8 @@ mod verification;
 
 pub use chain::{CertificateProfile, ChainVerifier, CheckedChain};
 pub use error::ChainError;
-pub use handshake::{signature_schemes, verify_tls12_signature, verify_tls13_signature};
-pub use names::{attribute_text, distinguished_name};
-pub use peer::{ClientVerifier, ServerCheck, ServerVerifier};
+pub use names::{attribute_text, distinguished_name, ip_address, short_name};
+pub use peer::{ClientTrust, ClientVerifier, ServerCheck, ServerVerifier};
 pub use revocation::{IssuedSerial, RevocationError, RevocationLists};
-pub use signature::{is_ocsp_response_signed_by, is_signed_by};
+pub use signature::{is_ocsp_response_authorized, is_signed_by};
 pub use trusted::TrustedCertificates;

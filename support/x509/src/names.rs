@@ -1,4 +1,6 @@
-//! X.509 distinguished names: as text, and in the form in which they are compared.
+//! The names in a certificate: distinguished names, as text and as they are compared, and alternative names.
+
+use std::net::IpAddr;
 
 use x509_parser::asn1_rs::{Tag, ToDer as _};
 use x509_parser::prelude::{AttributeTypeAndValue, X509Name};
@@ -74,15 +76,20 @@ pub fn distinguished_name(name: &X509Name<'_>) -> String {
 }
 
 fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
-    let oid = attribute.attr_type().to_id_string();
-    let short_name = SHORT_NAMES.iter().find(|(known, _)| *known == oid).map(|(_, name)| *name);
-    if let Some(name) = short_name
+    if let Some(name) = short_name(attribute)
         && let Some(text) = attribute_text(attribute)
     {
         return format!("{name}={}", escape_value(&text));
     }
     let der = attribute.attr_value().to_der_vec().unwrap_or_default();
-    format!("{}=#{}", short_name.unwrap_or(&oid), hex::encode_upper(der))
+    let oid = attribute.attr_type().to_id_string();
+    format!("{}=#{}", short_name(attribute).unwrap_or(&oid), hex::encode_upper(der))
+}
+
+/// Returns the name under which OpenSSL prints the attribute's type, such as `CN`.
+pub fn short_name(attribute: &AttributeTypeAndValue<'_>) -> Option<&'static str> {
+    let oid = attribute.attr_type().to_id_string();
+    SHORT_NAMES.iter().find(|(known, _)| *known == oid).map(|(_, name)| *name)
 }
 
 /// Decodes an attribute of any string type. Returns `None` if it is not text.
@@ -116,4 +123,9 @@ fn escape_value(text: &str) -> String {
         }
     }
     escaped
+}
+
+/// Converts the bytes of an `iPAddress` alternative name.
+pub fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

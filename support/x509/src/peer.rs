@@ -1,5 +1,6 @@
 //! The verifiers through which rustls checks the certificate of a TLS server or client.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -15,9 +16,10 @@ use rustls::{
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::certificate::Certificate;
-use crate::names::attribute_text;
+use crate::handshake::{signature_schemes, verify_tls12_signature, verify_tls13_signature};
+use crate::names::{attribute_text, ip_address};
 use crate::verification::{PeerRole, Verification};
-use crate::{CertificateProfile, ChainVerifier, signature_schemes, verify_tls12_signature, verify_tls13_signature};
+use crate::{CertificateProfile, ChainVerifier};
 
 /// Verifies the certificate of a TLS server.
 #[derive(Debug)]
@@ -111,7 +113,7 @@ fn check_host(certificate: &[u8], host: &ServerName<'_>, uses_common_name: bool)
     for name in parsed.subject_alternative_name().ok().flatten().iter().flat_map(|names| &names.value.general_names) {
         match name {
             GeneralName::DNSName(name) => dns_names.push(*name),
-            GeneralName::IPAddress(bytes) => addresses.extend(to_address(bytes)),
+            GeneralName::IPAddress(bytes) => addresses.extend(ip_address(bytes)),
             _ => {}
         }
     }
@@ -136,10 +138,6 @@ fn check_host(certificate: &[u8], host: &ServerName<'_>, uses_common_name: bool)
     }
 }
 
-fn to_address(bytes: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-}
-
 /// Compares a host with a DNS name, whose first label may be `*` if at least two labels follow [RFC 9525 §6.3].
 fn matches_host_pattern(pattern: &str, host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
@@ -151,11 +149,48 @@ fn matches_host_pattern(pattern: &str, host: &str) -> bool {
     }
 }
 
-/// Requires a valid certificate from every TLS client.
-#[derive(Debug)]
-pub struct ClientVerifier(pub ChainVerifier);
+/// Decides whether a client's certificate is accepted.
+pub trait ClientTrust: Send + Sync {
+    /// Verifies a client's certificate. `sent` are the certificates that followed it.
+    fn verify_certificate(
+        &self,
+        certificate: &CertificateDer<'_>,
+        sent: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error>;
+}
+
+impl ClientTrust for ChainVerifier {
+    fn verify_certificate(
+        &self,
+        certificate: &CertificateDer<'_>,
+        sent: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        Ok(self.verify_client(certificate, sent, now).path.map(drop)?)
+    }
+}
+
+/// Asks every TLS client for a certificate, and verifies it.
+pub struct ClientVerifier {
+    pub trust: Arc<dyn ClientTrust>,
+    /// Whether a client without a certificate is refused.
+    pub is_mandatory: bool,
+}
+
+impl fmt::Debug for ClientVerifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientVerifier").field("is_mandatory", &self.is_mandatory).finish_non_exhaustive()
+    }
+}
 
 impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
+    /// Returns no CA names as hints for the client, because they could not be updated when the CAs change. A client
+    /// then offers whatever certificate it has.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -166,7 +201,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.0.verify_client(certificate, intermediates, now).path?;
+        self.trust.verify_certificate(certificate, intermediates, now)?;
         Ok(ClientCertVerified::assertion())
     }
 

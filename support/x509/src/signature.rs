@@ -5,6 +5,7 @@ use openssl::ocsp::{OcspFlag, OcspResponse};
 use openssl::stack::Stack;
 use openssl::x509::X509;
 use openssl::x509::store::X509StoreBuilder;
+use openssl::x509::verify::X509VerifyFlags;
 use x509_parser::prelude::X509Certificate;
 
 use crate::certificate::parse_with_openssl;
@@ -17,15 +18,17 @@ pub fn is_signed_by(certificate: &[u8], signer: &X509Certificate<'_>) -> bool {
     signer.public_key().and_then(|key| certificate.verify(&key)).unwrap_or(false)
 }
 
-/// Returns whether a DER OCSP response names `signer` as its responder, and is signed with its key.
-pub fn is_ocsp_response_signed_by(response: &[u8], signer: &X509Certificate<'_>) -> bool {
-    parse_with_openssl(signer.as_raw()).is_ok_and(|signer| verify_ocsp_signature(response, signer).is_ok())
+/// Returns whether a DER OCSP response is about certificates of `issuer`, and is signed by that authority or by a
+/// certificate that it has issued for this purpose.
+pub fn is_ocsp_response_authorized(response: &[u8], issuer: &X509Certificate<'_>) -> bool {
+    parse_with_openssl(issuer.as_raw()).is_ok_and(|issuer| verify_ocsp_response(response, issuer).is_ok())
 }
 
-fn verify_ocsp_signature(response: &[u8], signer: X509) -> Result<(), ErrorStack> {
+fn verify_ocsp_response(response: &[u8], issuer: X509) -> Result<(), ErrorStack> {
+    let mut store = X509StoreBuilder::new()?;
+    store.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
+    store.add_cert(issuer.clone())?;
     let mut signers = Stack::new()?;
-    signers.push(signer)?;
-    // Ignore the certificates in the response, and leave it to the caller whether `signer` is trusted.
-    let flags = OcspFlag::NO_INTERN | OcspFlag::NO_VERIFY;
-    OcspResponse::from_der(response)?.basic()?.verify(&signers, &X509StoreBuilder::new()?.build(), flags)
+    signers.push(issuer)?;
+    OcspResponse::from_der(response)?.basic()?.verify(&signers, &store.build(), OcspFlag::NO_EXPLICIT)
 }

@@ -183,6 +183,8 @@ fn listed_device_is_trusted_until_its_listed_issuer_revokes_it() {
         verify(&[&pump, &root], &[&pump], &[root.list(1, &[], &[(&pump.serial, &[])])]),
         Err(ChainError::Revoked)
     );
+    let namesake = Template::default().issue("root", Some(&root));
+    assert_eq!(verify(&[&namesake, &root], &[&namesake], &[]), Ok(()));
 }
 
 #[test]

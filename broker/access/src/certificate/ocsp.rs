@@ -8,7 +8,7 @@ use rollcall_config as config;
 use rollcall_outbound::web::{self, WebError};
 use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::cache::{LruCache, lru_cache};
-use rollcall_x509::is_ocsp_response_signed_by;
+use rollcall_x509::is_ocsp_response_authorized;
 use ureq::Agent;
 use x509_cert::der::asn1::{ObjectIdentifier, OctetString};
 use x509_cert::der::{Decode as _, Encode as _, Error as DerError};
@@ -17,7 +17,7 @@ use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_ocsp::{BasicOcspResponse, CertId, CertStatus, OcspRequest, OcspResponse, Request, TbsRequest};
 use x509_parser::prelude::X509Certificate;
 
-use super::{OcspResponder, PeerCertificate, is_signed_by, parse};
+use super::{OcspResponder, PeerCertificate, parse};
 
 /// The hash algorithm that identifies the issuer in a request. It is the only one that all responders support.
 const SHA1_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.14.3.2.26");
@@ -118,7 +118,7 @@ fn parse_response(
 ) -> Result<(bool, Duration), OcspError> {
     let ocsp_response = OcspResponse::from_der(signed)?.response_bytes.ok_or(OcspError::NoStatus)?;
     let ocsp_response = BasicOcspResponse::from_der(ocsp_response.response.as_bytes())?;
-    if !is_signed_by_issuer_or_delegate(signed, &ocsp_response, issuer)? {
+    if !is_ocsp_response_authorized(signed, issuer) {
         return Err(OcspError::Unsigned);
     }
     let is_requested = |serial: &SerialNumber| *serial == cert_id.serial_number;
@@ -134,25 +134,4 @@ fn parse_response(
         CertStatus::Revoked(_) => Ok((true, ttl.unwrap_or(DEFAULT_RESPONSE_TTL))),
         CertStatus::Unknown(_) => Err(OcspError::NoStatus),
     }
-}
-
-/// Returns whether the response is signed by the CA, or by a certificate that the CA issued for OCSP signing.
-fn is_signed_by_issuer_or_delegate(
-    signed: &[u8],
-    ocsp_response: &BasicOcspResponse,
-    issuer: &X509Certificate<'_>,
-) -> Result<bool, OcspError> {
-    if is_ocsp_response_signed_by(signed, issuer) {
-        return Ok(true);
-    }
-    for delegate in ocsp_response.certs.iter().flatten() {
-        let delegate_der = delegate.to_der()?;
-        let Ok(delegate) = parse(&delegate_der) else { continue };
-        let purposes = delegate.extended_key_usage().ok().flatten();
-        let may_sign = purposes.is_some_and(|purposes| purposes.value.ocsp_signing) && delegate.validity().is_valid();
-        if may_sign && is_signed_by(&delegate_der, issuer) && is_ocsp_response_signed_by(signed, &delegate) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

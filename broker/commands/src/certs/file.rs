@@ -67,22 +67,14 @@ impl CertificateFile {
         let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default();
         let names = parsed.subject_alternative_name().map_err(|error| unusable(error.to_string()))?;
         let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(host_from_alt_name).collect();
-        let purposes = parsed.extended_key_usage().map_err(|error| unusable(error.to_string()))?;
-        let purpose_if = |is_allowed: fn(&x509_parser::extensions::ExtendedKeyUsage<'_>) -> bool, kind| {
-            purposes.as_ref().filter(|purposes| is_allowed(purposes.value)).map(|_| kind)
-        };
-        let purposes = [
-            purpose_if(|purposes| purposes.server_auth, KeyPurpose::Server),
-            purpose_if(|purposes| purposes.client_auth, KeyPurpose::Client),
-        ];
+        let usage = parsed.extended_key_usage().map_err(|error| unusable(error.to_string()))?;
+        let server = usage.as_ref().filter(|usage| usage.value.server_auth).map(|_| KeyPurpose::Server);
+        let client = usage.as_ref().filter(|usage| usage.value.client_auth).map(|_| KeyPurpose::Client);
+        let purposes = server.into_iter().chain(client).collect();
         Ok(CertificateFile {
             path: path.into(),
             der: first.clone(),
-            subject: CertificateSubject {
-                name: name.to_owned(),
-                hosts,
-                purposes: purposes.into_iter().flatten().collect(),
-            },
+            subject: CertificateSubject { name: name.to_owned(), hosts, purposes },
             not_after: parsed.validity().not_after.to_datetime().into(),
             is_ca: parsed.is_ca(),
         })
@@ -92,11 +84,7 @@ impl CertificateFile {
 fn host_from_alt_name(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
-        GeneralName::IPAddress(bytes) => {
-            let v4 = <[u8; 4]>::try_from(*bytes).map(|bytes| std::net::Ipv4Addr::from(bytes).to_string());
-            let v6 = <[u8; 16]>::try_from(*bytes).map(|bytes| std::net::Ipv6Addr::from(bytes).to_string());
-            v4.or(v6).ok()
-        }
+        GeneralName::IPAddress(bytes) => Some(rollcall_x509::ip_address(bytes)?.to_string()),
         _ => None,
     }
 }

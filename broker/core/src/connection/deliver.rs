@@ -101,13 +101,8 @@ impl DeliveryState {
 
     fn send_inbox_messages(&mut self, client: &mut ClientState, framed: &FramedTransport) {
         let capacity = client.session.available_window();
-        let Some(inbox) = self
-            .inbox
-            .as_mut()
-            .filter(|_| capacity > 0 && framed.is_flushed() && !client.authorization.has_pending_deliveries())
-        else {
-            return;
-        };
+        let may_send = capacity > 0 && framed.is_flushed() && !client.authorization.has_pending_deliveries();
+        let Some(inbox) = self.inbox.as_mut().filter(|_| may_send) else { return };
         let messages = match inbox.next_messages(capacity) {
             Ok(messages) => messages,
             Err(error) => {

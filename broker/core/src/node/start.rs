@@ -13,7 +13,7 @@ use rollcall_access::files::{self, AccessFileError, AccessFileWatcher};
 use rollcall_access::refusal_events::RefusalReporter;
 use rollcall_access::{AccessDirectory, AuthenticationBackends, AuthenticationSetupError, DeviceRegistry, quota};
 use rollcall_cluster::Cluster;
-use rollcall_config::{self as config, Config, ListenerSection};
+use rollcall_config::{Config, ListenerSection};
 use rollcall_telemetry::activity::ActivityHistory;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
@@ -52,15 +52,9 @@ pub enum NodeStartError {
 
 /// A node that has bound its listeners and opened its data directory, but does not accept connections yet.
 pub struct JoinedNode<'a> {
-    pub cluster: Cluster,
-    pub router: Arc<Router>,
-    pub system_topics: Arc<SystemTopics>,
-    pub directory: Arc<AccessDirectory>,
-    monitoring: Arc<NodeMonitoring>,
+    /// The node, without plug-ins and listeners.
+    pub node: BrokerNode,
     config: &'a Config,
-    authenticators: Arc<AuthenticationBackends>,
-    meters: Arc<BrokerMeters>,
-    drain_config: Arc<ArcSwap<config::DrainSection>>,
     listeners: Vec<BoundListener<'a>>,
 }
 
@@ -121,38 +115,8 @@ impl<'a> JoinedNode<'a> {
         }
         supervisor.spawn("removed access files", files::withdraw_unconfigured(directory.clone(), cluster.clone()));
         supervisor.spawn("token keys", authenticators.clone().refresh_keys_periodically());
-        let system_topics = SystemTopics::start(config, cluster.clone());
-        Ok(JoinedNode {
-            cluster,
-            router,
-            monitoring,
-            system_topics,
-            config,
-            directory,
-            authenticators,
-            meters,
-            drain_config,
-            listeners,
-        })
-    }
-
-    /// Starts accepting connections. Their CONNECTs wait until the node is ready.
-    pub fn listen(self, plugins: Plugins) -> BrokerNode {
-        let JoinedNode {
-            cluster,
-            router,
-            monitoring,
-            system_topics,
-            config,
-            directory,
-            authenticators,
-            meters,
-            drain_config,
-            listeners,
-        } = self;
-        let (stop_accepting, stop) = watch::channel(false);
-        let mut node = BrokerNode {
-            system_topics,
+        let node = BrokerNode {
+            system_topics: SystemTopics::start(config, cluster.clone()),
             refusal_reporter: Arc::new(RefusalReporter::new(&config.events, meters.refusal_events_dropped.clone())),
             listeners: BTreeMap::new(),
             listener_addresses: BTreeMap::new(),
@@ -162,10 +126,17 @@ impl<'a> JoinedNode<'a> {
             directory,
             authenticators,
             meters,
-            stop_accepting,
+            stop_accepting: watch::Sender::new(false),
             drain_config,
-            plugins,
+            plugins: Plugins::default(),
         };
+        Ok(JoinedNode { node, config, listeners })
+    }
+
+    /// Starts accepting connections. Their CONNECTs wait until the node is ready.
+    pub fn listen(self, plugins: Plugins) -> BrokerNode {
+        let JoinedNode { mut node, config, listeners } = self;
+        node.plugins = plugins;
         // Start at a random number, because the roster may still list connections from an earlier run of this node, and
         // their numbers must not be reused.
         let next_connection_number = Arc::new(AtomicU64::new(rand::random::<u64>() >> 1));
@@ -188,7 +159,7 @@ impl<'a> JoinedNode<'a> {
                 next_connection_number: next_connection_number.clone(),
                 node_open_sockets: node.monitoring.open_sockets.clone(),
             };
-            node.cluster.supervisor().spawn("listener", acceptor.run(stop.clone()));
+            node.cluster.supervisor().spawn("listener", acceptor.run(node.stop_accepting.subscribe()));
         }
         node
     }

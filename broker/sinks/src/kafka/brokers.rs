@@ -17,8 +17,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::Notify;
 
 use crate::definition::{SaslMechanism, Sink};
-use crate::kafka::client::ffi;
-use crate::kafka::client::token::TokenRefresher;
+use crate::kafka::ffi;
+use crate::kafka::token::TokenRefresher;
 use crate::kafka::{InvalidKafkaTopic, KafkaDefinitionError, MAX_TOPIC_CHARS};
 use crate::tls;
 

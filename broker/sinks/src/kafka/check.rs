@@ -5,7 +5,7 @@ use std::time::Duration;
 use rdkafka::producer::{FutureProducer, Producer as _};
 
 use crate::destination::{CheckFinding, CheckResult, check_blocking, with_timeout};
-use crate::kafka::client::brokers::{KafkaCallbacks, KafkaClientSettings, describe_creation_error};
+use crate::kafka::brokers::{KafkaCallbacks, KafkaClientSettings, describe_creation_error};
 use crate::outcome::SendOutcome;
 
 impl KafkaClientSettings {

@@ -9,7 +9,7 @@ use rollcall_cluster::OperationError;
 use rollcall_schema::ids::Seq;
 use tokio::sync::mpsc;
 
-use super::reader::{FetchContext, FetchedBatch, KafkaReader, PartitionCursor, PartitionCursors, SharedOffsets};
+use super::fetcher::{FetchedBatch, KafkaFetcher, PartitionCursor, PartitionCursors, SharedOffsets, SourceTopics};
 use crate::format::RecordFormatter;
 use crate::journal::{BacklogDepth, PartitionOffsets, SinkJournal, StoredContent, StoredItem};
 use crate::outcome::SharedIngressStatus;
@@ -64,7 +64,7 @@ pub struct KafkaBacklog {
 impl KafkaBacklog {
     /// Starts the fetcher thread at the stored offsets. Dead letters that are to be retried are enqueued first.
     pub fn start(
-        reader: Box<dyn KafkaReader>,
+        topics: SourceTopics,
         format: RecordFormatter,
         ingress: SharedIngressStatus,
         queue: &mut DeliveryQueue<ConsumedItem>,
@@ -85,13 +85,16 @@ impl KafkaBacklog {
             position.offsets.iter().map(|(name, next)| (name.clone(), cursor(name, *next))).collect();
         let (sender, batches) = mpsc::channel(MAX_WAITING_BATCHES);
         let shared_offsets = Arc::<Mutex<SharedOffsets>>::default();
-        let context =
-            FetchContext { cursors: cursors.clone(), batches: sender, offsets: shared_offsets.clone(), ingress };
+        let fetcher = KafkaFetcher {
+            topics,
+            cursors: cursors.clone(),
+            batches: sender,
+            offsets: shared_offsets.clone(),
+            ingress,
+        };
         let span = tracing::Span::current();
         // If the thread cannot start, the channel closes, and `fill` reports that.
-        let _ = std::thread::Builder::new()
-            .name("kafka-source".into())
-            .spawn(move || span.in_scope(|| reader.fetch(context)));
+        let _ = std::thread::Builder::new().name("kafka-source".into()).spawn(move || span.in_scope(|| fetcher.run()));
         KafkaBacklog { format, batches, fetched: None, last_seq, cursors, shared_offsets }
     }
 

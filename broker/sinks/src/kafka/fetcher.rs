@@ -3,6 +3,7 @@
 //! The source assigns all partitions to itself, and its offsets are stored in the registry. It commits a copy of them to a
 //! consumer group only so that Kafka's tools show its lag.
 
+mod batch;
 mod start;
 
 use std::collections::VecDeque;
@@ -11,7 +12,6 @@ use std::sync::{Arc, mpsc as blocking};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -25,15 +25,13 @@ use tokio::sync::mpsc;
 
 use crate::definition::{KafkaStartOffset, Sink};
 use crate::journal::PartitionOffsets;
-use crate::kafka::client::brokers::{KafkaCallbacks, KafkaClientSettings, check_topic, describe_creation_error};
-use crate::kafka::client::ffi;
-use crate::kafka::client::token::{KafkaTokenError, TokenRefresher};
-use crate::kafka::{
-    FetchContext, FetchedBatch, KAFKA_TOPIC_PROPERTY, KafkaDefinitionError, KafkaReader, PartitionCursor,
-    PartitionCursors, SharedOffsets,
-};
+use crate::kafka::brokers::{KafkaCallbacks, KafkaClientSettings, check_topic, describe_creation_error};
+use crate::kafka::ffi;
+use crate::kafka::token::{KafkaTokenError, TokenRefresher};
+use crate::kafka::{KAFKA_TOPIC_PROPERTY, KafkaDefinitionError};
 use crate::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
 use crate::record::SinkRecord;
+pub use batch::{FetchedBatch, PartitionCursor, PartitionCursors, SharedOffsets};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a poll waits for a record. After it, the thread checks whether it should stop.
@@ -128,22 +126,14 @@ impl SourceTopics {
         client.refresh_token(&mut tokens)?;
         Ok((client, tokens))
     }
-}
 
-impl KafkaReader for SourceTopics {
-    fn check_reachable(self: Box<Self>) -> BoxFuture<'static, Result<(), SendOutcome>> {
+    /// Checks that all topics can be reached.
+    pub async fn check_reachable(self) -> Result<(), SendOutcome> {
         let check = move || {
             let (client, _) = self.connect()?;
             client.partitions(&self.names).map(drop).map_err(|error| client.error_with_startup_cause(error))
         };
-        Box::pin(async move {
-            spawn_blocking(check).await.map_err(SendOutcome::unavailable)?.map_err(SendOutcome::unavailable)
-        })
-    }
-
-    fn fetch(self: Box<Self>, context: FetchContext) {
-        let FetchContext { cursors, batches, offsets, ingress } = context;
-        KafkaFetcher { topics: *self, cursors, batches, offsets, ingress }.run();
+        spawn_blocking(check).await.map_err(SendOutcome::unavailable)?.map_err(SendOutcome::unavailable)
     }
 }
 
@@ -236,18 +226,18 @@ fn offsets_in(list: &TopicPartitionList) -> PartitionOffsets {
 }
 
 /// Reads records from Kafka on its own thread, and sends them to the worker in batches.
-struct KafkaFetcher {
-    topics: SourceTopics,
+pub struct KafkaFetcher {
+    pub topics: SourceTopics,
     /// The read positions, which are ahead of the stored offsets.
-    cursors: PartitionCursors,
-    batches: mpsc::Sender<FetchedBatch>,
-    offsets: Arc<Mutex<SharedOffsets>>,
-    ingress: SharedIngressStatus,
+    pub cursors: PartitionCursors,
+    pub batches: mpsc::Sender<FetchedBatch>,
+    pub offsets: Arc<Mutex<SharedOffsets>>,
+    pub ingress: SharedIngressStatus,
 }
 
 impl KafkaFetcher {
     /// Fetches and reconnects until the receiver of the batches is dropped. This blocks.
-    fn run(mut self) {
+    pub fn run(mut self) {
         let mut backoff = RECONNECT_BACKOFF;
         let mut is_out_of_range = false;
         while !self.batches.is_closed() {

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use crate::definition::KafkaCompression;
 use crate::destination::{BatchLimits, CheckResult, Destination, SendAttempt, send_async};
 use crate::format::RecordFormatter;
-use crate::kafka::client::brokers::KafkaClientSettings;
+use crate::kafka::brokers::KafkaClientSettings;
 use crate::kafka::{KafkaDefinitionError, describe_unusable_topic, originates_from_topic};
 use crate::outcome::SendOutcome;
 use crate::record::SinkRecord;

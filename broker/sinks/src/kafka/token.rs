@@ -15,8 +15,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::definition::{SaslMechanism, Sink};
-use crate::kafka::client::ffi;
-use crate::kafka::{presigned_msk_url, region_in};
+use crate::kafka::ffi;
+use crate::kafka::msk::{presigned_msk_url, region_in};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of tokens whose server states none, and of tokens for Amazon MSK.

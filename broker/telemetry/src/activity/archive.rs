@@ -222,25 +222,15 @@ fn slot_index(tier: usize, time_ms: u64) -> usize {
 }
 
 fn encode_record(sample: &ActivitySample) -> [u8; RECORD_BYTES] {
-    let ActivitySample {
-        time_ms,
-        connections,
-        messages_received,
-        messages_sent,
-        bytes_received,
-        bytes_sent,
-        cpu_time_ms,
-        resident_bytes,
-    } = *sample;
     let numbers = [
-        time_ms,
-        connections,
-        messages_received,
-        messages_sent,
-        bytes_received,
-        bytes_sent,
-        cpu_time_ms,
-        resident_bytes,
+        sample.time_ms,
+        sample.connections,
+        sample.messages_received,
+        sample.messages_sent,
+        sample.bytes_received,
+        sample.bytes_sent,
+        sample.cpu_time_ms,
+        sample.resident_bytes,
     ];
     let mut record = [0; RECORD_BYTES];
     record.chunks_exact_mut(8).zip(numbers).for_each(|(bytes, number)| bytes.copy_from_slice(&number.to_le_bytes()));

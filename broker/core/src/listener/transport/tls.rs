@@ -18,17 +18,11 @@ use rollcall_config::{ClientAuth, HttpTlsSection, ListenerSection};
 use rollcall_telemetry::table;
 use rollcall_util::net::TcpStream;
 use rollcall_x509::pem::{PemError, ReloadStatus, chain_expiry_secs, reload_periodically};
-use rollcall_x509::{
-    CertificateProfile, ChainVerifier, RevocationError, signature_schemes, verify_tls12_signature,
-    verify_tls13_signature,
-};
-use rustls::client::danger::HandshakeSignatureValid;
+use rollcall_x509::{CertificateProfile, ChainVerifier, ClientTrust, ClientVerifier, RevocationError};
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, ServerConfig};
 use rustls::sign::CertifiedKey;
-use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use tokio_rustls::TlsAcceptor;
 
 use files::{ParsedTlsFiles, TlsFileContents, TlsFiles};
@@ -50,7 +44,7 @@ pub enum TlsError {
 pub struct TlsIdentity {
     files: TlsFiles,
     certified_key: ArcSwap<CertifiedKey>,
-    client_verifier: Option<Arc<ClientVerifier>>,
+    client_trust: Option<Arc<TrustSource>>,
     /// The file contents at the last check, so that an invalid file is reported only once.
     last_contents: Mutex<TlsFileContents>,
 }
@@ -71,21 +65,18 @@ impl ResolvesServerCert for TlsIdentity {
 }
 
 impl TlsIdentity {
-    /// Loads the files. With `clients`, it also verifies client certificates.
-    fn load(files: TlsFiles, clients: Option<(ClientAuth, &Arc<AccessDirectory>)>) -> Result<Self, TlsError> {
+    /// Loads the files. With a `directory`, it also verifies client certificates.
+    fn load(files: TlsFiles, directory: Option<&Arc<AccessDirectory>>) -> Result<Self, TlsError> {
         let contents = files.read()?;
         let ParsedTlsFiles { certified, verifier } = files.parse(&contents)?;
-        let client_verifier = clients.map(|(auth, directory)| {
-            let trust = match verifier {
-                Some(verifier) => TrustSource::File(ArcSwap::from_pointee(verifier)),
-                None => TrustSource::Registry(directory.clone()),
-            };
-            Arc::new(ClientVerifier { auth, trust })
+        let client_trust = directory.map(|directory| match verifier {
+            Some(verifier) => Arc::new(TrustSource::File(ArcSwap::from_pointee(verifier))),
+            None => Arc::new(TrustSource::Registry(directory.clone())),
         });
         Ok(TlsIdentity {
             files,
             certified_key: ArcSwap::from_pointee(certified),
-            client_verifier,
+            client_trust,
             last_contents: Mutex::new(contents),
         })
     }
@@ -109,16 +100,12 @@ impl TlsIdentity {
         *last_contents = contents;
         let ParsedTlsFiles { certified, verifier } = loaded?;
         self.certified_key.store(Arc::new(certified));
-        if let (Some(TrustSource::File(current)), Some(verifier)) =
-            (self.client_verifier.as_ref().map(|c| &c.trust), verifier)
-        {
+        if let (Some(TrustSource::File(current)), Some(verifier)) = (self.client_trust.as_deref(), verifier) {
             current.store(Arc::new(verifier));
         }
         Ok(true)
     }
-}
 
-impl TlsIdentity {
     /// Reloads the files every `interval` and updates the certificate expiry metric, which is labelled with
     /// `config_key`. Never returns.
     pub async fn reload_periodically(self: Arc<Self>, config_key: String, interval: Duration) {
@@ -126,12 +113,6 @@ impl TlsIdentity {
         let check = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.expires_at_secs() };
         reload_periodically(&config_key, interval, expiry, check).await;
     }
-}
-
-/// Verifies client certificates against the CAs that are trusted at the time of the handshake.
-struct ClientVerifier {
-    auth: ClientAuth,
-    trust: TrustSource,
 }
 
 /// Where the CAs for client certificates come from.
@@ -168,72 +149,24 @@ pub async fn accept(acceptor: &TlsAcceptor, stream: TcpStream) -> (io::Result<Tl
     HANDSHAKE_INFO.scope(RefCell::default(), handshake).await
 }
 
-impl TrustSource {
-    fn verify(
+impl ClientTrust for TrustSource {
+    /// Verifies the certificate against the CAs that are trusted at this moment, and notes the verdict.
+    fn verify_certificate(
         &self,
         end_entity: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> (Result<(), rustls::Error>, Option<CertificateVerdict>) {
-        match self {
+    ) -> Result<(), rustls::Error> {
+        let (verified, verdict) = match self {
             TrustSource::File(verifier) => {
                 let verified = verifier.load().verify_client(end_entity, issuers, now).path.map(drop);
                 let verdict = verdict_from_listener_ca(end_entity, issuers, &verified);
                 (verified.map_err(Into::into), verdict)
             }
             TrustSource::Registry(directory) => directory.verify_certificate(end_entity, issuers, now),
-        }
-    }
-}
-
-impl fmt::Debug for ClientVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "clients' certificates: {:?}", self.auth)
-    }
-}
-
-impl ClientCertVerifier for ClientVerifier {
-    fn client_auth_mandatory(&self) -> bool {
-        self.auth == ClientAuth::Required
-    }
-
-    /// Returns no CA names as hints for the client, because they could not be updated when the CAs change. A client
-    /// then offers whatever certificate it has.
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        let (verified, verdict) = self.trust.verify(end_entity, intermediates, now);
+        };
         update_handshake_info(|info| info.verdict = verdict);
-        verified.map(|()| ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        signature_schemes()
+        verified
     }
 }
 
@@ -275,11 +208,12 @@ fn load_acceptor(
     files: TlsFiles,
     clients: Option<(ClientAuth, &Arc<AccessDirectory>)>,
 ) -> Result<(TlsAcceptor, Arc<TlsIdentity>), TlsError> {
-    let identity = Arc::new(TlsIdentity::load(files, clients)?);
+    let identity = Arc::new(TlsIdentity::load(files, clients.map(|(_, directory)| directory))?);
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let builder = match identity.client_verifier.clone() {
-        Some(client_verifier) => builder.with_client_cert_verifier(client_verifier),
+    let is_mandatory = matches!(clients, Some((ClientAuth::Required, _)));
+    let builder = match identity.client_trust.clone() {
+        Some(trust) => builder.with_client_cert_verifier(Arc::new(ClientVerifier { trust, is_mandatory })),
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(identity.clone());

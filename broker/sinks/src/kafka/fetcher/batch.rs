@@ -1,33 +1,10 @@
-//! What the worker of a Kafka source exchanges with the client library, which reads on threads of its own.
+//! What the worker of a Kafka source exchanges with the threads that read from Kafka.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
-
 use crate::journal::PartitionOffsets;
-use crate::outcome::{SendOutcome, SharedIngressStatus};
 use crate::record::SinkRecord;
-
-/// Reads the committed records of a Kafka source's topics.
-pub trait KafkaReader: Send {
-    /// Checks that all topics can be reached.
-    fn check_reachable(self: Box<Self>) -> BoxFuture<'static, Result<(), SendOutcome>>;
-
-    /// Fetches records and reconnects, until the receiver of the batches is dropped. This blocks.
-    fn fetch(self: Box<Self>, context: FetchContext);
-}
-
-/// Where a [`KafkaReader`] starts, and where it reports.
-pub struct FetchContext {
-    /// The stored read positions.
-    pub cursors: PartitionCursors,
-    pub batches: mpsc::Sender<FetchedBatch>,
-    pub offsets: Arc<Mutex<SharedOffsets>>,
-    pub ingress: SharedIngressStatus,
-}
 
 /// How far a partition has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

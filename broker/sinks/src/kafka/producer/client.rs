@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::errors::ErrorScope;
 use super::record::EncodedRecord;
 use super::topics::TopicState;
-use crate::kafka::client::brokers::{KafkaCallbacks, KafkaClientSettings, KafkaClientStatus, describe_creation_error};
-use crate::kafka::client::ffi;
-use crate::kafka::client::token::TokenRefresher;
+use crate::kafka::brokers::{KafkaCallbacks, KafkaClientSettings, KafkaClientStatus, describe_creation_error};
+use crate::kafka::ffi;
+use crate::kafka::token::TokenRefresher;
 use crate::outcome::{SendOutcome, with_sensitive_details};
 
 /// The size limit of one chunk, unless a single record is larger. Kafka and Event Hubs accept about 1 MiB by default.

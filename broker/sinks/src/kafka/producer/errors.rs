@@ -2,7 +2,7 @@
 
 use rdkafka::error::RDKafkaErrorCode;
 
-use crate::kafka::client::ffi;
+use crate::kafka::ffi;
 
 /// What an error is about, which decides what happens to the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
