@@ -4,14 +4,16 @@
 //! operation is in flight at a time. That is the most expensive case, because under load many operations share the cost
 //! of a wakeup.
 //!
-//! `cargo run -p rollcall-tools -- budget --check` fails if a dev build exceeds a budget. It needs the Debian package
-//! valgrind.
+//! Only the gRPC messages, socket writes and syncs of a commit are the same in every build. The budgets of instructions
+//! and allocations are for the release build: a dev build is so slow under valgrind that its timers distort them.
+//!
+//! It needs the Debian package valgrind.
 
 mod callgrind;
 mod commit;
 mod paths;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -22,12 +24,12 @@ use tokio::time::sleep;
 use callgrind::{CallgrindCluster, CostCounts};
 use paths::{BUDGETED_PATHS, BudgetedPath};
 
-/// What a message and a connect cost, in instructions and allocations.
+/// What a message, a connect and a commit cost. Fails if that exceeds a budget.
 #[derive(Debug, Args)]
 pub struct BudgetArgs {
-    /// Fail if a path exceeds its budget. The budgets are for the dev profile.
-    #[arg(long)]
-    check: bool,
+    /// Only count the gRPC messages, socket writes and syncs of a commit, which works with any build.
+    #[arg(long, conflicts_with = "write")]
+    only_io: bool,
     /// Rewrite the part of this document between `<!-- budget -->` and `<!-- end -->`.
     #[arg(long)]
     write: Option<PathBuf>,
@@ -68,37 +70,51 @@ async fn measure(
     CostCounts::median(&runs)
 }
 
-#[tokio::main]
-pub async fn run(arguments: BudgetArgs) -> ExitCode {
+/// Measures each path on a single node, and adds it to `table`. Returns whether all are within their budgets.
+async fn check_paths(profiles: Option<&Path>, table: &mut String) -> bool {
     let node = CallgrindCluster::start(1).await;
     sleep(SETTLE_TIME).await;
     node.reset().await;
     sleep(IDLE_MEASUREMENT_TIME).await;
     let idle = node.dump_counts(None).await.divided_by(IDLE_MEASUREMENT_TIME.as_secs_f64());
-    let mut table = "| | instructions | allocations |\n|---|--:|--:|\n".to_owned();
     let mut within_budget = true;
     for (path, row) in BUDGETED_PATHS.iter().zip(1..) {
-        let profile = arguments.profiles.as_ref().map(|dir| dir.join(format!("row-{row}")));
+        let profile = profiles.map(|dir| dir.join(format!("row-{row}")));
         let CostCounts { instructions, allocations, .. } = measure(&node, path, &idle, profile).await;
-        table += &format!("| {} | {instructions:.0} | {allocations:.1} |\n", path.name);
-        let over_budget = instructions > path.max_instructions * BUDGET_TOLERANCE
-            || allocations > path.max_allocations * BUDGET_TOLERANCE;
-        if arguments.check && over_budget {
-            eprintln!(
-                "{} exceeds its budget of {} instructions and {} allocations",
-                path.name, path.max_instructions, path.max_allocations
-            );
-            within_budget = false;
-        }
+        *table += &format!("| {} | {instructions:.0} | {allocations:.1} |\n", path.name);
+        within_budget &= is_within_budget(path.name, "instructions", instructions, path.max_instructions);
+        within_budget &= is_within_budget(path.name, "allocations", allocations, path.max_allocations);
     }
-    drop(node);
+    within_budget
+}
+
+/// Returns whether a count is within its budget, and prints it if not.
+fn is_within_budget(operation: &str, unit: &str, count: f64, budget: f64) -> bool {
+    assert!(count > budget / 2.0, "{operation} has only {count} {unit}: has a counted function been renamed?");
+    let is_within = count <= budget * BUDGET_TOLERANCE;
+    if !is_within {
+        eprintln!("{operation} exceeds its budget of {budget:.1} {unit}");
+    }
+    is_within
+}
+
+#[tokio::main]
+pub async fn run(arguments: BudgetArgs) -> ExitCode {
+    let mut table = "| | instructions | allocations |\n|---|--:|--:|\n".to_owned();
+    let mut within_budget = arguments.only_io || check_paths(arguments.profiles.as_deref(), &mut table).await;
     let counts = commit::measure(arguments.profiles.as_ref().map(|dir| dir.join("commit"))).await;
     let CostCounts { instructions, allocations, frames, socket_writes, syncs } = counts;
-    table += &format!(
-        "| a commit on three nodes: {frames:.1} gRPC messages, {socket_writes:.1} socket writes, {syncs:.1} syncs | {instructions:.0} | {allocations:.1} |\n"
+    let row = format!(
+        "a commit on three nodes: {frames:.1} gRPC messages, {socket_writes:.1} socket writes, {syncs:.1} syncs"
     );
-    within_budget &= !arguments.check || commit::is_within_budget(&counts);
-    println!("{table}");
+    within_budget &= commit::is_io_within_budget(&counts);
+    if arguments.only_io {
+        println!("{row}");
+    } else {
+        within_budget &= commit::is_cpu_within_budget(&counts);
+        table += &format!("| {row} | {instructions:.0} | {allocations:.1} |\n");
+        println!("{table}");
+    }
     if let Some(document) = &arguments.write {
         doc_section::rewrite(document, "budget", &table);
     }

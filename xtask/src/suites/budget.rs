@@ -1,26 +1,18 @@
-//! Instructions and allocations per message, counted by valgrind.
+//! What a message, a connect and a commit cost, counted by valgrind.
 
 use super::Suite;
-use crate::cargo::BuildProfile;
 use crate::install::Requirement;
 use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "budget",
-    about: "Instructions and allocations per message and per connect stay within their budgets",
-    about_long: "also prints the counts of a release build",
+    about: "The gRPC messages, socket writes and syncs of a commit stay within their budgets",
+    about_long: "so do the instructions and allocations of a release build, also per message and per connect",
     steps,
 };
 
 fn steps(form: SuiteForm) -> Vec<Step> {
-    // The budgets are those of the dev profile.
-    let mut steps = vec![step("check", BuildProfile::Dev, &["--check"])];
-    if form == SuiteForm::Long {
-        steps.push(step("release", BuildProfile::Release, &[]));
-    }
-    steps
-}
-
-fn step(name: &'static str, profile: BuildProfile, arguments: &'static [&'static str]) -> Step {
-    Step::tool(name, CpuLoad::Exclusive, "budget", profile, arguments).installs(&[Requirement::Debian(&["valgrind"])])
+    let arguments: &[&str] = form.pick(&["--only-io"], &[]);
+    let step = Step::tool("check", CpuLoad::Exclusive, "budget", form.build_profile(), arguments);
+    vec![step.installs(&[Requirement::Debian(&["valgrind"])])]
 }

@@ -7,15 +7,16 @@ use rollcall_testkit::client::{ClientOptions, RawClient};
 use tokio::time::sleep;
 
 use super::callgrind::{CallgrindCluster, CostCounts};
-use super::{BUDGET_TOLERANCE, RUN_COUNT};
+use super::{RUN_COUNT, is_within_budget};
 
+const OPERATION: &str = "a commit";
 const NODE_COUNT: u16 = 3;
 const COMMITS_PER_NODE: usize = 30;
 /// A whole number of heartbeats and lease renewals.
 const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(10);
 /// Two appends, their responses and two commit notices, and the proposal of the two nodes that do not lead.
 const FRAMES_PER_COMMIT: f64 = 6.0 + 2.0 / 3.0;
-/// The budget in the dev profile.
+const MAX_INSTRUCTIONS: f64 = 505_000.0;
 const MAX_ALLOCATIONS: f64 = 235.0;
 
 /// Returns the cost of one commit, summed over the nodes.
@@ -46,22 +47,16 @@ pub async fn measure(profile: Option<PathBuf>) -> CostCounts {
     CostCounts::median(&runs).divided_by((publishers.len() * COMMITS_PER_NODE) as f64)
 }
 
-/// Returns whether each count is within its budget, and prints those that are not.
-pub fn is_within_budget(counts: &CostCounts) -> bool {
-    let budgets = [
-        ("gRPC messages", counts.frames, FRAMES_PER_COMMIT),
+/// Returns whether the gRPC messages, socket writes and syncs are within their budgets, and prints those that are not.
+pub fn is_io_within_budget(counts: &CostCounts) -> bool {
+    is_within_budget(OPERATION, "gRPC messages", counts.frames, FRAMES_PER_COMMIT)
         // The PUBACK is one more.
-        ("socket writes", counts.socket_writes, FRAMES_PER_COMMIT + 1.0),
-        ("syncs", counts.syncs, NODE_COUNT.into()),
-        ("allocations", counts.allocations, MAX_ALLOCATIONS),
-    ];
-    let mut is_within = true;
-    for (name, count, budget) in budgets {
-        assert!(count > budget / 2.0, "only {count} {name} were counted: has a counted function been renamed?");
-        if count > budget * BUDGET_TOLERANCE {
-            eprintln!("a commit exceeds its budget of {budget:.1} {name}");
-            is_within = false;
-        }
-    }
-    is_within
+        & is_within_budget(OPERATION, "socket writes", counts.socket_writes, FRAMES_PER_COMMIT + 1.0)
+        & is_within_budget(OPERATION, "syncs", counts.syncs, NODE_COUNT.into())
+}
+
+/// Like [`is_io_within_budget`], for the instructions and allocations of a release build.
+pub fn is_cpu_within_budget(counts: &CostCounts) -> bool {
+    is_within_budget(OPERATION, "instructions", counts.instructions, MAX_INSTRUCTIONS)
+        & is_within_budget(OPERATION, "allocations", counts.allocations, MAX_ALLOCATIONS)
 }

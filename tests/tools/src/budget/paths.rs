@@ -11,8 +11,7 @@ pub struct BudgetedPath {
     pub name: &'static str,
     operation: PathOperation,
     pub repetitions: usize,
-    /// The budget per operation in the dev profile. The broker is barely optimized there, so every call of a
-    /// small function counts.
+    /// The budget per operation in the release build.
     pub max_instructions: f64,
     pub max_allocations: f64,
 }
@@ -31,28 +30,28 @@ pub const BUDGETED_PATHS: [BudgetedPath; 5] = [
         name: "a message, QoS 0",
         operation: PathOperation::Message(QoS::AtMostOnce, 1),
         repetitions: 1_000,
-        max_instructions: 48_500.0,
+        max_instructions: 13_600.0,
         max_allocations: 6.0,
     },
     BudgetedPath {
         name: "a message, QoS 1",
         operation: PathOperation::Message(QoS::AtLeastOnce, 1),
         repetitions: 1_000,
-        max_instructions: 66_500.0,
+        max_instructions: 18_600.0,
         max_allocations: 12.0,
     },
     BudgetedPath {
         name: "a message for 50, QoS 0: each",
         operation: PathOperation::Message(QoS::AtMostOnce, 50),
         repetitions: 50,
-        max_instructions: 17_800.0,
+        max_instructions: 4_450.0,
         max_allocations: 2.1,
     },
     BudgetedPath {
         name: "a message for a persistent session, QoS 1",
         operation: PathOperation::Durable,
         repetitions: 200,
-        max_instructions: 500_000.0,
+        max_instructions: 126_000.0,
         max_allocations: 100.0,
     },
     BudgetedPath {
@@ -60,7 +59,7 @@ pub const BUDGETED_PATHS: [BudgetedPath; 5] = [
         operation: PathOperation::Connect,
         repetitions: 100,
         // Without indexing the presence history, which the benchmark `history` measures.
-        max_instructions: 1_200_000.0,
+        max_instructions: 260_000.0,
         max_allocations: 228.0,
     },
 ];
