@@ -79,7 +79,7 @@ fn chaos_step(form: SuiteForm, name: &'static str, load: CpuLoad, arguments: &'s
 }
 
 fn simulation(form: SuiteForm) -> Step {
-    let step = Step::new("simulation", CpuLoad::Background, move |context| {
+    let step = Step::new("simulation", CpuLoad::Full, move |context| {
         let mut test = match form {
             SuiteForm::Short => context.integration_test(RunAs::Current, "simulation", &["every_seed"])?,
             SuiteForm::Long => {
