@@ -1,4 +1,4 @@
-//! Combines up to three accidents with the files of any nodes, while messages are stored.
+//! Combines [power cuts](power_cuts) and up to three accidents with the files of any nodes, while messages are stored.
 //!
 //! Nodes in service must never differ. While every group has an intact majority, the cluster must repair itself and lose
 //! nothing. Otherwise it must stop and say why, or report what it has lost, unless a majority cannot know of its loss.
@@ -6,6 +6,7 @@
 pub mod check;
 pub mod clients;
 mod files;
+mod power_cuts;
 mod presence;
 
 use std::collections::BTreeSet;
@@ -71,6 +72,8 @@ pub struct AccidentRun<'a> {
     cluster: &'a mut ChaosCluster,
     conditions: Vec<DataCondition>,
     was_emptied: Vec<bool>,
+    /// Whether a node was rolled back or emptied, whatever else has happened to it.
+    has_forgotten: Vec<bool>,
     /// The nodes whose files any accident has touched.
     victims: BTreeSet<usize>,
     is_running: Vec<bool>,
@@ -92,24 +95,25 @@ impl<'a> AccidentRun<'a> {
             cluster,
             conditions: vec![DataCondition::Intact; size],
             was_emptied: vec![false; size],
+            has_forgotten: vec![false; size],
             victims: BTreeSet::new(),
             is_running: vec![true; size],
             exit_errors: Vec::new(),
             acknowledged: AcknowledgedNumbers::default(),
             compared_states: 0,
         };
+        let publisher = tokio::spawn(clients::keep_publishing(ports.clone(), run.acknowledged.clone()));
+        let power_cuts = power_cuts::cause(run.cluster, &run.acknowledged).await?;
         let sockets = WatchedSockets::connect(&ports).await?;
-        let publisher = tokio::spawn(clients::keep_publishing(ports, run.acknowledged.clone()));
         run.take_volume_snapshots().await?;
         let voters = check::fetch_voters(&run.cluster.api).await?;
         let acknowledged_before = run.cause_accidents().await?;
 
-        let affects_majority = |least: DataCondition| {
-            let is_affected = |node: &&usize| run.conditions[**node] >= least;
-            voters.iter().any(|group| group.iter().filter(is_affected).count() * 2 > group.len())
+        let affects_majority = |is_affected: &dyn Fn(usize) -> bool| {
+            voters.iter().any(|group| group.iter().filter(|node| is_affected(**node)).count() * 2 > group.len())
         };
-        let has_intact_majority = !affects_majority(DataCondition::Damaged);
-        let may_lose_silently = affects_majority(DataCondition::Forgotten);
+        let has_intact_majority = !affects_majority(&|node| run.conditions[node] >= DataCondition::Damaged);
+        let may_lose_silently = affects_majority(&|node| run.has_forgotten[node]);
         let timeout = if has_intact_majority { REPAIR_TIMEOUT } else { MAJORITY_LOST_TIMEOUT };
         let is_repaired = run.wait_for_repairs(timeout).await?;
         ensure!(is_repaired || !has_intact_majority, "P14: not all nodes are back: {:?}", run.exit_errors);
@@ -140,7 +144,12 @@ impl<'a> AccidentRun<'a> {
             ("majority rolled back: silent loss", (has_lost && !is_reported).into()),
             ("times files were set aside", set_aside_count),
         ];
-        Ok(counts.map(|(name, count)| (name.to_owned(), count)).to_vec())
+        let mut counts = counts.map(|(name, count)| (name.to_owned(), count)).to_vec();
+        for moment in power_cuts::MOMENTS {
+            let hits = power_cuts.iter().filter(|hit| **hit == moment).count();
+            counts.push((format!("power cuts at {moment:?} checked"), hits as u64));
+        }
+        Ok(counts)
     }
 
     /// Checks that the cluster has lost messages, or has stopped, only as far as the accidents excuse. `lost` is `None` if it
@@ -258,6 +267,7 @@ impl<'a> AccidentRun<'a> {
         };
         eprintln!("{:.3?}: {accident:?} {} on node-{node}: {condition:?}", crate::clock::now(), path.display());
         self.conditions[node] = self.conditions[node].max(condition);
+        self.has_forgotten[node] |= condition == DataCondition::Forgotten;
         self.victims.extend((accident != Accident::CrashDuringRepair).then_some(node));
         Ok(())
     }

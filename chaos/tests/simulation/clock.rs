@@ -21,8 +21,6 @@ thread_local! {
     static NODES: RefCell<HashMap<runtime::Id, usize>> = RefCell::default();
     /// How far each node's wall clock is ahead, in seconds.
     static WALL_CLOCK_OFFSETS: RefCell<HashMap<usize, i64>> = RefCell::default();
-    /// The node for which the simulator runs code between two steps.
-    static ACTING_NODE: Cell<Option<usize>> = const { Cell::new(None) };
     /// Set while [`now`] reads Tokio's clock, which may read the system's in turn.
     static IS_READING: Cell<bool> = const { Cell::new(false) };
 }
@@ -70,15 +68,8 @@ pub fn unregister_runtime(node: usize) {
     NODES.with_borrow_mut(|nodes| nodes.retain(|_, owner| *owner != node));
 }
 
-/// Calls `work` on behalf of `node`, between two steps.
-pub fn act_as(node: usize, work: impl FnOnce()) {
-    ACTING_NODE.set(Some(node));
-    work();
-    ACTING_NODE.set(None);
-}
-
 /// Returns the running node. It is `None` for the clients.
 pub fn current_node() -> Option<usize> {
-    let Ok(runtime) = Handle::try_current().map(|runtime| runtime.id()) else { return ACTING_NODE.get() };
+    let runtime = Handle::try_current().ok()?.id();
     NODES.with_borrow(|nodes| nodes.get(&runtime).copied())
 }

@@ -1,12 +1,13 @@
-//! The nodes' disks: real files, whose syncs take virtual time or fail, and whose unsynced writes a power cut undoes.
+//! The nodes' disks: real files, whose syncs take virtual time or fail, and which lose power.
+
+mod page_cache;
+pub mod worker;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::fd::{AsRawFd as _, BorrowedFd};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::path::Path;
-use std::sync::Arc;
+use std::os::fd::BorrowedFd;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -16,6 +17,7 @@ use rustix::io::Errno;
 use tokio::time::sleep;
 
 use crate::clock;
+use page_cache::{CacheLoss, PageCache};
 
 /// The size of each disk: a few times what a node uses unless a client fills it on purpose.
 const DISK_BYTES: u64 = 32 << 20;
@@ -26,39 +28,50 @@ const HANG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SPILL_DIR: &str = "bodies";
 /// A file whose size depends on the real CPU time.
 const ACTIVITY_FILE: &str = "activity";
-/// A disk writes whole sectors, or nothing of them.
-const SECTOR_BYTES: u64 = 512;
-
-/// Does the pending writes of a node's writer thread.
-pub type DiskWorker = Arc<Mutex<Box<dyn FnMut() + Send>>>;
 
 static DISKS: Mutex<BTreeMap<usize, NodeDisk>> = Mutex::new(BTreeMap::new());
+static CRASH_POINT: Mutex<Option<CrashPoint>> = Mutex::new(None);
+
+/// A future write or sync, just before which the node that makes it loses power.
+pub struct CrashPoint {
+    /// Only operations below this entry of the data directory count.
+    pub folder: &'static str,
+    /// How many of them still succeed, on all nodes together.
+    pub operations_left: u32,
+}
 
 #[derive(Default)]
 struct NodeDisk {
+    data_dir: PathBuf,
     condition: DiskCondition,
     sync_count: u64,
     /// The free space that other programs have left, if they have filled the disk.
     free_bytes_limit: Option<u64>,
-    workers: Vec<DiskWorker>,
-    /// The files that the node has written, by inode.
-    files: BTreeMap<u64, WrittenFile>,
+    cache: PageCache,
+    /// Whether the image of the current process has been taken at a crash point. What it does afterwards has no effect.
+    has_lost_power: bool,
 }
 
-struct WrittenFile {
-    is_spilled: bool,
-    unsynced: Vec<UnsyncedWrite>,
-    /// For reading the old bytes. It also keeps the inode from being reused.
-    handle: File,
-}
+impl NodeDisk {
+    fn image_dir(&self) -> PathBuf {
+        self.data_dir.with_extension("image")
+    }
 
-/// What a write has replaced.
-struct UnsyncedWrite {
-    offset: u64,
-    length: u64,
-    old_bytes: Vec<u8>,
-    /// The former length, if the write has extended the file.
-    old_length: Option<u64>,
+    /// Counts an operation on the file at `path`, and loses power if it is the crash point.
+    fn pass_crash_point(&mut self, path: &Path) {
+        let mut crash_point = CRASH_POINT.lock();
+        let Some(point) = crash_point.as_mut().filter(|point| path.starts_with(self.data_dir.join(point.folder)))
+        else {
+            return;
+        };
+        if point.operations_left > 0 {
+            point.operations_left -= 1;
+            return;
+        }
+        *crash_point = None;
+        self.cache.copy_dir(&self.data_dir, &self.image_dir(), CacheLoss::random()).unwrap();
+        self.has_lost_power = true;
+    }
 }
 
 fn disk_of(node: usize) -> MappedMutexGuard<'static, NodeDisk> {
@@ -77,59 +90,65 @@ pub fn sync_count(node: usize) -> u64 {
     disk_of(node).sync_count
 }
 
-pub fn add_worker(node: usize, worker: DiskWorker) {
-    disk_of(node).workers.push(worker);
+/// Replaces the crash point. Returns the previous one, unless a node has reached it.
+pub fn set_crash_point(point: Option<CrashPoint>) -> Option<CrashPoint> {
+    std::mem::replace(&mut CRASH_POINT.lock(), point)
 }
 
-/// Stops the writer threads of a node that is ending. Those that were waiting for a sync leave their writes unsynced.
-pub fn interrupt_workers(node: usize) {
-    let workers = std::mem::take(&mut disk_of(node).workers);
-    let condition = disk_of(node).condition;
-    if condition != DiskCondition::Full {
-        set_condition(node, DiskCondition::FailingSyncs);
-        clock::act_as(node, || workers.iter().for_each(|write| write.lock()()));
-        set_condition(node, condition);
+/// Returns whether the node has reached a crash point, and so must send nothing until its process has been ended.
+pub fn has_lost_power(node: usize) -> bool {
+    disk_of(node).has_lost_power
+}
+
+/// Prepares the disk for a new process. All that is on it now is durable.
+pub fn mount(node: usize, data_dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(data_dir)?;
+    let mut disk = disk_of(node);
+    disk.data_dir = data_dir.to_owned();
+    disk.cache = PageCache::default();
+    disk.cache.sync_tree(data_dir)
+}
+
+/// Replaces the data directory by what the end of the process leaves of it, and calls `end_process`.
+///
+/// The node continues on a copy of its files, which destructors cannot change and leaked locks do not hold.
+pub fn unmount(node: usize, is_power_cut: bool, end_process: impl FnOnce()) -> io::Result<()> {
+    let mut disk = disk_of(node);
+    let data_dir = disk.data_dir.clone();
+    let image = disk.image_dir();
+    if !std::mem::take(&mut disk.has_lost_power) {
+        let loss = if is_power_cut { CacheLoss::random() } else { CacheLoss::Nothing };
+        disk.cache.copy_dir(&data_dir, &image, loss)?;
     }
+    drop(disk);
+    end_process();
+    fs::rename(&data_dir, data_dir.with_extension(format!("ended-{}", clock::step_time().as_millis())))?;
+    fs::rename(image, data_dir)
 }
 
 /// Records how to undo a write, or refuses it.
 pub fn before_write(node: usize, file: BorrowedFd<'_>, offset: u64, length: usize) -> rustix::io::Result<()> {
-    let stat = rustix::fs::fstat(file)?;
     let mut disk = disk_of(node);
-    let is_full = disk.condition == DiskCondition::Full;
-    let written = disk.files.entry(stat.st_ino).or_insert_with(|| {
-        let link = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let is_spilled = fs::read_link(&link).unwrap().iter().any(|part| part == SPILL_DIR);
-        WrittenFile { is_spilled, unsynced: Vec::new(), handle: File::open(link).unwrap() }
-    });
-    if written.is_spilled {
-        return Ok(());
-    }
-    if is_full {
+    let Some(path) = disk.cache.durable_path_of(file) else { return Ok(()) };
+    if disk.condition == DiskCondition::Full {
         return Err(Errno::NOSPC);
     }
-    let mut old_bytes = vec![0; length];
-    let read = written.handle.read_at(&mut old_bytes, offset).unwrap();
-    old_bytes.truncate(read);
-    let old_length = (read < length).then_some(stat.st_size as u64);
-    written.unsynced.push(UnsyncedWrite { offset, length: length as u64, old_bytes, old_length });
+    disk.pass_crash_point(&path);
+    disk.cache.record_write(file, offset, length);
     Ok(())
 }
 
-/// Makes the writes to a file durable, or fails.
+/// Makes the content of a file or the entries of a directory durable, or fails. A [`worker`] is suspended meanwhile.
 pub fn sync(node: usize, file: BorrowedFd<'_>) -> rustix::io::Result<()> {
-    let inode = rustix::fs::fstat(file)?.st_ino;
+    let Some(path) = disk_of(node).cache.durable_path_of(file) else { return Ok(()) };
+    disk_of(node).pass_crash_point(&path);
+    worker::suspend_for_sync();
     let mut disk = disk_of(node);
-    if disk.files.get(&inode).is_some_and(|written| written.is_spilled) {
-        return Ok(());
-    }
     disk.sync_count += 1;
     if disk.condition == DiskCondition::FailingSyncs {
         return Err(Errno::IO);
     }
-    if let Some(written) = disk.files.get_mut(&inode) {
-        written.unsynced.clear();
-    }
+    disk.cache.sync(file).unwrap();
     Ok(())
 }
 
@@ -145,53 +164,9 @@ pub async fn wait_for_sync(node: usize) {
     }
 }
 
-/// Copies what is on a node's disk now to the new directory `image`. A power cut loses any number of the last unsynced
-/// writes to each file, and the first of those may be torn.
-pub fn copy_image(node: usize, data_dir: &Path, image: &Path, is_power_cut: bool) -> io::Result<()> {
-    let mut files = std::mem::take(&mut disk_of(node).files);
-    if !is_power_cut {
-        files.clear();
-    }
-    copy_dir(data_dir, image, &files)
-}
-
 /// Copies a data directory to the new directory `to`, as a volume snapshot does.
 pub fn copy_volume(from: &Path, to: &Path) -> io::Result<()> {
-    copy_dir(from, to, &BTreeMap::new())
-}
-
-fn copy_dir(from: &Path, to: &Path, files: &BTreeMap<u64, WrittenFile>) -> io::Result<()> {
-    fs::create_dir(to)?;
-    let mut entries = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
-    entries.sort_by_key(fs::DirEntry::file_name);
-    for entry in entries.iter().filter(|entry| entry.file_name() != SPILL_DIR) {
-        let metadata = entry.metadata()?;
-        let target = to.join(entry.file_name());
-        if metadata.is_dir() {
-            copy_dir(&entry.path(), &target, files)?;
-            continue;
-        }
-        fs::copy(entry.path(), &target)?;
-        if let Some(WrittenFile { unsynced, .. }) = files.get(&metadata.ino()) {
-            let kept = rand::random_range(0..=unsynced.len());
-            undo_writes(&target, &unsynced[kept..])?;
-        }
-    }
-    Ok(())
-}
-
-fn undo_writes(path: &Path, writes: &[UnsyncedWrite]) -> io::Result<()> {
-    let file = File::options().write(true).open(path)?;
-    for (index, write) in writes.iter().enumerate().rev() {
-        let end = if index == 0 { write.offset + rand::random_range(0..=write.length) } else { write.offset };
-        let kept_end = (end - end % SECTOR_BYTES).max(write.offset);
-        let old_bytes = write.old_bytes.get((kept_end - write.offset) as usize..).unwrap_or_default();
-        file.write_all_at(old_bytes, kept_end)?;
-        if let Some(old_length) = write.old_length {
-            file.set_len(if kept_end > write.offset { old_length.max(kept_end) } else { old_length })?;
-        }
-    }
-    Ok(())
+    PageCache::default().copy_dir(from, to, CacheLoss::Nothing)
 }
 
 /// Returns the space on the disk that holds `data_dir`. Measuring takes time, so it is only done if `can_fill` is set.

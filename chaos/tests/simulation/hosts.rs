@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::task::{Wake, Waker};
+use std::task::Waker;
 use std::time::Duration;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use anyhow::{anyhow, ensure};
 use futures_util::FutureExt as _;
@@ -234,30 +234,26 @@ fn set_state(node: usize, state: ProcessState) {
 
 /// Starts or ends a node's process if that is due.
 fn update_process(sim: &mut Sim<'_>, node: usize, spec: &NodeSpec) -> io::Result<()> {
+    if disk::has_lost_power(node) {
+        set_state(node, ProcessState::Ending(NodeExit::Killed));
+    }
     match state_of(node) {
         Some(ProcessState::Starting) => {
-            fs::create_dir_all(&spec.data_dir)?;
+            disk::mount(node, &spec.data_dir)?;
             set_state(node, ProcessState::Running(Arc::default()));
             sim.bounce(spec.name.as_str());
         }
         Some(ProcessState::Ending(exit)) => {
-            // The node continues on a copy of its files, which destructors cannot change and leaked locks do not hold.
-            let image = spec.data_dir.with_extension("image");
             let is_power_cut = exit == NodeExit::Killed && rand::random_bool(POWER_CUT_PROBABILITY);
-            disk::interrupt_workers(node);
-            disk::copy_image(node, &spec.data_dir, &image, is_power_cut)?;
-            clock::unregister_runtime(node);
-            with_machine(node, |machine| {
-                machine.runtime = None;
-                machine.cpu_share = CpuShare::Full;
-            });
-            sim.crash(spec.name.as_str());
-            NETWORK.lock().close_all(node);
-            fs::rename(
-                &spec.data_dir,
-                spec.data_dir.with_extension(format!("ended-{}", clock::step_time().as_millis())),
-            )?;
-            fs::rename(image, &spec.data_dir)?;
+            disk::unmount(node, is_power_cut, || {
+                clock::unregister_runtime(node);
+                with_machine(node, |machine| {
+                    machine.runtime = None;
+                    machine.cpu_share = CpuShare::Full;
+                });
+                sim.crash(spec.name.as_str());
+                NETWORK.lock().close_all(node);
+            })?;
             set_state(node, ProcessState::Ended(exit));
         }
         Some(ProcessState::Running(_) | ProcessState::Ended(_)) | None => {}
@@ -348,27 +344,6 @@ impl Simulator for SimulatedMachines {
     }
 
     fn spawn_disk_worker(&self, write: Box<dyn FnMut() + Send>) -> Waker {
-        let node = clock::current_node().unwrap();
-        let write = Arc::new(Mutex::new(write));
-        disk::add_worker(node, write.clone());
-        let signal = Arc::new(WorkerSignal::default());
-        let waker = Waker::from(signal.clone());
-        tokio::spawn(async move {
-            loop {
-                signal.0.notified().await;
-                disk::wait_for_sync(node).await;
-                write.lock()();
-            }
-        });
-        waker
-    }
-}
-
-#[derive(Default)]
-struct WorkerSignal(Notify);
-
-impl Wake for WorkerSignal {
-    fn wake(self: Arc<Self>) {
-        self.0.notify_one();
+        disk::worker::spawn(clock::current_node().unwrap(), write)
     }
 }

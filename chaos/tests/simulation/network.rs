@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rollcall_chaos::net::LinkCondition;
 use rollcall_platform::environment::{SimulatedListener, SimulatedStream};
 
-use crate::clock;
+use crate::{clock, disk};
 
 const MAX_HEALTHY_LATENCY_MS: u64 = 6;
 const FIRST_EPHEMERAL_PORT: u64 = 10_000;
@@ -305,7 +305,7 @@ impl SimulatedStream for Stream {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         }
         let room = buffer_bytes - socket.unread_bytes;
-        if room == 0 {
+        if room == 0 || socket.host.is_some_and(disk::has_lost_power) {
             socket.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }

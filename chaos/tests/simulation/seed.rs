@@ -20,7 +20,6 @@ use crate::procedures::{self, Procedure, ProcedureRun};
 use crate::{c_library, clock, logs};
 
 /// Virtual time only passes while all tasks wait. If it stands still for this much real time, one of them never does.
-/// It is long, because CI runs the simulation at the lowest priority beside a build.
 const STANDSTILL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Metrics that show whether the small limits have had an effect, with their names in the summary.
 const REPORTED_METRICS: [(&str, &str); 2] = [

@@ -1,0 +1,101 @@
+//! Cuts the power at the moments at which a missing or late sync shows. None of these cuts may damage or lose anything.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rand::seq::IndexedRandom as _;
+use rollcall_chaos::cluster::{ChaosCluster, DiskCondition};
+use tokio::time::{Instant, sleep};
+
+use super::clients::AcknowledgedNumbers;
+use crate::disk::{self, CrashPoint};
+use crate::logs;
+
+const CUTS_PER_SEED: usize = 3;
+/// How long to wait for the chosen moment.
+const MOMENT_TIMEOUT: Duration = Duration::from_secs(4);
+const MOMENT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Makes a sync take longer than the way of a PUBACK to its client.
+const SLOW_SYNCS: DiskCondition = DiskCondition::Slow(Duration::from_millis(100));
+const SNAPSHOT_FOLDER: &str = "snapshots";
+const OTHER_FOLDERS: [&str; 3] = ["raft-log", "events", "presence"];
+/// A crash point is among this many next operations in its folder.
+const CRASH_POINT_RANGE: u32 = 6;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PowerCutMoment {
+    /// A client has just received a PUBACK. All nodes lose power.
+    Acknowledgement,
+    /// A node is between two steps of storing a snapshot. The others may lose power too.
+    Snapshot,
+    /// The same for its log, its events or its presence history.
+    OtherWrite,
+}
+
+pub const MOMENTS: [PowerCutMoment; 3] =
+    [PowerCutMoment::Acknowledgement, PowerCutMoment::Snapshot, PowerCutMoment::OtherWrite];
+
+/// Cuts the power several times, and checks that the nodes return without a repair. Returns the moments that were hit.
+pub async fn cause(
+    cluster: &mut ChaosCluster,
+    acknowledged: &AcknowledgedNumbers,
+) -> anyhow::Result<Vec<PowerCutMoment>> {
+    let all_nodes: Vec<usize> = (0..cluster.size()).collect();
+    let mut hits = Vec::new();
+    for _ in 0..CUTS_PER_SEED {
+        let moment = *MOMENTS.choose(&mut rand::rng()).unwrap();
+        let is_hit = match moment {
+            PowerCutMoment::Acknowledgement => wait_for_acknowledgement(cluster, acknowledged).await?,
+            PowerCutMoment::Snapshot => crash_in(cluster, SNAPSHOT_FOLDER).await,
+            PowerCutMoment::OtherWrite => crash_in(cluster, OTHER_FOLDERS.choose(&mut rand::rng()).unwrap()).await,
+        };
+        if !is_hit {
+            continue;
+        }
+        hits.push(moment);
+        if moment == PowerCutMoment::Acknowledgement || rand::random() {
+            cluster.kill(&all_nodes).await?;
+        }
+        eprintln!("{:.3?}: power cut at {moment:?}", crate::clock::now());
+        for node in 0..cluster.size() {
+            if cluster.poll_exit(node)?.is_some() {
+                cluster.spawn(node)?;
+            }
+        }
+        cluster.wait_until_all_ready().await?;
+    }
+    logs::check_that_only_damaged_nodes_repair(&BTreeSet::new(), cluster.size())?;
+    Ok(hits)
+}
+
+/// Slows all disks down until the next PUBACK. Returns whether one has come.
+async fn wait_for_acknowledgement(cluster: &ChaosCluster, acknowledged: &AcknowledgedNumbers) -> anyhow::Result<bool> {
+    let set_disks = |condition| (0..cluster.size()).try_for_each(|node| cluster.set_disk(node, condition));
+    set_disks(SLOW_SYNCS)?;
+    // The first may have been synced before.
+    let count = acknowledged.lock().len() + 2;
+    let has_come = wait_until(|| acknowledged.lock().len() >= count).await;
+    set_disks(DiskCondition::Healthy)?;
+    Ok(has_come)
+}
+
+/// Makes some node lose power at one of the next operations in `folder`. Returns whether that has happened.
+async fn crash_in(cluster: &mut ChaosCluster, folder: &'static str) -> bool {
+    disk::set_crash_point(Some(CrashPoint { folder, operations_left: rand::random_range(0..CRASH_POINT_RANGE) }));
+    let nodes = 0..cluster.size();
+    let mut has_ended = || nodes.clone().any(|node| cluster.poll_exit(node).is_ok_and(|exit| exit.is_some()));
+    wait_until(&mut has_ended).await;
+    // A node may have reached the crash point in this very step.
+    disk::set_crash_point(None).is_none() && wait_until(has_ended).await
+}
+
+async fn wait_until(mut condition: impl FnMut() -> bool) -> bool {
+    let deadline = Instant::now() + MOMENT_TIMEOUT;
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        sleep(MOMENT_POLL_INTERVAL).await;
+    }
+    true
+}
