@@ -9,23 +9,29 @@ pub mod presence;
 mod revocation;
 pub mod shared_group;
 mod value;
+mod will;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::broadcast;
 
 pub use connection::{ConnectionRecord, ObservedEnd, RunTime};
 pub use event::{InvalidEvent, LoggedEvent, LoggedEventKind, event_digest};
 pub use revocation::{ClientCredentials, Revocation, RevocationLift, RevokedAccess};
 pub use value::{ExpiryProbe, GracefulDisconnect, RejectedLimitChange, RetainedValue, ValueArrival, ValueComparison};
+pub use will::{LiveWillWatch, RegisteredWill, WillDisposition};
 
 use crate::durable::check::{ReceivedMessages, SentMessages};
 use crate::durable::plan::StreamPlan;
 use crate::history::pipeline::PipelineRound;
 use crate::history::presence::PresenceHistory;
 use crate::history::shared_group::SharedGroupHistory;
-use crate::run::schedule::FaultKind;
+use crate::run::schedule::{CriticalMoment, FaultKind};
+
+/// How many moments can wait for the fault injector. It misses older ones.
+const MOMENT_BACKLOG: usize = 64;
 
 /// One injected fault, with its target nodes and times.
 #[derive(Debug, Clone)]
@@ -72,20 +78,6 @@ pub struct DeliveryRound {
     pub interrupted: bool,
 }
 
-/// How the connection of a client with a will ended, which determines whether the will is due.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WillDisposition {
-    /// The client sent a normal DISCONNECT. Only the event log shows whether it reached the broker.
-    Withdrawn,
-    /// The connection ended without a DISCONNECT, with one that requests the will, or through the broker or its crash.
-    Ungraceful,
-    /// The connection ended without a DISCONNECT, and the session was resumed well within the will delay.
-    Resumed,
-    /// The will may or may not be due: the CONNACK never arrived, or the session was resumed close to the end of the
-    /// delay.
-    Unknown,
-}
-
 /// A reconnect long before the session could have expired, so the session must be present (P8).
 #[derive(Debug, Clone)]
 pub struct SessionResumption {
@@ -93,17 +85,6 @@ pub struct SessionResumption {
     pub disconnected_at: RunTime,
     pub resumed_at: RunTime,
     pub session_present: bool,
-}
-
-/// A will that a client registered, and how its connection ended (P7).
-#[derive(Debug, Clone)]
-pub struct RegisteredWill {
-    /// The will's unique payload.
-    pub token: String,
-    pub client_id: String,
-    pub peer: String,
-    pub disposition: WillDisposition,
-    pub ended_at: RunTime,
 }
 
 /// The events that one subscriber of `$events/#` or one reader of the HTTP event stream received.
@@ -222,8 +203,9 @@ pub struct RunHistory {
     pub durable: Option<DurableHistory>,
     pub wills: Vec<RegisteredWill>,
     pub resumptions: Vec<SessionResumption>,
-    /// The payloads of the received wills, in order of arrival.
+    /// The payloads of the wills that a persistent session has received, in order of arrival.
     pub will_arrivals: Vec<String>,
+    pub live_will_watches: Vec<LiveWillWatch>,
     pub watches: Vec<EventWatch>,
     pub listings: Vec<SessionListing>,
     pub drains: Vec<DrainRecord>,
@@ -286,8 +268,18 @@ impl RunHistory {
     ///
     /// Clock jumps do count, because the cluster needs no time to recover from them.
     pub fn deadline_excluding_faults(&self, from: RunTime, allowed: Duration) -> RunTime {
+        self.deadline_excluding(from, allowed, |_| true)
+    }
+
+    /// Like [`Self::deadline_excluding_faults`], but only a fault of one of `nodes` stops the time.
+    pub fn deadline_on_nodes(&self, nodes: &[usize], from: RunTime, allowed: Duration) -> RunTime {
+        self.deadline_excluding(from, allowed, |span| nodes.iter().any(|node| span.nodes.contains(node)))
+    }
+
+    fn deadline_excluding(&self, from: RunTime, allowed: Duration, is_excuse: impl Fn(&FaultSpan) -> bool) -> RunTime {
         let mut deadline = from + allowed;
-        let mut spans: Vec<&FaultSpan> = self.spans.iter().filter(|span| span.fault != FaultKind::ClockJump).collect();
+        let mut spans: Vec<&FaultSpan> =
+            self.spans.iter().filter(|span| span.fault != FaultKind::ClockJump && is_excuse(span)).collect();
         spans.sort_by_key(|span| span.started_at);
         for span in spans {
             if span.recovered_at > from && span.started_at < deadline {
@@ -314,11 +306,12 @@ impl RunHistory {
 pub struct RunRecorder {
     started: Instant,
     history: Mutex<RunHistory>,
+    moments: broadcast::Sender<(CriticalMoment, usize)>,
 }
 
 impl Default for RunRecorder {
     fn default() -> Self {
-        Self { started: Instant::now(), history: Mutex::default() }
+        Self { started: Instant::now(), history: Mutex::default(), moments: broadcast::Sender::new(MOMENT_BACKLOG) }
     }
 }
 
@@ -348,6 +341,24 @@ impl RunRecorder {
         let ended_at = self.now();
         let latency = acknowledged.then(|| ended_at - started_at);
         self.update(|history| history.operations.push(OperationRecord { kind, ended_at, latency }));
+    }
+
+    /// Lets the fault injector know that a fault of `node` would matter now.
+    pub fn announce_moment(&self, moment: CriticalMoment, node: usize) {
+        // Most of the time, nobody waits for one.
+        let _ = self.moments.send((moment, node));
+    }
+
+    /// Waits until a client announces `wanted`, and returns the node.
+    pub async fn wait_for_moment(&self, wanted: CriticalMoment) -> usize {
+        let mut moments = self.moments.subscribe();
+        loop {
+            if let Ok((moment, node)) = moments.recv().await
+                && moment == wanted
+            {
+                return node;
+            }
+        }
     }
 
     /// Prints and records a violation that a client detected.

@@ -32,6 +32,7 @@ pub mod sleeper;
 pub mod takeover;
 pub mod value_observer;
 pub mod value_writer;
+pub mod will_observer;
 pub mod wills;
 
 use std::sync::Arc;

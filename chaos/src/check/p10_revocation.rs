@@ -216,34 +216,9 @@ impl RevocationCase<'_> {
 
 /// Returns whether the fault may have cut `node` off from the leader.
 fn affects_node(span: &FaultSpan, node: usize) -> bool {
-    match span.fault {
-        FaultKind::Storm | FaultKind::ClockJump => false,
-        FaultKind::Kill
-        | FaultKind::KillAll
-        | FaultKind::Pause
-        | FaultKind::LongPause
-        | FaultKind::Partition
-        | FaultKind::PartitionLeader
-        | FaultKind::OneWay
-        | FaultKind::CutPair
-        | FaultKind::Flap
-        | FaultKind::Slow
-        | FaultKind::Lossy
-        | FaultKind::RollingRestart
-        | FaultKind::DiskFull
-        | FaultKind::Join
-        | FaultKind::Drain
-        | FaultKind::SlowDisk
-        | FaultKind::HangingDisk
-        | FaultKind::SyncError
-        | FaultKind::FlippedBit
-        | FaultKind::TruncatedLog
-        | FaultKind::RolledBack
-        | FaultKind::Distance
-        | FaultKind::ZoneLoss
-        | FaultKind::MajorityLoss
-        | FaultKind::Replace => span.nodes.contains(&node),
-    }
+    let keeps_contact =
+        span.fault.is_harmless_to_nodes() || matches!(span.fault, FaultKind::Slow | FaultKind::Distance);
+    !keeps_contact && span.nodes.contains(&node)
 }
 
 #[cfg(test)]

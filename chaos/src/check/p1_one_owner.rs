@@ -7,13 +7,16 @@ use std::time::Duration;
 use crate::check::verdict::Verdict;
 use crate::history::{LoggedEvent, LoggedEventKind, RunHistory, TimeLimit};
 
-/// How long a connection may stay open after a takeover, excluding time under faults.
+/// How long a connection may stay open after a takeover, excluding time under faults of its node or the new one.
 const MAX_CLOSE_DELAY: TimeLimit = TimeLimit { simulated: Duration::from_millis(100), real: Duration::from_secs(5) };
 
 /// Checks the event log, and what superseded connections were still able to do.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P1 one owner");
     check_event_log(&history.events, &mut verdict);
+    let granted =
+        history.connections.iter().filter_map(|new| Some(((new.client_id.as_str(), new.granted_at?), new.node)));
+    let granting_nodes: BTreeMap<_, _> = granted.collect();
     for old in &history.connections {
         let Some(superseded_at) = old.superseded_at else { continue };
         let client = &old.client_id;
@@ -27,15 +30,15 @@ pub fn check(history: &RunHistory) -> Verdict {
                 )
             });
         }
-        verdict.expect(
-            old.ended_at <= history.deadline_excluding_faults(superseded_at, history.time_allowed(MAX_CLOSE_DELAY)),
-            || {
-                format!(
-                    "{client} from {peer} at node-{node} was superseded at {superseded_at:.1?} and open until {:.1?}",
-                    old.ended_at
-                )
-            },
-        );
+        let new_node = granting_nodes.get(&(client.as_str(), superseded_at)).copied().unwrap_or(node);
+        let deadline =
+            history.deadline_on_nodes(&[node, new_node], superseded_at, history.time_allowed(MAX_CLOSE_DELAY));
+        verdict.expect(old.ended_at <= deadline, || {
+            format!(
+                "{client} from {peer} at node-{node} was superseded at {superseded_at:.1?} and open until {:.1?}",
+                old.ended_at
+            )
+        });
     }
     verdict
 }
@@ -156,6 +159,10 @@ mod tests {
         };
         assert_eq!(check(&history).violations, 1);
         history.spans = vec![fault_span(FaultKind::Partition, &[0], 8, 14)];
+        assert_eq!(check(&history).violations, 0);
+        history.spans[0].nodes = vec![1];
+        assert_eq!(check(&history).violations, 1, "the fault of an uninvolved node excuses nothing");
+        history.connections.push(crate::history::ConnectionRecord { node: 1, ..connection("a", 10, 20) });
         assert_eq!(check(&history).violations, 0);
     }
 }

@@ -5,13 +5,11 @@ use std::collections::{HashMap, HashSet};
 use crate::check::verdict::Verdict;
 use crate::history::{LoggedEventKind, RunHistory, WillDisposition};
 
-/// Compares how often each will arrived with how its connection ended.
+/// Compares how often each will arrived, at a persistent session and at clean ones, with how its connection ended.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P7 wills survive");
-    let mut arrived: HashMap<&str, u64> = HashMap::new();
-    for token in &history.will_arrivals {
-        *arrived.entry(token).or_default() += 1;
-    }
+    let mut arrived = count_tokens(&history.will_arrivals);
+    let live: Vec<_> = history.live_will_watches.iter().map(|watch| (watch, count_tokens(&watch.tokens))).collect();
     let graceful: HashSet<(&str, &str)> = history
         .events
         .iter()
@@ -33,25 +31,59 @@ pub fn check(history: &RunHistory) -> Verdict {
                 will.disposition, will.ended_at, will.token
             )
         });
+        for (watch, arrived) in &live {
+            let times = arrived.get(will.token.as_str()).copied().unwrap_or_default();
+            let was_subscribed = watch.subscribed_at < will.requested_at && !watch.was_interrupted;
+            verdict.expect(times <= max && (times >= min || !was_subscribed), || {
+                format!("{will:?} was delivered {times} times to a clean session on node-{}", watch.node)
+            });
+        }
     }
     verdict.add_violations(arrived.len() as u64, || format!("wills that no client registered: {arrived:?}"));
     verdict
+}
+
+fn count_tokens(tokens: &[String]) -> HashMap<&str, u64> {
+    let mut counts = HashMap::new();
+    for token in tokens {
+        *counts.entry(token.as_str()).or_default() += 1;
+    }
+    counts
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::check::fixtures::{event, secs};
-    use crate::history::{LoggedEvent, RegisteredWill};
+    use crate::history::{LiveWillWatch, LoggedEvent, RegisteredWill};
 
     fn count_violations_for_one_will(disposition: WillDisposition, reason: &str, arrivals: usize) -> u64 {
+        check(&history_of_one_will(disposition, reason, arrivals)).violations
+    }
+
+    fn history_of_one_will(disposition: WillDisposition, reason: &str, arrivals: usize) -> RunHistory {
         let token = "w".to_owned();
         let client_id = "a".to_owned();
         let peer = "a".to_owned();
-        let wills = vec![RegisteredWill { token, client_id, peer, disposition, ended_at: secs(1) }];
+        let wills =
+            vec![RegisteredWill { token, client_id, peer, disposition, requested_at: secs(1), ended_at: secs(2) }];
         let will_arrivals = vec!["w".to_owned(); arrivals];
         let events = vec![LoggedEvent { reason: reason.into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) }];
-        check(&RunHistory { wills, will_arrivals, events, ..RunHistory::default() }).violations
+        RunHistory { wills, will_arrivals, events, ..RunHistory::default() }
+    }
+
+    #[test]
+    fn clean_session_gets_a_will_once_unless_it_was_not_subscribed_throughout() {
+        let violations = |subscribed, was_interrupted, arrivals| {
+            let tokens = vec!["w".to_owned(); arrivals];
+            let mut history = history_of_one_will(WillDisposition::Ungraceful, "tcp_closed", 1);
+            history.live_will_watches =
+                vec![LiveWillWatch { node: 0, subscribed_at: secs(subscribed), was_interrupted, tokens }];
+            check(&history).violations
+        };
+        assert_eq!([0, 1, 2].map(|arrivals| violations(0, false, arrivals)), [1, 0, 1]);
+        assert_eq!([0, 1, 2].map(|arrivals| violations(0, true, arrivals)), [0, 0, 1]);
+        assert_eq!([0, 1, 2].map(|arrivals| violations(2, false, arrivals)), [0, 0, 1]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use crate::history::{ConnectionRecord, ObservedEnd, OperationKind, RunTime};
 use crate::load::LoadContext;
 use crate::mqtt::link::{ConnectionError, KEEP_ALIVE_SECS, MqttConnection};
 use crate::mqtt::wire::{self, AckReply, ConnectPacket, InboundPacket, MqttVersion, PublishPacket};
+use crate::run::schedule::CriticalMoment;
 
 /// How long to wait for the broker's response to a packet: longer than a leader failure and an election.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -130,7 +131,7 @@ impl RecordedConnection {
             _ => None,
         });
         let response = response.await;
-        self.context.recorder.record_operation(OperationKind::Subscribe, started_at, response == Ok(true));
+        self.record_response(OperationKind::Subscribe, started_at, response == Ok(true));
         self.record.subscribed[index].1 = response == Ok(true);
         if response? { Ok(()) } else { Err(ConnectionError::Rejected("SUBSCRIBE")) }
     }
@@ -210,8 +211,15 @@ impl RecordedConnection {
         });
         let response = response.await;
         let kind = if message.retain { OperationKind::Retain } else { OperationKind::Publish };
-        self.context.recorder.record_operation(kind, started_at, response == Ok(true));
+        self.record_response(kind, started_at, response == Ok(true));
         response
+    }
+
+    fn record_response(&self, kind: OperationKind, started_at: RunTime, is_acknowledged: bool) {
+        self.context.recorder.record_operation(kind, started_at, is_acknowledged);
+        if is_acknowledged && kind != OperationKind::Publish {
+            self.context.recorder.announce_moment(CriticalMoment::Acknowledgement, self.node());
+        }
     }
 
     /// Sends `packets` in one write, and adds what arrives to `received` until that is complete.

@@ -10,9 +10,12 @@ use tokio::task::JoinSet;
 use crate::load::LoadContext;
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::mqtt::wire::MqttVersion;
+use crate::run::schedule::CriticalMoment;
 
 /// How long a superseded connection is watched: longer than a fault and the fence that follows it.
 const SUPERSEDED_WATCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// About as long as a takeover takes in the simulator.
+const TAKEOVER_MS: u64 = 50;
 
 /// Takes over one client id repeatedly until the workload stops.
 pub async fn run(context: LoadContext, id: usize, mut rng: SmallRng) {
@@ -21,6 +24,11 @@ pub async fn run(context: LoadContext, id: usize, mut rng: SmallRng) {
     while context.is_running() {
         let node = context.random_node(&mut rng);
         let version = if rng.random_bool(0.7) { MqttVersion::V5 } else { MqttVersion::V311 };
+        if let Some(old) = &current {
+            let involved_node = if rng.random() { old.node() } else { node };
+            let delay = Duration::from_millis(rng.random_range(0..TAKEOVER_MS));
+            tokio::spawn(announce_takeover(context.clone(), involved_node, delay));
+        }
         let Ok(mut newer) =
             RecordedConnection::open(&context, node, &clean_connect(format!("taken-{id}"), version)).await
         else {
@@ -45,4 +53,9 @@ pub async fn run(context: LoadContext, id: usize, mut rng: SmallRng) {
         last.disconnect().await;
     }
     superseded_tasks.join_all().await;
+}
+
+async fn announce_takeover(context: LoadContext, node: usize, delay: Duration) {
+    tokio::time::sleep(delay).await;
+    context.recorder.announce_moment(CriticalMoment::Takeover, node);
 }

@@ -13,15 +13,19 @@ use crate::mqtt::wire::{MqttVersion, PublishPacket};
 /// The common prefix of all topics with recorded values.
 pub const VALUE_TOPIC_PREFIX: &str = "values/";
 /// The observer pings after this long without a message. It is shorter than the keep alive.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
+pub const PING_INTERVAL: Duration = Duration::from_secs(10);
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// Observes all value topics on `node`, and reconnects after errors, until `stop` becomes `true`.
-pub async fn run(context: LoadContext, node: usize, mut stop: watch::Receiver<bool>) {
+pub async fn run(context: LoadContext, node: usize, stop: watch::Receiver<bool>) {
+    reconnect_until_stopped(stop, || observe(&context, node)).await;
+}
+
+/// Runs `observe` again after each error, until `stop` becomes `true`.
+pub async fn reconnect_until_stopped<F: Future>(mut stop: watch::Receiver<bool>, observe: impl Fn() -> F) {
     let observing = async {
         loop {
-            // Reconnect whatever the error was.
-            let _ = observe(&context, node).await;
+            observe().await;
             tokio::time::sleep(RECONNECT_DELAY).await;
         }
     };

@@ -21,7 +21,8 @@ pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     while context.is_running() {
         number += 1;
         let delay_secs = if rng.random_bool(0.5) { 0 } else { rng.random_range(1..=MAX_WILL_DELAY_SECS) };
-        let client = WillClient { context: &context, token: format!("{worker}.{number}"), delay_secs };
+        let requested_at = context.recorder.now();
+        let client = WillClient { context: &context, token: format!("{worker}.{number}"), delay_secs, requested_at };
         client.run(&mut rng).await;
         context.sleep_random(&mut rng, 20..300).await;
     }
@@ -32,6 +33,7 @@ struct WillClient<'a> {
     context: &'a LoadContext,
     token: String,
     delay_secs: u32,
+    requested_at: RunTime,
 }
 
 impl WillClient<'_> {
@@ -118,8 +120,7 @@ impl WillClient<'_> {
     fn record(&self, peer: String, disposition: WillDisposition, ended_at: RunTime) {
         let token = self.token.clone();
         let client_id = self.connect_packet().client_id;
-        self.context
-            .recorder
-            .update(|history| history.wills.push(RegisteredWill { token, client_id, peer, disposition, ended_at }));
+        let will = RegisteredWill { token, client_id, peer, disposition, requested_at: self.requested_at, ended_at };
+        self.context.recorder.update(|history| history.wills.push(will));
     }
 }

@@ -15,7 +15,7 @@ use crate::cluster::ChaosCluster;
 use crate::durable::workload::DurableWorkload;
 use crate::history::{EventWatch, RunRecorder};
 use crate::load::listener::PersistentSubscriber;
-use crate::load::{LoadContext, event_sink, event_stream, value_observer, wills};
+use crate::load::{LoadContext, event_sink, event_stream, value_observer, will_observer, wills};
 use crate::run::clients::{self, ClientKind};
 use crate::run::scenario::Scenario;
 use crate::shared_groups::SharedGroupWorkload;
@@ -54,7 +54,8 @@ impl ClientPool {
         let others = clients::required_connections(&scenario.clients, scenario.nodes, scenario.load_divisor);
         let subscribers_and_others = plan.subscribers.max(plan.subscribers / 2 + others);
         // Each node has a probe and a value observer. Two more listeners receive the wills and the events.
-        let observers = 2 * scenario.nodes + 2;
+        let will_observers = if scenario.clients.contains(&ClientKind::Wills) { scenario.nodes } else { 0 };
+        let observers = 2 * scenario.nodes + 2 + will_observers;
         let headroom = CONNECTION_HEADROOM.div_ceil(scenario.load_divisor);
         (subscribers_and_others + usize::from(plan.publishers) + observers + headroom) as u64
     }
@@ -96,7 +97,12 @@ impl ClientPool {
             allows_duplicates: true,
             ..EventWatch::default()
         }));
-        let listeners = start_listeners(&context, &stop_listeners, &mqtt_watch, &mut rng).await?;
+        let mut listeners = start_listeners(&context, &stop_listeners, &mqtt_watch, &mut rng).await?;
+        if scenario.clients.contains(&ClientKind::Wills) {
+            for node in 0..cluster.size() {
+                listeners.spawn(will_observer::run(context.clone(), node, stop_listeners.subscribe()));
+            }
+        }
         let shared_groups = if scenario.clients.contains(&ClientKind::Consumers) {
             Some(SharedGroupWorkload::start(cluster, &context, scenario.declares_shared_group, &mut rng).await?)
         } else {

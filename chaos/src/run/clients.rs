@@ -101,7 +101,9 @@ impl ClientKind {
         let full_count: usize = match self {
             Self::Devices => 24,
             Self::Takeovers => 8,
-            Self::Barriers | Self::Wills | Self::Appliances | Self::Sleepers => 6,
+            // Each node needs a publisher.
+            Self::Barriers => return nodes.max(6_usize.div_ceil(load_divisor)),
+            Self::Wills | Self::Appliances | Self::Sleepers => 6,
             Self::Retained => 3,
             Self::Meters | Self::Rivals | Self::Operators => 4,
             Self::OneShots | Self::Shared | Self::Firmware => 2,

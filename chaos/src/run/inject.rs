@@ -18,6 +18,8 @@ use crate::run::schedule::{FaultKind, FaultSchedule, PlannedFault};
 /// How long it may take until probes succeed on every node again: longer than any rejoin on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a fault waits for its moment. The clients of a run may never cause it.
+const MOMENT_TIMEOUT: Duration = Duration::from_millis(700);
 const SLOW_LINK: LinkCondition = LinkCondition { delay: Duration::from_millis(120), ..LinkCondition::GOOD };
 const DISTANT_LINK: LinkCondition = LinkCondition { delay: Duration::from_millis(125), ..LinkCondition::GOOD };
 const LOSSY_LINK: LinkCondition = LinkCondition { loss: 0.05, ..LinkCondition::GOOD };
@@ -66,7 +68,7 @@ impl ChaosInjector {
             tokio::time::sleep(next.pause_before).await;
             let elapsed = self.recorder.now() - injection_started_at;
             // Kills of all nodes come first, so that a slow run is extended instead of skipping them.
-            let planned = match schedule.due_kill_of_all(elapsed) {
+            let mut planned = match schedule.due_kill_of_all(elapsed) {
                 Some(kill_of_all) => kill_of_all,
                 None if elapsed >= duration => return Ok(()),
                 None => next,
@@ -74,6 +76,7 @@ impl ChaosInjector {
             for node in 0..cluster.size() {
                 cluster.ensure_running(node)?;
             }
+            self.aim(&mut planned).await;
             let started_at = self.recorder.now();
             let nodes = select_targets(cluster, &planned).await?;
             self.set_status(format!("{} {nodes:?} for {:.1} s", planned.fault.name(), planned.duration.as_secs_f32()));
@@ -89,6 +92,17 @@ impl ChaosInjector {
             "no fault".clone_into(&mut self.status.lock());
         }
         Err(anyhow!("no selected fault fits into a run this short"))
+    }
+
+    /// Waits for the fault's moment, and makes the node of that moment its first target.
+    async fn aim(&self, planned: &mut PlannedFault) {
+        let Some(moment) = planned.moment else { return };
+        let Ok(node) = tokio::time::timeout(MOMENT_TIMEOUT, self.recorder.wait_for_moment(moment)).await else {
+            return;
+        };
+        if let Some(position) = planned.node_order.iter().position(|other| *other == node) {
+            planned.node_order.swap(0, position);
+        }
     }
 
     /// Prints `status` and makes it the description of the current fault.

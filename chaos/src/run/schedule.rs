@@ -223,12 +223,23 @@ const MIN_LONG_PAUSE_MS: u64 = 11_000;
 /// replicas.
 const MIN_MEMBERSHIP_FAULT_MS: u64 = 6_000;
 
+/// A moment in a client's work at which a fault of its node is most likely to break a promise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CriticalMoment {
+    /// The node has just acknowledged a subscription or a retained message.
+    Acknowledgement,
+    /// The node has the old or the new connection of a takeover that is under way.
+    Takeover,
+}
+
 /// One fault with all its random parameters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedFault {
     pub fault: FaultKind,
     /// How long the cluster runs without a fault before this one.
     pub pause_before: Duration,
+    /// What the fault then waits for. It hits the node of that moment, if there is one soon.
+    pub moment: Option<CriticalMoment>,
     pub duration: Duration,
     /// A permutation of all nodes. The first `target_count` are the targets.
     pub node_order: Vec<usize>,
@@ -300,7 +311,9 @@ impl FaultSchedule {
             let seconds = self.rng.random_range(CLOCK_OFFSET_LOG2_SECS).exp2() as i64;
             if self.rng.random_bool(0.5) { seconds } else { -seconds }
         });
-        PlannedFault { fault, pause_before, duration, node_order, target_count, alternate, clock_offsets_secs }
+        let moments = [None, Some(CriticalMoment::Acknowledgement), Some(CriticalMoment::Takeover)];
+        let moment = moments[self.rng.random_range(0..moments.len())];
+        PlannedFault { fault, pause_before, moment, duration, node_order, target_count, alternate, clock_offsets_secs }
     }
 }
 

@@ -69,6 +69,11 @@ impl SeedPlan {
         let mut scenario = pick_scenario(fills_disks, rng);
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_FIRMWARE).then_some(ClientKind::Firmware));
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_SLOW_LOGIN).then_some(ClientKind::Impatient));
+        // Only while a node lags or is cut off do the barrier and the route lease decide anything.
+        if scenario.faults.iter().any(|fault| fault.needs_relay()) && !scenario.clients.contains(&ClientKind::Barriers)
+        {
+            scenario.clients.push(ClientKind::Barriers);
+        }
         let holds_publishes = fills_disks || seed.is_multiple_of(SEEDS_PER_SLOW_AUTHORIZER);
         scenario.clients.extend(holds_publishes.then_some(ClientKind::Held));
         let pick_limit = |(key, values): (&str, &[&str])| format!("{key}={}", pick(values, rng));
