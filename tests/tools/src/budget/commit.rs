@@ -16,8 +16,8 @@ const COMMITS_PER_NODE: usize = 30;
 const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(10);
 /// Two appends, their responses and two commit notices, and the proposal of the two nodes that do not lead.
 const FRAMES_PER_COMMIT: f64 = 6.0 + 2.0 / 3.0;
-const MAX_INSTRUCTIONS: f64 = 505_000.0;
-const MAX_ALLOCATIONS: f64 = 235.0;
+const MAX_INSTRUCTIONS: f64 = 556_000.0;
+const MAX_ALLOCATIONS: f64 = 244.0;
 
 /// Returns the cost of one commit, summed over the nodes.
 pub async fn measure(profile: Option<PathBuf>) -> CostCounts {

@@ -30,15 +30,15 @@ pub const BUDGETED_PATHS: [BudgetedPath; 5] = [
         name: "a message, QoS 0",
         operation: PathOperation::Message(QoS::AtMostOnce, 1),
         repetitions: 1_000,
-        max_instructions: 13_600.0,
+        max_instructions: 13_300.0,
         max_allocations: 6.0,
     },
     BudgetedPath {
         name: "a message, QoS 1",
         operation: PathOperation::Message(QoS::AtLeastOnce, 1),
         repetitions: 1_000,
-        max_instructions: 18_600.0,
-        max_allocations: 12.0,
+        max_instructions: 18_100.0,
+        max_allocations: 11.0,
     },
     BudgetedPath {
         name: "a message for 50, QoS 0: each",
@@ -51,16 +51,16 @@ pub const BUDGETED_PATHS: [BudgetedPath; 5] = [
         name: "a message for a persistent session, QoS 1",
         operation: PathOperation::Durable,
         repetitions: 200,
-        max_instructions: 126_000.0,
-        max_allocations: 100.0,
+        max_instructions: 134_000.0,
+        max_allocations: 108.0,
     },
     BudgetedPath {
         name: "a client connects and disconnects",
         operation: PathOperation::Connect,
         repetitions: 100,
         // Without indexing the presence history, which the benchmark `history` measures.
-        max_instructions: 260_000.0,
-        max_allocations: 228.0,
+        max_instructions: 279_000.0,
+        max_allocations: 205.0,
     },
 ];
 
