@@ -37,6 +37,7 @@ const EXPLANATIONS: [&str; 4] = [
     "another node has committed other entries",
     "waiting to be contacted by its leader",
 ];
+const NO_MAJORITY_REPORT: &str = "this node reaches no majority of the cluster";
 const DIVERGENCE_REPORT: &str = "the cluster has lost what only this node has";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,6 +167,10 @@ impl<'a> AccidentRun<'a> {
                 ensure!(!has_intact_majority, "P14: the sessions cannot be resumed");
                 let is_explained =
                     !self.exit_errors.is_empty() || EXPLANATIONS.iter().any(|text| logs::count(text) > 0);
+                // If the other nodes are empty, the one with data knows only that they are missing.
+                let is_majority_empty =
+                    self.was_emptied.iter().filter(|empty| **empty).count() * 2 > self.cluster.size();
+                let is_explained = is_explained || (is_majority_empty && logs::count(NO_MAJORITY_REPORT) > 0);
                 ensure!(is_explained, "the cluster has stopped without saying why");
             }
             Some([]) => {}
