@@ -29,6 +29,7 @@ jobs:
           - recovery --long
           - alerts --long
           - chaos --long
+          - mutants --long
           - fuzz --long
           - budget --long
           - upgrade --long

@@ -153,12 +153,19 @@ impl Cargo<'_> {
             let profile = if arguments.contains(&"--release") { BuildProfile::Release } else { BuildProfile::Dev };
             let mut cargo = self.command(niceness);
             cargo.args(arguments).args(["--locked", "--message-format=json-render-diagnostics"]);
-            for line in log.capture(&mut cargo)?.lines().filter(|line| line.starts_with('{')) {
-                executables.extend(Executable::from_message(&serde_json::from_str(line)?, profile));
-            }
+            executables.extend(capture_executables(&mut cargo, profile, log)?);
         }
         Ok(executables)
     }
+}
+
+/// Runs a cargo command that prints its messages as JSON, and returns the executables that it reports.
+pub fn capture_executables(cargo: &mut Command, profile: BuildProfile, log: &JobLog) -> Result<Vec<Executable>> {
+    let mut executables = Vec::new();
+    for line in log.capture(cargo)?.lines().filter(|line| line.starts_with('{')) {
+        executables.extend(Executable::from_message(&serde_json::from_str(line)?, profile));
+    }
+    Ok(executables)
 }
 
 #[cfg(test)]

@@ -55,5 +55,5 @@ fn help() -> String {
     for suite in SUITES {
         help += &format!("  {:<12}{}\n  {:<12}--long: {}\n", suite.name, suite.about, "", suite.about_long);
     }
-    help + "  ci          The suites that .ci/tiers.toml selects for the changed files; never benchmarks\n"
+    help + "  ci          The suites that .ci/tiers.toml selects for the changed files; never benchmarks or mutants\n"
 }

@@ -37,6 +37,12 @@ pub enum Error {
     DenyToml(#[from] toml::de::Error),
     #[error("failed to parse .ci/tiers.toml: {0}")]
     TierTable(toml::de::Error),
+    #[error("failed to parse chaos/mutants.toml: {0}")]
+    MutantList(toml::de::Error),
+    #[error("the text that {name} replaces does not occur exactly once in {file}: update chaos/mutants.toml")]
+    MutantOutdated { name: String, file: String },
+    #[error("no seed has found: {}", .0.join(", "))]
+    MutantsSurvived(Vec<String>),
     #[error("tests/lint/exempt.txt lists files that do not exist: {}", .0.join(", "))]
     StaleExemptions(Vec<String>),
     #[error("the step panicked")]

@@ -46,7 +46,7 @@ pub fn run(workspace: &Workspace, options: &XtaskOptions, steps: &[SelectedStep]
     }
     let stages = BuildStage::plan(&targets);
     let cargo = Cargo { root: &workspace.root, clippy: targets.contains(&BuildTarget::Everything) };
-    let is_measured = options.form() == SuiteForm::Long || steps.iter().any(|selected| selected.is_benchmark);
+    let is_measured = options.form() == SuiteForm::Long || steps.iter().any(|selected| selected.is_outside_ci);
     let mut scheduler = Scheduler {
         workspace,
         options,
@@ -198,7 +198,7 @@ impl<'a> Scheduler<'a> {
         self.running.push(selected);
         let Self { workspace, options, cargo, .. } = *self;
         let executables = self.executables.clone();
-        let timeout = (options.form() == SuiteForm::Short && !selected.is_benchmark).then_some(SHORT_FORM_TIMEOUT);
+        let timeout = (options.form() == SuiteForm::Short && !selected.is_outside_ci).then_some(SHORT_FORM_TIMEOUT);
         scope.spawn(move || {
             let step = &selected.step;
             let (duration, result) = run_job(workspace, &selected.name, timeout, |log| {

@@ -12,6 +12,7 @@ mod fuzz;
 mod helm;
 mod interop;
 mod lint;
+mod mutants;
 mod openapi;
 mod packaging;
 mod recovery;
@@ -57,13 +58,16 @@ pub const SUITES: &[Suite] = &[
     upgrade::SUITE,
     test::SUITE,
     benchmarks::SUITE,
+    mutants::SUITE,
 ];
+/// The suites that need an idle machine or take too long for `ci`.
+const SUITES_OUTSIDE_CI: [&str; 2] = [benchmarks::SUITE.name, mutants::SUITE.name];
 
 /// A step that the command line has selected, with its full name.
 pub struct SelectedStep {
     /// `suite/step`.
     pub name: String,
-    pub is_benchmark: bool,
+    pub is_outside_ci: bool,
     pub step: Step,
 }
 
@@ -96,7 +100,7 @@ pub fn all_steps(form: SuiteForm) -> Vec<SelectedStep> {
     for suite in SUITES {
         for step in (suite.steps)(form) {
             let name = format!("{}/{}", suite.name, step.name);
-            steps.push(SelectedStep { name, is_benchmark: suite.name == benchmarks::SUITE.name, step });
+            steps.push(SelectedStep { name, is_outside_ci: SUITES_OUTSIDE_CI.contains(&suite.name), step });
         }
     }
     steps
@@ -113,7 +117,7 @@ pub fn select(options: &XtaskOptions, scope: &CiScope) -> Result<StepSelection, 
     let mut selection = StepSelection::default();
     for candidate in steps {
         let is_named = named.iter().any(|selector| candidate.matches(selector));
-        if !is_named && (ci.is_empty() || candidate.is_benchmark) {
+        if !is_named && (ci.is_empty() || candidate.is_outside_ci) {
             continue;
         }
         let missing_variable = candidate.step.required_variable.filter(|name| std::env::var_os(name).is_none());
@@ -151,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn ci_has_a_step_of_every_suite_except_benchmarks() {
+    fn ci_has_a_step_of_every_suite_except_benchmarks_and_mutants() {
         let options = XtaskOptions::parse_from(["xtask", "ci"]);
         let selection = select(&options, &CiScope::Everything { reason: String::new() }).unwrap();
         let mut steps: Vec<_> = selection.steps.into_iter().map(|step| step.name).collect();
         steps.extend(selection.skipped.get("ROLLCALL_RELEASED is not set").into_iter().flatten().cloned());
         for suite in SUITES {
             let is_selected = steps.iter().any(|step| step.starts_with(&format!("{}/", suite.name)));
-            assert_eq!(is_selected, suite.name != "benchmarks", "{}", suite.name);
+            assert_eq!(is_selected, !["benchmarks", "mutants"].contains(&suite.name), "{}", suite.name);
         }
     }
 
@@ -169,7 +173,7 @@ mod tests {
         let selection = select(&options, &scope).unwrap();
         assert_eq!(Vec::from_iter(selection.steps.iter().map(|step| &step.name)), ["docs/book", "chaos/run"]);
         let skipped: Vec<_> = selection.skipped.into_values().flatten().collect();
-        let ci_steps = all_steps(SuiteForm::Short).into_iter().filter(|step| !step.is_benchmark);
+        let ci_steps = all_steps(SuiteForm::Short).into_iter().filter(|step| !step.is_outside_ci);
         assert_eq!(skipped.len() + 2, ci_steps.count());
     }
 

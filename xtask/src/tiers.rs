@@ -125,7 +125,7 @@ mod tests {
         for selector in &selectors {
             assert!(steps.iter().any(|step| step.matches(selector)), "{selector}");
         }
-        for step in steps.iter().filter(|step| !step.is_benchmark) {
+        for step in steps.iter().filter(|step| !step.is_outside_ci) {
             assert!(selectors.iter().any(|selector| step.matches(selector)), "{}", step.name);
         }
     }

@@ -9,6 +9,7 @@ use crate::process::{self, JobLog};
 #[derive(Debug)]
 pub struct Workspace {
     pub root: PathBuf,
+    pub target_dir: PathBuf,
     /// `target/xtask`: logs, installed tools and other output of the steps.
     pub output_dir: PathBuf,
 }
@@ -21,7 +22,7 @@ impl Workspace {
         cargo.args(["metadata", "--no-deps", "--format-version=1"]);
         let metadata: serde_json::Value = serde_json::from_str(&JobLog::terminal().capture(&mut cargo)?)?;
         let target_dir: PathBuf = serde_json::from_value(metadata["target_directory"].clone())?;
-        Ok(Self { root, output_dir: target_dir.join("xtask") })
+        Ok(Self { root, output_dir: target_dir.join("xtask"), target_dir })
     }
 
     pub fn log_path(&self, job: &str) -> PathBuf {
