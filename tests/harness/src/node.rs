@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 pub use rustix::process::Signal;
-use rustix::process::{Pid, kill_process};
+use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::binary;
 use crate::ports::PortBlock;
@@ -185,7 +185,14 @@ impl NodeProcess {
 
     pub fn signal(&self, signal: Signal) -> Result<(), NodeError> {
         let running = self.running.as_ref().ok_or_else(|| self.not_running())?;
-        kill_process(Pid::from_child(&running.child), signal).map_err(|errno| self.io_error("signal", errno.into()))
+        let pid = Pid::from_child(&running.child);
+        kill_process(pid, signal).map_err(|errno| self.io_error("signal", errno.into()))?;
+        if signal == Signal::STOP {
+            // One thread receives the signal, and the others run on until the kernel has scheduled that one.
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(pid), options).map_err(|errno| self.io_error("wait for", errno.into()))?;
+        }
+        Ok(())
     }
 
     /// Sends SIGKILL and waits until the process is gone.
