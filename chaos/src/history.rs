@@ -271,7 +271,7 @@ impl RunHistory {
         self.deadline_excluding(from, allowed, |_| true)
     }
 
-    /// Like [`Self::deadline_excluding_faults`], but only a fault of one of `nodes` stops the time.
+    /// Like [`Self::deadline_excluding_faults`], but only faults of `nodes` extend the deadline.
     pub fn deadline_on_nodes(&self, nodes: &[usize], from: RunTime, allowed: Duration) -> RunTime {
         self.deadline_excluding(from, allowed, |span| nodes.iter().any(|node| span.nodes.contains(node)))
     }

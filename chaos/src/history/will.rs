@@ -34,7 +34,7 @@ pub struct RegisteredWill {
 pub struct LiveWillWatch {
     pub node: usize,
     pub subscribed_at: RunTime,
-    /// Whether the connection has ended before the run.
+    /// Whether the connection was lost before the end of the run.
     pub was_interrupted: bool,
     pub tokens: Vec<String>,
 }

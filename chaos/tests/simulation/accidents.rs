@@ -146,7 +146,7 @@ impl<'a> AccidentRun<'a> {
             ("times files were set aside", set_aside_count),
         ];
         let mut counts = counts.map(|(name, count)| (name.to_owned(), count)).to_vec();
-        for moment in power_cuts::MOMENTS {
+        for moment in power_cuts::POWER_CUT_MOMENTS {
             let hits = power_cuts.iter().filter(|hit| **hit == moment).count();
             counts.push((format!("power cuts at {moment:?} checked"), hits as u64));
         }

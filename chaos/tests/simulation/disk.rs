@@ -109,7 +109,7 @@ pub fn mount(node: usize, data_dir: &Path) -> io::Result<()> {
     disk.cache.sync_tree(data_dir)
 }
 
-/// Replaces the data directory by what the end of the process leaves of it, and calls `end_process`.
+/// Copies the files that survive the exit or power cut, calls `end_process`, and makes the copy the data directory.
 ///
 /// The node continues on a copy of its files, which destructors cannot change and leaked locks do not hold.
 pub fn unmount(node: usize, is_power_cut: bool, end_process: impl FnOnce()) -> io::Result<()> {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use rand::seq::IndexedRandom as _;
 use rollcall_chaos::cluster::{ChaosCluster, DiskCondition};
-use tokio::time::{Instant, sleep};
+use rollcall_util::retry::wait_until;
+use tokio::time::timeout;
 
 use super::clients::AcknowledgedNumbers;
 use crate::disk::{self, CrashPoint};
@@ -15,7 +16,7 @@ const CUTS_PER_SEED: usize = 3;
 /// How long to wait for the chosen moment.
 const MOMENT_TIMEOUT: Duration = Duration::from_secs(4);
 const MOMENT_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Makes a sync take longer than the way of a PUBACK to its client.
+/// Makes a sync take longer than a PUBACK needs to reach its client.
 const SLOW_SYNCS: DiskCondition = DiskCondition::Slow(Duration::from_millis(100));
 const SNAPSHOT_FOLDER: &str = "snapshots";
 const OTHER_FOLDERS: [&str; 3] = ["raft-log", "events", "presence"];
@@ -32,7 +33,7 @@ pub enum PowerCutMoment {
     OtherWrite,
 }
 
-pub const MOMENTS: [PowerCutMoment; 3] =
+pub const POWER_CUT_MOMENTS: [PowerCutMoment; 3] =
     [PowerCutMoment::Acknowledgement, PowerCutMoment::Snapshot, PowerCutMoment::OtherWrite];
 
 /// Cuts the power several times, and checks that the nodes return without a repair. Returns the moments that were hit.
@@ -43,7 +44,7 @@ pub async fn cause(
     let all_nodes: Vec<usize> = (0..cluster.size()).collect();
     let mut hits = Vec::new();
     for _ in 0..CUTS_PER_SEED {
-        let moment = *MOMENTS.choose(&mut rand::rng()).unwrap();
+        let moment = *POWER_CUT_MOMENTS.choose(&mut rand::rng()).unwrap();
         let is_hit = match moment {
             PowerCutMoment::Acknowledgement => wait_for_acknowledgement(cluster, acknowledged).await?,
             PowerCutMoment::Snapshot => crash_in(cluster, SNAPSHOT_FOLDER).await,
@@ -74,7 +75,7 @@ async fn wait_for_acknowledgement(cluster: &ChaosCluster, acknowledged: &Acknowl
     set_disks(SLOW_SYNCS)?;
     // The first may have been synced before.
     let count = acknowledged.lock().len() + 2;
-    let has_come = wait_until(|| acknowledged.lock().len() >= count).await;
+    let has_come = holds_in_time(|| acknowledged.lock().len() >= count).await;
     set_disks(DiskCondition::Healthy)?;
     Ok(has_come)
 }
@@ -84,18 +85,12 @@ async fn crash_in(cluster: &mut ChaosCluster, folder: &'static str) -> bool {
     disk::set_crash_point(Some(CrashPoint { folder, operations_left: rand::random_range(0..CRASH_POINT_RANGE) }));
     let nodes = 0..cluster.size();
     let mut has_ended = || nodes.clone().any(|node| cluster.poll_exit(node).is_ok_and(|exit| exit.is_some()));
-    wait_until(&mut has_ended).await;
+    holds_in_time(&mut has_ended).await;
     // A node may have reached the crash point in this very step.
-    disk::set_crash_point(None).is_none() && wait_until(has_ended).await
+    disk::set_crash_point(None).is_none() && holds_in_time(has_ended).await
 }
 
-async fn wait_until(mut condition: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + MOMENT_TIMEOUT;
-    while !condition() {
-        if Instant::now() >= deadline {
-            return false;
-        }
-        sleep(MOMENT_POLL_INTERVAL).await;
-    }
-    true
+/// Returns whether `condition` holds within [`MOMENT_TIMEOUT`].
+async fn holds_in_time(condition: impl FnMut() -> bool) -> bool {
+    timeout(MOMENT_TIMEOUT, wait_until(MOMENT_POLL_INTERVAL, condition)).await.is_ok()
 }

@@ -18,7 +18,7 @@ use super::wait_for_sync;
 
 /// How long a thread may take to start its work.
 const MAX_WAKE_DELAY_MS: u64 = 1;
-/// As much as a thread has.
+/// The default stack size of a Rust thread.
 const STACK_BYTES: usize = 2 << 20;
 
 /// Why a worker has suspended itself.
@@ -32,7 +32,7 @@ thread_local! {
     static YIELDER: Cell<Option<*const Yielder<(), WorkerPause>>> = const { Cell::new(None) };
 }
 
-/// It is never dropped: that would unwind its stack through the C library's `fsync`.
+/// The coroutine of a worker. It is never dropped: that would unwind its stack through the C library's `fsync`.
 struct DiskWorker(ManuallyDrop<Coroutine<(), WorkerPause, ()>>);
 
 // SAFETY: all tasks of the simulation run on one thread.
@@ -70,7 +70,7 @@ pub fn spawn(node: usize, mut write: Box<dyn FnMut() + Send>) -> Waker {
     waker
 }
 
-/// Lets a sync take its time if a worker has called it. Other callers cannot be suspended, because they may hold locks.
+/// Suspends the calling worker for the latency of a sync. Does nothing for other callers, because they may hold locks.
 pub fn suspend_for_sync() {
     suspend(WorkerPause::Sync);
 }

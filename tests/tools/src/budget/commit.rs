@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::callgrind::{CallgrindCluster, CostCounts};
 use super::{RUN_COUNT, is_within_budget};
 
-const OPERATION: &str = "a commit";
+const COMMIT_LABEL: &str = "a commit";
 const NODE_COUNT: u16 = 3;
 const COMMITS_PER_NODE: usize = 30;
 /// A whole number of heartbeats and lease renewals.
@@ -49,14 +49,14 @@ pub async fn measure(profile: Option<PathBuf>) -> CostCounts {
 
 /// Returns whether the gRPC messages, socket writes and syncs are within their budgets, and prints those that are not.
 pub fn is_io_within_budget(counts: &CostCounts) -> bool {
-    is_within_budget(OPERATION, "gRPC messages", counts.frames, FRAMES_PER_COMMIT)
+    is_within_budget(COMMIT_LABEL, "gRPC messages", counts.frames, FRAMES_PER_COMMIT)
         // The PUBACK is one more.
-        & is_within_budget(OPERATION, "socket writes", counts.socket_writes, FRAMES_PER_COMMIT + 1.0)
-        & is_within_budget(OPERATION, "syncs", counts.syncs, NODE_COUNT.into())
+        & is_within_budget(COMMIT_LABEL, "socket writes", counts.socket_writes, FRAMES_PER_COMMIT + 1.0)
+        & is_within_budget(COMMIT_LABEL, "syncs", counts.syncs, NODE_COUNT.into())
 }
 
 /// Like [`is_io_within_budget`], for the instructions and allocations of a release build.
 pub fn is_cpu_within_budget(counts: &CostCounts) -> bool {
-    is_within_budget(OPERATION, "instructions", counts.instructions, MAX_INSTRUCTIONS)
-        & is_within_budget(OPERATION, "allocations", counts.allocations, MAX_ALLOCATIONS)
+    is_within_budget(COMMIT_LABEL, "instructions", counts.instructions, MAX_INSTRUCTIONS)
+        & is_within_budget(COMMIT_LABEL, "allocations", counts.allocations, MAX_ALLOCATIONS)
 }
