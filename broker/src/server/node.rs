@@ -1,7 +1,6 @@
 //! Starts and runs a complete node. This is the only place that wires the core, sinks, clouds and admin API together.
 
 use std::convert::Infallible;
-
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -22,6 +21,7 @@ use rollcall_core::plugin::Plugins;
 use rollcall_sinks::bridge::path::BridgeLoopDetector;
 use rollcall_sinks::cipher::{SecretCipher, SecretsKeyError};
 use rollcall_sinks::{SinkManager, config_sync};
+use rollcall_telemetry::PrometheusHandle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -57,6 +57,8 @@ pub struct ServerOptions {
     pub access: AccessPlugins,
     /// The live page and the runbooks.
     pub static_files: &'static [StaticFile],
+    /// The recorder that `/metrics` shows, if it is not the global one.
+    pub metrics: Option<PrometheusHandle>,
 }
 
 /// A running node. Its background tasks end with the runtime on which it was started.
@@ -83,7 +85,7 @@ impl Server {
     /// The body of [`Self::start`]: starts the HTTP server, the node with its plug-ins, and the configuration reloader.
     async fn start_unboxed(effective: EffectiveConfig, options: ServerOptions) -> Result<Server, StartError> {
         let config = &effective.config;
-        let metrics = rollcall_telemetry::init_metrics()?;
+        let metrics = options.metrics.map_or_else(rollcall_telemetry::init_metrics, Ok)?;
         let http_server = HttpServer::bind("http", config.http.bind, &config.http.tls, config.http.max_connections)?;
         let http_address = http_server.local_addr().unwrap_or(config.http.bind);
         tracing::info!(node = config.node.name, version = rollcall_config::version(), http = %config.http.bind, "starting");

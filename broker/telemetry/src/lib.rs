@@ -33,16 +33,17 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use metrics::{describe_counter, describe_gauge, describe_histogram};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use parking_lot::Mutex;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
 use log_format::JsonLineWriter;
+pub use log_format::json_layer;
 use log_output::QueuedStderr;
 pub use metric::{LabelValues, MetricKind, MetricSpec};
-pub use metrics_exporter_prometheus::BuildError as MetricsError;
+pub use metrics_exporter_prometheus::{BuildError as MetricsError, PrometheusHandle, PrometheusRecorder};
 pub use reference::markdown_reference;
 
 /// The output format of the log.
@@ -73,7 +74,7 @@ pub fn init_logging(format: Option<LogFormat>) {
     let _ = tracing_subscriber::registry().with(logs).with(log_tail::layer()).with(filter).try_init();
 }
 
-/// Installs the global Prometheus recorder and registers the metric descriptions. Later calls return the same handle.
+/// Installs the global Prometheus recorder. Later calls return the same handle.
 ///
 /// If a program that embeds the broker has installed its own recorder, counters and histograms go to that one.
 ///
@@ -86,28 +87,36 @@ pub fn init_metrics() -> Result<PrometheusHandle, MetricsError> {
         return Ok(handle.clone());
     }
     LazyLock::force(&process::START_TIME_SECS);
-    let recorder = recorder_builder()?.build_recorder();
+    let recorder = new_recorder()?;
     let handle = installed.insert(recorder.handle()).clone();
     if metrics::set_global_recorder(recorder).is_err() {
         tracing::info!("another metrics recorder is installed: /metrics will lack counters and histograms");
     }
     totals::init(handle.clone());
-    for metric in table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
-        match metric.kind {
-            MetricKind::Counter => describe_counter!(metric.name, metric.description),
-            MetricKind::Gauge => describe_gauge!(metric.name, metric.description),
-            MetricKind::Histogram(_) => describe_histogram!(metric.name, metric.description),
-        }
-    }
     Ok(handle)
 }
 
-fn recorder_builder() -> Result<PrometheusBuilder, MetricsError> {
+/// Creates a Prometheus recorder with the buckets and descriptions of all metrics.
+///
+/// # Errors
+/// Fails if a histogram in the table has no buckets.
+pub fn new_recorder() -> Result<PrometheusRecorder, MetricsError> {
+    let all_metrics = || table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics);
     let mut builder = PrometheusBuilder::new();
-    for metric in table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
+    for metric in all_metrics() {
         if let MetricKind::Histogram(buckets) = metric.kind {
             builder = builder.set_buckets_for_metric(Matcher::Full(metric.name.into()), buckets)?;
         }
     }
-    Ok(builder)
+    let recorder = builder.build_recorder();
+    metrics::with_local_recorder(&recorder, || all_metrics().for_each(describe));
+    Ok(recorder)
+}
+
+fn describe(metric: &MetricSpec) {
+    match metric.kind {
+        MetricKind::Counter => describe_counter!(metric.name, metric.description),
+        MetricKind::Gauge => describe_gauge!(metric.name, metric.description),
+        MetricKind::Histogram(_) => describe_histogram!(metric.name, metric.description),
+    }
 }

@@ -25,7 +25,7 @@ where
 }
 
 /// Returns a layer that writes one flat JSON object per event, which also has the fields of the enclosing spans.
-pub(crate) fn json_layer<S, W>(writer: W) -> impl Layer<S>
+pub fn json_layer<S, W>(writer: W) -> impl Layer<S>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     W: for<'a> MakeWriter<'a> + 'static,

@@ -7,7 +7,6 @@
 mod causes;
 mod files;
 mod groups;
-#[path = "../cluster/network.rs"]
 mod network;
 mod notifications;
 

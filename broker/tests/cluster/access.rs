@@ -37,7 +37,7 @@ async fn is_subscription_denied(client: &mut RawClient, filter: &str) -> bool {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn subscribe_racing_with_deny_policy_is_refused_or_disconnected() {
     let cluster = PROFILE.start_with(3, &[]).await;
     // Connections are reauthorized 100 ms after the change, while some of these SUBSCRIBEs are in flight.
@@ -54,7 +54,7 @@ async fn subscribe_racing_with_deny_policy_is_refused_or_disconnected() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn new_policy_applies_to_next_connect_on_same_node() {
     let cluster = PROFILE.start_with(1, &["access.default=deny"]).await;
     for round in 0..PROFILE.size(40, 100) {
@@ -65,7 +65,7 @@ async fn new_policy_applies_to_next_connect_on_same_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn user_needs_password_and_is_disconnected_when_it_changes() {
     let cluster = PROFILE.start_with(3, &["access.anonymous=false"]).await;
     assert_eq!(put(&cluster, "users/eve", json!({ "password": "first" })).await, StatusCode::CREATED);
@@ -102,7 +102,7 @@ async fn user_needs_password_and_is_disconnected_when_it_changes() {
     assert_eq!(connack_reason(&cluster, 1, &second_password).await, ReasonCode::BadUserNameOrPassword);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn policies_control_connect_publish_and_subscribe() {
     let cluster = PROFILE.start_with(3, &["access.default=deny"]).await;
     assert_eq!(connack_reason(&cluster, 1, &ClientOptions::v5("pump")).await, ReasonCode::NotAuthorized);
@@ -149,7 +149,7 @@ async fn policies_control_connect_publish_and_subscribe() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn block_rule_disconnects_and_refuses_clients_until_deleted() {
     let cluster = PROFILE.start(3).await;
     let mut pump = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("pump-1").persistent()).await;
@@ -185,7 +185,7 @@ async fn block_rule_disconnects_and_refuses_clients_until_deleted() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn paused_node_accepts_user_created_during_pause() {
     let mut cluster = PROFILE.start(3).await;
     // The registry becomes available once all nodes have reported that they support it.

@@ -35,7 +35,7 @@ fn mount_users_file(path: &Path, names: &[&str]) {
         .expect("failed to replace file");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
     let mut cluster = PROFILE
         .start_customized(3, &["access.anonymous=false"], |spec| {
@@ -89,7 +89,7 @@ async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
     alice.ping().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_users() {
     let mut cluster = TestCluster::spawn_customized(1, &["access.anonymous=false"], |spec| {
         fs::write(users_file_path(spec), "alice:hunter2\n").expect("failed to write file");

@@ -81,7 +81,7 @@ const INVALID_FIRST_PACKETS: &[(&str, &[u8])] = &[
     ),
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn malformed_packet_closes_only_its_connection_with_reason_code() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
@@ -102,7 +102,7 @@ async fn malformed_packet_closes_only_its_connection_with_reason_code() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn malformed_v3_packet_closes_connection_without_response() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
@@ -117,7 +117,7 @@ async fn malformed_v3_packet_closes_connection_without_response() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn invalid_first_packet_closes_connection() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
@@ -159,7 +159,7 @@ async fn idle_sockets_from_one_address_do_not_block_other_clients() {
     RawClient::connect(node.mqtt(), &ClientOptions::v5("not-silent")).await.ping().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn unknown_protocol_name_or_level_gets_return_code_1() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
@@ -176,7 +176,7 @@ async fn unknown_protocol_name_or_level_gets_return_code_1() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn packet_sent_byte_by_byte_is_decoded() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let mut client = RawClient::open_tcp(cluster.nodes[0].mqtt(), Version::V311).await.expect("failed to connect");

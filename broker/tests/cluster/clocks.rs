@@ -1,11 +1,9 @@
 //! Session and message expiry do not depend on the wall clocks of the nodes (P12).
 
-use std::sync::Mutex;
-
 use futures_util::future::join_all;
-use rollcall_chaos::clock::SkewedClock;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
+use rollcall_simulator::scripted::faults::set_clock_offset;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::wait::until;
@@ -16,20 +14,6 @@ use crate::PROFILE;
 /// loses all of them.
 const MAX_ELECTIONS: usize = 24;
 const HOUR_SECS: i64 = 3_600;
-
-/// Starts nodes that each have an adjustable clock, initially off by `offset_secs`.
-async fn start_with_clock_offset(count: u16, offset_secs: i64) -> (TestCluster, Vec<SkewedClock>) {
-    let clocks = Mutex::new(Vec::new());
-    let cluster = PROFILE
-        .start_customized(count, &[], |spec| {
-            let clock = SkewedClock::for_data_dir(&spec.data_dir);
-            clock.set_offset(offset_secs);
-            spec.env.extend(clock.env());
-            clocks.lock().expect("mutex poisoned").push(clock);
-        })
-        .await;
-    (cluster, clocks.into_inner().expect("mutex poisoned"))
-}
 
 /// Creates six offline sessions, each with a queued message that expires in ten minutes.
 async fn create_offline_sessions(cluster: &TestCluster) {
@@ -66,7 +50,7 @@ async fn wait_for_expiry_sweep(cluster: &TestCluster) {
     }
 }
 
-/// Waits until the cluster's clock is `ahead_secs` ahead of this machine's clock.
+/// Waits until the cluster's clock is `ahead_secs` ahead of the test's clock.
 async fn wait_for_cluster_clock(cluster: &TestCluster, ahead_secs: i64) {
     until("the cluster's clock follows the node's", HANG_TIMEOUT, || async {
         // The cluster's clock only advances with new log entries.
@@ -95,12 +79,12 @@ async fn assert_sessions_survive(cluster: &TestCluster) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn leader_with_fast_clock_expires_nothing_and_keeps_timestamps_correct() {
-    let (mut cluster, clocks) = start_with_clock_offset(3, 0).await;
+    let mut cluster = PROFILE.start(3).await;
     create_offline_sessions(&cluster).await;
     let skewed = cluster.follower().await;
-    clocks[skewed].set_offset(2 * HOUR_SECS);
+    set_clock_offset(&cluster.nodes[skewed].spec, 2 * HOUR_SECS);
     for _ in 0..MAX_ELECTIONS {
         let leader = cluster.leader().await;
         if leader == skewed {
@@ -124,19 +108,18 @@ async fn leader_with_fast_clock_expires_nothing_and_keeps_timestamps_correct() {
     assert!(last.expect("event has no timestamp").abs_diff(now) < 60_000, "event timestamps use the median clock");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn wall_clock_step_expires_nothing_even_across_restart() {
-    let (mut cluster, clocks) = start_with_clock_offset(1, -400 * 24 * HOUR_SECS).await;
+    let mut cluster = PROFILE.start_customized(1, &[], |spec| set_clock_offset(spec, -400 * 24 * HOUR_SECS)).await;
     create_offline_sessions(&cluster).await;
-    let clock = &clocks[0];
     for ahead_secs in [0, -24 * HOUR_SECS, 0] {
-        clock.set_offset(ahead_secs);
+        set_clock_offset(&cluster.nodes[0].spec, ahead_secs);
         wait_for_cluster_clock(&cluster, ahead_secs).await;
     }
     assert_sessions_survive(&cluster).await;
     create_offline_sessions(&cluster).await;
     cluster.nodes[0].kill();
-    clock.set_offset(30 * 24 * HOUR_SECS);
+    set_clock_offset(&cluster.nodes[0].spec, 30 * 24 * HOUR_SECS);
     cluster.nodes[0].spawn();
     cluster.wait_until_ready(0).await;
     wait_for_cluster_clock(&cluster, 30 * 24 * HOUR_SECS).await;

@@ -121,7 +121,7 @@ async fn publish_behind_a_slow_connect_arrives_although_its_client_has_left() {
 
 /// Only Linux says how long data has waited in a socket.
 #[cfg(target_os = "linux")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn connect_that_waited_in_the_socket_of_a_paused_node_loses_to_a_newer_one() {
     let mut cluster = PROFILE.start(3).await;
     let paused = cluster.follower().await;
@@ -134,7 +134,7 @@ async fn connect_that_waited_in_the_socket_of_a_paused_node_loses_to_a_newer_one
     assert_is_only_connection(&cluster, &mut newer).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn passwords_of_closed_sockets_are_not_checked() {
     const ATTEMPT_COUNT: u16 = 20;
     let mut cluster = PROFILE.start_with(1, &["listeners.tcp.anonymous=false"]).await;
@@ -147,7 +147,7 @@ async fn passwords_of_closed_sockets_are_not_checked() {
     wait_for_closed_attempts(&cluster, ATTEMPT_COUNT.into()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn client_that_is_still_sending_gets_the_disconnect_of_a_takeover() {
     let cluster = PROFILE.start(1).await;
     let options = ClientOptions::v5("twin");

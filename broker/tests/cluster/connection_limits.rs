@@ -30,7 +30,7 @@ async fn connect_concurrently(cluster: &TestCluster, round: usize) -> Vec<(RawCl
     results.into_iter().map(|result| result.expect("no CONNACK received")).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn concurrent_connects_across_nodes_fill_limit_exactly() {
     let cluster = PROFILE.start_with(3, &[&format!("limits.max_connections={MAX_CONNECTIONS}")]).await;
     for round in 0..ROUNDS {
@@ -84,7 +84,7 @@ async fn assert_one_event_per_transition(cluster: &TestCluster, before: u64) {
     assert_eq!(refused.len(), CLIENT_COUNT - MAX_CONNECTIONS, "one event for each refused client");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn per_node_limit_applies_while_other_nodes_have_room() {
     let cluster = PROFILE.start_with(3, &["limits.max_connections_per_node=10"]).await;
     let mut tasks = JoinSet::new();
@@ -110,7 +110,7 @@ async fn per_node_limit_applies_while_other_nodes_have_room() {
     elsewhere.disconnect().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn takeover_succeeds_at_connection_limit() {
     let cluster = PROFILE.start_with(3, &["limits.max_connections=1"]).await;
     let mut first = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("only-one")).await;

@@ -63,7 +63,7 @@ async fn receive_auth(client: &mut RawClient) -> Auth {
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn expired_token_closes_connection_unless_renewed() {
     const TOKEN_LIFETIME: Duration = Duration::from_secs(6);
     let settings = ["access.anonymous=false", &format!("access.jwt.secret={JWT_SECRET}"), "access.jwt.leeway=0s"];
@@ -133,7 +133,7 @@ async fn expired_token_closes_connection_unless_renewed() {
     assert!(!log.contains(&short) && !log.contains(JWT_SECRET), "no secret is logged");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn token_in_username_does_not_appear_in_events() {
     let settings = [&format!("access.jwt.secret={JWT_SECRET}"), "access.jwt.from=username"];
     let cluster = PROFILE.start_with(1, &settings).await;
@@ -161,7 +161,7 @@ async fn fetch_scram_salt(cluster: &TestCluster, node: usize, username: &str) ->
     text.split_once(",s=").expect("missing salt").1.to_owned()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn scram_does_not_reveal_which_users_exist() {
     let cluster = PROFILE.start_with(2, &["access.anonymous=false"]).await;
     put(&cluster, "users/eve", json!({ "password": "pencil", "scram": true })).await;
@@ -214,7 +214,7 @@ async fn run_scram_exchange(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn scram_and_shared_access_signatures_authenticate_clients() {
     let cluster = PROFILE.start_with(2, &["access.anonymous=false", "access.sas.key=for-all"]).await;
     put(&cluster, "users/eve", json!({ "password": "pencil", "scram": true })).await;

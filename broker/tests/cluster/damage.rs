@@ -28,12 +28,12 @@ pub async fn wait_for_repair(node: &TestNode) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn node_with_truncated_log_waits_for_only_complete_replica() {
     check_truncated_log_loses_nothing(true, "is shorter than it was").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn node_with_truncated_log_and_no_end_mark_waits_for_only_complete_replica() {
     check_truncated_log_loses_nothing(false, "raft-log/end is missing").await;
 }
@@ -61,7 +61,7 @@ async fn check_truncated_log_loses_nothing(keeps_end_mark: bool, expected_log: &
     assert_queued(&cluster, 1, &(0..200).collect::<Vec<_>>()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn node_on_restored_volume_detects_rollback_and_catches_up() {
     let mut cluster = PROFILE.start(3).await;
     create_offline_session(&cluster).await;
@@ -82,7 +82,7 @@ async fn node_on_restored_volume_detects_rollback_and_catches_up() {
     assert_queued(&cluster, node, &(0..50).collect::<Vec<_>>()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn single_node_refuses_to_start_on_corrupt_log_and_names_file() {
     let mut cluster = PROFILE.start(1).await;
     publish_numbers(&cluster, 0, 0..1).await;

@@ -14,7 +14,7 @@ async fn add_policy(cluster: &TestCluster, name: &str, policy: Value) {
     assert_eq!(put(cluster, &format!("policies/{name}"), policy).await, 201, "{name}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn dead_letter_needs_permission_for_its_original_topic() {
     let cluster = PROFILE.start_with(1, &["shared.max_deliveries=1"]).await;
     let address = cluster.nodes[0].mqtt();
@@ -45,7 +45,7 @@ async fn dead_letter_needs_permission_for_its_original_topic() {
     assert_eq!(cluster.nodes[0].api().get(check).await.unwrap()["decided_by"], "the policy no-sub");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn policy_keeps_a_reader_out_of_a_group_and_names_itself() {
     let cluster = PROFILE.start(2).await;
     let connect = async |name| RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(name)).await;

@@ -100,7 +100,7 @@ async fn second_connection_of_device_takes_over_and_statuses_stay_in_order() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn device_is_limited_to_own_topics_and_other_publishes_are_dropped() {
     let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
@@ -184,7 +184,7 @@ async fn device_is_disconnected_when_disabled_or_secret_changes() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn rrpc_reaches_device_on_any_node_and_reports_timeout_or_offline() {
     let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
@@ -227,7 +227,7 @@ fn with_client_id_parameters(options: ClientOptions, more: &str) -> ClientOption
     ClientOptions { client_id: options.client_id.replace("timestamp", &format!("{more},timestamp")), ..options }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn device_is_auto_subscribed_to_own_topics_including_while_offline() {
     let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
@@ -268,7 +268,7 @@ async fn device_is_auto_subscribed_to_own_topics_including_while_offline() {
     assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "2");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn gateway_acts_for_its_logged_in_sub_devices() {
     let fleet = PROFILE.start_fleet().await;
     let hub = device("hub");

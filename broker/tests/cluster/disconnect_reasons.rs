@@ -7,7 +7,6 @@ use rollcall_testkit::access::put;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::{string_field, u64_field};
-use rollcall_testkit::profile::SHORT_LEASES;
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
@@ -146,10 +145,10 @@ async fn assert_disconnected_event(cluster: &TestCluster, after: u64, client_id:
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn all_sixteen_disconnect_reasons_match_documented_table() {
     let settings = ["listeners.tcp.client_id_required=true", &format!("access.jwt.secret={JWT_SECRET}")];
-    let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
+    let mut cluster = PROFILE.start_with(3, &settings).await;
     put(&cluster, "users/eve", json!({ "password": "right" })).await;
     put(&cluster, "policies/none", json!({ "effect": "deny", "actions": ["connect"], "client_id": "not_authorized*" }))
         .await;

@@ -47,7 +47,7 @@ fn assert_disconnected_event(event: &Value, reason: &str, node: &str) {
     assert!(event.get("timestamp").is_none(), "a disconnected event has no timestamp: {event}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn each_kind_of_disconnect_has_its_reason() {
     let cluster = PROFILE.start(3).await;
     let address = cluster.nodes[1].mqtt();
@@ -81,7 +81,7 @@ async fn each_kind_of_disconnect_has_its_reason() {
     assert_eq!(cluster.nodes[1].api().kick("nobody").await.status(), StatusCode::NOT_FOUND);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn silent_client_is_closed_after_one_and_a_half_keep_alives() {
     let cluster = PROFILE.start(3).await;
     let address = cluster.nodes[2].mqtt();
@@ -113,7 +113,7 @@ async fn silent_client_is_closed_after_one_and_a_half_keep_alives() {
     assert_disconnected_event(&wait_for_disconnected_event(&cluster, "silent-311").await, "keepalive_timeout", &name);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn terminated_node_sends_go_away_and_exits_cleanly() {
     let mut cluster = PROFILE.start(3).await;
     let name = cluster.nodes[0].event_name();
@@ -141,7 +141,7 @@ async fn terminated_node_sends_go_away_and_exits_cleanly() {
     RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("sent-away")).await.disconnect().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn terminated_leader_hands_over_and_others_keep_serving() {
     let mut cluster = PROFILE.start(3).await;
     let leader = cluster.leader().await;

@@ -1,4 +1,4 @@
-//! Disk errors and stalls: the affected node stops serving and reports why, the others continue, and no acknowledged
+//! Disk errors: the affected node stops serving and reports why, the others continue, and no acknowledged
 //! data is lost (P4, P8).
 
 use rollcall_chaos::disk::{DiskOperation, FaultyDisk, InjectedErrno};
@@ -6,7 +6,6 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::profile::SHORT_LEASES;
 use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
@@ -57,12 +56,6 @@ async fn wait_for_disk_failure(cluster: &TestCluster, node: usize) -> String {
     .await
 }
 
-async fn is_disk_failed_metric_set(cluster: &TestCluster, node: usize) -> bool {
-    let response =
-        reqwest::get(format!("{}/metrics", cluster.nodes[node].api().base())).await.expect("failed to get metrics");
-    response.text().await.expect("failed to read response body").lines().any(|line| line == "rollcall_disk_failed 1")
-}
-
 /// Publishes consecutive numbers until one is not acknowledged, and returns the acknowledged ones.
 async fn publish_until_failure(mut client: RawClient, from: u32) -> Vec<u32> {
     let mut acknowledged = Vec::new();
@@ -99,7 +92,7 @@ async fn node_with_failed_disk_stops_serving_while_others_continue() {
         fault.inject_error(operation, errno);
         let error = wait_for_disk_failure(&cluster, faulty).await;
         assert!(error.contains(expected_error), "{operation:?} {errno:?}: {error}");
-        assert!(is_disk_failed_metric_set(&cluster, faulty).await);
+        assert_eq!(cluster.nodes[faulty].api().metric("rollcall_disk_failed").await, 1.0);
         assert!(cluster.nodes[faulty].log_tail(1_000).contains("this node stops serving"));
         here.wait_for_close(HANG_TIMEOUT).await;
         acknowledged.extend(publishing.await.expect("publisher task failed"));
@@ -130,48 +123,4 @@ async fn node_with_failed_disk_exits() {
     drop(RawClient::try_connect(node.mqtt(), &ClientOptions::v5("writes")).await);
     assert!(!node.wait_for_exit(HANG_TIMEOUT).await.success());
     assert!(node.log_tail(20).contains("Input/output error"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_with_stalled_disk_hands_over_and_exits() {
-    let settings = ["disk.stall_timeout=8s", "node.exit_delay=0s"];
-    let mut cluster =
-        PROFILE.start_customized(3, &settings, |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env()).await;
-    let faulty = cluster.leader().await;
-    let mut client = RawClient::connect(cluster.nodes[(faulty + 1) % 3].mqtt(), &offline_session_options()).await;
-    FaultyDisk::for_data_dir(&cluster.nodes[faulty].spec.data_dir).hang();
-    // More entries than a replica accepts without syncing.
-    for number in 0..100 {
-        assert_eq!(client.subscribe(&format!("a/{number}"), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
-    }
-    assert!(!cluster.nodes[faulty].wait_for_exit(HANG_TIMEOUT).await.success());
-    let log = cluster.nodes[faulty].log_tail(100);
-    assert!(log.contains("transferring all leadership") && log.contains("disk.stall_timeout"), "{log}");
-    client.ping().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_stay_connected_while_all_disks_stall() {
-    for count in [1, 3] {
-        let settings = [&SHORT_LEASES[..], &["disk.stall_timeout=1s"]].concat();
-        let cluster = PROFILE
-            .start_customized(count, &settings, |spec| spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env())
-            .await;
-        let node = &cluster.nodes[0];
-        let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5("stays")).await;
-        client.subscribe("live", QoS::AtMostOnce).await;
-        cluster.nodes.iter().for_each(|node| FaultyDisk::for_data_dir(&node.spec.data_dir).hang());
-        let address = node.mqtt();
-        let waiting =
-            tokio::spawn(async move { RawClient::try_connect(address, &ClientOptions::v5("waits")).await.map(drop) });
-        until("the sync has been waiting for longer than a lease", HANG_TIMEOUT, || async {
-            let seconds = node.api().metric("rollcall_log_sync_waiting_seconds").await;
-            if seconds > 6.0 { Ok(()) } else { Err(format!("{seconds} s")) }
-        })
-        .await;
-        assert!(node.api().check_ready().await.is_err());
-        client.publish("live", b"still here", QoS::AtMostOnce).await;
-        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "still here");
-        waiting.abort();
-    }
 }

@@ -24,7 +24,7 @@ async fn dry_run(cluster: &TestCluster, section: &str, name: &str, entry: Option
     cluster.nodes[1].api().get(&path).await.expect("HTTP request failed")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn dry_run_predicts_exactly_which_clients_are_disconnected() {
     let cluster = PROFILE.start_with(2, &["access.default=deny"]).await;
     let everybody = json!({ "effect": "allow", "actions": ["connect", "pub", "sub"] });
@@ -78,7 +78,7 @@ async fn dry_run_predicts_exactly_which_clients_are_disconnected() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn registry_search_matches_any_field_across_pages() {
     let cluster = PROFILE.start(1).await;
     for name in ["a", "b", "c"] {

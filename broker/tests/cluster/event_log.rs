@@ -30,7 +30,7 @@ async fn generate_session_churn(cluster: &TestCluster) {
     tasks.join_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn every_node_serves_identical_events_without_its_peers() {
     let mut cluster = PROFILE.start(3).await;
     generate_session_churn(&cluster).await;

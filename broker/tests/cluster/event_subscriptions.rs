@@ -1,5 +1,7 @@
 //! A persistent subscriber to lifecycle events misses none while it is offline (P5).
 
+use std::time::Duration;
+
 use rollcall_proto::packet::QoS;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::events::u64_field;
@@ -7,7 +9,7 @@ use serde_json::Value;
 
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn offline_event_subscriber_misses_no_event_across_leader_failure() {
     const CLIENTS: usize = PROFILE.size(12, 40);
     let mut cluster = PROFILE.start(3).await;
@@ -47,4 +49,22 @@ async fn offline_event_subscriber_misses_no_event_across_leader_failure() {
         RawClient::try_connect(cluster.nodes[here].mqtt(), &watcher).await.expect("no CONNACK received");
     let event: Value = serde_json::from_slice(&client.next_message(HANG_TIMEOUT).await.payload).expect("invalid JSON");
     assert!(u64_field(&event, "seq") > seq, "{event} came before {seq}");
+}
+
+/// A connection that polled for events instead would keep virtual time from passing.
+#[apply(simulated!)]
+async fn persistent_event_subscriber_waits_while_its_window_is_full() {
+    let cluster = PROFILE.start_with(1, &["session.max_inflight=1"]).await;
+    let node = cluster.nodes[0].mqtt();
+    let mut watcher = RawClient::connect(node, &ClientOptions::v5("watcher").persistent()).await;
+    watcher.subscribe("$events/client_connected", QoS::AtLeastOnce).await;
+    for client_id in ["first", "second"] {
+        RawClient::connect(node, &ClientOptions::v5(client_id)).await.disconnect().await;
+    }
+    let first = watcher.next_message_without_ack().await;
+    assert_eq!(watcher.try_next_message(Duration::from_millis(200)).await, None);
+    watcher.acknowledge(first).await;
+    let second: Value =
+        serde_json::from_slice(&watcher.next_message(HANG_TIMEOUT).await.payload).expect("invalid JSON");
+    assert_eq!(second["clientid"], "second");
 }

@@ -42,7 +42,7 @@ async fn assert_status(api: &ApiClient, query: &str, expected: StatusCode) {
     assert!(matches!(result, Err(ApiError::Status { status, .. }) if status == expected), "{query}: {result:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn since_and_until_are_inclusive_in_pages_and_streams() {
     // Most events are read from disk.
     let cluster = PROFILE.start_with(1, &["events.cache_size=3"]).await;
@@ -72,7 +72,7 @@ async fn since_and_until_are_inclusive_in_pages_and_streams() {
     assert_status(&api, "since=1h&until=2h", StatusCode::BAD_REQUEST).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn time_before_deleted_events_returns_410() {
     let cluster = PROFILE.start_with(1, &["events.max_stored=1000"]).await;
     let api = cluster.nodes[0].api();
@@ -95,7 +95,7 @@ async fn time_before_deleted_events_returns_410() {
     assert_eq!(page["items"][0]["seq"], 1_050);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn reason_filter_matches_offline_events() {
     let cluster = PROFILE.start_with(1, &["presence.grace=1s"]).await;
     let api = cluster.nodes[0].api();

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::PROFILE;
 use crate::devices::device;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn acknowledged_firmware_version_survives_node_failure() {
     let mut fleet = PROFILE.start_fleet().await;
     let pump = device("pump");

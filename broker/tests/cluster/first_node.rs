@@ -59,7 +59,7 @@ async fn missing_peers_warnings(node: &TestNode) -> Vec<String> {
     warnings.map(|warning| warning["text"].to_string()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn member_without_peers_is_a_warning_on_every_node_once_it_is_not_alone() {
     let mut cluster = PROFILE.start(1).await;
     assert_eq!(missing_peers_warnings(&cluster.nodes[0]).await, [""; 0]);
@@ -89,7 +89,7 @@ async fn only_voter_of_two_nodes_can_be_removed() {
     assert_queued(&cluster, 1, &[0, 1, 2, 3, 4]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn empty_node_without_peers_rejoins_the_cluster_that_calls_it() {
     let mut cluster = grow_from_one_node().await;
     cluster.nodes[0].kill();
@@ -128,7 +128,7 @@ async fn first_node_rejoins_although_another_has_joined_its_second_cluster() {
     assert_first_node_is_back(&mut cluster).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn damaged_node_without_peers_is_repaired_by_the_nodes_that_call_it() {
     let mut cluster = grow_from_one_node().await;
     cluster.nodes[0].kill();

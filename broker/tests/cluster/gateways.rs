@@ -30,7 +30,7 @@ async fn connect_backend(fleet: &DeviceTestCluster) -> RawClient {
     RawClient::connect(fleet.cluster.nodes[0].mqtt(), &ClientOptions::v5("backend")).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn device_cannot_access_ext_topics_of_another_device() {
     let fleet = PROFILE.start_fleet().await;
     let [pump, stranger] = ["pump", "stranger"].map(device);
@@ -56,7 +56,7 @@ async fn device_cannot_access_ext_topics_of_another_device() {
     assert_eq!(ack.reason, ReasonCode::NotAuthorized);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn gateway_obeys_deny_rules_of_itself_and_its_sub_devices() {
     let fleet = PROFILE.start_fleet().await;
     let [hub, valve, blocked] = ["hub", "valve", "blocked"].map(device);
@@ -82,7 +82,7 @@ async fn gateway_obeys_deny_rules_of_itself_and_its_sub_devices() {
     assert_eq!(backend.messages_before(b"end").await, []);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn disabled_sub_device_is_reported_to_gateway_and_gets_no_messages() {
     let fleet = PROFILE.start_fleet().await;
     let [hub, valve] = ["hub", "valve"].map(device);

@@ -47,7 +47,7 @@ async fn send_messages(publisher: &mut RawClient, subscriber: &mut RawClient, co
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn message_counters_follow_the_current_groups_of_connected_clients() {
     let cluster = PROFILE.start(1).await;
     let mut publisher = connect(&cluster, 0, "north-1").await;
@@ -75,7 +75,7 @@ async fn message_counters_follow_the_current_groups_of_connected_clients() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn each_ended_connection_is_counted_once_despite_crash_and_restart() {
     let mut cluster = PROFILE.start(3).await;
     put_group(&cluster, "north", json!({"client_id": "north-*", "max_connections": 2})).await;

@@ -116,7 +116,7 @@ async fn health_reports_failing_sink_open_listener_and_expired_certificate() {
     assert!(!node.log_lines("sink is failing").is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn clean_shutdown_logs_no_error() {
     let mut cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();

@@ -69,7 +69,7 @@ async fn end_behind_held_publishes_is_noticed_even_beyond_the_backlog() {
     assert_eq!(cluster.nodes[0].api().metric(DISCARDED_PUBLISHES).await, f64::from(sent));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn rate_limit_neither_holds_up_the_will_nor_loses_the_publishes_before_it() {
     const READING_COUNT: usize = 200;
     let cluster = PROFILE.start_with(1, &["listeners.tcp.client_publish_rate=1"]).await;

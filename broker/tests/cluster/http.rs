@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn sessions_are_paginated_with_event_seq() {
     let cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();
@@ -55,7 +55,7 @@ async fn sessions_are_paginated_with_event_seq() {
     assert_eq!(count("sessions?prefix=nobody").await, Some(0));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn every_node_returns_same_session_details() {
     let cluster = PROFILE.start(3).await;
     let mut client =
@@ -140,7 +140,7 @@ impl EventStream {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn reading_events_beyond_retention_returns_410() {
     let cluster = PROFILE.start_with(1, &["events.retention=1000"]).await;
     let clients = (0..50).map(async |number| {
@@ -176,7 +176,7 @@ async fn assert_problem(response: reqwest::Response, status: StatusCode) {
     assert_eq!(body["status"], status.as_u16(), "{body}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn every_error_is_problem_json() {
     let cluster = PROFILE.start(1).await;
     let api = cluster.nodes[0].api();
@@ -206,7 +206,7 @@ async fn every_error_is_problem_json() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn limit_set_on_one_node_applies_to_all_immediately() {
     let cluster = PROFILE.start(3).await;
     let api = cluster.nodes[0].api();
@@ -233,7 +233,7 @@ async fn limit_set_on_one_node_applies_to_all_immediately() {
     first.disconnect().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn health_readiness_nodes_and_metrics_routes_report_state() {
     let mut cluster = PROFILE.start(3).await;
     let api = cluster.nodes[0].api();

@@ -14,7 +14,7 @@ async fn publish(cluster: &TestCluster, node: usize, body: Value) -> (u16, Value
     (response.status().as_u16(), response.json().await.expect("invalid JSON"))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn http_publish_reaches_all_subscribers_or_one_client_on_any_node() {
     let mut cluster = PROFILE.start(3).await;
     let matched = (200, json!({ "matched": true }));
@@ -70,7 +70,7 @@ async fn http_publish_reaches_all_subscribers_or_one_client_on_any_node() {
     assert_eq!(back.next_message(HANG_TIMEOUT).await.payload, "psst");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn invalid_http_publish_is_rejected_with_reason() {
     let cluster = PROFILE.start_with(1, &["inbox.max_bytes=64KiB", "listeners.tcp.max_packet=64KiB"]).await;
     for (body, status, expected_error) in [

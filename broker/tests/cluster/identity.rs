@@ -16,7 +16,7 @@ use rollcall_testkit::wait::until;
 use crate::PROFILE;
 use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn copy_of_running_node_is_refused() {
     let mut cluster = PROFILE.start(3).await;
     let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("client")).await;
@@ -32,7 +32,7 @@ async fn copy_of_running_node_is_refused() {
     assert!(!client.subscribe("still/here", QoS::AtLeastOnce).await.is_error());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn nodes_can_change_address_singly_or_all_together() {
     let mut cluster = PROFILE.start(3).await;
     create_offline_session(&cluster).await;
@@ -55,7 +55,7 @@ async fn nodes_can_change_address_singly_or_all_together() {
     assert_queued(&cluster, 0, &[0, 1]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn client_connecting_during_startup_is_not_refused() {
     let cluster = TestCluster::spawn_customized(3, &PROFILE.prepare(&["cluster.node_timeout=60s"]), |_| {});
     let address = cluster.nodes[0].mqtt();
@@ -66,7 +66,7 @@ async fn client_connecting_during_startup_is_not_refused() {
     assert!(!ack.reason.is_error(), "{ack:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn first_client_after_restart_gets_no_expired_state() {
     let mut cluster = PROFILE.start(1).await;
     let node = &mut cluster.nodes[0];

@@ -76,7 +76,7 @@ async fn resume_session(cluster: &TestCluster, node: usize, options: &ClientOpti
     client
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn queued_messages_arrive_on_any_node_in_order_with_their_qos() {
     const MESSAGES: u32 = PROFILE.size(16, 50);
     let cluster = PROFILE.start(3).await;
@@ -105,7 +105,7 @@ async fn queued_messages_arrive_on_any_node_in_order_with_their_qos() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn unacknowledged_message_is_resent_on_another_node_with_dup_and_same_packet_id() {
     let cluster = PROFILE.start(3).await;
     let options = persistent_options(Version::V5, "forgetful");
@@ -133,7 +133,7 @@ async fn unacknowledged_message_is_resent_on_another_node_with_dup_and_same_pack
     assert_drained(&cluster, &mut resume_session(&cluster, 1, &options).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn only_pubrel_is_resent_after_pubrec() {
     let cluster = PROFILE.start(3).await;
     let options = persistent_options(Version::V311, "halfway");
@@ -153,7 +153,7 @@ async fn only_pubrel_is_resent_after_pubrec() {
     assert_drained(&cluster, &mut resume_session(&cluster, 1, &options).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn resent_qos_2_publish_of_persistent_session_is_delivered_once() {
     let mut cluster = PROFILE.start(3).await;
     let options = persistent_options(Version::V5, "insistent");
@@ -197,7 +197,7 @@ async fn resent_qos_2_publish_of_persistent_session_is_delivered_once() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn inboxes_survive_failure_of_one_node_and_of_all() {
     const MESSAGES: u32 = 100;
     let mut cluster = PROFILE.start(3).await;
@@ -233,7 +233,7 @@ async fn inboxes_survive_failure_of_one_node_and_of_all() {
     assert_drained(&cluster, &mut resume_session(&cluster, 2, &sessions[0]).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn full_inbox_drops_according_to_overflow_policy() {
     for (policy, expected) in [("drop_oldest", 15..20), ("drop_newest", 0..5)] {
         let overflow = format!("inbox.overflow={policy}");
@@ -253,7 +253,7 @@ async fn full_inbox_drops_according_to_overflow_policy() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn inbox_overflow_can_end_session() {
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=5", "inbox.overflow=end_session"]).await;
     let full = persistent_options(Version::V5, "full");
@@ -275,7 +275,7 @@ async fn inbox_overflow_can_end_session() {
     drop(resume_session(&cluster, 2, &spared).await);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn queued_message_expires_by_log_time() {
     let mut cluster = PROFILE.start(3).await;
     let options = persistent_options(Version::V5, "late");
@@ -318,7 +318,7 @@ async fn queued_message_expires_by_log_time() {
     assert_drained(&cluster, &mut client).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn clean_start_discards_previous_inbox() {
     let cluster = PROFILE.start(3).await;
     let options = persistent_options(Version::V5, "fresh");
@@ -334,7 +334,7 @@ async fn clean_start_discards_previous_inbox() {
     assert_drained(&cluster, &mut client).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn clients_with_full_inboxes_publishing_to_each_other_do_not_deadlock() {
     const MESSAGES: u32 = PROFILE.size(100, 300);
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=10"]).await;
@@ -357,7 +357,7 @@ async fn clients_with_full_inboxes_publishing_to_each_other_do_not_deadlock() {
     tokio::time::timeout(4 * HANG_TIMEOUT, both).await.expect("publishers deadlocked");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn no_message_is_skipped_while_packet_ids_are_exhausted() {
     const PACKET_ID_COUNT: u32 = 32_767;
     const MESSAGES: u32 = PACKET_ID_COUNT + 200;

@@ -46,7 +46,7 @@ async fn wait_for_identical_replicas(cluster: &TestCluster) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn fourth_node_joins_under_load_and_all_replicas_agree() {
     let mut cluster = PROFILE.start(3).await;
     for index in 0..20 {
@@ -95,7 +95,7 @@ async fn fourth_node_joins_under_load_and_all_replicas_agree() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn connected_client_keeps_receiving_after_its_shard_moves() {
     /// The number of clients: enough for every node to have one in every shard.
     const CLIENTS: usize = 60;
@@ -119,7 +119,7 @@ async fn connected_client_keeps_receiving_after_its_shard_moves() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn pubacks_do_not_wait_for_moved_replica() {
     // Longer than a client waits for its PUBACK.
     let mut cluster = PROFILE.start_with(3, &["cluster.claim_timeout=60s"]).await;

@@ -9,7 +9,7 @@ use crate::PROFILE;
 /// versions had on requests between nodes.
 const LARGE_PAYLOAD_BYTES: usize = PROFILE.size(5 << 20, 70 << 20);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn very_large_message_is_delivered_without_blocking_others() {
     let settings = ["listeners.tcp.max_packet=128MiB", "inbox.max_bytes=256MiB", "cluster.link_window_bytes=256MiB"];
     let cluster = PROFILE.start_with(3, &settings).await;

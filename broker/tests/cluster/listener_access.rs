@@ -27,7 +27,7 @@ async fn start_with_second_listener(count: u16, settings: &[&str]) -> TestCluste
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn access_settings_show_what_each_listener_applies_without_secrets() {
     let settings = [
         "access.jwt.secret=0123456789abcdef0123456789abcdef",
@@ -50,7 +50,7 @@ async fn access_settings_show_what_each_listener_applies_without_secrets() {
     assert!(!settings.to_string().contains("0123456789abcdef"), "{settings}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn listener_files_override_shared_files_and_changes_reach_every_node() {
     let machine = LegacyHost::new();
     for (file, text) in [
@@ -100,7 +100,7 @@ async fn listener_files_override_shared_files_and_changes_reach_every_node() {
     .await;
 }
 
-#[tokio::test]
+#[apply(simulated!)]
 async fn policy_can_be_limited_to_listeners() {
     let cluster = start_with_second_listener(1, &[]).await;
     let mut on_first = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("first")).await;
@@ -112,7 +112,7 @@ async fn policy_can_be_limited_to_listeners() {
     assert!(!can_connect(second_listener_address(&cluster, 0), &ClientOptions::v5("second")).await);
 }
 
-#[tokio::test]
+#[apply(simulated!)]
 async fn unknown_username_is_anonymous_refused_or_trusted() {
     for (setting, is_accepted, has_own_rights) in
         [("anonymous", true, false), ("refuse", false, false), ("trust", true, true)]
@@ -142,7 +142,7 @@ async fn unknown_username_is_anonymous_refused_or_trusted() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated!)]
 async fn username_can_replace_client_id() {
     let cluster = start_with_second_listener(1, &["listeners.second.client_id_from_username=true"]).await;
     let address = second_listener_address(&cluster, 0);

@@ -63,7 +63,7 @@ async fn wait_for_authentication_warning(cluster: &TestCluster, is_expected: boo
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn wrong_passwords_do_not_lock_out_other_users_of_the_address() {
     let cluster = PROFILE.start_with(1, &["access.failed_login_burst=2", "access.failed_login_rate=1"]).await;
     for name in ["app", "pump"] {

@@ -1,9 +1,28 @@
-//! Functional tests on clusters of real processes on this machine, with one module per guarantee or feature.
+//! Functional tests on clusters of simulated nodes or real processes, with one module per guarantee or feature.
 //!
 //! They need no other program and assert no speed. `timing.rs` runs some of them again at full size, with deadlines.
 //! P1, P2 and so on refer to the guarantees in `docs/guarantees.md`.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
+
+#[macro_use]
+extern crate macro_rules_attribute;
+
+/// Declares a test whose nodes and clients run in the simulator, in virtual time. Other systems than Linux use real processes.
+macro_rules! simulated {
+    ($(#[doc = $doc:literal])* async fn $name:ident() $body:block) => {
+        #[cfg(target_os = "linux")]
+        #[test]
+        fn $name() {
+            async fn test() $body
+            rollcall_simulator::scripted::run(concat!(module_path!(), "::", stringify!($name)), test);
+        }
+
+        #[cfg(not(target_os = "linux"))]
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn $name() $body
+    };
+}
 
 mod access;
 mod access_files;
@@ -13,6 +32,7 @@ mod backup;
 mod bad_input;
 mod certificates;
 mod clients;
+#[cfg(target_os = "linux")]
 mod clocks;
 mod command_line;
 mod compatibility;
@@ -26,6 +46,8 @@ mod devices;
 mod disconnect_reasons;
 mod disconnects;
 mod disk_faults;
+#[cfg(target_os = "linux")]
+mod disk_stalls;
 mod divergence;
 mod dry_run;
 mod embedding;
@@ -53,7 +75,6 @@ mod message_streams;
 mod metrics;
 mod missing_files;
 mod mqtt;
-mod network;
 mod node_failure;
 mod node_links;
 mod old_formats;
@@ -62,7 +83,8 @@ mod openapi;
 mod operators;
 mod ordering;
 mod output_safety;
-mod partial_partition;
+#[cfg(target_os = "linux")]
+mod partitions;
 mod paused_nodes;
 mod permissions;
 mod pipelining;

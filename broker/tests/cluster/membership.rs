@@ -181,10 +181,10 @@ async fn removal_that_would_lose_quorum_is_refused() {
     assert!(combined_output(&output).contains("the only node"), "{}", combined_output(&output));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn node_with_wiped_disk_replaces_its_old_member() {
     const ALL_NODES: [&str; 3] = ["node-0", "node-1", "node-2"];
-    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
+    let mut cluster = PROFILE.start(3).await;
     for (number, name) in ["a", "b", "c", "d"].into_iter().enumerate() {
         create_session_with_message(&cluster, name, number % 3).await;
     }

@@ -67,7 +67,7 @@ fn queued_size_bytes(message: Publish, is_stored: bool) -> usize {
     encoded_len(&Packet::Publish(message), Version::V5).expect("failed to encode packet") - saved
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn queued_bytes_stay_within_limit_for_every_packet_shape() {
     const MAX_PACKET_BYTES: usize = 16 << 10;
     const MAX_QUEUED_BYTES: usize = 64 << 10;
@@ -108,7 +108,7 @@ async fn queued_bytes_stay_within_limit_for_every_packet_shape() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn small_queued_message_does_not_pin_its_read_buffer() {
     let cluster = PROFILE.start(1).await;
     let node = &cluster.nodes[0];
@@ -122,7 +122,7 @@ async fn small_queued_message_does_not_pin_its_read_buffer() {
     assert!(growth_mib < 60.0, "4,000 messages of one byte take {growth_mib} MiB");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn unacknowledged_shared_deliveries_stay_within_byte_limit() {
     let cluster = PROFILE.start_with(1, &["listeners.tcp.max_packet=16KiB", "inbox.max_bytes=64KiB"]).await;
     let mut member = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("member")).await;
@@ -139,7 +139,7 @@ async fn unacknowledged_shared_deliveries_stay_within_byte_limit() {
     assert_eq!(member.buffered_messages().count(), 8);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn stalled_link_is_reported_and_recovers() {
     let settings = ["cluster.lease=60s", "cluster.node_timeout=90s", "cluster.link_window_bytes=4MiB"];
     let mut cluster = PROFILE.start_with(3, &settings).await;
@@ -181,7 +181,7 @@ async fn subscribe_all(client: &mut RawClient, filters: &[String]) -> Vec<Reason
     client.subscribe_with(&filters, SubscribeProperties::default()).await.reasons
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn session_filters_stay_within_memory_budget() {
     let cluster = PROFILE.start(1).await;
     let node = &cluster.nodes[0];
@@ -202,7 +202,7 @@ async fn session_filters_stay_within_memory_budget() {
 
 /// Subscribes to 50,000 event filters and unsubscribes again, which would take many minutes if it were quadratic in
 /// their number.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn session_can_hold_maximum_number_of_event_filters() {
     let cluster = PROFILE.start(1).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("many")).await;

@@ -57,7 +57,7 @@ async fn publish(api: &ApiClient, body: Value) {
     assert_eq!(response.status(), 200, "{body}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn stream_has_messages_of_all_nodes_with_metadata() {
     let cluster = PROFILE.start_with(3, &["limits.max_connections=1"]).await;
     let mut device = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("device")).await;
@@ -96,7 +96,7 @@ async fn stream_has_messages_of_all_nodes_with_metadata() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn slow_stream_reports_dropped_message_count() {
     const MESSAGES: u64 = 40;
     let cluster = PROFILE.start(1).await;
@@ -121,7 +121,7 @@ async fn slow_stream_reports_dropped_message_count() {
     assert!(received > 0 && dropped > 0, "{received} were received, {dropped} were dropped");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn stream_count_is_limited_and_closed_streams_are_released() {
     let cluster = PROFILE.start(1).await;
     let api = cluster.nodes[0].api();

@@ -81,7 +81,7 @@ async fn run_unusual_clients(cluster: &TestCluster) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     let identity = TestCa::new(dir.path(), "ca").issue("node");
@@ -140,7 +140,7 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn client_activity_is_counted_once() {
     const MESSAGES: usize = 300;
     let cluster = PROFILE.start(1).await;

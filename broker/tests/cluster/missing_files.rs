@@ -64,7 +64,7 @@ async fn node_without_log_snapshot_or_events_or_with_wrong_format_number_is_repa
     assert_queued(&cluster, 1, &(0..20).collect::<Vec<_>>()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn damaged_node_keeps_its_data_among_strangers_of_same_cluster_name() {
     let mut cluster = PROFILE.start(3).await;
     create_offline_session(&cluster).await;
@@ -148,7 +148,7 @@ async fn recover_accepts_log_that_ends_before_its_snapshot() {
     assert_queued(&cluster, 0, &[0, 1, 2]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn single_node_gives_up_damaged_events_and_says_so() {
     let mut cluster = PROFILE.start_with(1, SETTINGS).await;
     create_offline_session(&cluster).await;

@@ -11,7 +11,7 @@ use crate::PROFILE;
 const ALL_VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 const QOS_LEVELS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn all_versions_interoperate_across_nodes_at_every_qos() {
     let cluster = PROFILE.start(3).await;
     for (i, from) in ALL_VERSIONS.into_iter().enumerate() {
@@ -32,7 +32,7 @@ async fn all_versions_interoperate_across_nodes_at_every_qos() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn delivery_qos_is_minimum_of_published_and_granted() {
     let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
@@ -46,7 +46,7 @@ async fn delivery_qos_is_minimum_of_published_and_granted() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn messages_of_one_publisher_stay_in_order_across_nodes() {
     const MESSAGES: u32 = PROFILE.size(300, 2_000);
     let cluster = PROFILE.start(3).await;
@@ -65,7 +65,7 @@ async fn messages_of_one_publisher_stay_in_order_across_nodes() {
     publishing.await.expect("publisher task failed");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn burst_across_topics_and_shared_subscriptions_stays_in_order() {
     const MESSAGES: usize = 600;
     const TOPICS: [&str; 8] = ["all/a", "all/a", "all/b", "shared", "shared", "all/kept", "all/b", "all/b"];
@@ -93,7 +93,7 @@ async fn burst_across_topics_and_shared_subscriptions_stays_in_order() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn will_is_published_on_connection_loss_but_not_on_disconnect() {
     let cluster = PROFILE.start(3).await;
     let mut subscriber = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("heir")).await;
@@ -112,7 +112,7 @@ async fn will_is_published_on_connection_loss_but_not_on_disconnect() {
     assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, "wills/asked");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn persistent_session_keeps_subscriptions_on_another_node() {
     let cluster = PROFILE.start(3).await;
     for (version, id) in [(Version::V5, "moves-5"), (Version::V311, "moves-311")] {
@@ -134,7 +134,7 @@ async fn persistent_session_keeps_subscriptions_on_another_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn publish_to_events_topic_is_refused_and_not_delivered() {
     let cluster = PROFILE.start(3).await;
     let mut watcher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("watcher")).await;

@@ -19,7 +19,7 @@ use crate::PROFILE;
 
 const CLIENTS_PER_NODE: usize = PROFILE.size(30, 300);
 /// Maximum time from the kill to the CONNACK on another node.
-const FAILOVER_DEADLINE: Duration = PROFILE.deadline(Duration::from_secs(5));
+const FAILOVER_DEADLINE: Duration = Duration::from_secs(5);
 /// The number of clients of the killed node that never reconnect.
 const LOST_CLIENT_COUNT: usize = 25;
 
@@ -34,15 +34,16 @@ async fn connect_clients(node: SocketAddr, prefix: String, count: usize) -> Vec<
 
 /// Reconnects like a device until it is accepted. Returns the client and the time since `killed`.
 async fn retry_until_accepted(node: SocketAddr, options: ClientOptions, killed: Instant) -> (RawClient, Duration) {
-    let client = until(&format!("{} is accepted", options.client_id), 2 * FAILOVER_DEADLINE, || async {
-        let (client, ack) = RawClient::try_connect(node, &options).await.map_err(|error| error.to_string())?;
-        if ack.reason == ReasonCode::Success {
-            return Ok(client);
-        }
-        assert_eq!(ack.reason, ReasonCode::ServerUnavailable, "{}: unexpected refusal", options.client_id);
-        Err("the server is unavailable".to_owned())
-    })
-    .await;
+    let client =
+        until(&format!("{} is accepted", options.client_id), 2 * PROFILE.deadline(FAILOVER_DEADLINE), || async {
+            let (client, ack) = RawClient::try_connect(node, &options).await.map_err(|error| error.to_string())?;
+            if ack.reason == ReasonCode::Success {
+                return Ok(client);
+            }
+            assert_eq!(ack.reason, ReasonCode::ServerUnavailable, "{}: unexpected refusal", options.client_id);
+            Err("the server is unavailable".to_owned())
+        })
+        .await;
     (client, killed.elapsed())
 }
 
@@ -57,7 +58,7 @@ async fn reconnect_elsewhere(cluster: &TestCluster, survivors: &[usize], killed:
     let (clients, took): (Vec<_>, Vec<_>) = tasks.join_all().await.into_iter().unzip();
     let slowest = took.into_iter().max().unwrap_or_default();
     println!("the last of {CLIENTS_PER_NODE} clients was accepted elsewhere {slowest:.1?} after the kill");
-    assert!(slowest <= FAILOVER_DEADLINE, "the last client was accepted only after {slowest:.1?}");
+    assert!(slowest <= PROFILE.deadline(FAILOVER_DEADLINE), "the last client was accepted only after {slowest:.1?}");
     clients
 }
 
@@ -160,14 +161,14 @@ async fn check_failover(cluster: &mut TestCluster, victim: usize) {
     drop((dead, lost, back));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn killed_follower_loses_no_client_and_rejoins_with_same_log() {
     let mut cluster = PROFILE.start(3).await;
     let victim = cluster.follower().await;
     check_failover(&mut cluster, victim).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn killed_leader_loses_no_client_and_rejoins_with_same_log() {
     let mut cluster = PROFILE.start(3).await;
     let victim = cluster.leader().await;

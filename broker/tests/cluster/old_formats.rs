@@ -29,7 +29,7 @@ fn unpack_data_dir(format: u32, spec: &mut NodeSpec) {
     Archive::new(GzDecoder::new(file)).unpack(&spec.data_dir).expect("failed to unpack archive");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
     let archive_count =
         std::fs::read_dir(workspace_root().join("tests/data")).expect("failed to list directory").count();
@@ -63,7 +63,7 @@ async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn unknown_data_format_is_refused_untouched() {
     let newer = |spec: &mut NodeSpec| {
         unpack_data_dir(LATEST_FORMAT, spec);

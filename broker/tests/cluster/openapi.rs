@@ -133,7 +133,7 @@ fn documented_operations(document: &Value) -> Vec<(String, String, Value)> {
     all
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn every_route_is_documented_and_responds_as_documented() {
     let cluster = PROFILE.start_with(1, &["device_http.bind=127.0.0.1:0"]).await;
     let api = cluster.nodes[0].api();
@@ -194,7 +194,7 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     assert!(status.is_success() || refused, "{method} {path} fails with {status}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn streamed_messages_and_packets_match_their_schemas() {
     let cluster = PROFILE.start(1).await;
     let api = cluster.nodes[0].api();
@@ -226,7 +226,7 @@ async fn read_until_payload(mut response: Response) -> Vec<Value> {
     lines.map(|line| serde_json::from_str(line).expect("invalid JSON")).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn errors_in_bodies_name_the_field() {
     let cluster = PROFILE.start(1).await;
     for (method, path, body, field) in [
@@ -242,7 +242,7 @@ async fn errors_in_bodies_name_the_field() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn every_operation_documents_its_errors_as_problem_json() {
     let cluster = PROFILE.start(1).await;
     let document = cluster.nodes[0].api().get("openapi.json").await.expect("failed to get OpenAPI document");

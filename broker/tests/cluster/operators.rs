@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn tokens_grant_only_their_role_and_changes_are_audited_once() {
     let tokens = ["http.token=adm1n", "http.viewer_token=v1ewer", "http.metrics_token=scr4per"];
     let cluster = PROFILE.start_with(1, &tokens).await;

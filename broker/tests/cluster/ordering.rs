@@ -7,20 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use reqwest::Method;
-use rollcall_chaos::net::{FaultyNetwork, LinkCondition};
-use rollcall_proto::packet::{Connect, Disconnect, Packet, PacketId, Publish, QoS};
+use rollcall_proto::packet::{Connect, Disconnect, Packet, Publish, QoS};
 use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::{events_of_client, string_field};
-use rollcall_testkit::profile::use_short_leases;
 use rollcall_testkit::wait::until;
-use serde_json::json;
-use tokio::time::sleep;
 
-use crate::{PROFILE, network};
+use crate::PROFILE;
 
 /// How long to check that nothing arrives after the last expected message.
 const QUIET_PERIOD: Duration = Duration::from_millis(300);
@@ -36,7 +31,7 @@ async fn subscribe_on_every_node(cluster: &TestCluster, filter: &str) -> Vec<Raw
 }
 
 /// Returns the retained payload that a new subscriber on `node` gets.
-async fn retained_payload(cluster: &TestCluster, node: usize, topic: &str) -> Bytes {
+pub async fn retained_payload(cluster: &TestCluster, node: usize, topic: &str) -> Bytes {
     let mut subscriber =
         RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(format!("asker-{node}"))).await;
     subscriber.subscribe(topic, QoS::AtLeastOnce).await;
@@ -59,7 +54,7 @@ async fn assert_last_received(subscribers: &mut [RawClient], expected: &[u8]) {
     join_all(receiving).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn reconnect_right_after_disconnect_is_not_a_takeover() {
     let cluster = PROFILE.start(3).await;
     let mut subscribers = subscribe_on_every_node(&cluster, "wills/#").await;
@@ -108,7 +103,7 @@ fn connect_packet_with_retained_will(id: &str) -> Connect {
     connect
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn old_will_is_published_before_messages_of_next_connection() {
     let cluster = PROFILE.start(3).await;
     let mut subscribers = subscribe_on_every_node(&cluster, "home/device").await;
@@ -128,7 +123,7 @@ async fn old_will_is_published_before_messages_of_next_connection() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn messages_sent_before_disconnect_are_delivered() {
     let cluster = PROFILE.start(3).await;
     let mut subscribers = subscribe_on_every_node(&cluster, "shots/#").await;
@@ -157,7 +152,7 @@ async fn messages_sent_before_disconnect_are_delivered() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn message_retained_after_suback_is_delivered_once() {
     let cluster = PROFILE.start(3).await;
     for round in 0..PROFILE.size(12, 24) {
@@ -175,7 +170,7 @@ async fn message_retained_after_suback_is_delivered_once() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn concurrent_retained_publishes_end_with_stored_value_for_all_subscribers() {
     let cluster = PROFILE.start(3).await;
     let mut subscribers = subscribe_on_every_node(&cluster, "rivals").await;
@@ -188,117 +183,4 @@ async fn concurrent_retained_publishes_end_with_stored_value_for_all_subscribers
         let kept = retained_payload(&cluster, round % 3, "rivals").await;
         assert_last_received(&mut subscribers, &kept).await;
     }
-}
-
-/// Lets clients of the node `partitioned` each retain a value, cuts that node off, and lets them send a second value.
-///
-/// Returns the topics, which are also the client ids, and the clients.
-async fn publish_during_partition(
-    cluster: &TestCluster,
-    net: &FaultyNetwork,
-    partitioned: usize,
-) -> (Vec<String>, Vec<RawClient>) {
-    let topics: Vec<String> = (0..8).map(|number| format!("cut/{number}")).collect();
-    let mut clients = Vec::new();
-    for topic in &topics {
-        let mut client =
-            RawClient::connect(cluster.nodes[partitioned].mqtt(), &ClientOptions::v5(topic).persistent()).await;
-        client.retain(topic, b"before").await;
-        clients.push(client);
-    }
-    net.set_all_links_of(partitioned, LinkCondition::CUT);
-    for (client, topic) in clients.iter_mut().zip(&topics) {
-        let late = new_publish(topic.as_str(), "late", QoS::AtLeastOnce);
-        let late = Publish { retain: true, packet_id: PacketId::new(777), ..late };
-        client.send(&Packet::Publish(late)).await.expect("failed to send");
-    }
-    (topics, clients)
-}
-
-/// Waits until the formerly partitioned node has closed the old connections and has nothing left to send for them.
-async fn wait_until_settled(cluster: &TestCluster, partitioned: usize, old_clients: Vec<RawClient>) {
-    for mut client in old_clients {
-        client.wait_for_close(HANG_TIMEOUT).await;
-    }
-    let node = cluster.nodes[partitioned].mqtt();
-    let mut client = until("the node accepts clients again", HANG_TIMEOUT, || async {
-        let (client, ack) =
-            RawClient::try_connect(node, &ClientOptions::v5("marker")).await.map_err(|error| error.to_string())?;
-        if ack.reason.is_error() { Err(format!("{ack:?}")) } else { Ok(client) }
-    })
-    .await;
-    // Enough topics to pass through the node's queue for every shard.
-    let marker = |number| Publish { retain: true, ..new_publish(format!("marker/{number}"), "x", QoS::AtLeastOnce) };
-    client.publish_all((0..64).map(marker)).await;
-    client.disconnect().await;
-}
-
-/// Reconnects the client of `topic` on `node`, and retains a newer value.
-async fn retain_newer_value(cluster: &TestCluster, node: usize, topic: &str) {
-    let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(topic).persistent()).await;
-    client.retain(topic, b"since").await;
-    client.disconnect().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retained_write_after_failover_wins_over_briefly_partitioned_node() {
-    let (cluster, net) = network::start(use_short_leases).await;
-    let leader = cluster.leader().await;
-    let partitioned = cluster.others(leader)[0];
-    let healthy = cluster.others(leader)[1];
-    for _ in 0..PROFILE.size(1, 3) {
-        let (topics, clients) = publish_during_partition(&cluster, &net, partitioned).await;
-        // Shorter than `cluster.route_lease`, after which the partitioned node's writes would count as stale anyway.
-        let healing = async {
-            sleep(Duration::from_millis(850)).await;
-            net.heal();
-        };
-        tokio::join!(join_all(topics.iter().map(|topic| retain_newer_value(&cluster, healthy, topic))), healing);
-        wait_until_settled(&cluster, partitioned, clients).await;
-        for topic in &topics {
-            assert_eq!(retained_payload(&cluster, healthy, topic).await, b"since"[..]);
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stale_writes_of_partitioned_node_do_not_overwrite_newer_ones() {
-    check_stale_writes_are_discarded(false).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stale_writes_of_fenced_node_do_not_overwrite_newer_ones() {
-    check_stale_writes_are_discarded(true).await;
-}
-
-/// Checks that retained messages and a limit change sent to a partitioned node take no effect after the partition
-/// heals.
-///
-/// With `fenced`, the partition lasts until the node has closed its connections.
-async fn check_stale_writes_are_discarded(fenced: bool) {
-    let (cluster, net) = network::start(use_short_leases).await;
-    let leader = cluster.leader().await;
-    let partitioned = cluster.others(leader)[0];
-    let healthy = cluster.others(leader)[1];
-    let (topics, clients) = publish_during_partition(&cluster, &net, partitioned).await;
-    let limits = json!({ "max_connections": 77 });
-    let refused = cluster.nodes[partitioned].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;
-    assert!(refused.is_ok_and(|response| response.status() == 503), "a partitioned node cannot commit a change");
-    for topic in &topics {
-        retain_newer_value(&cluster, healthy, topic).await;
-    }
-    if fenced {
-        until("the node has closed its connections", 2 * HANG_TIMEOUT, || async {
-            let fences = cluster.nodes[partitioned].api().metric("rollcall_fences_total").await;
-            if fences > 0.0 { Ok(()) } else { Err("the node is not fenced yet".to_owned()) }
-        })
-        .await;
-    }
-    net.heal();
-    wait_until_settled(&cluster, partitioned, clients).await;
-    for topic in &topics {
-        assert_eq!(retained_payload(&cluster, healthy, topic).await, b"since"[..]);
-    }
-    let current_limits = cluster.nodes[healthy].api().get("limits").await.expect("failed to get limits");
-    assert!(current_limits["max_connections"].is_null(), "the refused change was applied: {current_limits}");
 }

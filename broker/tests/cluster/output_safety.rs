@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn audit_log_has_backups_and_purges_and_cannot_be_flooded() {
     let cluster = PROFILE.start_with(1, &["http.token=adm1n", "http.metrics_token=scr4per"]).await;
     let admin = cluster.nodes[0].api().with_token("adm1n");

@@ -14,9 +14,6 @@ use tokio::task::JoinSet;
 use crate::PROFILE;
 
 const SUBSCRIBER_COUNT: usize = PROFILE.size(10, 40);
-/// Long leases for the functional profile: on a busy machine a pause may outlast the default lease, after which the
-/// node would close its connections.
-const LEASE_SETTINGS: &[&str] = PROFILE.size(&["cluster.lease=1m", "cluster.node_timeout=2m"], &[]);
 
 /// Pauses `victim`, subscribes on the other nodes, and returns the SUBACK latencies.
 ///
@@ -55,9 +52,9 @@ async fn subscribe_while_paused(cluster: &mut TestCluster, victim: usize, limit:
     latencies
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn suback_barrier_holds_while_follower_is_paused() {
-    let mut cluster = PROFILE.start_with(3, LEASE_SETTINGS).await;
+    let mut cluster = PROFILE.start(3).await;
     for round in 0..3 {
         let victim = cluster.follower().await;
         let subacks =
@@ -67,9 +64,9 @@ async fn suback_barrier_holds_while_follower_is_paused() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn suback_barrier_holds_while_leader_is_paused() {
-    let mut cluster = PROFILE.start_with(3, LEASE_SETTINGS).await;
+    let mut cluster = PROFILE.start(3).await;
     for round in 0..3 {
         let victim = cluster.leader().await;
         let subacks =

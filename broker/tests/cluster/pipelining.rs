@@ -69,7 +69,7 @@ async fn send_pipelined(client: &mut RawClient, packets: &[Packet]) -> Vec<(u16,
     acks
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn pipelined_subscribes_and_unsubscribes_take_effect_in_order() {
     let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
@@ -97,7 +97,7 @@ async fn pipelined_subscribes_and_unsubscribes_take_effect_in_order() {
     assert_eq!(received, subscribed.map(|device| format!("device/{device}")).collect::<Vec<_>>());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn only_the_pipelined_subscribes_beyond_the_limit_are_refused() {
     let cluster = PROFILE.start_with(1, &["listeners.tcp.max_subscriptions=2"]).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("gateway")).await;
@@ -106,7 +106,7 @@ async fn only_the_pipelined_subscribes_beyond_the_limit_are_refused() {
     assert_eq!(reasons, [ReasonCode::Success, ReasonCode::Success, ReasonCode::QuotaExceeded, ReasonCode::Success]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn publishes_take_effect_between_the_requests_around_them() {
     let cluster = PROFILE.start(3).await;
     for (number, node) in cluster.nodes.iter().enumerate() {
@@ -123,7 +123,7 @@ async fn publishes_take_effect_between_the_requests_around_them() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn subscription_just_before_the_end_of_the_connection_stays_in_the_session() {
     let cluster = PROFILE.start(3).await;
     let mut server = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("server")).await;
@@ -146,7 +146,7 @@ async fn subscription_just_before_the_end_of_the_connection_stays_in_the_session
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn one_packet_id_for_everything_works_and_qos_2_stays_exactly_once() {
     let cluster = PROFILE.start(3).await;
     let mut server = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("server").persistent()).await;
@@ -175,7 +175,7 @@ async fn one_packet_id_for_everything_works_and_qos_2_stays_exactly_once() {
     assert_eq!(payloads, ["1", "2", "3", "4"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn pingresp_overtakes_a_suback_only_to_keep_the_connection_alive() {
     let mut cluster = PROFILE.start(3).await;
     let mut device = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("device").keep_alive(2)).await;
@@ -184,7 +184,7 @@ async fn pingresp_overtakes_a_suback_only_to_keep_the_connection_alive() {
     cluster.nodes[1..].iter_mut().for_each(|node| node.resume());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn quick_reconnect_waits_for_packets_that_a_rate_limit_holds_back() {
     let cluster = PROFILE.start_with(1, &["listeners.tcp.client_publish_rate=10"]).await;
     let options = ClientOptions::v5("device").persistent();

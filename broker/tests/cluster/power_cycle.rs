@@ -14,7 +14,7 @@ fn persistent_options(index: usize) -> ClientOptions {
     ClientOptions::new(version, format!("kept-{index}")).persistent()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn killing_all_nodes_keeps_persistent_subscriptions_and_events() {
     let mut cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();

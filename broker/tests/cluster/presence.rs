@@ -20,9 +20,6 @@ use serde_json::{Value, json};
 use crate::PROFILE;
 use crate::devices::device;
 
-/// A node answers 503 once it has not heard from the leader for this long. A busy machine exceeds the default.
-const LONG_ROUTE_LEASE: &str = "cluster.route_lease=6s";
-
 async fn get(api: &ApiClient, path: &str) -> Value {
     api.get(path).await.unwrap_or_else(|error| panic!("GET {path}: {error}"))
 }
@@ -59,9 +56,9 @@ async fn visit(cluster: &TestCluster, node: usize, client_id: &str) {
     RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(client_id)).await.disconnect().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn every_node_knows_departed_clients_and_the_fleet_at_an_earlier_time() {
-    let cluster = PROFILE.start_with(3, &[LONG_ROUTE_LEASE]).await;
+    let cluster = PROFILE.start(3).await;
     let _stays = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("north-1")).await;
     let options = ClientOptions::v5("=north-2").username("ann");
     let leaves = RawClient::connect(cluster.nodes[1].mqtt(), &options).await;
@@ -109,7 +106,7 @@ async fn every_node_knows_departed_clients_and_the_fleet_at_an_earlier_time() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn invalid_queries_and_groups_are_rejected_with_their_cause() {
     let cluster = PROFILE.start_with(1, &[]).await;
     visit(&cluster, 0, "a").await;
@@ -144,7 +141,7 @@ async fn invalid_queries_and_groups_are_rejected_with_their_cause() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn wrong_password_is_shown_and_registered_client_is_listed_before_it_connects() {
     let cluster = PROFILE.start_with(1, &[]).await;
     let api = cluster.nodes[0].api();
@@ -171,7 +168,7 @@ async fn wrong_password_is_shown_and_registered_client_is_listed_before_it_conne
     assert_eq!(group, json!({ "name": "north", "client_group": "north", "online": 1, "offline": 0 }));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn device_is_found_by_its_username_before_and_after_it_connects() {
     let fleet = DeviceTestCluster::start(&[]).await;
     let valve = device("valve");
@@ -183,7 +180,7 @@ async fn device_is_found_by_its_username_before_and_after_it_connects() {
     assert_eq!(get(&fleet.api(), "presence?search=valve").await["count"], 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn two_devices_with_one_client_id_are_named_with_both_addresses() {
     let cluster = PROFILE.start_with(1, &[]).await;
     let mut connections = Vec::new();
@@ -196,9 +193,9 @@ async fn two_devices_with_one_client_id_are_named_with_both_addresses() {
     assert_eq!(page["items"][0]["conflict"], json!({ "addresses": addresses, "takeovers": 9 }), "{page}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn group_limit_is_exact_when_all_nodes_accept_at_once() {
-    let cluster = PROFILE.start_with(3, &[LONG_ROUTE_LEASE]).await;
+    let cluster = PROFILE.start(3).await;
     assert_eq!(put(&cluster, "presence-groups/g", json!({ "client_id": "g-*", "max_connections": 5 })).await, 204);
     let connect = async |number: usize| {
         let options = ClientOptions::v5(format!("g-{number}"));
@@ -215,7 +212,7 @@ async fn group_limit_is_exact_when_all_nodes_accept_at_once() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn settled_events_ignore_a_takeover_and_outlive_the_leader() {
     let mut cluster = PROFILE.start_with(3, &["presence.grace=1s"]).await;
     let leader = cluster.leader().await;

@@ -69,7 +69,7 @@ async fn listener_whose_source_of_identity_is_lost_refuses_all_clients() {
     assert!(!can_connect(address, &ClientOptions::v5("c").username("admin")).await);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn certificate_of_a_proxy_authenticates_nobody_unless_that_is_configured() {
     let proxy = ["listeners.other.proxy_protocol=v2", "listeners.other.trusted_proxies=127.0.0.1"];
     let (_cluster, address) = start_with_listener(&[&proxy[..], &["access.anonymous=false"]].concat()).await;

@@ -62,7 +62,7 @@ async fn expect_disconnected_event(cluster: &TestCluster, watcher: &mut RawClien
     event
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn refused_client_gets_reason_code_and_event_is_published() {
     let cluster = PROFILE.start(2).await;
     let mut watcher = subscribe_to_disconnects(&cluster).await;
@@ -93,7 +93,7 @@ async fn refused_client_gets_reason_code_and_event_is_published() {
     expect_disconnected_event(&cluster, &mut watcher, "normal").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn empty_client_id_is_refused_when_id_is_required() {
     let cluster = PROFILE.start_with(2, &["listeners.tcp.client_id_required=true"]).await;
     let mut watcher = subscribe_to_disconnects(&cluster).await;
@@ -107,7 +107,7 @@ async fn empty_client_id_is_refused_when_id_is_required() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn persistent_3_1_1_session_needs_client_id() {
     let cluster = PROFILE.start(2).await;
     let mut watcher = subscribe_to_disconnects(&cluster).await;
@@ -116,7 +116,7 @@ async fn persistent_3_1_1_session_needs_client_id() {
     expect_disconnected_event(&cluster, &mut watcher, "client_id_required").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn invalid_first_packet_causes_event_but_silent_socket_does_not() {
     let cluster = PROFILE.start(2).await;
     let mut watcher = subscribe_to_disconnects(&cluster).await;
@@ -132,7 +132,7 @@ async fn invalid_first_packet_causes_event_but_silent_socket_does_not() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn anonymous_clients_are_refused_and_reported_when_disabled() {
     let cluster = PROFILE.start_with(2, &["access.anonymous=false"]).await;
     let api = cluster.nodes[0].api();
@@ -148,7 +148,7 @@ async fn anonymous_clients_are_refused_and_reported_when_disabled() {
     assert!(refusals.iter().all(|event| string_field(event, "reason") == "not_authenticated"), "{refusals:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn publish_to_events_topic_is_refused_or_disconnects() {
     const FORGED_TOPIC: &str = "$events/client_connected";
     let cluster = PROFILE.start(2).await;
@@ -180,7 +180,7 @@ async fn publish_to_events_topic_is_refused_or_disconnects() {
     forger.ping().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn protocol_error_after_connect_is_reported_with_detail() {
     let cluster = PROFILE.start(2).await;
     let mut watcher = subscribe_to_disconnects(&cluster).await;
@@ -194,7 +194,7 @@ async fn protocol_error_after_connect_is_reported_with_detail() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn refusal_events_are_rate_limited() {
     let cluster = PROFILE.start_with(2, &["events.refusal_burst=20", "events.refusal_rate=1"]).await;
     for _ in 0..100 {
@@ -208,7 +208,7 @@ async fn refusal_events_are_rate_limited() {
     assert!((1..=40).contains(&refusals), "{refusals} events");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn oversized_publish_closes_connection_or_is_dropped_if_configured() {
     let limit = "listeners.tcp.max_packet=4KiB";
     let large = vec![b'x'; 100 << 10];

@@ -504,7 +504,7 @@ async fn accepts_proxied_client(address: SocketAddr) -> bool {
     matches!(client.receive(HANG_TIMEOUT).await, Received::Packet(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn invalid_reload_changes_nothing_and_restart_only_keys_are_reported() {
     let mut fixture = ReloadFixture::start(&[]).await;
     let set = |fixture: &mut ReloadFixture, values: &[(&str, &str)]| {

@@ -64,7 +64,7 @@ async fn resume_session(cluster: &TestCluster, options: &ClientOptions) -> (Vec<
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn queued_messages_are_reauthorized_on_resume() {
     let cluster = PROFILE.start_with(1, &["access.default=deny"]).await;
     add_users(&cluster).await;

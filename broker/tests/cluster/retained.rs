@@ -25,7 +25,7 @@ async fn assert_no_packet(client: &mut RawClient) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn subscriber_on_any_node_gets_retained_message_after_puback() {
     let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
@@ -43,7 +43,7 @@ async fn subscriber_on_any_node_gets_retained_message_after_puback() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn retained_messages_survive_restart_and_match_wildcards_until_deleted() {
     const TOPICS: usize = 200;
     let mut cluster = PROFILE.start(3).await;
@@ -73,7 +73,7 @@ async fn retained_messages_survive_restart_and_match_wildcards_until_deleted() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn persistent_session_gets_more_retained_messages_than_inbox_holds() {
     const TOPICS: usize = 600;
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=50"]).await;
@@ -94,7 +94,7 @@ async fn persistent_session_gets_more_retained_messages_than_inbox_holds() {
     assert_eq!((received, found.len()), (TOPICS, TOPICS), "each message arrives once");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn retain_handling_option_controls_retained_delivery() {
     let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
@@ -112,7 +112,7 @@ async fn retain_handling_option_controls_retained_delivery() {
     assert_no_packet(&mut subscriber).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn later_message_does_not_overtake_retained_message() {
     let cluster = PROFILE.start(3).await;
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("subscriber")).await;
@@ -137,7 +137,7 @@ async fn later_message_does_not_overtake_retained_message() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn api_lists_retained_messages_in_order_and_deletes_by_filter() {
     const TOPICS: usize = 300;
     let cluster = PROFILE.start(3).await;

@@ -1,12 +1,13 @@
 //! A rolling restart loses no acknowledged message (P9), whether or not the subscriber is online.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rollcall_proto::packet::QoS;
+use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
@@ -40,7 +41,7 @@ async fn publish_with_failover(nodes: Vec<SocketAddr>, is_done: Arc<AtomicBool>)
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn offline_session_gets_all_messages_after_rolling_restart() {
     let mut cluster = PROFILE.start_with(3, &["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"]).await;
     let away = ClientOptions::v5("away").persistent();
@@ -78,7 +79,7 @@ async fn offline_session_gets_all_messages_after_rolling_restart() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn subscribe_does_not_wait_for_lease_of_stopped_node() {
     // The route lease is longer than the claim timeout, so a SUBSCRIBE that waited for it would be refused.
     let leases =
@@ -94,7 +95,7 @@ async fn subscribe_does_not_wait_for_lease_of_stopped_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn node_that_is_asked_to_stop_serves_on_until_majority_is_safe() {
     let mut cluster = PROFILE.start_with(3, &["drain.timeout=10m"]).await;
     cluster.nodes[0].kill();
@@ -115,5 +116,25 @@ async fn node_that_is_asked_to_stop_serves_on_until_majority_is_safe() {
     cluster.nodes[..2].iter().for_each(|node| node.terminate());
     for node in &mut cluster.nodes[..2] {
         assert!(node.wait_for_exit(2 * HANG_TIMEOUT).await.success());
+    }
+}
+
+#[apply(simulated!)]
+async fn drain_waits_until_retained_messages_of_departed_subscriber_are_queued() {
+    const COUNT: usize = 300;
+    let mut cluster = PROFILE.start_with(3, &["session.max_inflight=2"]).await;
+    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
+    let retained = |number| Publish { retain: true, ..new_publish(format!("state/{number}"), "on", QoS::AtLeastOnce) };
+    publisher.publish_all((0..COUNT).map(retained)).await;
+    let options = ClientOptions::v5("departs").persistent();
+    let mut subscriber = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+    subscriber.subscribe("state/#", QoS::AtLeastOnce).await;
+    drop(subscriber);
+    cluster.nodes[0].terminate();
+    assert!(cluster.nodes[0].wait_for_exit(2 * HANG_TIMEOUT).await.success());
+    let mut subscriber = RawClient::connect(cluster.nodes[2].mqtt(), &options).await;
+    let mut topics = BTreeSet::new();
+    while topics.len() < COUNT {
+        topics.insert(subscriber.next_message(HANG_TIMEOUT).await.topic.to_string());
     }
 }

@@ -7,7 +7,6 @@ use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish, next_message_of_any};
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::profile::SHORT_LEASES;
 use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
@@ -67,7 +66,7 @@ fn number_strings(range: std::ops::Range<usize>) -> Vec<String> {
     range.map(|number| number.to_string()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn messages_are_spread_evenly_and_reach_one_member_each() {
     const MESSAGES_PER_PUBLISHER: usize = 60;
     let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
@@ -107,7 +106,7 @@ async fn messages_are_spread_evenly_and_reach_one_member_each() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn unacknowledged_and_unsent_messages_of_leaving_member_are_redistributed() {
     const MESSAGES: usize = 600;
     let cluster = PROFILE.start(3).await;
@@ -132,7 +131,7 @@ async fn unacknowledged_and_unsent_messages_of_leaving_member_are_redistributed(
     assert_eq!(all, number_strings(0..MESSAGES));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn messages_bypass_stalled_member() {
     const MESSAGES: usize = PROFILE.size(1_500, 4_000);
     /// How many messages a member may be sent before it is detected as stalled.
@@ -160,7 +159,7 @@ async fn messages_bypass_stalled_member() {
     drop((live, durable, clean_stuck));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn in_flight_qos_2_message_is_not_redistributed() {
     let cluster = PROFILE.start(3).await;
     let mut leaving = connect_member(&cluster, 0, &ClientOptions::v5("leaving")).await;
@@ -182,7 +181,7 @@ async fn in_flight_qos_2_message_is_not_redistributed() {
     assert_eq!(&staying.next_message(HANG_TIMEOUT).await.payload[..], b"next");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn offline_member_gets_messages_only_if_no_member_is_online() {
     let cluster = PROFILE.start(3).await;
     let away = ClientOptions::v5("away").persistent();
@@ -204,7 +203,7 @@ async fn offline_member_gets_messages_only_if_no_member_is_online() {
     assert_eq!(receive_jobs_of_group(&mut [back], 10, 1).await, [number_strings(10..20)]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn two_groups_and_plain_subscription_each_get_a_copy() {
     let cluster = PROFILE.start(1).await;
     let node = cluster.nodes[0].mqtt();
@@ -221,7 +220,7 @@ async fn two_groups_and_plain_subscription_each_get_a_copy() {
     assert_eq!(counts, BTreeMap::from([("t/x".into(), 3), ("t/y".into(), 1)]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn shared_subscription_gets_no_retained_messages_or_events() {
     let cluster = PROFILE.start(1).await;
     let node = cluster.nodes[0].mqtt();
@@ -234,7 +233,7 @@ async fn shared_subscription_gets_no_retained_messages_or_events() {
     assert_eq!((&*message.topic, message.retain), ("jobs/new", false));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn no_local_on_shared_subscription_is_protocol_error() {
     let cluster = PROFILE.start(1).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("client")).await;
@@ -246,7 +245,7 @@ async fn no_local_on_shared_subscription_is_protocol_error() {
     assert_eq!(last.map(|last| last.reason), Some(ReasonCode::ProtocolError));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn will_reaches_one_member() {
     const WILLS: usize = 12;
     let cluster = PROFILE.start(3).await;
@@ -277,9 +276,9 @@ async fn will_reaches_one_member() {
     assert_eq!(received, number_strings(0..WILLS));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn members_on_killed_node_are_skipped() {
-    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
+    let mut cluster = PROFILE.start(3).await;
     let mut staying = connect_member(&cluster, 0, &ClientOptions::v5("staying")).await;
     let mut victim = connect_member(&cluster, 1, &ClientOptions::v5("dying")).await;
     cluster.nodes[1].kill();

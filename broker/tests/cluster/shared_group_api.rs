@@ -27,7 +27,7 @@ async fn get_status(api: &ApiClient, path: &str) -> u16 {
     response.expect("HTTP request failed").status().as_u16()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn declared_group_reports_its_backlog_until_it_is_purged_and_deleted() {
     let cluster = PROFILE.start(1).await;
     let api = cluster.nodes[0].api();
@@ -66,7 +66,7 @@ async fn declared_group_reports_its_backlog_until_it_is_purged_and_deleted() {
     wait_for_queued_series(&api, &[]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn groups_with_the_same_name_are_listed_in_order_and_selected_by_filter() {
     let cluster = PROFILE.start(1).await;
     let api = cluster.nodes[0].api();

@@ -16,6 +16,3 @@ mod redelivery;
 const NO_ACK_TIMEOUT: &str = "shared.ack_timeout=1d";
 /// Keeps the scenarios with many failed deliveries short.
 const SHORT_BACKOFF: &str = "shared.retry_backoff=10ms";
-/// Prevents elections on a busy machine. A new leader of a shard starts all delivery counts and backoffs again.
-const STABLE_LEADERS: [&str; 4] =
-    ["cluster.election=3s", "cluster.route_lease=9s", "cluster.lease=10s", "cluster.node_timeout=20s"];

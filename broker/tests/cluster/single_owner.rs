@@ -15,7 +15,7 @@ const CLIENT_ID_COUNT: usize = PROFILE.size(30, 200);
 const RECONNECTS_PER_ID: usize = PROFILE.size(8, 20);
 const MAX_CONCURRENT_CONNECTS: usize = 60;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn reconnecting_client_id_has_one_connection_and_alternating_events() {
     let cluster = PROFILE.start(3).await;
     let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.mqtt()).collect();

@@ -45,7 +45,7 @@ async fn expect_sinks_per_node(cluster: &TestCluster, round: &str, expected: &[(
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn sinks_are_spread_over_nodes_and_move_on_failure_or_drain() {
     let mut cluster = TestCluster::start(3).await;
     for name in SINK_NAMES {

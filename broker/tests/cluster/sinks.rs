@@ -261,7 +261,7 @@ async fn sink_misses_no_event_across_leader_failure() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn topic_and_file_sinks_are_loaded_from_sinks_file() {
     let cluster = PROFILE.start_customized(1, &[], |spec| {
         let file = spec.data_dir.with_extension("sinks.toml");

@@ -11,7 +11,7 @@ use tokio::net::TcpSocket;
 use crate::PROFILE;
 use crate::transports::is_closed_by_peer;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn publish_that_takes_longer_than_the_keep_alive_arrives() {
     let cluster = PROFILE.start(1).await;
     let mut viewer = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("viewer")).await;

@@ -36,7 +36,7 @@ impl Drop for KilledOnDrop {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn idle_node_does_not_keep_rewriting_its_clock_file() {
     let cluster = PROFILE.start(1).await;
     let path = cluster.nodes[0].spec.data_dir.join("clock");

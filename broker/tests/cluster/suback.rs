@@ -15,7 +15,7 @@ use crate::PROFILE;
 
 const ROUNDS: usize = PROFILE.size(72, 2_000);
 /// Limit for the p99 of a round on an idle cluster, with headroom for a busy machine.
-const IDLE_P99_DEADLINE: Duration = PROFILE.deadline(Duration::from_millis(250));
+const IDLE_P99_DEADLINE: Duration = Duration::from_millis(250);
 /// The number of client pairs that run concurrently in the test under load.
 const CONCURRENT_PAIRS: usize = 8;
 
@@ -54,7 +54,7 @@ impl ClientPair {
 /// All ordered pairs of three nodes.
 const NODE_PAIRS: [(usize, usize); 6] = [(0, 1), (1, 2), (2, 0), (1, 0), (2, 1), (0, 2)];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn publish_on_other_node_after_suback_arrives_when_idle() {
     let cluster = PROFILE.start(3).await;
     let mut pairs = Vec::new();
@@ -67,7 +67,7 @@ async fn publish_on_other_node_after_suback_arrives_when_idle() {
         rounds.add(pair.measure_round(round).await);
     }
     println!("SUBSCRIBE to message over two nodes, idle: {rounds}");
-    assert!(rounds.quantile(0.99) <= IDLE_P99_DEADLINE, "p99 of the round: {rounds}");
+    assert!(rounds.quantile(0.99) <= PROFILE.deadline(IDLE_P99_DEADLINE), "p99 of the round: {rounds}");
 }
 
 /// Connects, subscribes and publishes on one node until `stop` is set. The task returns its number of iterations.
@@ -88,7 +88,7 @@ fn spawn_load(cluster: &TestCluster, node: usize, worker: usize, stop: Arc<Atomi
     })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn publish_on_other_node_after_suback_arrives_under_load() {
     let cluster = PROFILE.start(3).await;
     let stop = Arc::new(AtomicBool::new(false));
@@ -119,7 +119,7 @@ async fn publish_on_other_node_after_suback_arrives_under_load() {
     assert!(iterations > 0, "there was no load");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn publish_on_other_node_after_unsuback_does_not_arrive() {
     let cluster = PROFILE.start(3).await;
     for (subscriber, publisher) in NODE_PAIRS {

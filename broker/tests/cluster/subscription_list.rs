@@ -23,7 +23,7 @@ async fn list_all(api: &ApiClient, query: &str) -> Vec<String> {
     listed
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn subscriptions_are_found_by_client_text_and_topic() {
     let cluster = PROFILE.start(1).await;
     let api = cluster.nodes[0].api();

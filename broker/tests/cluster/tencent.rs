@@ -44,7 +44,7 @@ async fn assert_no_message(client: &mut RawClient) {
     assert_eq!(client.buffered_messages().count(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn point_to_point_message_reaches_only_its_client_on_any_node() {
     let (cluster, _) = start_tencent_cluster().await;
     let mut eavesdropper = RawClient::connect(cluster.nodes[0].mqtt(), &client_options("nosy")).await;

@@ -5,6 +5,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
 
+#[macro_use]
+extern crate macro_rules_attribute;
+
+// Here, the simulated tests run on real processes too.
+attribute_alias! {
+    #[apply(simulated!)] = #[tokio::test(flavor = "multi_thread", worker_threads = 2)];
+}
+
 mod access;
 mod backlog;
 mod backup;
@@ -20,7 +28,6 @@ mod inboxes;
 mod large_messages;
 mod measurements;
 mod mqtt;
-mod network;
 mod node_failure;
 mod ordering;
 #[path = "../browser/page.rs"]

@@ -52,7 +52,7 @@ fn drop_summary(session: &Value) -> Value {
     drops.map(|drop| json!([drop["reason"], drop["count"], drop["setting"]])).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn traffic_and_takeovers_are_summed_over_the_nodes_that_respond() {
     let mut cluster = PROFILE.start(3).await;
     let api = cluster.nodes[0].api();
@@ -90,7 +90,7 @@ async fn traffic_and_takeovers_are_summed_over_the_nodes_that_respond() {
     assert_eq!(top["missing_nodes"], json!(["node-2"]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn full_queues_are_charged_to_their_clients_also_on_nodes_without_a_replica() {
     let cluster =
         PROFILE.start_with(3, &["inbox.max_messages=5", "cluster.replicas=1", "session.max_inflight=1"]).await;
@@ -147,7 +147,7 @@ async fn expired_messages_are_charged_and_remembered_after_the_session_has_ended
     assert!(String::from_utf8_lossy(&output.stdout).contains("3 dropped: expired"), "{output:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn subscriber_that_stops_reading_is_charged_with_every_drop() {
     let cluster = PROFILE.start_with(1, &["session.write_buffer=4KiB"]).await;
     let api = cluster.nodes[0].api();

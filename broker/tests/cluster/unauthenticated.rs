@@ -61,7 +61,7 @@ async fn idle_http_connections_are_evicted_for_new_requests() {
     cluster.nodes[0].api().check_ready().await.expect("the node is not ready");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn oversized_login_is_refused_before_parsing() {
     let cluster = PROFILE.start_with(1, &["http.token=adm1n"]).await;
     let body = json!({ "username": "a", "password": "b", "more": vec![[0]; 10_000] });

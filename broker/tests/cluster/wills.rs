@@ -6,7 +6,6 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::{events_of_client, string_field};
-use rollcall_testkit::profile::SHORT_LEASES;
 use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
@@ -44,9 +43,9 @@ async fn wait_for_disconnected_event(cluster: &TestCluster, node: usize, client_
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn wills_of_killed_node_are_published_once_unless_client_reconnects() {
-    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
+    let mut cluster = PROFILE.start(3).await;
     let victim = cluster.follower().await;
     let survivors = cluster.others(victim);
     let mut subscribers = subscribe_to_wills(&cluster, &survivors).await;
@@ -84,9 +83,9 @@ async fn wills_of_killed_node_are_published_once_unless_client_reconnects() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn delayed_will_survives_restart_of_its_node() {
-    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
+    let mut cluster = PROFILE.start(3).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     let mut subscribers = subscribe_to_wills(&cluster, &others).await;
@@ -101,7 +100,7 @@ async fn delayed_will_survives_restart_of_its_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn takeover_publishes_immediate_will_and_cancels_delayed_will() {
     let cluster = PROFILE.start(3).await;
     let mut subscribers = subscribe_to_wills(&cluster, &[0, 1, 2]).await;
@@ -123,7 +122,7 @@ async fn takeover_publishes_immediate_will_and_cancels_delayed_will() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn retained_wills_on_one_topic_do_not_wait_for_each_other() {
     const DEVICE_COUNT: usize = 20;
     // A will that waits for the permit of another does so for one route lease.

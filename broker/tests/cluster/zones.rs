@@ -18,7 +18,7 @@ async fn start_in_zones(zones: &str) -> TestCluster {
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn six_nodes_in_three_zones_survive_loss_of_one_zone() {
     let mut cluster = start_in_zones("aabbcc").await;
     let view = cluster.nodes[0].api().get("cluster").await.expect("failed to get cluster status");
@@ -34,7 +34,7 @@ async fn six_nodes_in_three_zones_survive_loss_of_one_zone() {
     assert_queued(&cluster, 3, &[0]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn health_names_zone_that_quorum_depends_on() {
     let cluster = start_in_zones("aab").await;
     let warnings = until("there is a warning", HANG_TIMEOUT, || async {

@@ -19,7 +19,7 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
     // The length of a partition.
-    ("cluster/ordering.rs", 1),
+    ("cluster/partitions.rs", 1),
     // A window of measurement and a slow handshake, both only in the `timing` target.
     ("cluster/measurements.rs", 2),
     // The lengths of two outages.

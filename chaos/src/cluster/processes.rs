@@ -164,8 +164,9 @@ impl ProcessHosts {
 
 impl NodeHosts for ProcessHosts {
     fn spawn(&mut self, node: usize) -> anyhow::Result<()> {
-        let pid = self.nodes[node].process.spawn()?;
-        if let Some(net) = &self.net {
+        let process = &mut self.nodes[node].process;
+        process.spawn()?;
+        if let (Some(net), Some(pid)) = (&self.net, process.pid()) {
             net.register_process(node, pid);
         }
         Ok(())

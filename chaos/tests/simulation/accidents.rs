@@ -16,9 +16,9 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rollcall_chaos::cluster::{ChaosCluster, NodeExit};
+use rollcall_simulator::disk::copy_volume;
 use tokio::time::{Instant, sleep};
 
-use crate::disk::copy_volume;
 use crate::logs;
 use check::NodeComparison;
 use clients::{AcknowledgedNumbers, SESSION_COUNT};
@@ -270,7 +270,11 @@ impl<'a> AccidentRun<'a> {
             }
             Accident::VolumesSwapped | Accident::CrashDuringRepair => DataCondition::Intact,
         };
-        eprintln!("{:.3?}: {accident:?} {} on node-{node}: {condition:?}", crate::clock::now(), path.display());
+        eprintln!(
+            "{:.3?}: {accident:?} {} on node-{node}: {condition:?}",
+            rollcall_simulator::clock::now(),
+            path.display()
+        );
         self.conditions[node] = self.conditions[node].max(condition);
         self.has_forgotten[node] |= condition == DataCondition::Forgotten;
         self.victims.extend((accident != Accident::CrashDuringRepair).then_some(node));

@@ -5,6 +5,7 @@ use std::fmt;
 
 use anyhow::ensure;
 use parking_lot::Mutex;
+use rollcall_simulator::clock;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
@@ -13,8 +14,6 @@ use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer};
-
-use crate::clock;
 
 const KEPT_TARGETS: [&str; 3] = ["rollcall_cluster", "rollcall_storage", "rollcall_util"];
 

@@ -3,18 +3,14 @@
 //! The nodes are those of `rollcall serve`, and the clients, faults and checkers are those of `rollcall-chaos run`. All
 //! run on one thread in virtual time, and everything follows from a seed. `docs/design/testing.md` says what is real.
 
-// The simulator replaces functions of Linux's C library.
+// The simulator needs Linux.
 #![cfg(target_os = "linux")]
 #![cfg(test)]
 
 mod access;
 mod accidents;
-mod c_library;
-mod clock;
-mod disk;
 mod hosts;
 mod logs;
-mod network;
 mod plan;
 mod procedures;
 mod seed;
@@ -74,17 +70,6 @@ fn nodes_with_swapped_addresses_find_each_other() {
 #[test]
 fn cluster_with_tls_is_upgraded_after_a_rollback() {
     run_procedures("grow,roll-back,replace-certificates,enlarge-full-disks,upgrade", 2).unwrap();
-}
-
-/// A change to the nodes or the clients can move a seed's history away from its fault. The first has a unit test too.
-#[test]
-fn seeds_that_have_found_faults_pass() {
-    // 2: a persistent subscriber of events never waited while its window was full.
-    // 103: a drain ended before the retained messages of a disconnected subscriber were in its inbox.
-    // 1302: without a majority, an MQTT 3 client got an UNSUBACK although its subscription stayed.
-    // 2 also: a CONNECT that its client had given up displaced the next one.
-    // 5: the acknowledgements, pings and close of a client were not read behind its held publish.
-    run_seeds(RunKind::Faults, &[2, 5, 103, 1302]);
 }
 
 #[test]

@@ -19,6 +19,8 @@ use rollcall_harness::node::{NodePorts, NodeSpec};
 const CLUSTER_SIZES: [usize; 6] = [1, 3, 3, 3, 3, 5];
 const CLIENT_KINDS_PER_SEED: usize = 5;
 const FAULT_KINDS_PER_SEED: usize = 3;
+/// The size of the disks that clients fill: a few times what a node uses otherwise.
+const SMALL_DISK_BYTES: u64 = 32 << 20;
 /// Filling the disks takes long, so only one in this many seeds does it.
 const SEEDS_PER_FILLED_DISK: u64 = 24;
 /// Shifts those seeds, so that the first is among the few that `cargo test` runs.
@@ -129,7 +131,11 @@ impl SeedPlan {
         self.scenario.clients.contains(&ClientKind::Held) && !self.fills_disks()
     }
 
-    pub fn fills_disks(&self) -> bool {
+    pub fn disk_size(&self) -> Option<u64> {
+        self.fills_disks().then_some(SMALL_DISK_BYTES)
+    }
+
+    fn fills_disks(&self) -> bool {
         self.scenario.clients.contains(&ClientKind::Fillers)
     }
 }

@@ -16,9 +16,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use rand::seq::IndexedRandom as _;
 use rollcall_chaos::cluster::ChaosCluster;
+use rollcall_simulator::clock;
+use rollcall_simulator::machines::{self, CpuShare};
 
-use crate::hosts::{self, CpuShare};
-use crate::{clock, logs};
+use crate::logs;
 use certificates::NodeCertificates;
 use messages::MessageLedger;
 pub use nodes::MAX_NODES;
@@ -108,7 +109,7 @@ impl<'a> ProcedureRun<'a> {
         let started_at = clock::now();
         self.follow(procedure).await?;
         self.nodes.wait_until_settled().await?;
-        (0..MAX_NODES).for_each(|node| hosts::set_cpu_share(node, CpuShare::Full));
+        (0..MAX_NODES).for_each(|node| machines::set_cpu_share(node, CpuShare::Full));
         self.excuse_reported_second_cluster(procedure, started_at)?;
         self.publish_on_members();
         Ok(())
@@ -127,13 +128,13 @@ impl<'a> ProcedureRun<'a> {
     /// Starts the procedure's disturbance. A pause begins a little later, and ends by itself.
     fn disturb(&self) {
         match self.disturbance {
-            Some(Disturbance::Starved(node)) => hosts::set_cpu_share(node, CpuShare::Starved),
+            Some(Disturbance::Starved(node)) => machines::set_cpu_share(node, CpuShare::Starved),
             Some(Disturbance::Paused(node)) => {
                 tokio::spawn(async move {
                     sleep_up_to(MAX_PAUSE_MS / 4).await;
-                    hosts::set_cpu_share(node, CpuShare::Paused);
+                    machines::set_cpu_share(node, CpuShare::Paused);
                     sleep_up_to(MAX_PAUSE_MS).await;
-                    hosts::set_cpu_share(node, CpuShare::Full);
+                    machines::set_cpu_share(node, CpuShare::Full);
                 });
             }
             None => {}

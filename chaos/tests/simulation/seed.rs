@@ -1,26 +1,23 @@
 //! Simulates one seed in this process, and checks its history.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use clap::ValueEnum as _;
 use rollcall_chaos::cluster::{ChaosCluster, ClusterLayout};
 use rollcall_chaos::history::{RunHistory, RunRecorder};
 use rollcall_chaos::run::schedule::FaultKind;
 use rollcall_chaos::{check, run};
+use rollcall_simulator::network::NETWORK;
+use rollcall_simulator::{clock, machines};
 
 use crate::accidents::AccidentRun;
-use crate::hosts::{self, SimulatedHosts};
+use crate::hosts::SimulatedHosts;
+use crate::logs;
 use crate::plan::SeedPlan;
 use crate::procedures::{self, Procedure, ProcedureRun};
-use crate::{c_library, clock, logs};
 
-/// Virtual time only passes while all tasks wait. If it stands still for this much real time, one of them never does.
-const STANDSTILL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Metrics that show whether the small limits have had an effect, with their names in the summary.
 const REPORTED_METRICS: [(&str, &str); 2] = [
     ("rollcall_inbox_spilled_total", "messages spilled"),
@@ -45,10 +42,8 @@ pub struct SeedSummary {
 /// Runs the simulation. A process can do that only once.
 pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
     logs::init();
-    // The recorder calibrates its timer against the system's clock, which must still be real for that.
-    let metrics = rollcall_telemetry::init_metrics()?;
     let plan = Arc::new(SeedPlan::new(seed));
-    let history = run_on_new_thread(plan.clone(), plan.layout.size, run_clients)?;
+    let history = run_cluster(plan.clone(), plan.layout.size, run_clients)?;
     ensure!(logs::count(DIVERGENCE_MESSAGE) == 0, "P14: a node has found that it differs from the others");
     let disk_faults = history.spans.iter().filter(|span| FAULTS_THAT_DAMAGE_DATA.contains(&span.fault));
     let damaged = disk_faults.flat_map(|span| span.nodes.iter().copied()).collect();
@@ -66,7 +61,7 @@ pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
     counts.push(("faults".into(), history.spans.len() as u64));
     counts.push(("simulated seconds".into(), clock::step_time().as_secs()));
     counts.push(("snapshots installed".into(), logs::count("installed snapshot from leader")));
-    let page = metrics.render();
+    let page = machines::render_all_metrics();
     counts.extend(REPORTED_METRICS.map(|(metric, name)| (name.to_owned(), sum_of_series(&page, metric))));
     let mut hasher = DefaultHasher::new();
     format!("{history:?}").hash(&mut hasher);
@@ -76,17 +71,15 @@ pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
 /// Like [`simulate`], but with [accidents](crate::accidents) instead of the usual clients and faults.
 pub fn simulate_accidents(seed: u64) -> anyhow::Result<SeedSummary> {
     logs::init();
-    rollcall_telemetry::init_metrics()?;
     let run = async |_, mut cluster: SimulatedCluster| AccidentRun::execute(&mut cluster).await;
     let plan = Arc::new(SeedPlan::for_accidents(seed));
-    let counts = run_on_new_thread(plan.clone(), plan.layout.size, run)?;
+    let counts = run_cluster(plan.clone(), plan.layout.size, run)?;
     Ok(SeedSummary { digest: clock::step_time().as_millis() as u64, counts })
 }
 
 /// Like [`simulate`], but with an operator's [procedures] instead of the usual clients and faults.
 pub fn simulate_procedures(seed: u64) -> anyhow::Result<SeedSummary> {
     logs::init();
-    rollcall_telemetry::init_metrics()?;
     let mut plan = SeedPlan::for_accidents(seed);
     plan.layout.size = procedures::MAX_NODES;
     plan.disk_reserve_bytes = procedures::DISK_RESERVE_BYTES;
@@ -96,45 +89,28 @@ pub fn simulate_procedures(seed: u64) -> anyhow::Result<SeedSummary> {
     let script = names.split_terminator(',').map(|name| Procedure::from_str(name, true).map_err(anyhow::Error::msg));
     let script = script.collect::<anyhow::Result<Vec<_>>>()?;
     let run = async move |_, mut cluster: SimulatedCluster| ProcedureRun::execute(&mut cluster, &script).await;
-    let mut counts = run_on_new_thread(Arc::new(plan), 0, run)?;
+    let mut counts = run_cluster(Arc::new(plan), 0, run)?;
     counts.push(("simulated seconds".into(), clock::step_time().as_secs()));
     Ok(SeedSummary { digest: clock::step_time().as_millis() as u64, counts })
 }
 
 /// Starts the first `started_nodes` of the plan's cluster, and runs `clients` against it.
-fn run_on_new_thread<T: Send + 'static>(
+fn run_cluster<T: Send + 'static>(
     plan: Arc<SeedPlan>,
     started_nodes: usize,
     clients: impl AsyncFnOnce(Arc<SeedPlan>, SimulatedCluster) -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
-    let ram_disk = Some(PathBuf::from("/dev/shm")).filter(|dir| dir.is_dir());
-    let dir = tempfile::tempdir_in(ram_disk.unwrap_or_else(std::env::temp_dir))?;
+    let dir = rollcall_simulator::ram_disk_dir()?;
     let root = dir.path().to_owned();
     eprintln!("{plan}");
-    let simulation = move || {
-        c_library::take_over_thread(plan.seed);
+    NETWORK.lock().socket_buffer_bytes = Some(plan.socket_buffer_bytes);
+    rollcall_simulator::simulate(plan.seed, async move || {
         let specs = plan.node_specs(&root);
-        hosts::run(&plan.clone(), &specs.clone(), async move {
-            let layout = ClusterLayout { size: started_nodes, ..plan.layout.clone() };
-            let cluster = ChaosCluster::start_on(SimulatedHosts, &layout, &root, specs).await?;
-            clients(plan, cluster).await
-        })?
-    };
-    let (sender, result) = mpsc::channel();
-    std::thread::Builder::new().stack_size(64 << 20).spawn(move || drop(sender.send(simulation())))?;
-    wait_while_time_passes(&result)?
-}
-
-fn wait_while_time_passes<T>(result: &mpsc::Receiver<T>) -> anyhow::Result<T> {
-    loop {
-        let before = clock::step_time();
-        match result.recv_timeout(STANDSTILL_TIMEOUT) {
-            Err(RecvTimeoutError::Timeout) => {
-                ensure!(clock::step_time() > before, "a task spins or blocks at {before:?}")
-            }
-            result => return result.context("the simulation has panicked"),
-        }
-    }
+        let layout = ClusterLayout { size: started_nodes, ..plan.layout.clone() };
+        let hosts = SimulatedHosts { plan: plan.clone(), specs: specs.clone() };
+        let cluster = ChaosCluster::start_on(hosts, &layout, &root, specs).await?;
+        clients(plan, cluster).await
+    })?
 }
 
 async fn run_clients(plan: Arc<SeedPlan>, mut cluster: SimulatedCluster) -> anyhow::Result<RunHistory> {

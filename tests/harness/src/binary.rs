@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 /// Returns the path of the `rollcall` binary: `ROLLCALL_BIN` if it is set, and otherwise the one in the profile of the running
 /// program. Cargo brings that up to date before the integration tests of its package.
 pub fn rollcall_binary() -> &'static Path {
+    assert!(!crate::simulation::is_simulated(), "a real process cannot reach simulated nodes");
     static PATH: LazyLock<PathBuf> = LazyLock::new(|| {
         let path = std::env::var_os("ROLLCALL_BIN").map_or_else(|| profile_dir().join("rollcall"), PathBuf::from);
         assert!(path.exists() || path.is_relative(), "{} is missing: build it with `cargo build`", path.display());

@@ -3,6 +3,7 @@
 //! - [`binary`]: the `rollcall` binary under test
 //! - [`node`]: one node's process and log. A node that panics fails the test or run that started it.
 //! - [`ports`]: TCP ports that no other test uses
+//! - [`simulation`]: lets a simulator take the place of the processes
 //! - [`wait`]: polling for a condition, with a timeout
 //! - [`http_server`], [`receiver`]: fake webhook endpoints
 //! - [`repository`]: the files of this repository
@@ -15,4 +16,5 @@ pub mod node;
 pub mod ports;
 pub mod receiver;
 pub mod repository;
+pub mod simulation;
 pub mod wait;

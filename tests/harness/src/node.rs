@@ -9,14 +9,10 @@ use std::time::Duration;
 pub use rustix::process::Signal;
 use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, waitid};
 
-use crate::binary;
 use crate::ports::PortBlock;
 use crate::wait::Deadline;
+use crate::{binary, simulation};
 
-/// How long to wait for a node to become ready. It only catches hangs, so it is far longer than any start, rejoin or
-/// election on an overloaded machine.
-pub const READY_TIMEOUT: Duration = Duration::from_secs(180);
-const READY_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// What the Rust runtime prints when any thread or task panics or overflows its stack.
 const PANIC_MARKERS: [&str; 2] = ["panicked at ", "has overflowed its stack"];
 /// How many lines of a log an error shows.
@@ -37,8 +33,6 @@ pub enum NodeError {
     UnexpectedExit { node: String, status: ExitStatus, log_tail: String },
     #[error("{node} did not exit within {timeout:?}")]
     ExitTimeout { node: String, timeout: Duration },
-    #[error("{node} is not ready after {READY_TIMEOUT:?}: {last_response}")]
-    ReadyTimeout { node: String, last_response: String },
     #[error("{node} panicked:\n{excerpt}")]
     Panicked { node: String, excerpt: String },
 }
@@ -148,10 +142,14 @@ pub struct NodeProcess {
 }
 
 #[derive(Debug)]
-struct RunningProcess {
-    child: Child,
-    /// The log, positioned at this process's first output. It stays readable if its directory is removed first.
-    output: File,
+enum RunningProcess {
+    Real {
+        child: Child,
+        /// The log, positioned at this process's first output. It stays readable if its directory is removed first.
+        output: File,
+    },
+    /// The simulator itself fails the test if the node panics.
+    Simulated,
 }
 
 impl NodeProcess {
@@ -160,10 +158,15 @@ impl NodeProcess {
         Self { spec, running: None }
     }
 
-    /// Starts or restarts the process on its data directory, and returns its pid.
-    pub fn spawn(&mut self) -> Result<u32, NodeError> {
+    /// Starts or restarts the process on its data directory.
+    pub fn spawn(&mut self) -> Result<(), NodeError> {
         if self.running.is_some() {
             return Err(NodeError::AlreadyRunning { node: self.name() });
+        }
+        if let Some(simulator) = simulation::processes() {
+            simulator.spawn(&self.spec).map_err(|source| self.io_error("simulate", source))?;
+            self.running = Some(RunningProcess::Simulated);
+            return Ok(());
         }
         let mut command = self.spec.command();
         let output = redirect_output(&mut command, &self.spec.log);
@@ -173,34 +176,39 @@ impl NodeProcess {
             program: command.get_program().into(),
             source,
         })?;
-        let pid = child.id();
-        self.running = Some(RunningProcess { child, output });
-        Ok(pid)
-    }
-
-    /// Returns the pid, unless the process has been killed or was seen to exit.
-    pub fn pid(&self) -> Option<u32> {
-        self.running.as_ref().map(|running| running.child.id())
-    }
-
-    pub fn signal(&self, signal: Signal) -> Result<(), NodeError> {
-        let running = self.running.as_ref().ok_or_else(|| self.not_running())?;
-        let pid = Pid::from_child(&running.child);
-        kill_process(pid, signal).map_err(|errno| self.io_error("signal", errno.into()))?;
-        if signal == Signal::STOP {
-            // One thread receives the signal, and the others run on until the kernel has scheduled that one.
-            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-            waitid(WaitId::Pid(pid), options).map_err(|errno| self.io_error("wait for", errno.into()))?;
-        }
+        self.running = Some(RunningProcess::Real { child, output });
         Ok(())
+    }
+
+    /// Returns `false` once the process has been killed or was seen to exit.
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Returns the pid of a real process that is running.
+    pub fn pid(&self) -> Option<u32> {
+        match self.running.as_ref()? {
+            RunningProcess::Real { child, .. } => Some(child.id()),
+            RunningProcess::Simulated => None,
+        }
+    }
+
+    /// Sends a signal. SIGSTOP has taken effect when this returns.
+    pub fn signal(&self, signal: Signal) -> Result<(), NodeError> {
+        let result = match (&self.running, simulation::processes()) {
+            (Some(RunningProcess::Real { child, .. }), _) => signal_child(child, signal),
+            (Some(RunningProcess::Simulated), Some(simulator)) => simulator.signal(&self.spec, signal),
+            _ => return Err(self.not_running()),
+        };
+        result.map_err(|source| self.io_error("signal", source))
     }
 
     /// Sends SIGKILL and waits until the process is gone.
     pub fn kill(&mut self) -> Result<(), NodeError> {
-        let mut running = self.running.take().ok_or_else(|| self.not_running())?;
-        running.child.kill().map_err(|source| self.io_error("kill", source))?;
-        running.child.wait().map_err(|source| self.io_error("wait for", source))?;
-        self.check_for_panic(running.output)
+        self.signal(Signal::KILL)?;
+        let Some(RunningProcess::Real { mut child, output }) = self.running.take() else { return Ok(()) };
+        child.wait().map_err(|source| self.io_error("wait for", source))?;
+        self.check_for_panic(output)
     }
 
     /// Kills the process if it is running.
@@ -221,25 +229,6 @@ impl NodeProcess {
         }
     }
 
-    /// Waits until `/readyz` succeeds. Fails immediately if the process exits.
-    pub async fn wait_until_ready(&mut self) -> Result<(), NodeError> {
-        let client = reqwest::Client::builder().no_proxy().timeout(READY_REQUEST_TIMEOUT).build();
-        let client = client.map_err(|error| self.io_error("create an HTTP client for", io::Error::other(error)))?;
-        let url = format!("http://127.0.0.1:{}/readyz", self.spec.http_port);
-        let deadline = Deadline::after(READY_TIMEOUT);
-        loop {
-            self.ensure_running()?;
-            let last_response = match client.get(&url).send().await {
-                Ok(response) if response.status().is_success() => return Ok(()),
-                Ok(response) => response.text().await.unwrap_or_else(|error| error.to_string()),
-                Err(error) => error.to_string(),
-            };
-            if !deadline.next_poll().await {
-                return Err(NodeError::ReadyTimeout { node: self.name(), last_response });
-            }
-        }
-    }
-
     /// Fails if the process is not running.
     pub fn ensure_running(&mut self) -> Result<(), NodeError> {
         let Some(status) = self.try_wait()? else { return Ok(()) };
@@ -250,7 +239,7 @@ impl NodeProcess {
     pub fn log_lines(&self, text: &str) -> Vec<String> {
         let find = || self.read_log().lines().filter(|line| line.contains(text)).map(str::to_owned).collect::<Vec<_>>();
         let found = find();
-        if !found.is_empty() {
+        if !found.is_empty() || simulation::is_simulated() {
             return found;
         }
         // The node writes its log on another thread, so a line can come just after the response that it belongs to.
@@ -275,10 +264,14 @@ impl NodeProcess {
     }
 
     fn try_wait(&mut self) -> Result<Option<ExitStatus>, NodeError> {
-        let Some(running) = &mut self.running else { return Err(self.not_running()) };
-        let status = running.child.try_wait().map_err(|source| self.io_error("wait for", source))?;
-        if let Some(exited) = self.running.take_if(|_| status.is_some()) {
-            self.check_for_panic(exited.output)?;
+        let status = match &mut self.running {
+            Some(RunningProcess::Real { child, .. }) => child.try_wait(),
+            Some(RunningProcess::Simulated) => Ok(simulation::processes().and_then(|all| all.exit_status(&self.spec))),
+            None => return Err(self.not_running()),
+        };
+        let status = status.map_err(|source| self.io_error("wait for", source))?;
+        if let Some(RunningProcess::Real { output, .. }) = self.running.take_if(|_| status.is_some()) {
+            self.check_for_panic(output)?;
         }
         Ok(status)
     }
@@ -322,6 +315,16 @@ pub fn find_panic(output: &str) -> Option<String> {
     let is_panic = |line: &str| PANIC_MARKERS.iter().any(|marker| line.contains(marker));
     let excerpt: Vec<&str> = output.lines().skip_while(|line| !is_panic(line)).take(LOG_EXCERPT_LINES).collect();
     (!excerpt.is_empty()).then(|| excerpt.join("\n"))
+}
+
+fn signal_child(child: &Child, signal: Signal) -> io::Result<()> {
+    let pid = Pid::from_child(child);
+    kill_process(pid, signal)?;
+    if signal == Signal::STOP {
+        // One thread receives the signal, and the others run on until the kernel has scheduled that one.
+        waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)?;
+    }
+    Ok(())
 }
 
 /// Appends the command's output to `log`, and returns a handle that reads this output.

@@ -10,6 +10,8 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::net::TcpSocket;
 
+use crate::simulation;
+
 /// The ports that can be reserved. They are below the ephemeral ports (32768 and up on Linux), so that no client takes
 /// the port of a node while it restarts.
 const PORT_RANGE: Range<u16> = 12_000..31_000;
@@ -22,7 +24,8 @@ const BLOCK_COUNT: usize = ((PORT_RANGE.end - PORT_RANGE.start) / BLOCK_SIZE) as
 #[derive(Debug)]
 pub struct PortBlock {
     unused: Range<u16>,
-    _lock: UdpSocket,
+    /// `None` in a simulation, which has a network of its own.
+    _lock: Option<UdpSocket>,
 }
 
 impl PortBlock {
@@ -31,6 +34,10 @@ impl PortBlock {
         // The search continues after the previous block. A released block is therefore reused last, when the clients
         // of its test have long stopped reconnecting.
         static CURSOR: AtomicUsize = AtomicUsize::new(0);
+        if simulation::is_simulated() {
+            let first = PORT_RANGE.start + CURSOR.fetch_add(1, Ordering::Relaxed) as u16 * BLOCK_SIZE;
+            return Self { unused: first..first + BLOCK_SIZE, _lock: None };
+        }
         let offset = std::process::id() as usize;
         let block = (0..2 * BLOCK_COUNT).find_map(|_| {
             let index = (offset + CURSOR.fetch_add(1, Ordering::Relaxed)) % BLOCK_COUNT;
@@ -45,7 +52,7 @@ impl PortBlock {
         }
         let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?;
         let unused = first..first + BLOCK_SIZE;
-        unused.clone().all(is_free).then_some(Self { unused, _lock: lock })
+        unused.clone().all(is_free).then_some(Self { unused, _lock: Some(lock) })
     }
 
     /// Takes `count` consecutive ports from the block and returns the first. Panics if fewer are left.

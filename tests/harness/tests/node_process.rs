@@ -2,6 +2,7 @@
 //!
 //! When started with `serve`, this executable acts as the node, so the panics come from the real Rust runtime.
 
+use std::future::ready;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -40,7 +41,7 @@ fn main() -> ExitCode {
         panic_is_reported_when_the_node_exits,
         panic_is_found_after_the_log_was_removed,
         panics_of_two_nodes_do_not_abort_the_process,
-        early_exit_ends_the_wait_for_readiness,
+        unexpected_exit_is_an_error,
     ];
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
@@ -154,9 +155,11 @@ async fn panics_of_two_nodes_do_not_abort_the_process() {
     assert_drop_panics(nodes);
 }
 
-async fn early_exit_ends_the_wait_for_readiness() {
+async fn unexpected_exit_is_an_error() {
     let mut fixture = Fixture::new();
     let mut node = fixture.node(0);
     spawn(&mut node, "exit");
-    assert!(matches!(node.wait_until_ready().await, Err(NodeError::UnexpectedExit { .. })));
+    let error =
+        until("the node has exited", HANG_TIMEOUT, || ready(node.ensure_running().err().ok_or("it runs"))).await;
+    assert!(matches!(error, NodeError::UnexpectedExit { .. }));
 }

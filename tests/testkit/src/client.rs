@@ -8,9 +8,9 @@ mod options;
 mod wire;
 
 use std::collections::VecDeque;
-use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use bytes::BytesMut;
 use bytestring::ByteString;
@@ -19,7 +19,7 @@ use rollcall_proto::packet::{
 };
 use rollcall_proto::properties::{DisconnectProperties, SubscribeProperties, UnsubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
-use tokio::net::TcpStream;
+use rollcall_util::net::TcpStream;
 
 pub use exchange::{ack, new_publish, next_message_of_any};
 pub use options::ClientOptions;
@@ -39,7 +39,6 @@ pub enum Received {
 }
 
 /// One MQTT connection under a test's control. Most methods panic if the broker does not respond as expected.
-#[derive(Debug)]
 pub struct RawClient {
     wire: PacketStream,
     /// Identifies the client in panic messages.
@@ -49,6 +48,12 @@ pub struct RawClient {
     /// Packets that arrived while another one was awaited.
     buffered: VecDeque<Packet>,
     last_packet_id: u16,
+}
+
+impl fmt::Debug for RawClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
 }
 
 impl RawClient {

@@ -2,7 +2,7 @@
 
 use std::process::{Output, Stdio};
 
-use rollcall_harness::node::{NodePorts, READY_TIMEOUT};
+use rollcall_harness::node::NodePorts;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
@@ -11,7 +11,7 @@ use crate::binary::rollcall_binary;
 use crate::events;
 use crate::external::command;
 use crate::http::ApiClient;
-use crate::node::{NodeSpec, TestNode};
+use crate::node::{NodeSpec, READY_TIMEOUT, TestNode};
 use crate::ports::PortBlock;
 use crate::wait::until;
 

@@ -1,14 +1,17 @@
 //! A test client for one node's admin HTTP API.
 
+mod simulated;
+
 use std::sync::OnceLock;
 
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, Method, RequestBuilder, Response, ResponseBuilderExt as _, StatusCode};
+use reqwest::{Client, Method, Request, RequestBuilder, Response, ResponseBuilderExt as _, StatusCode};
 use rollcall_util::percent;
 use serde_json::Value;
 
 use crate::client::HANG_TIMEOUT;
 use crate::openapi::{ObservedResponse, OpenApiDocument};
+use crate::simulation::is_simulated;
 use crate::wait::until;
 
 /// How many events one request asks for.
@@ -22,6 +25,8 @@ static OPENAPI_DOCUMENT: OnceLock<OpenApiDocument> = OnceLock::new();
 pub enum ApiError {
     #[error(transparent)]
     Transport(#[from] reqwest::Error),
+    #[error("simulated request failed: {0}")]
+    SimulatedTransport(Box<dyn std::error::Error + Send + Sync>),
     #[error("{path} responded with {status}: {body}")]
     Status { path: String, status: StatusCode, body: String },
     #[error("{path} responded with invalid JSON ({source}): {body}")]
@@ -66,7 +71,7 @@ pub struct ApiClient {
 
 impl ApiClient {
     pub fn new(port: u16) -> Self {
-        let http = Client::builder().timeout(HANG_TIMEOUT).build().expect("failed to create an HTTP client");
+        let http = Client::builder().no_proxy().timeout(HANG_TIMEOUT).build().expect("failed to create an HTTP client");
         Self { http, base: format!("http://127.0.0.1:{port}"), token: None, checks_responses: true }
     }
 
@@ -102,14 +107,20 @@ impl ApiClient {
     pub async fn send(&self, request: RequestBuilder) -> Result<Response, ApiError> {
         // Fetched first, because the request may stop the node.
         let document = self.openapi_document().await;
-        let (client, request) = request.build_split();
-        let request = request?;
+        let request = request.build()?;
         let method = request.method().clone();
-        let response = client.execute(request).await?;
+        let response = self.execute(request).await?;
         match document {
             Some(document) => assert_documented(document, &method, response).await,
             None => Ok(response),
         }
+    }
+
+    async fn execute(&self, request: Request) -> Result<Response, ApiError> {
+        if is_simulated() {
+            return simulated::execute(request).await.map_err(ApiError::SimulatedTransport);
+        }
+        Ok(self.http.execute(request).await?)
     }
 
     /// Returns the document that responses are checked against. It is `None` only until one client of this process has
@@ -121,7 +132,8 @@ impl ApiClient {
         if let Some(document) = OPENAPI_DOCUMENT.get() {
             return Some(document);
         }
-        let response = self.build_request(Method::GET, "/api/v1/openapi.json").send().await.ok()?;
+        let request = self.build_request(Method::GET, "/api/v1/openapi.json").build().ok()?;
+        let response = self.execute(request).await.ok()?;
         let document = response.error_for_status().ok()?.json().await.ok()?;
         Some(OPENAPI_DOCUMENT.get_or_init(|| OpenApiDocument(document)))
     }

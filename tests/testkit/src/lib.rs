@@ -1,4 +1,4 @@
-//! The support library of the integration tests, which run against real `rollcall` processes on loopback.
+//! The support library of the integration tests, which run against `rollcall` processes on loopback or in the simulator.
 //!
 //! - [`cluster`], [`node`], [`ports`], [`binary`]: the broker's processes, their faults and their logs
 //! - [`client`]: a packet-level MQTT client
@@ -46,4 +46,4 @@ pub mod scram;
 pub mod sockets;
 pub mod tunnel;
 
-pub use rollcall_harness::{ports, receiver, wait};
+pub use rollcall_harness::{ports, receiver, simulation, wait};

@@ -9,6 +9,11 @@ use rollcall_harness::node::{NodeError, NodeProcess, Signal};
 pub use rollcall_harness::node::{NodeSpec, find_panic};
 
 use crate::http::ApiClient;
+use crate::wait::until;
+
+/// How long to wait for a node to become ready. It only catches hangs, so it is far longer than any start, rejoin or
+/// election on an overloaded machine.
+pub const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A node that is running, paused or dead. Dropping it kills the process.
 ///
@@ -33,9 +38,14 @@ impl TestNode {
         or_panic(self.process.spawn());
     }
 
-    /// Waits until the node reports that it is ready.
+    /// Waits until the node reports that it is ready. Fails immediately if the process exits.
     pub async fn wait_until_ready(&mut self) {
-        or_panic(self.process.wait_until_ready().await);
+        let api = self.api().without_response_checks();
+        until(&format!("{} is ready", self.spec.name), READY_TIMEOUT, || {
+            or_panic(self.process.ensure_running());
+            api.check_ready()
+        })
+        .await;
     }
 
     pub fn mqtt(&self) -> SocketAddr {
@@ -53,17 +63,13 @@ impl TestNode {
         if self.spec.program.is_some() { api.without_response_checks() } else { api }
     }
 
-    pub fn is_running(&self) -> bool {
-        self.process.pid().is_some()
-    }
-
     pub fn is_paused(&self) -> bool {
         self.paused
     }
 
     #[track_caller]
     pub fn pid(&self) -> u32 {
-        self.process.pid().expect("the node is not running")
+        self.process.pid().expect("the node is not a running process")
     }
 
     /// Sends SIGKILL and waits until the process is gone.

@@ -12,8 +12,9 @@ use crate::client::HANG_TIMEOUT;
 use crate::cluster::TestCluster;
 use crate::fleet::DeviceTestCluster;
 use crate::node::NodeSpec;
+use crate::simulation::is_simulated;
 
-/// Settings under which a slow machine causes no refusals and few elections. A test's own settings override them.
+/// Settings for real processes, under which a slow machine causes no refusals and few elections. A test's own settings override them.
 const TOLERANT_SETTINGS: &[&str] =
     &["cluster.heartbeat=200ms", "cluster.election=600ms", "cluster.claim_timeout=20s", "cluster.rpc_timeout=3s"];
 
@@ -21,14 +22,9 @@ const TOLERANT_SETTINGS: &[&str] =
 /// time, and below the maximum of macOS.
 const MIN_OPEN_FILES: u64 = 10_000;
 
-/// Settings for tests that wait until a node is declared down. They are shorter than the defaults, but a busy machine does not
+/// Settings for tests on real processes that wait until a node is declared down. They are shorter than the defaults, but a busy machine does not
 /// exceed them.
 pub const SHORT_LEASES: [&str; 2] = ["cluster.lease=4s", "cluster.node_timeout=5s"];
-
-/// Adds [`SHORT_LEASES`] to a node's settings.
-pub fn use_short_leases(spec: &mut NodeSpec) {
-    spec.settings.extend(SHORT_LEASES.map(str::to_owned));
-}
 
 /// Whether a test checks only behaviour, or speed too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,15 +44,15 @@ impl TestProfile {
         }
     }
 
-    /// Returns how long to wait for something that is promised within `promised`.
-    pub const fn deadline(self, promised: Duration) -> Duration {
-        self.size(promised.saturating_add(HANG_TIMEOUT), promised)
+    /// Returns how long to wait for something that is promised within `promised`. Only a busy machine excuses a delay.
+    pub fn deadline(self, promised: Duration) -> Duration {
+        if is_simulated() { promised } else { self.size(promised.saturating_add(HANG_TIMEOUT), promised) }
     }
 
-    /// Returns how long to wait until a change of users, policies or certificates has disconnected a client.
-    pub const fn revocation_deadline(self) -> Duration {
-        // Five times what is promised.
-        self.deadline(Duration::from_secs(5))
+    /// Returns how long to wait until a change of users, policies or certificates has disconnected a client: the second
+    /// that is promised, or five on real processes.
+    pub fn revocation_deadline(self) -> Duration {
+        Duration::from_secs(if is_simulated() { 1 } else { 5 })
     }
 
     /// [`TestCluster::start`] with this profile's settings.
@@ -92,6 +88,7 @@ impl TestProfile {
     pub fn prepare<'a>(self, settings: &[&'a str]) -> Vec<&'a str> {
         raise_open_file_limit();
         match self {
+            Self::Functional if is_simulated() => settings.to_vec(),
             Self::Functional => [TOLERANT_SETTINGS, settings].concat(),
             Self::Timing => {
                 wait_for_exclusive_use();
@@ -104,6 +101,9 @@ impl TestProfile {
 /// Hides the system's certificate authorities from a node. No test needs them, and parsing them takes a tenth of the
 /// CPU time of a short test.
 fn ignore_system_certificates(spec: &mut NodeSpec) {
+    if is_simulated() {
+        return;
+    }
     spec.env.push(("SSL_CERT_FILE".to_owned(), "/dev/null".to_owned()));
     spec.env.push(("SSL_CERT_DIR".to_owned(), String::new()));
 }

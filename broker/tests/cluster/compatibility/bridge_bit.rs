@@ -41,7 +41,7 @@ async fn check_bridge_semantics(cluster: &TestCluster, version: Version, clean_s
     assert_eq!(next_payload_and_retain(&mut bridge).await, ("last".into(), false), "{name}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn bridge_client_gets_retain_flag_and_not_its_own_messages() {
     let cluster = PROFILE.start(3).await;
     for version in [Version::V31, Version::V311] {

@@ -43,7 +43,7 @@ async fn expect_client_event(client: &mut RawClient, filter: &str, fields: Value
     super::assert_has_fields(&serde_json::from_slice(&message.payload).expect("invalid JSON"), &fields);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn default_sys_topics_have_mosquitto_counters_and_no_client_events() {
     let cluster = PROFILE.start_with(1, &["system_topics.interval=1h"]).await;
     for name in ["first", "second"] {

@@ -4,9 +4,9 @@ use rollcall_proto::packet::Connect;
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn last_seen_is_the_last_packet_and_a_silent_connection_is_stale() {
-    let cluster = PROFILE.start_with(2, &[LONG_ROUTE_LEASE]).await;
+    let cluster = PROFILE.start(2).await;
     let api = cluster.nodes[1].api();
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
     let since = u64_field(&get(&api, "presence/pump").await, "since");
@@ -21,11 +21,20 @@ async fn last_seen_is_the_last_packet_and_a_silent_connection_is_stale() {
     let _replacement = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("pump")).await;
     let event = events_of_client(&cluster.agreed_events().await, "pump").remove(1);
     assert!(is_ping(&event) && event["detail"] == "stale connection", "{event}");
-    let shown = cluster.ctl(1, &["presence", "pump"], "").await;
-    assert!(String::from_utf8_lossy(&shown.stdout).contains("takeovered (stale connection)"), "{shown:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_line_shows_that_a_connection_was_stale() {
+    let cluster = PROFILE.start(1).await;
+    let api = cluster.nodes[0].api();
+    let _silent = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
+    wait_until_time(&api, u64_field(&get(&api, "presence/pump").await, "since") + 4_000).await;
+    let _replacement = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
+    let shown = cluster.ctl(0, &["presence", "pump"], "").await;
+    assert!(String::from_utf8_lossy(&shown.stdout).contains("takeovered (stale connection)"), "{shown:?}");
+}
+
+#[apply(simulated!)]
 async fn registered_name_is_one_member_and_visitors_are_none() {
     let cluster = PROFILE.start_with(1, &["presence.grace=1m"]).await;
     let api = cluster.nodes[0].api();
@@ -48,7 +57,7 @@ async fn registered_name_is_one_member_and_visitors_are_none() {
     assert_eq!(api.events_after(0).await.iter().filter(|event| event["event"] == "client.online").count(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn list_is_sorted_counted_by_reason_and_exported() {
     let cluster = PROFILE.start_with(1, &[]).await;
     let api = cluster.nodes[0].api();

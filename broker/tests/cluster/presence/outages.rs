@@ -67,7 +67,7 @@ async fn power_cut_and_the_time_since_a_backup_are_no_uptime() {
     assert_history(&cluster, cut_at_ms, &["restore"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn node_without_a_majority_does_not_answer_and_its_clients_end_with_their_sockets() {
     let mut cluster = PROFILE.start_with(3, &[PRECISION]).await;
     let mut client = connect_for_a_while(&cluster, 0).await;
@@ -83,7 +83,7 @@ async fn node_without_a_majority_does_not_answer_and_its_clients_end_with_their_
     assert_history(&cluster, closed_at_ms, &["no_majority"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn return_from_a_dead_node_is_not_blamed_on_a_second_device() {
     let mut cluster = PROFILE.start_with(3, &[PRECISION, "cluster.node_timeout=60s"]).await;
     let dead = cluster.follower().await;
@@ -99,9 +99,9 @@ async fn return_from_a_dead_node_is_not_blamed_on_a_second_device() {
     assert!(u64_field(&lost, "disconnected_at") < killed_at_ms + 1_000, "{lost}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn every_node_sees_a_connect_as_soon_as_it_is_acknowledged() {
-    let cluster = PROFILE.start_with(3, &[LONG_ROUTE_LEASE]).await;
+    let cluster = PROFILE.start(3).await;
     for number in 0..30 {
         let options = ClientOptions::v5(format!("c-{number}"));
         let _client = RawClient::connect(cluster.nodes[number % 3].mqtt(), &options).await;

@@ -50,14 +50,14 @@ async fn assert_ended_at(cluster: &TestCluster, client_ids: &[&str], ended_at_ms
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn pause_of_the_only_node_is_no_uptime() {
     let mut cluster = PROFILE.start_with(1, &[LEASE_SETTING]).await;
     let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[0]).await;
     assert_ended_at(&cluster, &CLIENT_IDS, paused_at_ms).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn pause_of_all_nodes_is_no_uptime_even_in_the_first_answer_after_it() {
     let mut cluster = PROFILE.start_with(3, &[LEASE_SETTING, "presence.precision=1s"]).await;
     let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[0, 1, 2]).await;
@@ -68,7 +68,7 @@ async fn pause_of_all_nodes_is_no_uptime_even_in_the_first_answer_after_it() {
     assert_ended_at(&cluster, &CLIENT_IDS, paused_at_ms).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn pause_of_one_node_is_no_uptime() {
     let mut cluster = PROFILE.start_with(3, &[LEASE_SETTING, LONG_NODE_TIMEOUT]).await;
     let follower = cluster.follower().await;
@@ -76,7 +76,7 @@ async fn pause_of_one_node_is_no_uptime() {
     assert_ended_at(&cluster, &CLIENT_IDS, paused_at_ms).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn pause_within_the_lease_is_uptime_only_for_the_clients_that_outlast_it() {
     let mut cluster = PROFILE.start_with(1, &["cluster.lease=100s", LONG_NODE_TIMEOUT]).await;
     let (paused_at_ms, [mut silent, _pings, _publishes]) = pause_with_clients(&mut cluster, &[0]).await;

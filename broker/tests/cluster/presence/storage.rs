@@ -88,7 +88,7 @@ async fn history_outlives_its_events_and_reaches_lagging_damaged_and_restored_no
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn node_without_history_starts_from_its_remaining_events_and_says_so() {
     let mut cluster = PROFILE.start_with(1, &SHORT_LOGS).await;
     let early = intervals_of_visit(&cluster, "early").await;
@@ -112,7 +112,7 @@ async fn node_without_history_starts_from_its_remaining_events_and_says_so() {
     assert!(get_text(&api, "cluster?hash=false").await.1.contains("no other node has replaced it"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn departed_client_is_forgotten_after_the_retention_and_connected_one_is_not() {
     let cluster = PROFILE.start_with(1, &["presence.retention=1s"]).await;
     let _stays = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("stays")).await;
@@ -138,7 +138,7 @@ async fn fill_history(cluster: &TestCluster, prefix: &str, rounds: usize) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn one_time_clients_and_then_the_oldest_history_are_dropped_near_the_size_limit() {
     let cluster = PROFILE.start_with(1, &["presence.max_bytes=1MiB"]).await;
     let api = cluster.nodes[0].api();
@@ -165,7 +165,7 @@ async fn one_time_clients_and_then_the_oldest_history_are_dropped_near_the_size_
     assert!(cluster.nodes[0].log_tail(usize::MAX).contains("raise presence.max_bytes"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn leader_with_a_shorter_retention_deletes_nothing_and_is_named() {
     let mut cluster = PROFILE.start_with(1, &["presence.retention=1s"]).await;
     cluster.join(&["presence.retention=90d"]);
@@ -194,9 +194,9 @@ async fn backup_fails_without_the_history() {
     assert!(!output.status.success() && combined_output(&output).contains("presence history"), "{output:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn retired_client_leaves_the_history_and_the_file_of_every_node() {
-    let cluster = PROFILE.start_with(3, &[LONG_ROUTE_LEASE]).await;
+    let cluster = PROFILE.start(3).await;
     let client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("sold-device")).await;
     visit(&cluster, 0, "kept-device").await;
     let wait_for_file = async |node, has_id| {

@@ -15,7 +15,7 @@ use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without
 use super::{NO_ACK_TIMEOUT, SHORT_BACKOFF};
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn no_change_of_members_or_declaration_loses_a_message() {
     let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT, SHORT_BACKOFF, "inbox.max_messages=5"]).await;
     tokio::join!(
@@ -161,7 +161,7 @@ async fn full_queue_rejects_every_kind_of_publisher(cluster: &TestCluster) {
     group.assert_drained_by(&mut member).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn deleted_backlog_and_groups_without_a_queue_are_reported() {
     let cluster = PROFILE.start(1).await;
     let group = TestGroup::declared(&cluster, "gone", json!({})).await;
@@ -188,7 +188,7 @@ async fn deleted_backlog_and_groups_without_a_queue_are_reported() {
     greedy.wait_for_status(json!({ "durable": true, "no_queue_reason": null })).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn dead_letters_survive_a_restart_and_hide_their_content_from_viewers() {
     let mut cluster = PROFILE.start_with(1, &["http.token=adm1n", "http.viewer_token=v1ewer"]).await;
     let admin = cluster.nodes[0].api().with_token("adm1n");

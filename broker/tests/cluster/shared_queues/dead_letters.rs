@@ -8,13 +8,13 @@ use rollcall_testkit::cluster::TestCluster;
 use serde_json::json;
 
 use super::group::{TestGroup, expect_and_ack, expect_without_ack, number_of, reject, user_property};
-use super::{NO_ACK_TIMEOUT, SHORT_BACKOFF, STABLE_LEADERS};
+use super::{NO_ACK_TIMEOUT, SHORT_BACKOFF};
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn undeliverable_messages_become_dead_letters_and_are_not_lost() {
     let settings = [NO_ACK_TIMEOUT, SHORT_BACKOFF, "shared.max_deliveries=2"];
-    let cluster = PROFILE.start_with(3, &[&STABLE_LEADERS[..], &settings].concat()).await;
+    let cluster = PROFILE.start_with(3, &settings).await;
     tokio::join!(
         only_oldest_message_of_crashing_members_is_dead_lettered(&cluster),
         timeouts_count_as_failed_deliveries(&cluster),

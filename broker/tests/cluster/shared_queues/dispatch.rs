@@ -13,7 +13,7 @@ use super::NO_ACK_TIMEOUT;
 use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without_ack, number_of, with_window};
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn members_take_from_one_queue_on_any_node() {
     let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
     tokio::join!(

@@ -18,7 +18,7 @@ const KEY_COUNT: usize = 5;
 /// How many messages a member of a [`CheckedPool`] leaves unacknowledged. Its window is larger.
 const HELD_MESSAGES: usize = 2;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn each_key_is_delivered_in_order_to_one_member_at_a_time() {
     let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT, "shared.strategy=topic"]).await;
     tokio::join!(

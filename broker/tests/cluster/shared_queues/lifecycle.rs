@@ -11,7 +11,7 @@ use super::NO_ACK_TIMEOUT;
 use super::group::{TestGroup, expect_and_ack, expect_without_ack, number_of, with_window};
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn queue_lasts_while_group_is_declared_or_has_a_member() {
     let cluster = PROFILE.start_with(1, &[NO_ACK_TIMEOUT]).await;
     tokio::join!(
@@ -73,7 +73,7 @@ async fn declared_group_scales_to_zero(cluster: &TestCluster) {
     group.assert_drained_by(&mut group.join(0, &group.options("next")).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn overflow_follows_the_limits_of_the_group_and_is_counted() {
     let cluster = PROFILE.start_with(1, &[NO_ACK_TIMEOUT, "inbox.max_messages=4"]).await;
     let oldest = TestGroup::declared(&cluster, "oldest", json!({ "max_messages": 5 })).await;

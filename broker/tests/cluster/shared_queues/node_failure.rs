@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use rollcall_testkit::client::HANG_TIMEOUT;
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::profile::SHORT_LEASES;
 use rollcall_testkit::wait::until;
 use serde_json::json;
 
@@ -12,10 +11,10 @@ use super::NO_ACK_TIMEOUT;
 use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without_ack, with_window};
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn queue_survives_death_of_follower_leader_and_all_nodes() {
     // With one shard, its leader is the node that dispatches.
-    let settings = [&SHORT_LEASES[..], &[NO_ACK_TIMEOUT, "cluster.shards=1"]].concat();
+    let settings = [NO_ACK_TIMEOUT, "cluster.shards=1"];
     let mut cluster = PROFILE.start_with(3, &settings).await;
     let follower = (shard_leader(&cluster).await + 1) % 3;
     assert_failover(&mut cluster, "follower", follower).await;

@@ -8,15 +8,15 @@ use rollcall_testkit::client::{HANG_TIMEOUT, new_publish};
 use rollcall_testkit::cluster::TestCluster;
 use serde_json::json;
 
+use super::NO_ACK_TIMEOUT;
 use super::group::{
     TestGroup, ack_until_received, expect_and_ack, expect_without_ack, number_of, user_property, with_window,
 };
-use super::{NO_ACK_TIMEOUT, STABLE_LEADERS};
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn bad_messages_and_members_stop_no_others() {
-    let cluster = PROFILE.start_with(3, &[&STABLE_LEADERS[..], &[NO_ACK_TIMEOUT]].concat()).await;
+    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
     tokio::join!(
         other_keys_flow_while_a_poison_message_backs_off(&cluster),
         retry_waits_for_its_backoff(&cluster),
@@ -104,7 +104,7 @@ async fn timer_runs_for_the_oldest_message_of_all_groups(cluster: &TestCluster) 
     quick.wait_for_status(json!({ "queued": 0, "dead_letters": 1 })).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn stop_of_a_node_is_no_failed_delivery() {
     let mut cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT, "shared.max_deliveries=1"]).await;
     let group = TestGroup::declared(&cluster, "drain", json!({})).await;

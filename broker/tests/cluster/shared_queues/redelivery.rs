@@ -8,7 +8,7 @@ use super::NO_ACK_TIMEOUT;
 use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without_ack, with_window};
 use crate::PROFILE;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated!)]
 async fn unacknowledged_messages_are_redelivered_as_their_qos_allows() {
     let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
     tokio::join!(

@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use rand::seq::IndexedRandom as _;
-
-use crate::disk::copy_volume;
+use rollcall_simulator::disk::copy_volume;
 
 /// The files and folders at the top of a data directory. Those that matter most are listed more often.
 const TARGETS: [&str; 12] = [

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use rand::seq::IndexedRandom as _;
 use rollcall_chaos::cluster::{ChaosCluster, DiskCondition};
+use rollcall_simulator::disk::{self, CrashPoint};
 use rollcall_util::retry::wait_until;
 use tokio::time::timeout;
 
 use super::clients::AcknowledgedNumbers;
-use crate::disk::{self, CrashPoint};
 use crate::logs;
 
 const CUTS_PER_SEED: usize = 3;
@@ -57,7 +57,7 @@ pub async fn cause(
         if moment == PowerCutMoment::Acknowledgement || rand::random() {
             cluster.kill(&all_nodes).await?;
         }
-        eprintln!("{:.3?}: power cut at {moment:?}", crate::clock::now());
+        eprintln!("{:.3?}: power cut at {moment:?}", rollcall_simulator::clock::now());
         for node in 0..cluster.size() {
             if cluster.poll_exit(node)?.is_some() {
                 cluster.spawn(node)?;

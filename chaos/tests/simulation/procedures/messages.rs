@@ -8,10 +8,10 @@ use anyhow::ensure;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom as _;
+use rollcall_simulator::clock;
 use tokio::time::{sleep, timeout};
 
 use crate::accidents::clients::{self, PUBLISH_INTERVAL, PUBLISH_TIMEOUT, SESSION_COUNT};
-use crate::clock;
 
 /// A message that must reach every session.
 pub struct AcknowledgedMessage {

@@ -8,12 +8,12 @@ use anyhow::{Context as _, bail, ensure};
 use rand::seq::IteratorRandom as _;
 use rollcall_chaos::api::Method;
 use rollcall_chaos::cluster::{ChaosCluster, NodeExit};
+use rollcall_simulator::network::NETWORK;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use crate::accidents::check::compare_states;
 use crate::hosts;
-use crate::network::NETWORK;
 
 pub const MAX_NODES: usize = 6;
 /// The default of `cluster.replicas`.

@@ -9,12 +9,13 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rollcall_chaos::api::{Method, StatusCode};
 use rollcall_chaos::disk::damage::truncate_log;
 use rollcall_chaos::net::LinkCondition;
+use rollcall_simulator::{clock, disk};
 use tokio::time::sleep;
 
 use super::nodes::{MAX_NODES, REPLICAS, SETTLE_TIMEOUT};
 use super::{DISK_RESERVE_BYTES, Disturbance, ProcedureRun, sleep_up_to};
 use crate::tools::OfflineTool;
-use crate::{clock, disk, hosts, logs};
+use crate::{hosts, logs};
 
 const MAX_DOWNTIME_MS: u64 = 3_000;
 const MAX_STALE_DNS_MS: u64 = 15_000;

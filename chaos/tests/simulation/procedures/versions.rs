@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use rand::seq::IndexedRandom as _;
+use rollcall_simulator::machines;
 use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS, SHARED_QUEUES};
 use tokio::time::{Instant, sleep};
 
 use super::ProcedureRun;
 use super::nodes::{MAX_NODES, POLL_INTERVAL, SETTLE_TIMEOUT};
-use crate::hosts;
 
 const OLD_LEVELS: [u32; 2] = [SHARED_QUEUES, PEER_CALLS];
 /// Long enough for the leader to check the members' levels several times.
@@ -19,7 +19,7 @@ const MIXED_VERSIONS_TIME: Duration = Duration::from_secs(5);
 /// Gives all machines the same older version, and returns its feature level.
 pub fn install_old_version() -> u32 {
     let level = *OLD_LEVELS.choose(&mut rand::rng()).unwrap();
-    (0..MAX_NODES).for_each(|node| hosts::limit_feature_level(node, Some(level)));
+    (0..MAX_NODES).for_each(|node| machines::limit_feature_level(node, Some(level)));
     level
 }
 
@@ -27,7 +27,7 @@ impl ProcedureRun<'_> {
     pub(super) async fn upgrade(&mut self) -> anyhow::Result<()> {
         self.disturb();
         self.restart_with_version(&self.some_members(self.nodes.members.len()), None).await?;
-        (0..MAX_NODES).for_each(|node| hosts::limit_feature_level(node, None));
+        (0..MAX_NODES).for_each(|node| machines::limit_feature_level(node, None));
         self.old_level = None;
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while self.feature_level().await? < MAX_SUPPORTED_LEVEL {
@@ -50,7 +50,7 @@ impl ProcedureRun<'_> {
 
     async fn restart_with_version(&mut self, nodes: &[usize], level: Option<u32>) -> anyhow::Result<()> {
         for node in nodes.iter().copied() {
-            self.nodes.restart(node, || hosts::limit_feature_level(node, level)).await?;
+            self.nodes.restart(node, || machines::limit_feature_level(node, level)).await?;
         }
         Ok(())
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Packet, Version};
+use rollcall_util::net::TcpStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::Received;
@@ -17,7 +17,6 @@ use super::Received;
 const MAX_PACKET_BYTES: usize = 256 << 20;
 
 /// A TCP connection with an MQTT decoder and its read buffer.
-#[derive(Debug)]
 pub struct PacketStream {
     stream: TcpStream,
     version: Version,

@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
+use rollcall_util::net::TcpStream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 const READ_BUFFER_BYTES: usize = 16 << 10;
 

@@ -18,6 +18,7 @@ use rollcall_platform::environment::{SimulatedListener, SimulatedStream};
 use crate::{clock, disk};
 
 const MAX_HEALTHY_LATENCY_MS: u64 = 6;
+const DEFAULT_SOCKET_BUFFER_BYTES: usize = 4 << 20;
 const FIRST_EPHEMERAL_PORT: u64 = 10_000;
 const CLIENT_SIDE: usize = 0;
 const SERVER_SIDE: usize = 1;
@@ -31,12 +32,12 @@ type SocketId = (u64, usize);
 
 #[derive(Default)]
 pub struct Network {
-    /// How many bytes a socket may have sent that its peer has not read.
-    pub socket_buffer_bytes: usize,
+    /// How many bytes a socket may have sent that its peer has not read, instead of the default.
+    pub socket_buffer_bytes: Option<usize>,
     /// The condition of each direction between two hosts. The default is [`LinkCondition::GOOD`].
     pub links: BTreeMap<(Host, Host), LinkCondition>,
-    /// The host of each port.
-    pub port_owners: BTreeMap<u16, usize>,
+    /// The node that has last listened on each port.
+    port_owners: BTreeMap<u16, usize>,
     /// Stands for DNS: a new connection to one of these ports reaches the port that it is mapped to.
     pub aliases: BTreeMap<u16, u16>,
     listeners: BTreeMap<u16, AcceptQueue>,
@@ -93,6 +94,9 @@ impl Network {
     }
 
     fn link_from(&mut self, id: SocketId) -> LinkCondition {
+        if self.links.is_empty() {
+            return LinkCondition::GOOD;
+        }
         let hosts = (self.socket(id).host, self.socket(peer_of(id)).host);
         self.links.get(&hosts).copied().unwrap_or(LinkCondition::GOOD)
     }
@@ -105,7 +109,7 @@ impl Network {
     }
 
     /// Delivers the segments that are due. Those on a cut link wait, as TCP's retransmissions do.
-    pub fn deliver(&mut self, now: Duration) {
+    pub(crate) fn deliver(&mut self, now: Duration) {
         for id in std::mem::take(&mut self.sending) {
             if self.link_from(id).open {
                 while let Some((_, segment)) = self.socket(id).in_flight.pop_front_if(|(arrival, _)| *arrival <= now) {
@@ -166,8 +170,8 @@ impl Network {
     }
 
     /// Closes all sockets of a node whose process has ended.
-    pub fn close_all(&mut self, node: usize) {
-        self.listeners.retain(|port, _| self.port_owners[port] != node);
+    pub(crate) fn close_all(&mut self, node: usize) {
+        self.listeners.retain(|port, _| self.port_owners.get(port) != Some(&node));
         let mut open = Vec::new();
         for (connection, sockets) in &self.connections {
             // A server's socket only exists once the SYN has arrived.
@@ -180,7 +184,7 @@ impl Network {
 }
 
 /// A listening socket of a node.
-pub struct Listener(SocketAddr);
+pub(crate) struct Listener(SocketAddr);
 
 impl Listener {
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
@@ -218,7 +222,7 @@ impl Drop for Listener {
 }
 
 /// One side of a connection.
-pub struct Stream(SocketId);
+pub(crate) struct Stream(SocketId);
 
 impl Stream {
     pub async fn connect(address: SocketAddr) -> io::Result<Box<dyn SimulatedStream>> {
@@ -299,7 +303,7 @@ impl SimulatedStream for Stream {
 
     fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut network = NETWORK.lock();
-        let buffer_bytes = network.socket_buffer_bytes;
+        let buffer_bytes = network.socket_buffer_bytes.unwrap_or(DEFAULT_SOCKET_BUFFER_BYTES);
         let socket = network.socket(self.0);
         if socket.is_reset || socket.has_sent_end {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));

@@ -26,11 +26,16 @@ unsafe extern "C" {
     fn pthread_getaffinity_np(thread: usize, length: usize, mask: *mut u8) -> c_int;
 }
 
-/// Simulates the calling thread for the rest of its life. It must be the first thing that the thread does.
+/// Simulates the calling thread. It must be the first thing that the thread does.
 pub fn take_over_thread(seed: u64) {
     RANDOM_BYTES.set(Some(SmallRng::seed_from_u64(seed)));
     IS_SIMULATING.set(true);
     clock::start();
+}
+
+/// Gives the thread the kernel's results again, because its destructors may read a clock after Tokio's have run.
+pub fn release_thread() {
+    IS_SIMULATING.set(false);
 }
 
 /// Returns the node on whose behalf a function is called.
@@ -116,7 +121,8 @@ unsafe extern "C" fn pwrite64(file: c_int, bytes: *const u8, length: usize, offs
 unsafe extern "C" fn fsync(file: c_int) -> c_int {
     // SAFETY: guaranteed by the caller.
     let file = unsafe { BorrowedFd::borrow_raw(file) };
-    to_c_result(calling_node().map_or(Ok(()), |node| disk::sync(node, file)).map(|()| 0)) as c_int
+    let result = calling_node().map_or_else(|| rustix::fs::fsync(file), |node| disk::sync(node, file));
+    to_c_result(result.map(|()| 0)) as c_int
 }
 
 /// # Safety

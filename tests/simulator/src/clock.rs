@@ -26,7 +26,7 @@ thread_local! {
 }
 
 /// Starts virtual time. The calling thread's system clock must already be simulated.
-pub fn start() {
+pub(crate) fn start() {
     STARTED_AT.set(Instant::now()).unwrap();
 }
 
@@ -35,7 +35,7 @@ pub fn step_time() -> Duration {
     Duration::from_millis(STEP_TIME_MS.load(Ordering::Relaxed))
 }
 
-pub fn set_step_time(time: Duration) {
+pub(crate) fn set_step_time(time: Duration) {
     STEP_TIME_MS.store(time.as_millis() as u64, Ordering::Relaxed);
 }
 
@@ -49,7 +49,7 @@ pub fn now() -> Duration {
 }
 
 /// Returns the running host's wall clock.
-pub fn unix_time() -> Duration {
+pub(crate) fn unix_time() -> Duration {
     let offset = current_node().and_then(|node| WALL_CLOCK_OFFSETS.with_borrow(|offsets| offsets.get(&node).copied()));
     let time = UNIX_TIME_AT_START + now();
     Duration::new(time.as_secs().saturating_add_signed(offset.unwrap_or(0)), time.subsec_nanos())
@@ -60,11 +60,11 @@ pub fn set_wall_clock_offset(node: usize, seconds: i64) {
 }
 
 /// Makes the calling task's runtime that of `node`.
-pub fn register_runtime(node: usize) {
+pub(crate) fn register_runtime(node: usize) {
     NODES.with_borrow_mut(|nodes| nodes.insert(Handle::current().id(), node));
 }
 
-pub fn unregister_runtime(node: usize) {
+pub(crate) fn unregister_runtime(node: usize) {
     NODES.with_borrow_mut(|nodes| nodes.retain(|_, owner| *owner != node));
 }
 

@@ -1,7 +1,7 @@
 //! The nodes' disks: real files, whose syncs take virtual time or fail, and which lose power.
 
 mod page_cache;
-pub mod worker;
+pub(crate) mod worker;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,10 +17,11 @@ use rustix::io::Errno;
 use tokio::time::sleep;
 
 use crate::clock;
-use page_cache::{CacheLoss, PageCache};
+pub(crate) use page_cache::CacheLoss;
+use page_cache::PageCache;
 
-/// The size of each disk: a few times what a node uses unless a client fills it on purpose.
-const DISK_BYTES: u64 = 32 << 20;
+/// The size of a disk that nothing fills. On a larger one, nodes allocate larger files, which takes time.
+const DEFAULT_DISK_BYTES: u64 = 128 << 20;
 const MAX_SYNC_LATENCY_MS: u64 = 6;
 const HANG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The directory of the spilled bodies, which need not survive a restart. sled's own threads write them at unpredictable
@@ -45,6 +46,8 @@ struct NodeDisk {
     data_dir: PathBuf,
     condition: DiskCondition,
     sync_count: u64,
+    /// The size of a disk that may fill up.
+    size_bytes: Option<u64>,
     /// The free space that other programs have left, if they have filled the disk.
     free_bytes_limit: Option<u64>,
     cache: PageCache,
@@ -82,11 +85,16 @@ pub fn set_condition(node: usize, condition: DiskCondition) {
     disk_of(node).condition = condition;
 }
 
+/// Sets the size of a disk that may fill up. With `None`, nothing fills it.
+pub fn set_size(node: usize, bytes: Option<u64>) {
+    disk_of(node).size_bytes = bytes;
+}
+
 pub fn limit_free_bytes(node: usize, limit: Option<u64>) {
     disk_of(node).free_bytes_limit = limit;
 }
 
-pub fn sync_count(node: usize) -> u64 {
+pub(crate) fn sync_count(node: usize) -> u64 {
     disk_of(node).sync_count
 }
 
@@ -96,12 +104,12 @@ pub fn set_crash_point(point: Option<CrashPoint>) -> Option<CrashPoint> {
 }
 
 /// Returns whether the node has reached a crash point, and so must send nothing until its process has been ended.
-pub fn has_lost_power(node: usize) -> bool {
+pub(crate) fn has_lost_power(node: usize) -> bool {
     disk_of(node).has_lost_power
 }
 
 /// Prepares the disk for a new process. All that is on it now is durable.
-pub fn mount(node: usize, data_dir: &Path) -> io::Result<()> {
+pub(crate) fn mount(node: usize, data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir)?;
     let mut disk = disk_of(node);
     disk.data_dir = data_dir.to_owned();
@@ -109,25 +117,25 @@ pub fn mount(node: usize, data_dir: &Path) -> io::Result<()> {
     disk.cache.sync_tree(data_dir)
 }
 
-/// Copies the files that survive the exit or power cut, calls `end_process`, and makes the copy the data directory.
+/// Copies the files that survive the exit or power cut, and makes the copy the data directory.
 ///
-/// The node continues on a copy of its files, which destructors cannot change and leaked locks do not hold.
-pub fn unmount(node: usize, is_power_cut: bool, end_process: impl FnOnce()) -> io::Result<()> {
+/// The ended process keeps the original files open and locked.
+pub(crate) fn unmount(node: usize, loss: CacheLoss) -> io::Result<()> {
     let mut disk = disk_of(node);
     let data_dir = disk.data_dir.clone();
     let image = disk.image_dir();
+    if !data_dir.exists() {
+        return Ok(());
+    }
     if !std::mem::take(&mut disk.has_lost_power) {
-        let loss = if is_power_cut { CacheLoss::random() } else { CacheLoss::Nothing };
         disk.cache.copy_dir(&data_dir, &image, loss)?;
     }
-    drop(disk);
-    end_process();
     fs::rename(&data_dir, data_dir.with_extension(format!("ended-{}", clock::step_time().as_millis())))?;
     fs::rename(image, data_dir)
 }
 
 /// Records how to undo a write, or refuses it.
-pub fn before_write(node: usize, file: BorrowedFd<'_>, offset: u64, length: usize) -> rustix::io::Result<()> {
+pub(crate) fn before_write(node: usize, file: BorrowedFd<'_>, offset: u64, length: usize) -> rustix::io::Result<()> {
     let mut disk = disk_of(node);
     let Some(path) = disk.cache.durable_path_of(file) else { return Ok(()) };
     if disk.condition == DiskCondition::Full {
@@ -139,7 +147,7 @@ pub fn before_write(node: usize, file: BorrowedFd<'_>, offset: u64, length: usiz
 }
 
 /// Makes the content of a file or the entries of a directory durable, or fails. A [`worker`] is suspended meanwhile.
-pub fn sync(node: usize, file: BorrowedFd<'_>) -> rustix::io::Result<()> {
+pub(crate) fn sync(node: usize, file: BorrowedFd<'_>) -> rustix::io::Result<()> {
     let Some(path) = disk_of(node).cache.durable_path_of(file) else { return Ok(()) };
     disk_of(node).pass_crash_point(&path);
     worker::suspend_for_sync();
@@ -153,7 +161,7 @@ pub fn sync(node: usize, file: BorrowedFd<'_>) -> rustix::io::Result<()> {
 }
 
 /// Waits for as long as a sync takes in the disk's current condition.
-pub async fn wait_for_sync(node: usize) {
+pub(crate) async fn wait_for_sync(node: usize) {
     sleep(Duration::from_millis(rand::random_range(0..=MAX_SYNC_LATENCY_MS))).await;
     let condition = || disk_of(node).condition;
     if let DiskCondition::Slow(delay) = condition() {
@@ -169,12 +177,13 @@ pub fn copy_volume(from: &Path, to: &Path) -> io::Result<()> {
     PageCache::default().copy_dir(from, to, CacheLoss::Nothing)
 }
 
-/// Returns the space on the disk that holds `data_dir`. Measuring takes time, so it is only done if `can_fill` is set.
-pub fn space(data_dir: &Path, can_fill: bool) -> io::Result<DiskSpace> {
-    let used = if can_fill { used_bytes(data_dir)? } else { 0 };
-    assert!(used <= DISK_BYTES, "P13: {} holds {used} bytes, more than its disk", data_dir.display());
-    let limit = clock::current_node().and_then(|node| disk_of(node).free_bytes_limit);
-    Ok(DiskSpace { free_bytes: limit.unwrap_or(DISK_BYTES - used), total_bytes: DISK_BYTES })
+/// Returns the space on a node's disk. Measuring takes time, so a disk that nothing fills counts as empty.
+pub(crate) fn space(node: usize, data_dir: &Path) -> io::Result<DiskSpace> {
+    let size_bytes = disk_of(node).size_bytes;
+    let used = if size_bytes.is_some() { used_bytes(data_dir)? } else { 0 };
+    let total_bytes = size_bytes.unwrap_or(DEFAULT_DISK_BYTES);
+    assert!(used <= total_bytes, "P13: {} holds {used} bytes, more than its disk", data_dir.display());
+    Ok(DiskSpace { free_bytes: disk_of(node).free_bytes_limit.unwrap_or(total_bytes - used), total_bytes })
 }
 
 fn used_bytes(dir: &Path) -> io::Result<u64> {

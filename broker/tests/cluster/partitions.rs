@@ -1,0 +1,184 @@
+//! Nodes that are cut off from some or all others are fenced, and their late writes have no effect (P11, P14).
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use reqwest::Method;
+use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Unsubscribe};
+use rollcall_simulator::scripted::faults;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::PROFILE;
+use crate::ordering::retained_payload;
+
+#[apply(simulated!)]
+async fn partial_partition_fences_node_with_fewer_connections_until_healed() {
+    let mut cluster = PROFILE.start(3).await;
+    let leader = cluster.leader().await;
+    let others = cluster.others(leader);
+    let busier_node = others[1];
+    let fenced_node = others[0];
+    let mut staying = Vec::new();
+    for number in 0..3 {
+        let options = ClientOptions::v5(format!("staying-{number}"));
+        staying.push(RawClient::connect(cluster.nodes[busier_node].mqtt(), &options).await);
+    }
+    let mut losing = RawClient::connect(cluster.nodes[fenced_node].mqtt(), &ClientOptions::v5("losing")).await;
+    faults::cut_link(&cluster.nodes[busier_node].spec, &cluster.nodes[fenced_node].spec);
+    assert!(losing.is_closed_within(HANG_TIMEOUT).await, "the fenced node closes its connections");
+    until("the fenced node reports that it has no lease", HANG_TIMEOUT, || async {
+        let readiness = cluster.nodes[fenced_node].api().check_ready().await.map_err(String::from);
+        if readiness.as_ref().is_err_and(|reason| reason.contains("has no lease")) {
+            Ok(())
+        } else {
+            Err(format!("{readiness:?}"))
+        }
+    })
+    .await;
+    for client in &mut staying {
+        client.ping().await;
+    }
+    // The other nodes serve the fenced node's client, even if the fenced node led its shard.
+    let options = ClientOptions::v5("losing").persistent();
+    let mut losing = RawClient::connect(cluster.nodes[busier_node].mqtt(), &options).await;
+    losing.subscribe("half/cut", QoS::AtLeastOnce).await;
+    for (number, node) in [leader, busier_node].into_iter().enumerate() {
+        let options = ClientOptions::v5(format!("publisher-{number}"));
+        let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &options).await;
+        publisher.publish("half/cut", b"heard", QoS::AtLeastOnce).await;
+        assert_eq!(losing.next_message(HANG_TIMEOUT).await.payload, b"heard"[..]);
+    }
+    faults::heal_network();
+    cluster.wait_until_ready(fenced_node).await;
+    let mut publisher = RawClient::connect(cluster.nodes[fenced_node].mqtt(), &ClientOptions::v5("back")).await;
+    publisher.publish("half/cut", b"again", QoS::AtLeastOnce).await;
+    assert_eq!(losing.next_message(HANG_TIMEOUT).await.payload, b"again"[..]);
+}
+
+/// Lets clients of the node `partitioned` each retain a value, cuts that node off, and lets them send a second value.
+///
+/// Returns the topics, which are also the client ids, and the clients.
+async fn publish_during_partition(cluster: &TestCluster, partitioned: usize) -> (Vec<String>, Vec<RawClient>) {
+    let topics: Vec<String> = (0..8).map(|number| format!("cut/{number}")).collect();
+    let mut clients = Vec::new();
+    for topic in &topics {
+        let mut client =
+            RawClient::connect(cluster.nodes[partitioned].mqtt(), &ClientOptions::v5(topic).persistent()).await;
+        client.retain(topic, b"before").await;
+        clients.push(client);
+    }
+    faults::isolate(&cluster.nodes[partitioned].spec);
+    for (client, topic) in clients.iter_mut().zip(&topics) {
+        let late = new_publish(topic.as_str(), "late", QoS::AtLeastOnce);
+        let late = Publish { retain: true, packet_id: PacketId::new(777), ..late };
+        client.send(&Packet::Publish(late)).await.expect("failed to send");
+    }
+    (topics, clients)
+}
+
+/// Waits until the formerly partitioned node has closed the old connections and has nothing left to send for them.
+async fn wait_until_settled(cluster: &TestCluster, partitioned: usize, old_clients: Vec<RawClient>) {
+    for mut client in old_clients {
+        client.wait_for_close(HANG_TIMEOUT).await;
+    }
+    let node = cluster.nodes[partitioned].mqtt();
+    let mut client = until("the node accepts clients again", HANG_TIMEOUT, || async {
+        let (client, ack) =
+            RawClient::try_connect(node, &ClientOptions::v5("marker")).await.map_err(|error| error.to_string())?;
+        if ack.reason.is_error() { Err(format!("{ack:?}")) } else { Ok(client) }
+    })
+    .await;
+    // Enough topics to pass through the node's queue for every shard.
+    let marker = |number| Publish { retain: true, ..new_publish(format!("marker/{number}"), "x", QoS::AtLeastOnce) };
+    client.publish_all((0..64).map(marker)).await;
+    client.disconnect().await;
+}
+
+/// Reconnects the client of `topic` on `node`, and retains a newer value.
+async fn retain_newer_value(cluster: &TestCluster, node: usize, topic: &str) {
+    let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(topic).persistent()).await;
+    client.retain(topic, b"since").await;
+    client.disconnect().await;
+}
+
+#[apply(simulated!)]
+async fn retained_write_after_failover_wins_over_briefly_partitioned_node() {
+    let cluster = PROFILE.start(3).await;
+    let leader = cluster.leader().await;
+    let partitioned = cluster.others(leader)[0];
+    let healthy = cluster.others(leader)[1];
+    for _ in 0..3 {
+        let (topics, clients) = publish_during_partition(&cluster, partitioned).await;
+        // Shorter than `cluster.route_lease`, after which the partitioned node's writes would count as stale anyway.
+        let healing = async {
+            sleep(Duration::from_millis(850)).await;
+            faults::heal_network();
+        };
+        tokio::join!(join_all(topics.iter().map(|topic| retain_newer_value(&cluster, healthy, topic))), healing);
+        wait_until_settled(&cluster, partitioned, clients).await;
+        for topic in &topics {
+            assert_eq!(retained_payload(&cluster, healthy, topic).await, b"since"[..]);
+        }
+    }
+}
+
+#[apply(simulated!)]
+async fn stale_writes_of_partitioned_node_do_not_overwrite_newer_ones() {
+    check_stale_writes_are_discarded(false).await;
+}
+
+#[apply(simulated!)]
+async fn stale_writes_of_fenced_node_do_not_overwrite_newer_ones() {
+    check_stale_writes_are_discarded(true).await;
+}
+
+/// Checks that retained messages and a limit change sent to a partitioned node take no effect after the partition
+/// heals.
+///
+/// With `fenced`, the partition lasts until the node has closed its connections.
+async fn check_stale_writes_are_discarded(fenced: bool) {
+    let cluster = PROFILE.start(3).await;
+    let leader = cluster.leader().await;
+    let partitioned = cluster.others(leader)[0];
+    let healthy = cluster.others(leader)[1];
+    let (topics, clients) = publish_during_partition(&cluster, partitioned).await;
+    let limits = json!({ "max_connections": 77 });
+    let refused = cluster.nodes[partitioned].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;
+    assert!(refused.is_ok_and(|response| response.status() == 503), "a partitioned node cannot commit a change");
+    for topic in &topics {
+        retain_newer_value(&cluster, healthy, topic).await;
+    }
+    if fenced {
+        until("the node has closed its connections", 2 * HANG_TIMEOUT, || async {
+            let fences = cluster.nodes[partitioned].api().metric("rollcall_fences_total").await;
+            if fences > 0.0 { Ok(()) } else { Err("the node is not fenced yet".to_owned()) }
+        })
+        .await;
+    }
+    faults::heal_network();
+    wait_until_settled(&cluster, partitioned, clients).await;
+    for topic in &topics {
+        assert_eq!(retained_payload(&cluster, healthy, topic).await, b"since"[..]);
+    }
+    let current_limits = cluster.nodes[healthy].api().get("limits").await.expect("failed to get limits");
+    assert!(current_limits["max_connections"].is_null(), "the refused change was applied: {current_limits}");
+}
+
+#[apply(simulated!)]
+async fn mqtt_3_client_gets_no_unsuback_while_its_subscription_stays() {
+    let cluster = PROFILE.start(3).await;
+    let node = &cluster.nodes[cluster.follower().await];
+    let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v311("leaver").persistent()).await;
+    client.subscribe("news", QoS::AtLeastOnce).await;
+    faults::isolate(&node.spec);
+    let packet_id = PacketId::new(9).expect("invalid packet id");
+    let request = Unsubscribe { packet_id, filters: vec!["news".into()], properties: Default::default() };
+    client.send(&Packet::Unsubscribe(Box::new(request))).await.expect("failed to send");
+    // The request fails after `cluster.claim_timeout`, which is before the node fences itself.
+    let answer = client.receive(Duration::from_secs(6)).await;
+    assert!(matches!(answer, Received::Closed), "{answer:?}");
+}

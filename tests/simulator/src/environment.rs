@@ -1,0 +1,74 @@
+//! What the nodes and the clients see of the simulation.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::task::Waker;
+use std::time::Duration;
+
+use rollcall_chaos::sockets::{self, ByteStream};
+use rollcall_platform::environment::{
+    self, BlockingOutput, BlockingWork, BoxFuture, DiskSpace, SimulatedListener, SimulatedStream, Simulator,
+};
+use rollcall_util::net::TcpStream;
+use tokio::time::sleep;
+
+use crate::network::{Listener, Stream};
+use crate::{clock, disk, machines};
+
+const MAX_BLOCKING_DELAY_MS: u64 = 2;
+
+/// Puts the simulator under the nodes and the clients.
+pub fn install() {
+    environment::install_simulator(&SimulatedEnvironment);
+    sockets::SIMULATED_DIALER.get_or_init(|| {
+        |address| {
+            Box::pin(async move {
+                let stream = TcpStream::connect(address).await?;
+                let local = stream.local_addr()?;
+                Ok((Box::new(stream) as Box<dyn ByteStream>, local))
+            })
+        }
+    });
+}
+
+struct SimulatedEnvironment;
+
+impl Simulator for SimulatedEnvironment {
+    fn time_since_boot(&self) -> Duration {
+        clock::UPTIME_AT_START + clock::now()
+    }
+
+    fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn SimulatedListener>> {
+        Ok(Box::new(Listener::bind(address)?))
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<io::Result<Box<dyn SimulatedStream>>> {
+        Box::pin(Stream::connect(address))
+    }
+
+    fn disk_space(&self, path: &Path) -> io::Result<DiskSpace> {
+        disk::space(clock::current_node().unwrap(), path)
+    }
+
+    fn feature_level_limit(&self) -> Option<u32> {
+        machines::feature_level_limit(clock::current_node()?)
+    }
+
+    fn run_blocking(&self, work: BlockingWork) -> BoxFuture<BlockingOutput> {
+        Box::pin(async move {
+            sleep(Duration::from_millis(rand::random_range(0..=MAX_BLOCKING_DELAY_MS))).await;
+            let node = clock::current_node().unwrap();
+            let syncs_before = disk::sync_count(node);
+            let output = work();
+            if disk::sync_count(node) > syncs_before {
+                disk::wait_for_sync(node).await;
+            }
+            output
+        })
+    }
+
+    fn spawn_disk_worker(&self, write: Box<dyn FnMut() + Send>) -> Waker {
+        disk::worker::spawn(clock::current_node().unwrap(), write)
+    }
+}

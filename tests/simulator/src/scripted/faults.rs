@@ -1,0 +1,41 @@
+//! The faults that a scripted test can inject, besides signals.
+
+use rollcall_chaos::cluster::DiskCondition;
+use rollcall_chaos::net::LinkCondition;
+use rollcall_harness::node::NodeSpec;
+
+use super::{LOGS, machine_of};
+use crate::network::NETWORK;
+use crate::{clock, disk};
+
+/// Sets the condition of the one-way link between two nodes.
+pub fn set_link(from: &NodeSpec, to: &NodeSpec, condition: LinkCondition) {
+    NETWORK.lock().links.insert((Some(machine_of(from)), Some(machine_of(to))), condition);
+}
+
+/// Cuts both directions between two nodes.
+pub fn cut_link(one: &NodeSpec, other: &NodeSpec) {
+    set_link(one, other, LinkCondition::CUT);
+    set_link(other, one, LinkCondition::CUT);
+}
+
+/// Cuts a node off from all others. Clients still reach it.
+pub fn isolate(node: &NodeSpec) {
+    let node = Some(machine_of(node));
+    for other in LOGS.lock().keys().copied().map(Some).filter(|other| *other != node) {
+        NETWORK.lock().links.extend([((node, other), LinkCondition::CUT), ((other, node), LinkCondition::CUT)]);
+    }
+}
+
+pub fn heal_network() {
+    NETWORK.lock().links.clear();
+}
+
+pub fn set_disk(node: &NodeSpec, condition: DiskCondition) {
+    disk::set_condition(machine_of(node), condition);
+}
+
+/// Sets how far a node's wall clock is ahead of the test's.
+pub fn set_clock_offset(node: &NodeSpec, seconds: i64) {
+    clock::set_wall_clock_offset(machine_of(node), seconds);
+}
