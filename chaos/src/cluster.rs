@@ -2,6 +2,7 @@
 
 mod processes;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -138,6 +139,10 @@ impl<H: NodeHosts> ChaosCluster<H> {
 }
 
 impl<H: NodeHosts + ?Sized> ChaosCluster<H> {
+    pub fn hosts(&self) -> &H {
+        &self.hosts
+    }
+
     /// Returns the number of permanent nodes.
     pub fn size(&self) -> usize {
         self.size
@@ -281,11 +286,18 @@ impl<H: NodeHosts + ?Sized> ChaosCluster<H> {
 
     /// Returns the index of the roster's leader, according to the first node.
     pub async fn leader(&self) -> anyhow::Result<Option<usize>> {
-        let view = self.api.get(0, "cluster").await?;
+        Ok(self.leaders(0).await?.remove("roster"))
+    }
+
+    /// Returns the index of each Raft group's leader by the name of the group, as far as `api_node` knows them.
+    pub async fn leaders(&self, api_node: usize) -> anyhow::Result<BTreeMap<String, usize>> {
+        let view = self.api.get(api_node, "cluster").await?;
         let groups = view["groups"].as_array().with_context(|| format!("no groups in {view}"))?;
-        let roster = groups.iter().find(|group| group["group"] == "roster");
-        let name = roster.and_then(|group| group["leader"].as_str()).and_then(|name| name.strip_prefix("node-"));
-        Ok(name.and_then(|number| number.parse().ok()))
+        let leader_of = |group: &serde_json::Value| {
+            let leader = group["leader"].as_str()?.strip_prefix("node-")?.parse().ok()?;
+            Some((group["group"].as_str()?.to_owned(), leader))
+        };
+        Ok(groups.iter().filter_map(leader_of).collect())
     }
 
     /// Returns an unlabelled counter from a node's `/metrics`, or 0 if the counter is not exported yet.

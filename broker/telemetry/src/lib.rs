@@ -91,6 +91,7 @@ pub fn init_metrics() -> Result<PrometheusHandle, MetricsError> {
     let handle = installed.insert(recorder.handle()).clone();
     if metrics::set_global_recorder(recorder).is_err() {
         tracing::info!("another metrics recorder is installed: /metrics will lack counters and histograms");
+        all_metrics().for_each(describe);
     }
     totals::init(handle.clone());
     Ok(handle)
@@ -101,7 +102,6 @@ pub fn init_metrics() -> Result<PrometheusHandle, MetricsError> {
 /// # Errors
 /// Fails if a histogram in the table has no buckets.
 pub fn new_recorder() -> Result<PrometheusRecorder, MetricsError> {
-    let all_metrics = || table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics);
     let mut builder = PrometheusBuilder::new();
     for metric in all_metrics() {
         if let MetricKind::Histogram(buckets) = metric.kind {
@@ -111,6 +111,10 @@ pub fn new_recorder() -> Result<PrometheusRecorder, MetricsError> {
     let recorder = builder.build_recorder();
     metrics::with_local_recorder(&recorder, || all_metrics().for_each(describe));
     Ok(recorder)
+}
+
+fn all_metrics() -> impl Iterator<Item = &'static MetricSpec> {
+    table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics)
 }
 
 fn describe(metric: &MetricSpec) {

@@ -6,10 +6,6 @@ use std::path::Path;
 
 use super::*;
 
-fn all_metrics() -> impl Iterator<Item = &'static MetricSpec> {
-    table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics)
-}
-
 #[test]
 fn metrics_reference_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
@@ -36,6 +32,17 @@ fn names_follow_the_conventions_of_prometheus() {
         }
         assert!(description.ends_with('.') && !description.contains('\n'), "{name}");
     }
+}
+
+#[test]
+fn recorder_of_an_embedding_program_gets_the_descriptions() {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let handle = recorder.handle();
+    metrics::set_global_recorder(recorder).unwrap();
+    init_metrics().unwrap();
+    let MetricSpec { name, description, .. } = all_metrics().find(|metric| metric.kind == MetricKind::Counter).unwrap();
+    metrics::counter!(*name).increment(1);
+    assert!(handle.render().contains(&format!("# HELP {name} {description}")));
 }
 
 #[test]

@@ -15,21 +15,21 @@ use serde_json::Value;
 const TOKEN: &str = "demo-t0ken";
 /// The clients that are never offline on purpose are more than this.
 const MIN_ONLINE: u64 = 270;
+/// Runs the program in a shell. An overloaded node answers 503, and the guide says to ask again.
+const ROLLCALL_FUNCTION: &str = r#"rollcall() {
+    for attempt in $(seq 30); do
+        if "$PROGRAM" "$@" 2>errors; then cat errors >&2; return; fi
+        grep -q ' 503: ' errors || break
+        sleep 1
+    done
+    cat errors >&2
+    return 1
+}"#;
 
 /// Starts `rollcall dev --demo` on nine ports from `first_port`. Returns it with the process id of node-2.
 async fn start_demo(dir: &Path, first_port: u16) -> (RunningProgram, Pid) {
     let mut dev = tokio::process::Command::new(rollcall_binary());
-    // On a busy machine, the default lease would make some presence queries fail with 503.
-    dev.args([
-        "dev",
-        "--demo",
-        "--set",
-        "cluster.route_lease=6s",
-        "--set",
-        &format!("http.token={TOKEN}"),
-        "--data-dir",
-    ])
-    .arg(dir);
+    dev.args(["dev", "--demo", "--set", &format!("http.token={TOKEN}"), "--data-dir"]).arg(dir);
     for (flag, offset) in [("--mqtt-port", 0), ("--http-port", 3), ("--rpc-port", 6)] {
         dev.arg(flag).arg((first_port + offset).to_string());
     }
@@ -61,7 +61,7 @@ async fn wait_for(api: &ApiClient, path: &str, condition: impl Fn(&Value) -> boo
 async fn assert_presence_guide_runs(dir: &Path, http_port: u16) {
     let guide = include_str!("../../../docs/presence.md");
     let blocks = guide.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
-    let script = format!("rollcall() {{ \"$PROGRAM\" \"$@\"; }}\n{}", blocks.collect::<String>());
+    let script = format!("{ROLLCALL_FUNCTION}\n{}", blocks.collect::<String>());
     let mut shell = tokio::process::Command::new("sh");
     shell.args(["-ec", &script]).current_dir(dir).env("PROGRAM", rollcall_binary()).env("ROLLCALL_TOKEN", TOKEN);
     let output = shell.env("ROLLCALL_URL", format!("http://127.0.0.1:{http_port}")).output().await.expect("no shell");

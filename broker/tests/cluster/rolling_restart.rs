@@ -121,11 +121,11 @@ async fn node_that_is_asked_to_stop_serves_on_until_majority_is_safe() {
 
 #[apply(simulated!)]
 async fn drain_waits_until_retained_messages_of_departed_subscriber_are_queued() {
-    const COUNT: usize = 300;
+    const RETAINED_COUNT: usize = 300;
     let mut cluster = PROFILE.start_with(3, &["session.max_inflight=2"]).await;
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     let retained = |number| Publish { retain: true, ..new_publish(format!("state/{number}"), "on", QoS::AtLeastOnce) };
-    publisher.publish_all((0..COUNT).map(retained)).await;
+    publisher.publish_all((0..RETAINED_COUNT).map(retained)).await;
     let options = ClientOptions::v5("departs").persistent();
     let mut subscriber = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
     subscriber.subscribe("state/#", QoS::AtLeastOnce).await;
@@ -134,7 +134,7 @@ async fn drain_waits_until_retained_messages_of_departed_subscriber_are_queued()
     assert!(cluster.nodes[0].wait_for_exit(2 * HANG_TIMEOUT).await.success());
     let mut subscriber = RawClient::connect(cluster.nodes[2].mqtt(), &options).await;
     let mut topics = BTreeSet::new();
-    while topics.len() < COUNT {
+    while topics.len() < RETAINED_COUNT {
         topics.insert(subscriber.next_message(HANG_TIMEOUT).await.topic.to_string());
     }
 }

@@ -5,8 +5,10 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+/// The subdirectory of a data directory that holds the Raft log.
+pub const LOG_DIR: &str = "raft-log";
 /// The subdirectories of a data directory whose content is replicated on other nodes.
-pub const REPLICATED_DIRS: [&str; 3] = ["raft-log", "snapshots", "events"];
+pub const REPLICATED_DIRS: [&str; 3] = [LOG_DIR, "snapshots", "events"];
 
 /// Flips a bit in the middle of the largest file in `dir`. Returns whether there is a file.
 pub fn flip_bit(dir: &Path) -> io::Result<bool> {
@@ -19,7 +21,7 @@ pub fn flip_bit(dir: &Path) -> io::Result<bool> {
 
 /// Cuts off the second half of the newest file of the write-ahead log.
 pub fn truncate_log(data_dir: &Path) -> io::Result<()> {
-    let newest = used_lengths(&data_dir.join("raft-log"))?.into_iter().max_by(|one, other| one.1.cmp(&other.1));
+    let newest = used_lengths(&data_dir.join(LOG_DIR))?.into_iter().max_by(|one, other| one.1.cmp(&other.1));
     let (length, path) = newest.ok_or(io::ErrorKind::NotFound)?;
     File::options().write(true).open(path)?.set_len(length / 2)
 }

@@ -19,11 +19,11 @@ const DISK_EMPTY_MS: std::ops::Range<u64> = 2_000..20_000;
 /// How long it may take until a message is accepted again: snapshots must first replace the deleted data.
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Fills and empties the disks until the workload stops, then checks that space is reclaimed.
+/// Fills and empties the disks at least once and until the workload stops, then checks that space is reclaimed.
 pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     let mut filler = RetainedFiller { context: &context, number, connection: None, retained_count: 0 };
     let payload = "z".repeat(PAYLOAD_BYTES);
-    while context.is_running() {
+    while context.is_running() || context.recorder.read(|history| history.disk_full_count == 0) {
         match filler.retain(filler.retained_count, &payload, &mut rng).await {
             Ok(true) => filler.retained_count += 1,
             Ok(false) => {

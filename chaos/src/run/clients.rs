@@ -87,12 +87,13 @@ impl ClientKind {
             Self::Operators => Some("P10"),
             Self::Appliances | Self::Meters | Self::Rivals => Some("P11"),
             Self::Sleepers => Some("P12"),
+            Self::Fillers => Some("P13"),
             Self::Absentees | Self::LimitedGroup | Self::PresenceReaders => Some("P15"),
             Self::Consumers => Some("P16"),
             Self::Firmware => Some("P17"),
             // Every run checks the promises of these, or one fault can excuse all their rounds.
             Self::Devices | Self::Takeovers | Self::Crowd | Self::EventSink => None,
-            Self::Shared | Self::Collectors | Self::Fillers | Self::Limits | Self::Impatient | Self::Held => None,
+            Self::Shared | Self::Collectors | Self::Limits | Self::Impatient | Self::Held => None,
         }
     }
 
@@ -103,7 +104,9 @@ impl ClientKind {
             Self::Takeovers => 8,
             // Each node needs a publisher.
             Self::Barriers => return nodes.max(6_usize.div_ceil(load_divisor)),
-            Self::Wills | Self::Appliances | Self::Sleepers => 6,
+            Self::Wills | Self::Appliances => 6,
+            // They are offline most of the time, and cost little.
+            Self::Sleepers => return 6,
             Self::Retained => 3,
             Self::Meters | Self::Rivals | Self::Operators => 4,
             Self::OneShots | Self::Shared | Self::Firmware => 2,

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use tokio::time::sleep;
 
+use crate::api::Method;
 use crate::cluster::{ChaosCluster, DiskCondition};
 use crate::disk::damage;
 use crate::history::RunRecorder;
@@ -14,12 +15,30 @@ use crate::run::schedule::{FaultKind, PlannedFault};
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes a node's syncs hang or take longer for the fault's duration.
-pub(super) async fn delay_syncs(cluster: &ChaosCluster, planned: &PlannedFault, node: usize) -> anyhow::Result<()> {
+pub(super) async fn delay_syncs(
+    cluster: &ChaosCluster,
+    planned: &PlannedFault,
+    node: usize,
+    recorder: &RunRecorder,
+) -> anyhow::Result<()> {
     let delay = Duration::from_millis(if planned.alternate { 2_000 } else { 400 });
     let is_hanging = planned.fault == FaultKind::HangingDisk;
     cluster.set_disk(node, if is_hanging { DiskCondition::Hanging } else { DiskCondition::Slow(delay) })?;
     sleep(planned.duration).await;
+    if is_hanging && let Err(error) = check_out_of_service(cluster, node).await {
+        let waited = planned.duration;
+        recorder.record_finding(format!("P14: after the disk of node-{node} has hung for {waited:?}: {error:#}"));
+    }
     cluster.set_disk(node, DiskCondition::Healthy)
+}
+
+/// Fails if a node is ready, or leads a Raft group.
+async fn check_out_of_service(cluster: &ChaosCluster, node: usize) -> anyhow::Result<()> {
+    ensure!(cluster.api.call(node, Method::GET, "/readyz", None).await.is_err(), "it is still ready");
+    let mut leaders = cluster.leaders((node + 1) % cluster.size()).await?;
+    leaders.retain(|_, leader| *leader == node);
+    ensure!(leaders.is_empty(), "it still leads {:?}", leaders.keys());
+    Ok(())
 }
 
 /// Makes a node's writes fail for the fault's duration, and restarts it.

@@ -169,7 +169,9 @@ impl ChaosInjector {
                 break_network(cluster, planned, nodes).await?;
                 cluster.heal_network()
             }
-            FaultKind::SlowDisk | FaultKind::HangingDisk => disk_faults::delay_syncs(cluster, planned, nodes[0]).await,
+            FaultKind::SlowDisk | FaultKind::HangingDisk => {
+                disk_faults::delay_syncs(cluster, planned, nodes[0], &self.recorder).await
+            }
             FaultKind::SyncError => disk_faults::fail_syncs(cluster, planned, nodes[0], &self.recorder).await,
             FaultKind::FlippedBit | FaultKind::TruncatedLog => {
                 disk_faults::damage_file(cluster, planned, nodes[0]).await

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rollcall::server::ServerOptions;
 use rollcall_chaos::cluster::{DiskCondition, NodeExit, NodeHosts};
+use rollcall_chaos::disk::damage::LOG_DIR;
 use rollcall_chaos::net::LinkCondition;
 use rollcall_config::{ConfigSources, EffectiveConfig};
 use rollcall_harness::node::{NodeSpec, Signal};
@@ -34,6 +35,7 @@ pub fn select_tool(node: usize, tool: OfflineTool) {
     SELECTED_TOOLS.lock().insert(node, tool);
 }
 
+#[derive(Clone)]
 pub struct SimulatedHosts {
     pub plan: Arc<SeedPlan>,
     pub specs: Vec<NodeSpec>,
@@ -68,12 +70,17 @@ impl NodeHosts for SimulatedHosts {
     }
 
     fn set_link(&self, from: usize, to: usize, condition: LinkCondition) -> anyhow::Result<()> {
-        NETWORK.lock().links.insert((Some(from), Some(to)), condition);
+        NETWORK.lock().set_link(from, to, condition);
         Ok(())
     }
 
     fn set_disk(&self, node: usize, condition: DiskCondition) -> anyhow::Result<()> {
-        disk::set_condition(node, condition);
+        // If all syncs fail, a node that ignores the log's error still exits for that of another file.
+        if condition == DiskCondition::FailingSyncs && rand::random() {
+            disk::fail_next_sync(node, LOG_DIR);
+        } else {
+            disk::set_condition(node, condition);
+        }
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use std::fmt;
 use anyhow::ensure;
 use parking_lot::Mutex;
 use rollcall_simulator::clock;
+use tokio::sync::Notify;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
@@ -22,6 +23,8 @@ const REPAIR_MESSAGES: [&str; 2] = ["differs from", "set files aside"];
 
 /// The node and the fields of each kept log line.
 static KEPT_LINES: Mutex<Vec<(Option<usize>, String)>> = Mutex::new(Vec::new());
+/// Notified after each kept line.
+static LINE_ADDED: Notify = Notify::const_new();
 
 pub fn init() {
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false).with_timer(VirtualTimer);
@@ -32,6 +35,17 @@ pub fn init() {
 /// Returns how many lines of all nodes contain `text`.
 pub fn count(text: &str) -> u64 {
     KEPT_LINES.lock().iter().filter(|(_, line)| line.contains(text)).count() as u64
+}
+
+/// Waits until a node logs `text`, and returns that node and the line.
+pub async fn wait_for_line(text: &str) -> (Option<usize>, String) {
+    let first = KEPT_LINES.lock().len();
+    loop {
+        LINE_ADDED.notified().await;
+        if let Some(line) = KEPT_LINES.lock().iter().skip(first).find(|(_, line)| line.contains(text)) {
+            return line.clone();
+        }
+    }
 }
 
 /// Returns the nodes that have logged any of `texts`, and forgets those lines.
@@ -56,6 +70,7 @@ impl<S: Subscriber> Layer<S> for LineKeeper {
         let mut line = String::new();
         event.record(&mut |_: &Field, value: &dyn fmt::Debug| line.push_str(&format!("{value:?} ")));
         KEPT_LINES.lock().push((clock::current_node(), line));
+        LINE_ADDED.notify_one();
     }
 }
 

@@ -71,10 +71,10 @@ impl SeedPlan {
         let mut scenario = pick_scenario(fills_disks, rng);
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_FIRMWARE).then_some(ClientKind::Firmware));
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_SLOW_LOGIN).then_some(ClientKind::Impatient));
-        // Only while a node lags or is cut off do the barrier and the route lease decide anything.
-        if scenario.faults.iter().any(|fault| fault.needs_relay()) && !scenario.clients.contains(&ClientKind::Barriers)
-        {
-            scenario.clients.push(ClientKind::Barriers);
+        for witness in scenario.faults.iter().flat_map(|fault| witnesses(*fault)) {
+            if !scenario.clients.contains(witness) {
+                scenario.clients.push(*witness);
+            }
         }
         let holds_publishes = fills_disks || seed.is_multiple_of(SEEDS_PER_SLOW_AUTHORIZER);
         scenario.clients.extend(holds_publishes.then_some(ClientKind::Held));
@@ -184,6 +184,18 @@ fn pick_scenario(fills_disks: bool, rng: &mut SmallRng) -> Scenario {
         checks_presence: true,
         declares_shared_group: clients.contains(&ClientKind::Consumers),
         clients,
+    }
+}
+
+/// Returns the clients without which a fault could break a promise unnoticed.
+fn witnesses(fault: FaultKind) -> &'static [ClientKind] {
+    if fault == FaultKind::ClockJump {
+        &[ClientKind::Barriers, ClientKind::Sleepers]
+    } else if fault.needs_relay() {
+        // Only while a node lags or is cut off do the barrier, the route lease and the wait for a will decide anything.
+        &[ClientKind::Barriers, ClientKind::Appliances]
+    } else {
+        &[]
     }
 }
 

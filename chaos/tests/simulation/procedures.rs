@@ -1,16 +1,18 @@
 //! Follows the procedures of `docs/operations.md` and `docs/recovery.md` in any order, while messages are stored and nodes
-//! are starved or paused.
+//! are starved, paused or lose power.
 //!
 //! After each procedure, the nodes must form one cluster with all its replicas, and no node with intact data may have
 //! called itself diverged or set data aside. At the end, every acknowledged message must have arrived.
 
 mod certificates;
+mod disturbance;
 mod messages;
 mod nodes;
 mod steps;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -18,9 +20,12 @@ use rand::seq::IndexedRandom as _;
 use rollcall_chaos::cluster::ChaosCluster;
 use rollcall_simulator::clock;
 use rollcall_simulator::machines::{self, CpuShare};
+use tokio::task::JoinSet;
 
+use crate::hosts::SimulatedHosts;
 use crate::logs;
 use certificates::NodeCertificates;
+use disturbance::{Disturbance, INTERRUPTED_MOVES};
 use messages::MessageLedger;
 pub use nodes::MAX_NODES;
 use nodes::ManagedNodes;
@@ -37,20 +42,14 @@ const OLD_VERSION_PROBABILITY: f64 = 0.25;
 /// How many messages are stored first. The long backlog gives logs that take more than one append to replicate.
 const SHORT_BACKLOG: u32 = 10;
 const LONG_BACKLOG: u32 = 300;
-const MAX_PAUSE_MS: u64 = 4_000;
-
-/// What else happens to one node during a procedure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Disturbance {
-    Starved(usize),
-    Paused(usize),
-}
 
 /// One seed's run.
 pub struct ProcedureRun<'a> {
     nodes: ManagedNodes<'a>,
     messages: MessageLedger,
+    hosts: SimulatedHosts,
     disturbance: Option<Disturbance>,
+    disturbance_tasks: JoinSet<()>,
     /// The nodes whose data the current procedure has damaged or deleted.
     damaged: BTreeSet<usize>,
     certificates: Option<NodeCertificates>,
@@ -61,7 +60,11 @@ pub struct ProcedureRun<'a> {
 impl<'a> ProcedureRun<'a> {
     /// Starts a cluster and follows random procedures, or those of `script` from a single node. Returns how often each was
     /// done, and what was compared.
-    pub async fn execute(cluster: &'a mut ChaosCluster, script: &[Procedure]) -> anyhow::Result<Vec<(String, u64)>> {
+    pub async fn execute(
+        cluster: &'a mut ChaosCluster<SimulatedHosts>,
+        script: &[Procedure],
+    ) -> anyhow::Result<Vec<(String, u64)>> {
+        let hosts = cluster.hosts().clone();
         let size = if !script.is_empty() || rand::random_bool(SINGLE_NODE_PROBABILITY) { 1 } else { 3 };
         let is_wanted = |procedures: &[Procedure], probability| {
             procedures.iter().any(|wanted| script.contains(wanted))
@@ -75,8 +78,16 @@ impl<'a> ProcedureRun<'a> {
         let nodes = ManagedNodes::start(cluster, size).await?;
         let backlog = if script.is_empty() && rand::random() { SHORT_BACKLOG } else { LONG_BACKLOG };
         let messages = MessageLedger::start(nodes.mqtt_port(0), backlog).await?;
-        let mut run =
-            ProcedureRun { nodes, messages, disturbance: None, damaged: BTreeSet::new(), certificates, old_level };
+        let mut run = ProcedureRun {
+            nodes,
+            messages,
+            hosts,
+            disturbance: None,
+            disturbance_tasks: JoinSet::new(),
+            damaged: BTreeSet::new(),
+            certificates,
+            old_level,
+        };
         run.publish_on_members();
 
         let mut done: BTreeMap<Procedure, u64> =
@@ -84,7 +95,7 @@ impl<'a> ProcedureRun<'a> {
         let mut healthy_nodes = 0;
         for step in 0..if script.is_empty() { PROCEDURES_PER_SEED } else { script.len() } {
             let procedure = script.get(step).copied().unwrap_or_else(|| run.pick_procedure());
-            run.disturbance = run.pick_disturbance();
+            run.disturbance = run.pick_disturbance(procedure);
             let description = format!("{procedure:?} on {:?}, {:?}", run.nodes.members, run.disturbance);
             eprintln!("{:.3?}: {description}", clock::now());
             let result = run.follow_and_settle(procedure).await;
@@ -100,6 +111,7 @@ impl<'a> ProcedureRun<'a> {
             ("states compared".to_owned(), run.nodes.compared_states),
             ("messages checked".to_owned(), checked_messages),
             ("healthy nodes checked".to_owned(), healthy_nodes),
+            ("moves interrupted".to_owned(), INTERRUPTED_MOVES.load(Ordering::Relaxed)),
         ];
         counts.extend(done.into_iter().map(|(procedure, count)| (format!("{procedure:?}"), count)));
         Ok(counts)
@@ -109,6 +121,7 @@ impl<'a> ProcedureRun<'a> {
         let started_at = clock::now();
         self.follow(procedure).await?;
         self.nodes.wait_until_settled().await?;
+        self.disturbance_tasks.shutdown().await;
         (0..MAX_NODES).for_each(|node| machines::set_cpu_share(node, CpuShare::Full));
         self.excuse_reported_second_cluster(procedure, started_at)?;
         self.publish_on_members();
@@ -119,25 +132,19 @@ impl<'a> ProcedureRun<'a> {
         self.messages.publish_on(self.nodes.members.iter().map(|node| self.nodes.mqtt_port(*node)).collect());
     }
 
-    fn pick_disturbance(&self) -> Option<Disturbance> {
+    fn pick_disturbance(&self, procedure: Procedure) -> Option<Disturbance> {
+        if procedure.moves_shards() && rand::random() {
+            return Some(Disturbance::PowerCutDuringMove);
+        }
         // The oldest member has the longest history.
         let node = if rand::random() { *self.nodes.members.first()? } else { self.nodes.any_member() };
         *[None, Some(Disturbance::Starved(node)), Some(Disturbance::Paused(node))].choose(&mut rand::rng())?
     }
 
-    /// Starts the procedure's disturbance. A pause begins a little later, and ends by itself.
-    fn disturb(&self) {
-        match self.disturbance {
-            Some(Disturbance::Starved(node)) => machines::set_cpu_share(node, CpuShare::Starved),
-            Some(Disturbance::Paused(node)) => {
-                tokio::spawn(async move {
-                    sleep_up_to(MAX_PAUSE_MS / 4).await;
-                    machines::set_cpu_share(node, CpuShare::Paused);
-                    sleep_up_to(MAX_PAUSE_MS).await;
-                    machines::set_cpu_share(node, CpuShare::Full);
-                });
-            }
-            None => {}
+    /// Starts the procedure's disturbance.
+    fn disturb(&mut self) {
+        if let Some(disturbance) = self.disturbance {
+            self.disturbance_tasks.spawn(disturbance.run(self.hosts.clone()));
         }
     }
 }

@@ -17,6 +17,8 @@ use crate::{binary, simulation};
 const PANIC_MARKERS: [&str; 2] = ["panicked at ", "has overflowed its stack"];
 /// How many lines of a log an error shows.
 pub const LOG_EXCERPT_LINES: usize = 40;
+/// Variables that hide the system's certificate authorities. Parsing them takes a tenth of the CPU time of a short test.
+pub const NO_SYSTEM_CERTIFICATES: [(&str, &str); 2] = [("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", "")];
 
 /// Why a node could not be controlled, or how it failed.
 #[derive(Debug, thiserror::Error)]

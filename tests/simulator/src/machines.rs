@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::mem::ManuallyDrop;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
@@ -65,6 +65,11 @@ struct Machine {
 
 fn machine(node: usize) -> MappedMutexGuard<'static, Machine> {
     MutexGuard::map(MACHINES.lock(), |machines| machines.entry(node).or_default())
+}
+
+/// Returns the machines that have been used so far.
+pub(crate) fn all() -> Vec<usize> {
+    MACHINES.lock().keys().copied().collect()
 }
 
 pub fn set_cpu_share(node: usize, share: CpuShare) {
@@ -129,14 +134,15 @@ pub fn render_all_metrics() -> String {
 }
 
 /// Runs `clients` and the nodes that it spawns, until it has finished. Fails if any task panics.
-pub(crate) fn run<T: 'static>(seed: u64, clients: impl Future<Output = T> + 'static) -> anyhow::Result<T> {
+///
+/// It is not generic, so that it is compiled in this crate, which is optimized.
+pub(crate) fn run(seed: u64, clients: LocalBoxFuture<'static, ()>) -> anyhow::Result<()> {
     record_panics();
     let mut builder = turmoil::Builder::new();
     builder.rng_seed(seed).tick_duration(STEP_DURATION).simulation_duration(VIRTUAL_TIME_LIMIT);
-    let (sender, result) = mpsc::channel();
     // No host is ever dropped: a process that ends runs no destructors.
     let mut client_host = ManuallyDrop::new(builder.build());
-    client_host.client("clients", async move { Ok(sender.send(clients.await)?) });
+    client_host.client("clients", clients.map(Ok));
     let mut hosts = BTreeMap::<usize, ManuallyDrop<Sim<'_>>>::new();
     let mut has_finished = false;
     while !has_finished {
@@ -151,8 +157,7 @@ pub(crate) fn run<T: 'static>(seed: u64, clients: impl Future<Output = T> + 'sta
         }
         ensure!(!HAS_PANICKED.load(Ordering::Relaxed), "a task has panicked");
         clock::set_step_time(client_host.elapsed());
-        let nodes: Vec<usize> = MACHINES.lock().keys().copied().collect();
-        for node in nodes {
+        for node in all() {
             end_process_if_due(node)?;
             if let Some(host) = start_process_if_due(node, &builder)? {
                 hosts.insert(node, ManuallyDrop::new(host));
@@ -160,7 +165,7 @@ pub(crate) fn run<T: 'static>(seed: u64, clients: impl Future<Output = T> + 'sta
         }
         NETWORK.lock().deliver(client_host.elapsed());
     }
-    Ok(result.try_recv()?)
+    Ok(())
 }
 
 fn record_panics() {

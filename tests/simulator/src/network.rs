@@ -35,7 +35,7 @@ pub struct Network {
     /// How many bytes a socket may have sent that its peer has not read, instead of the default.
     pub socket_buffer_bytes: Option<usize>,
     /// The condition of each direction between two hosts. The default is [`LinkCondition::GOOD`].
-    pub links: BTreeMap<(Host, Host), LinkCondition>,
+    links: BTreeMap<(Host, Host), LinkCondition>,
     /// The node that has last listened on each port.
     port_owners: BTreeMap<u16, usize>,
     /// Stands for DNS: a new connection to one of these ports reaches the port that it is mapped to.
@@ -89,6 +89,15 @@ fn wake(waker: &mut Option<Waker>) {
 }
 
 impl Network {
+    /// Sets the condition of the one-way link between two nodes.
+    pub fn set_link(&mut self, from: usize, to: usize, condition: LinkCondition) {
+        self.links.insert((Some(from), Some(to)), condition);
+    }
+
+    pub(crate) fn heal(&mut self) {
+        self.links.clear();
+    }
+
     fn socket(&mut self, (connection, side): SocketId) -> &mut Socket {
         &mut self.connections.get_mut(&connection).unwrap()[side]
     }

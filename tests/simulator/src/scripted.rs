@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rollcall::server::ServerOptions;
 use rollcall_chaos::cluster::NodeExit;
 use rollcall_config::{ConfigSources, EffectiveConfig};
-use rollcall_harness::node::{NodeSpec, Signal};
+use rollcall_harness::node::{NO_SYSTEM_CERTIFICATES, NodeSpec, Signal};
 use rollcall_harness::simulation::{self, SimulatedProcesses};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -23,7 +23,7 @@ use crate::{SimulatedProcess, clock, machines};
 
 /// Set in the subprocess that runs one test.
 const SUBPROCESS_VARIABLE: &str = "ROLLCALL_SIMULATED_TEST";
-/// A simulation uses all the CPU time that it gets, and does not mind waiting. Tests on real processes do.
+/// The priority of a simulation. It is low, because only tests on real processes can time out on a busy machine.
 const NICE_VALUE: i32 = 10;
 /// The wait status of a process that has exited with the code 1.
 const FAILURE_STATUS: i32 = 1 << 8;
@@ -52,8 +52,7 @@ fn run_in_subprocess(name: &str) {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", name, "--nocapture"]).stdin(Stdio::null());
     command.env(SUBPROCESS_VARIABLE, "1").env("TMPDIR", dir.path());
-    // No test needs the system's certificate authorities, and parsing them takes long.
-    command.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", "");
+    command.envs(NO_SYSTEM_CERTIFICATES);
     let output = command.output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     print!("{stdout}{}", String::from_utf8_lossy(&output.stderr));

@@ -25,7 +25,9 @@ pub fn simulate<T: Send + 'static>(seed: u64, clients: impl AsyncFnOnce() -> T +
     let (sender, result) = mpsc::channel();
     std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         c_library::take_over_thread(seed);
-        let result = machines::run(seed, async move { clients().await });
+        let (output_sender, output) = mpsc::channel();
+        let clients = Box::pin(async move { drop(output_sender.send(clients().await)) });
+        let result = machines::run(seed, clients).and_then(|()| Ok(output.try_recv()?));
         c_library::release_thread();
         drop(sender.send(result));
     })?;

@@ -6,6 +6,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rollcall_harness::node::NO_SYSTEM_CERTIFICATES;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::client::HANG_TIMEOUT;
@@ -44,7 +45,8 @@ impl TestProfile {
         }
     }
 
-    /// Returns how long to wait for something that is promised within `promised`. Only a busy machine excuses a delay.
+    /// Returns how long to wait for something that is promised within `promised`. Functional tests on real processes
+    /// add [`HANG_TIMEOUT`] for a busy machine.
     pub fn deadline(self, promised: Duration) -> Duration {
         if is_simulated() { promised } else { self.size(promised.saturating_add(HANG_TIMEOUT), promised) }
     }
@@ -98,14 +100,11 @@ impl TestProfile {
     }
 }
 
-/// Hides the system's certificate authorities from a node. No test needs them, and parsing them takes a tenth of the
-/// CPU time of a short test.
+/// Hides the system's certificate authorities from a real process. A simulation does that for all its nodes.
 fn ignore_system_certificates(spec: &mut NodeSpec) {
-    if is_simulated() {
-        return;
+    if !is_simulated() {
+        spec.env.extend(NO_SYSTEM_CERTIFICATES.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
-    spec.env.push(("SSL_CERT_FILE".to_owned(), "/dev/null".to_owned()));
-    spec.env.push(("SSL_CERT_DIR".to_owned(), String::new()));
 }
 
 /// Blocks until no other test of this process runs a cluster. libtest gives each test a thread, whose end releases the lock.

@@ -74,7 +74,10 @@ fn build_simulation(context: &StepContext<'_>, copy: &Path, profile: BuildProfil
     // others, and no mutated crate can be taken for the real one.
     cargo.env("RUSTC_WORKSPACE_WRAPPER", "env");
     cargo.args(["build", "--locked", "--test=simulation", "--message-format=json-render-diagnostics"]);
-    cargo.args((profile == BuildProfile::Release).then_some("--release"));
+    if profile == BuildProfile::Release {
+        // Selecting the package leaves out the Kafka client, which takes minutes to optimize.
+        cargo.args(["--release", "-p=rollcall-chaos"]);
+    }
     cargo.arg("--manifest-path").arg(copy.join("Cargo.toml"));
     cargo.arg("--target-dir").arg(&context.workspace.target_dir);
     let executables = capture_executables(&mut cargo, profile, context.log)?;

@@ -55,6 +55,13 @@ pub enum Procedure {
     MoveToAnotherPlace,
 }
 
+impl Procedure {
+    /// Returns whether it moves shards while the operator stops no node.
+    pub(super) fn moves_shards(self) -> bool {
+        matches!(self, Self::Grow | Self::GrowToFive | Self::Shrink | Self::ReplaceDisk)
+    }
+}
+
 /// Each procedure with its weight.
 pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 20] = [
     (Procedure::Grow, 5),

@@ -4,13 +4,13 @@ use rollcall_chaos::cluster::DiskCondition;
 use rollcall_chaos::net::LinkCondition;
 use rollcall_harness::node::NodeSpec;
 
-use super::{LOGS, machine_of};
+use super::machine_of;
 use crate::network::NETWORK;
-use crate::{clock, disk};
+use crate::{clock, disk, machines};
 
 /// Sets the condition of the one-way link between two nodes.
 pub fn set_link(from: &NodeSpec, to: &NodeSpec, condition: LinkCondition) {
-    NETWORK.lock().links.insert((Some(machine_of(from)), Some(machine_of(to))), condition);
+    NETWORK.lock().set_link(machine_of(from), machine_of(to), condition);
 }
 
 /// Cuts both directions between two nodes.
@@ -21,14 +21,15 @@ pub fn cut_link(one: &NodeSpec, other: &NodeSpec) {
 
 /// Cuts a node off from all others. Clients still reach it.
 pub fn isolate(node: &NodeSpec) {
-    let node = Some(machine_of(node));
-    for other in LOGS.lock().keys().copied().map(Some).filter(|other| *other != node) {
-        NETWORK.lock().links.extend([((node, other), LinkCondition::CUT), ((other, node), LinkCondition::CUT)]);
+    let node = machine_of(node);
+    for other in machines::all().into_iter().filter(|other| *other != node) {
+        NETWORK.lock().set_link(node, other, LinkCondition::CUT);
+        NETWORK.lock().set_link(other, node, LinkCondition::CUT);
     }
 }
 
 pub fn heal_network() {
-    NETWORK.lock().links.clear();
+    NETWORK.lock().heal();
 }
 
 pub fn set_disk(node: &NodeSpec, condition: DiskCondition) {
