@@ -10,12 +10,12 @@ mod restore;
 mod serve;
 mod syntax;
 
-use std::{ffi::OsString, fmt::Display, fs, path::PathBuf, process::ExitCode};
+use std::{ffi::OsString, fmt::Display, fs, num::NonZeroU32, path::PathBuf, process::ExitCode};
 
 use clap::error::ErrorKind;
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
-use rollcall_config::{ConfigSources, EffectiveConfig, json_schema};
+use rollcall_config::{ConfigSources, EffectiveConfig, MAX_SHARDS, json_schema};
 use rollcall_telemetry::LogFormat;
 
 use crate::server::ServerOptions;
@@ -71,6 +71,9 @@ struct RestoreOptions {
     /// Pause all sinks, bridges and sources, so that a test of the backup reaches no other system
     #[arg(long)]
     pause_sinks: bool,
+    /// Divide the queued and retained messages among this many shards, instead of the backup's number
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SHARDS)))]
+    shards: Option<u32>,
     #[command(flatten)]
     configuration: ConfigArgs,
 }
@@ -232,10 +235,14 @@ pub fn run() -> ExitCode {
             exit_code(written)
         }
         CliCommand::Backup(options) => exit_code(backup::run(&options)),
-        CliCommand::Restore(RestoreOptions { file, pause_sinks, configuration }) => match configuration.load() {
-            Ok(effective) => exit_code(restore::run(&file, &effective, pause_sinks)),
-            Err(errors) => report_invalid_config(&errors),
-        },
+        CliCommand::Restore(RestoreOptions { file, pause_sinks, shards, configuration }) => {
+            match configuration.load() {
+                Ok(effective) => {
+                    exit_code(restore::run(&file, &effective, shards.and_then(NonZeroU32::new), pause_sinks))
+                }
+                Err(errors) => report_invalid_config(&errors),
+            }
+        }
         CliCommand::Recover(RecoverOptions { configuration, accept_data_loss }) => match configuration.load() {
             Ok(effective) => exit_code(recover::run(&effective, accept_data_loss)),
             Err(errors) => report_invalid_config(&errors),

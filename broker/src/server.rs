@@ -6,7 +6,6 @@
 mod builder;
 mod handle;
 mod node;
-mod runtime;
 #[cfg(test)]
 mod tests;
 
@@ -14,4 +13,3 @@ pub use builder::Builder;
 pub use handle::{ClusterHandle, NodeHandle};
 pub use node::{Server, ServerOptions, StartError, api_paths};
 pub use rollcall_core::node::NodeFailure;
-pub use runtime::IdlePolicy;

@@ -50,7 +50,6 @@ pub use node::config::{ClusterNodeConfig, PresenceConfig};
 pub use node::damage::DamageStatus;
 pub use node::disk_health::DiskHealth;
 pub use node::disk_space::DiskSpaceMonitor;
-pub use node::fleet_load::FleetLoad;
 pub use node::supervisor::{NodeFailure, Supervisor};
 pub use node::{meters, tls};
 pub use recovery::{backup, recover, restore};

@@ -7,7 +7,6 @@ pub(crate) mod damage;
 pub(crate) mod disk_health;
 pub(crate) mod disk_space;
 pub(crate) mod downtime;
-pub(crate) mod fleet_load;
 pub(crate) mod fnv;
 pub(crate) mod interruptions;
 pub mod meters;

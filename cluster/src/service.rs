@@ -3,7 +3,6 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use futures_util::{Stream, StreamExt as _};
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
@@ -12,7 +11,6 @@ use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeId, Seq};
 use rollcall_schema::node as wire;
 use rollcall_schema::roster::NodeRecord;
 use rollcall_storage::{SnapshotStore, is_unreadable_content};
-use rollcall_util::clock::wall_ms;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -28,11 +26,8 @@ use crate::consensus::raft::wire::{decode_log_id, decode_snapshot_meta, decode_v
 use crate::consensus::raft::{LogId, RaftSnapshot, TypeConfig};
 use crate::handle::files;
 use crate::membership::join::JoinHandler;
-use crate::membership::upgrade::announced_feature_level;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
-use crate::node::disk_space::DiskSpaceMonitor;
-use crate::node::downtime::DowntimeClock;
 use crate::node::task::spawn_boxed;
 use crate::presence::transfer::serve_history;
 use crate::recovery::backup::part::serve_backup;
@@ -87,9 +82,7 @@ pub(crate) struct NodeService {
     pub log_once: LogOnce,
     /// Limits how many states are hashed for other nodes at the same time.
     pub hash_permits: Semaphore,
-    pub downtime_clock: Arc<DowntimeClock>,
     pub shards: Arc<ShardRouter>,
-    pub disk_space: Arc<DiskSpaceMonitor>,
     pub group_dispatchers: Arc<SharedGroupDispatchers>,
 }
 
@@ -157,17 +150,7 @@ impl Node for NodeService {
         if request.probe_disk {
             self.groups.log_store(GroupId::ROSTER).probe_disk().await.map_err(internal_error)?;
         }
-        Ok(Response::new(wire::PingReply {
-            max_feature_level: announced_feature_level(),
-            fenced: !self.may_lead(),
-            instance_id: self.context.instance_id,
-            unhealthy_disk: self.context.disk_health.borrow().is_unhealthy,
-            log_time_ms: self.replica.clock().now().max(self.downtime_clock.now()).0,
-            wall_clock_ms: wall_ms(),
-            is_stopping: self.context.is_stopping.load(Ordering::Acquire),
-            low_disk_space: self.disk_space.is_low(),
-            lacks_peers: self.config.lacks_peers(),
-        }))
+        Ok(Response::new(self.context.ping_reply()))
     }
 
     async fn send_away(
@@ -253,7 +236,7 @@ impl Node for NodeService {
     ) -> Result<Response<wire::TransferLeaderReply>, Status> {
         let request = request.into_inner();
         self.check_recipient(request.to())?;
-        if !self.may_lead() {
+        if !self.context.may_lead() {
             return Ok(Response::new(wire::TransferLeaderReply { accepted: false }));
         }
         let from = decode_vote(request.from).map_err(invalid_argument)?;
@@ -504,11 +487,6 @@ impl NodeService {
             return Err(IncompatiblePeer::ProtocolVersion { caller, remote: request.protocol_version });
         }
         Ok(())
-    }
-
-    /// Returns whether this node is fit to lead a group: it has a lease and is not being repaired.
-    fn may_lead(&self) -> bool {
-        self.leases.may_keep_connections() && !self.groups.vote_guard().is_repairing()
     }
 
     /// Completes when the local disk is unhealthy and the shard has other replicas, so that readers should switch to

@@ -14,7 +14,6 @@ pub(crate) mod read;
 pub(crate) mod reader;
 mod removals;
 mod response;
-mod rounds;
 pub(crate) mod serve;
 pub(crate) mod wills;
 

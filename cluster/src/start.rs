@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use futures_util::future::BoxFuture;
 use rollcall_schema::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
 use rollcall_state::roster::level;
-use rollcall_storage::{DataDir, RaftLog};
+use rollcall_storage::DataDir;
 use rollcall_util::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,7 +25,6 @@ use crate::consensus::lease_renewer::LeaseRenewer;
 use crate::consensus::peer_monitor::PeerMonitor;
 use crate::consensus::propose::{BatchProposer, RosterClient, RosterQueue};
 use crate::consensus::raft::build_config;
-use crate::consensus::rounds::ProposalRounds;
 use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::consensus::vote_guard::VoteGuard;
 use crate::handle::commands::RosterCommands;
@@ -159,16 +158,13 @@ impl Cluster {
         let NodeStorage { data_dir, replicated, spill_store, files, disk_space, former_cluster } = disk;
         let ReplicatedStores { log, had_end_mark, snapshot_indexes, events } = replicated;
         let disk_space = Arc::new(disk_space);
-        let budget = config.inbox_memory_bytes / u64::from(config.shards.max(1));
-        let spill =
-            SpillManager::new(spill_store, budget, log.clone(), config.meters.spilled.clone(), disk_space.clone());
+        let spill = SpillManager::new(spill_store, log.clone(), config.meters.spilled.clone(), disk_space.clone());
         let log_sync = config.meters.log_sync.clone();
         log.on_sync(move |took| log_sync.record(took));
         let feed = EventFeed::new(events, config.max_cached_events, config.max_stored_events);
         let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed));
         let presence = Arc::new(PresenceHistory::new(replica.clone(), data_dir.presence_dir()));
         let peers = PeerConnections::new(&config, tls);
-        let rounds = start_rounds(&config, &log);
         let raft_config = build_config(&config.cluster_name, config.heartbeat_interval, config.election_timeout)
             .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
         let groups = RaftGroups::new(RaftGroupEnvironment {
@@ -183,7 +179,6 @@ impl Cluster {
             vote_guard: VoteGuard::default(),
             damage: DamageTracker::default(),
             supervisor: config.supervisor.clone(),
-            fleet_load: config.fleet_load.clone(),
         });
         record_damage_found_at_startup(&groups, &data_dir, &replica, former_cluster.is_some());
         let downtime_clock = Arc::new(DowntimeClock::load(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
@@ -191,13 +186,8 @@ impl Cluster {
         record_missing_end_mark(&groups, had_end_mark, &replica);
         let replayed_seq = replica.roster().seq();
         replica.feed().truncate_after(replayed_seq).map_err(|source| io_error_in(&config, source))?;
-        let leader_service = Arc::new(LeaderService::new(
-            groups.clone(),
-            roster.clone(),
-            replica.clone(),
-            config.route_lease,
-            rounds.clone(),
-        ));
+        let leader_service =
+            Arc::new(LeaderService::new(groups.clone(), roster.clone(), replica.clone(), config.route_lease));
         let leases = Arc::new(NodeLeases::new(config.route_lease, config.node_lease));
         let context = Arc::new(NodeContext {
             config,
@@ -209,8 +199,8 @@ impl Cluster {
             leases,
             files: Arc::new(files),
             presence,
-            rounds,
             relay: RelayService::default(),
+            downtime_clock,
             disk_space,
             disk_health: watch::Sender::default(),
             repair_marker: data_dir.repair_marker(),
@@ -221,7 +211,7 @@ impl Cluster {
         let (may_register, surveyed) = watch::channel(false);
         let survey = SurveyTask { context: context.clone(), snapshot_indexes, may_register };
         context.config.supervisor.spawn("survey", survey.run());
-        Ok(Self::assemble(context, &roster, data_dir, spill, connections, downtime_clock, surveyed))
+        Ok(Self::assemble(context, &roster, data_dir, spill, connections, surveyed))
     }
 
     /// Builds the remaining components around the running roster group, and spawns the tasks that need no broker.
@@ -231,10 +221,9 @@ impl Cluster {
         data_dir: DataDir,
         spill: Arc<SpillManager>,
         connections: IncomingConnections,
-        downtime_clock: Arc<DowntimeClock>,
         may_register: watch::Receiver<bool>,
     ) -> OpenedCluster {
-        let NodeContext { config, replica, groups, leader_service, peers, leases, disk_space, .. } = &*context;
+        let NodeContext { config, replica, groups, leader_service, peers, leases, downtime_clock, .. } = &*context;
         let (queue, proposals) = RosterQueue::open(config.clone(), replica.clone(), leases.clone());
         let proposer = BatchProposer::new(&context, GroupId::ROSTER, queue);
         let shards = ShardRouter::new(context.clone());
@@ -248,7 +237,7 @@ impl Cluster {
         let lifecycle = NodeLifecycle {
             context: context.clone(),
             commands: commands.clone(),
-            caught_up: spawn_catch_up(&context, shards.clone(), &downtime_clock),
+            caught_up: spawn_catch_up(&context, shards.clone()),
             draining: AtomicBool::new(false),
             readiness_poll: tokio::sync::Mutex::default(),
         };
@@ -268,15 +257,13 @@ impl Cluster {
             inbound_links: Arc::new(InboundLinks::default()),
             leases: leases.clone(),
             peers: peers.clone(),
-            downtime_clock: downtime_clock.clone(),
             shards: shards.clone(),
-            disk_space: disk_space.clone(),
             group_dispatchers,
         };
         let supervisor = &config.supervisor;
         supervisor.spawn("clock checkpoints", downtime_clock.clone().write_checkpoints(replica.clock().clone()));
         spawn_liveness_tasks(&context, peer_monitor.clone(), barrier.clone());
-        let maintenance = build_maintenance_task(&context, roster, &proposals, &peer_monitor, downtime_clock);
+        let maintenance = build_maintenance_task(&context, roster, &proposals, &peer_monitor);
         supervisor.spawn("maintenance", maintenance.run());
         spawn_will_publisher(&context, &proposals, &shards, &barrier);
         supervisor.spawn("presence", PresenceIndexer::new(context.clone(), proposals.clone()).run());
@@ -402,14 +389,6 @@ fn record_missing_end_mark(groups: &RaftGroups, had_end_mark: bool, replica: &Ro
     }
 }
 
-/// Creates the schedule of the shards' rounds, and has the log sync once per round.
-fn start_rounds(config: &ClusterNodeConfig, log: &RaftLog) -> Arc<ProposalRounds> {
-    let rounds = Arc::new(ProposalRounds::new(config.fleet_load.clone(), config.batch_interval));
-    let for_log = rounds.clone();
-    log.set_write_delay(move || for_log.sync_delay());
-    rounds
-}
-
 fn spawn_will_publisher(
     context: &NodeContext,
     proposals: &RosterClient,
@@ -459,7 +438,6 @@ fn build_maintenance_task(
     roster: &Arc<RaftGroup>,
     proposals: &RosterClient,
     peer_monitor: &PeerMonitor,
-    downtime_clock: Arc<DowntimeClock>,
 ) -> MaintenanceTask {
     let NodeContext { config, replica, groups, leader_service, disk_space, .. } = &**context;
     MaintenanceTask {
@@ -475,7 +453,7 @@ fn build_maintenance_task(
             group: roster.clone(),
             proposals: proposals.clone(),
             peer_monitor: peer_monitor.clone(),
-            downtime_clock,
+            downtime_clock: context.downtime_clock.clone(),
             cluster_clock: leader_service.cluster_clock().clone(),
         },
     }
@@ -483,14 +461,10 @@ fn build_maintenance_task(
 
 /// Spawns a task that sets the returned flag once this node is up, its shard replicas have caught up, log time
 /// includes any downtime of the cluster, and a configured `presence.grace` is in force.
-fn spawn_catch_up(
-    context: &NodeContext,
-    shards: Arc<ShardRouter>,
-    downtime_clock: &DowntimeClock,
-) -> watch::Receiver<bool> {
+fn spawn_catch_up(context: &NodeContext, shards: Arc<ShardRouter>) -> watch::Receiver<bool> {
     let (sender, caught_up) = watch::channel(false);
     let replica = context.replica.clone();
-    let started_at = downtime_clock.now();
+    let started_at = context.downtime_clock.now();
     let max_wait = context.config.route_lease;
     let has_grace = context.config.presence.settings.grace_ms > 0;
     context.config.supervisor.spawn("catching up", async move {

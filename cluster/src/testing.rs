@@ -48,7 +48,7 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         route_lease,
         node_lease: Duration::from_secs(7),
         node_timeout: Duration::from_secs(10),
-        batch_interval: Duration::from_millis(1),
+        batch_interval: Duration::ZERO,
         max_batch_commands: 100,
         roster_queue_capacity: 100,
         shard_queue_capacity: 100,
@@ -78,7 +78,6 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         inbox_memory_bytes: 1 << 20,
         meters: ClusterMetrics::default(),
         supervisor: Default::default(),
-        fleet_load: Default::default(),
     }
 }
 
@@ -88,11 +87,11 @@ pub(crate) async fn start_node(config: ClusterNodeConfig) -> Result<Cluster, Clu
 }
 
 /// Opens a spill store, with its log and disk monitor, below `dir`.
-pub(crate) fn open_spill_manager(dir: &Path, budget_bytes: u64) -> Arc<SpillManager> {
+pub(crate) fn open_spill_manager(dir: &Path) -> Arc<SpillManager> {
     let log = RaftLog::open(&dir.join("log"), RaftLogOptions::default()).expect("failed to open the log");
     let bodies = SpillStore::open(&dir.join("bodies"), SpillOptions::default()).expect("failed to open the store");
     let identity = DataDirIdentity { cluster: "c".into(), node: "n".into() };
     let data_dir = DataDir::open(&dir.join("node"), &identity, 7).expect("failed to open the data directory");
     let disk = DiskSpaceMonitor::open(&data_dir, 0).expect("failed to read the free space");
-    SpillManager::new(bodies, budget_bytes, log, Counter::noop(), Arc::new(disk))
+    SpillManager::new(bodies, log, Counter::noop(), Arc::new(disk))
 }

@@ -88,8 +88,8 @@ impl DiskFile {
         self.file.sync_all()
     }
 
-    /// Extends the file to `len` bytes and reserves its blocks. Later writes then change no metadata, and a full disk
-    /// is detected here.
+    /// Extends the file to `len` bytes and reserves its blocks. Later writes then do not change its length, and a full
+    /// disk is detected here.
     ///
     /// If the file system cannot reserve blocks, only the length is set.
     pub(crate) fn preallocate(&self, len: u64) -> io::Result<()> {

@@ -161,7 +161,7 @@ impl RaftLog {
         for (index, payload) in &entries {
             group_log.push(*index, payload.clone(), number);
         }
-        self.inner.shared.enqueue(&mut state, WriteOp::Append { number, group, entries, done: Box::new(done) });
+        self.inner.shared.enqueue(state, WriteOp::Append { number, group, entries, done: Box::new(done) });
     }
 
     /// Queues the group's vote. `done` is called on the writer thread once it is durable.
@@ -174,20 +174,18 @@ impl RaftLog {
             return done(Err(error));
         }
         state.groups.entry(group).or_default().vote = Some(vote.clone());
-        self.inner.shared.enqueue(&mut state, WriteOp::Vote { group, vote, done: Box::new(done) });
+        self.inner.shared.enqueue(state, WriteOp::Vote { group, vote, done: Box::new(done) });
     }
 
     /// Tests the disk by writing the group's current vote again, which changes nothing.
     ///
     /// `done` is called once that and all earlier operations are durable, or immediately if the group has no vote.
     pub fn probe_disk(&self, group: u32, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        let mut state = self.inner.shared.lock();
+        let state = self.inner.shared.lock();
         let vote =
             state.check_not_failed().map(|()| state.groups.get(&group).and_then(|group_log| group_log.vote.clone()));
         match vote {
-            Ok(Some(vote)) => {
-                self.inner.shared.enqueue(&mut state, WriteOp::Vote { group, vote, done: Box::new(done) })
-            }
+            Ok(Some(vote)) => self.inner.shared.enqueue(state, WriteOp::Vote { group, vote, done: Box::new(done) }),
             other => {
                 drop(state);
                 done(other.map(drop));
@@ -229,7 +227,7 @@ impl RaftLog {
             return Ok(());
         }
         group_log.truncate_from(from);
-        self.inner.shared.enqueue(&mut state, WriteOp::Truncate { group, from });
+        self.inner.shared.enqueue(state, WriteOp::Truncate { group, from });
         Ok(())
     }
 
@@ -251,7 +249,7 @@ impl RaftLog {
             return Ok(());
         }
         group_log.purge(index, meta.clone());
-        self.inner.shared.enqueue(&mut state, WriteOp::Purge { group, index, meta });
+        self.inner.shared.enqueue(state, WriteOp::Purge { group, index, meta });
         Ok(())
     }
 
@@ -266,7 +264,7 @@ impl RaftLog {
         }
         state.groups.remove(&group);
         state.committed.remove(&group);
-        self.inner.shared.enqueue(&mut state, WriteOp::RemoveGroup { group, done: Box::new(done) });
+        self.inner.shared.enqueue(state, WriteOp::RemoveGroup { group, done: Box::new(done) });
     }
 
     /// Returns the stored entries within `range`, in order: as many as fit in `max_bytes`, but at least one if there is
@@ -366,13 +364,6 @@ impl RaftLog {
     pub fn on_sync(&self, callback: impl Fn(Duration) + Send + Sync + 'static) {
         // A second registration would be a bug in the caller.
         let _ = self.inner.shared.sync_callback.set(Box::new(callback));
-    }
-
-    /// Registers a callback that returns how long the writer thread waits for further operations before each write, so
-    /// that they share its sync. Only the first registration takes effect.
-    pub fn set_write_delay(&self, callback: impl Fn() -> Duration + Send + Sync + 'static) {
-        // A second registration would be a bug in the caller.
-        let _ = self.inner.shared.write_delay.set(Box::new(callback));
     }
 
     /// Returns counters and sizes, for metrics.

@@ -142,6 +142,7 @@ fn summary_text_for_warning_kind(about: WarningKind, count: usize, tolerated_fai
         (WarningKind::PresenceCut, _) => "Serving, but presence history was dropped early".into(),
         (WarningKind::PresenceRetention, _) => "Serving, but the nodes differ in presence.retention".into(),
         (WarningKind::PeersMissing, _) => "Serving, but a node lists no other in cluster.peers".into(),
+        (WarningKind::TooFewShards, _) => "Serving, but not every node can hold a shard".into(),
         (WarningKind::OpenListener, _) => "Serving, and open to everybody".into(),
     }
 }

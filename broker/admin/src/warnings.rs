@@ -42,6 +42,7 @@ pub enum WarningKind {
     PresenceCut,
     PresenceRetention,
     PeersMissing,
+    TooFewShards,
 }
 
 /// A problem in the cluster that needs an operator's attention, with its description and runbook.
@@ -130,6 +131,7 @@ pub fn collect_warnings(
     warnings.extend(zone_loss_majority_warnings(cluster, roster));
     warnings.extend(missing_peers_warnings(cluster));
     warnings.extend_from_slice(config_warnings);
+    warnings.extend(too_few_shards_warning(roster));
     warnings
 }
 
@@ -266,6 +268,24 @@ fn missing_peers_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarn
              second cluster. List other nodes there, and restart it"
         ),
         runbook: Some("/docs/operations#adding-and-removing-nodes"),
+        clientid: None,
+    })
+}
+
+/// Returns a warning if the cluster has more nodes than its shards have replicas.
+fn too_few_shards_warning(roster: &Roster) -> Option<ClusterWarning> {
+    let nodes = roster.nodes().filter(|node| !node.leaving).count() as u32;
+    let shards = roster.shard_count();
+    let replicas = roster.replicas_per_shard();
+    let without_shard = nodes.checked_sub(shards * replicas).filter(|count| *count > 0)?;
+    Some(ClusterWarning {
+        about: WarningKind::TooFewShards,
+        since: None,
+        text: format!(
+            "{without_shard} of {nodes} nodes can hold no shard (shards: {shards}, replicas: {replicas}). They serve clients, but \
+             add no room for stored messages. To change that, restore a backup with --shards"
+        ),
+        runbook: Some("/docs/capacity#shards"),
         clientid: None,
     })
 }

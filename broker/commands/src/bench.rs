@@ -1,5 +1,6 @@
 //! `rollcall bench`: puts load on any MQTT broker and measures what the clients see. It uses MQTT 3.1.1 over TCP or TLS.
 
+mod ack_timer;
 mod client;
 mod connect;
 mod cpu;

@@ -38,9 +38,9 @@ pub use sections::{
     ClusterTlsSection, Config, DeviceHttpSection, DevicesSection, DiskSection, DrainSection, EventNodeFormat,
     EventsSection, HttpAuthSection, HttpSection, HttpTlsSection, InboxOverflowAction, InboxSection, JwtLocation,
     JwtSection, LimitsSection, ListenerDialect, ListenerSection, ListenerTlsSection, ListenerType, LowSpaceAction,
-    NodeSection, OcspMode, OidcSection, OversizeAction, PresenceSection, ProxyProtocol, RateLimitAction, RateLimits,
-    RetainedSection, SasSection, SecretString, SessionSection, SharedOverflowAction, SharedSection, SharedStrategy,
-    SinksSection, SystemTopicsSection, UnknownUsernameAction, UsernameSource, access,
+    MAX_SHARDS, NodeSection, OcspMode, OidcSection, OversizeAction, PresenceSection, ProxyProtocol, RateLimitAction,
+    RateLimits, RetainedSection, SasSection, SecretString, SessionSection, SharedOverflowAction, SharedSection,
+    SharedStrategy, SinksSection, SystemTopicsSection, UnknownUsernameAction, UsernameSource, access,
 };
 pub use source::{ConfigSources, ValueOrigin, key_from_env_var};
 pub use table::key_name_with_alias;

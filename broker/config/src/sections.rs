@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 pub use access::{AccessDefault, AccessSection, HttpAuthSection, JwtLocation, JwtSection, OcspMode, SasSection};
 pub use bridges::BridgeSection;
-pub use cluster::{ClusterSection, ClusterTlsSection, LimitsSection};
+pub use cluster::{ClusterSection, ClusterTlsSection, LimitsSection, MAX_SHARDS};
 pub use devices::{DeviceHttpSection, DevicesSection};
 pub use events::{EventNodeFormat, EventsSection, PresenceSection, SystemTopicsSection};
 pub use http::{HttpSection, HttpTlsSection, OidcSection};

@@ -73,6 +73,20 @@ fn defaults_are_a_single_node_on_loopback() {
 }
 
 #[test]
+fn automatic_shard_count_is_the_fewest_that_spread_evenly() {
+    let shards = |nodes: usize, setting: &str| {
+        // The last address repeats the first, as in the Helm chart.
+        let peers: Vec<String> = (0..nodes).chain([0]).map(|node| format!("127.0.0.1:{}", 7400 + node)).collect();
+        let peers = format!("cluster.peers={}", peers.join(","));
+        load_with_set(&["node.name=first", &peers, setting]).unwrap().config.cluster.initial_shard_count()
+    };
+    assert_eq!([1, 2, 3, 4, 5, 6, 7, 9].map(|nodes| shards(nodes, "cluster.shards=auto")), [1, 1, 1, 4, 5, 2, 7, 3]);
+    assert_eq!([5, 7, 10].map(|nodes| shards(nodes, "cluster.replicas=5")), [1, 7, 2]);
+    assert_eq!(shards(3, "cluster.shards=8"), 8);
+    assert_eq!(load_with_set(&[]).unwrap().config.cluster.initial_shard_count(), 1);
+}
+
+#[test]
 fn every_key_deserializes_into_its_field() {
     let mut set: Vec<String> =
         table::keys().map(|key| format!("{}={}", key.name.replace("NAME", "tcp"), sample_value(key))).collect();

@@ -4540,7 +4540,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, such as a lost majority, a slow disk or a failing sink.
          * @enum {string}
          */
-        About: "no_majority" | "shard_without_majority" | "node_silent" | "node_stopped" | "link_stalled" | "disk_slow" | "data_damaged" | "zone_at_risk" | "disk_low" | "certificate_expired" | "sink_failing" | "open_listener" | "access_file" | "authentication_unavailable" | "client_dropping" | "client_id_shared" | "presence_cut" | "presence_retention" | "peers_missing";
+        About: "no_majority" | "shard_without_majority" | "node_silent" | "node_stopped" | "link_stalled" | "disk_slow" | "data_damaged" | "zone_at_risk" | "disk_low" | "certificate_expired" | "sink_failing" | "open_listener" | "access_file" | "authentication_unavailable" | "client_dropping" | "client_id_shared" | "presence_cut" | "presence_retention" | "peers_missing" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}

@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, BufReader},
+    num::NonZeroU32,
     time::{Duration, SystemTime},
 };
 
@@ -28,11 +29,16 @@ pub enum RestoreCommandError {
     Restore { from: BackupLocation, cause: Box<RestoreError> },
 }
 
-/// Restores the backup at `from` into the node's empty data directory.
+/// Restores the backup at `from` into the node's empty data directory, with another number of `shards` if that is given.
 ///
 /// # Errors
 /// Fails without changing anything if the directory is not empty, or the backup is damaged or from a newer version.
-pub fn run(from: &BackupLocation, effective: &EffectiveConfig, pause_sinks: bool) -> Result<(), RestoreCommandError> {
+pub fn run(
+    from: &BackupLocation,
+    effective: &EffectiveConfig,
+    shards: Option<NonZeroU32>,
+    pause_sinks: bool,
+) -> Result<(), RestoreCommandError> {
     let unreadable = |cause| RestoreCommandError::Unreadable { from: from.clone(), cause };
     let newest = from.resolve_newest().map_err(unreadable)?;
     let failed = |cause| RestoreCommandError::Restore { from: newest.clone(), cause: Box::new(cause) };
@@ -44,10 +50,12 @@ pub fn run(from: &BackupLocation, effective: &EffectiveConfig, pause_sinks: bool
     let backup = BackupRecords::open(bar.wrap_read(BufReader::new(content))).map_err(|cause| failed(cause.into()))?;
     let created_at = SystemTime::UNIX_EPOCH + Duration::from_millis(backup.header().created_at_ms);
     let cluster = backup.header().cluster_name.clone();
+    // The roster is a group too.
+    let shard_count = shards.map_or(backup.header().group_count.saturating_sub(1), NonZeroU32::get);
     let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RestoreCommandError::Runtime)?;
     let node = recovery_target_from_config(&effective.config);
     let mut sinks = ActiveSinks::default();
-    let restored = runtime.block_on(restore(backup, &node, &mut |roster| {
+    let restored = runtime.block_on(restore(backup, &node, shards, &mut |roster| {
         sinks = ActiveSinks::of(roster);
         pause_sinks.then(|| sinks.pause_in(roster.clone()))
     }));
@@ -60,8 +68,19 @@ pub fn run(from: &BackupLocation, effective: &EffectiveConfig, pause_sinks: bool
          the cluster, first stop all its nodes. Then start this one: it is the whole cluster now. Start the others with \
          empty data directories, and they will join it."
     );
+    print_shards(shard_count, effective.config.cluster.shards.filter(|_| shards.is_none()));
     print_sinks(&sinks, pause_sinks);
     Ok(())
+}
+
+fn print_shards(restored: u32, configured: Option<u32>) {
+    println!("\nShards: {restored}");
+    if let Some(configured) = configured.filter(|configured| *configured != restored) {
+        println!(
+            "A restore ignores cluster.shards. For {configured}, empty the data directory and restore again with --shards \
+             {configured}."
+        );
+    }
 }
 
 fn print_sinks(sinks: &ActiveSinks, are_paused: bool) {

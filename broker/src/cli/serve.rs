@@ -16,7 +16,7 @@ use rollcall_util::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
-use crate::server::{IdlePolicy, NodeFailure, Server, ServerOptions, StartError};
+use crate::server::{NodeFailure, Server, ServerOptions, StartError};
 
 /// How long work on the blocking pool may delay the exit after the drain.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,8 +67,7 @@ fn serve(effective: EffectiveConfig, options: ServerOptions, exit_with_parent: b
              allowed; see rollcall config"
         );
     }
-    let (runtime, idle_policy) =
-        IdlePolicy::build_runtime(&mut tokio::runtime::Builder::new_multi_thread()).map_err(StartError::Runtime)?;
+    let runtime = tokio::runtime::Runtime::new().map_err(StartError::Runtime)?;
     let result = runtime.block_on(async {
         let mut stop = stop_signal(exit_with_parent).map_err(ServeError::Signals)?;
         let hangup = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
@@ -78,7 +77,6 @@ fn serve(effective: EffectiveConfig, options: ServerOptions, exit_with_parent: b
             // Startup must be interruptible: a node with damaged files may wait a long time for its peers.
             _ = stop.wait_for(|stop| *stop) => return Ok(()),
         };
-        idle_policy.enable_interval_polling(&server);
         server.node.cluster.supervisor().spawn("SIGHUP", reload_on_hangup(hangup, server.reloader.clone()));
         // An error means that the sender is gone, which also means to stop.
         let result = server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await;

@@ -13,7 +13,7 @@ use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::server::{IdlePolicy, Server, ServerOptions, StartError};
+use crate::server::{Server, ServerOptions, StartError};
 
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -33,7 +33,6 @@ impl NodeHandle {
     pub(crate) async fn start(effective: EffectiveConfig, options: ServerOptions) -> Result<Self, StartError> {
         let runtime = NodeRuntime::new(&effective.config.node.name)?;
         let server = join_task(runtime.handle.spawn(Server::start(effective, options))).await?;
-        runtime.idle_policy.enable_interval_polling(&server);
         let (stop, stopped) = oneshot::channel();
         Ok(NodeHandle {
             node: server.node.clone(),
@@ -102,15 +101,14 @@ async fn join_task<T>(task: JoinHandle<T>) -> T {
 struct NodeRuntime {
     handle: runtime::Handle,
     runtime: Option<Runtime>,
-    idle_policy: Arc<IdlePolicy>,
 }
 
 impl NodeRuntime {
     fn new(node_name: &str) -> Result<Self, StartError> {
         let mut builder = runtime::Builder::new_multi_thread();
-        builder.thread_name(format!("rollcall-{node_name}"));
-        let (runtime, idle_policy) = IdlePolicy::build_runtime(&mut builder).map_err(StartError::Runtime)?;
-        Ok(NodeRuntime { handle: runtime.handle().clone(), runtime: Some(runtime), idle_policy })
+        builder.thread_name(format!("rollcall-{node_name}")).enable_all();
+        let runtime = builder.build().map_err(StartError::Runtime)?;
+        Ok(NodeRuntime { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
 }
 

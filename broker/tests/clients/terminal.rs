@@ -188,6 +188,8 @@ async fn bench_fleet_commands_count_every_operation_and_leave_no_sessions() {
         let report = run_bench(&cluster, &load.split(' ').collect::<Vec<_>>()).await;
         assert_eq!(report[field], expected, "{load}: {report}");
         assert!(report["broker_cpu_us_each"].is_number(), "{load}: {report}");
+        let publishes = load.starts_with("fleet") || load.starts_with("publish");
+        assert_eq!(report["puback_p50_ms"].as_f64().is_some_and(|ms| ms > 0.0), publishes, "{load}: {report}");
     }
     let left = cluster.nodes[0].api().sessions("bench-consumer").await;
     assert!(left.is_empty(), "{left:?}");

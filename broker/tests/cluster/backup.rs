@@ -17,6 +17,7 @@ use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::{assert_alternating, assert_gap_free};
 use rollcall_testkit::external::command;
 use rollcall_testkit::node::NodeSpec;
+use rollcall_testkit::profile::EIGHT_SHARDS;
 use rollcall_testkit::receiver::WebhookReceiver;
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
@@ -24,6 +25,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinSet;
 
 use crate::PROFILE;
+use crate::shard_count::shard_count;
 
 const SESSION_COUNT: usize = 12;
 const PUBLISHER_COUNT: usize = 4;
@@ -194,8 +196,8 @@ async fn assert_delivered(cluster: &TestCluster, acknowledged: &[(usize, String)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backup_under_load_restores_everything_acknowledged_before_it() {
-    let mut cluster = PROFILE.start_with(3, &["inbox.memory=1MiB", "inbox.max_messages=100000"]).await;
+async fn backup_under_load_restores_everything_acknowledged_before_it_into_other_shards() {
+    let mut cluster = PROFILE.start_with(3, &[EIGHT_SHARDS, "inbox.memory=1MiB", "inbox.max_messages=100000"]).await;
     create_initial_state(&cluster).await;
     let client_with_will = RawClient::connect(cluster.nodes[1].mqtt(), connect_packet_with_will()).await;
     let load = PublishLoad::start(&cluster).await;
@@ -225,7 +227,8 @@ async fn backup_under_load_restores_everything_acknowledged_before_it() {
     let connections = load.finish().await;
     wipe_disks(&mut cluster);
     drop((connections, client_with_will));
-    let output = restore(&cluster.nodes[0].spec, &file).await;
+    let output =
+        run_rollcall(&["restore", "--shards=3", &file.display().to_string()], Some(&cluster.nodes[0].spec)).await;
     assert!(
         output.status.success() && combined_output(&output).contains("it is the whole cluster"),
         "{}",
@@ -238,6 +241,8 @@ async fn backup_under_load_restores_everything_acknowledged_before_it() {
     }
     cluster.wait_until_all_ready().await;
 
+    assert_eq!(shard_count(&cluster).await, 3);
+    assert!(combined_output(&output).contains("\nShards: 3\n"));
     let limits = cluster.nodes[2].api().get("limits").await.expect("failed to get limits");
     assert_eq!(limits, json!({"max_connections": 77, "max_connections_per_node": 66}));
     let mut kept = retained_payloads(&cluster, "kept/#", SESSION_COUNT).await;

@@ -9,6 +9,7 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::profile::EIGHT_SHARDS;
 use rollcall_testkit::wait::until;
 use serde_json::json;
 
@@ -155,7 +156,7 @@ async fn only_pubrel_is_resent_after_pubrec() {
 
 #[apply(simulated!)]
 async fn resent_qos_2_publish_of_persistent_session_is_delivered_once() {
-    let mut cluster = PROFILE.start(3).await;
+    let mut cluster = PROFILE.start_with(3, &[EIGHT_SHARDS]).await;
     let options = persistent_options(Version::V5, "insistent");
     let mut live = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("live")).await;
     live.subscribe("once", QoS::ExactlyOnce).await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rollcall_proto::packet::QoS;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::profile::EIGHT_SHARDS;
 use rollcall_testkit::wait::until;
 use serde_json::Value;
 use tokio::time::{MissedTickBehavior, interval};
@@ -48,7 +49,7 @@ async fn wait_for_identical_replicas(cluster: &TestCluster) {
 
 #[apply(simulated!)]
 async fn fourth_node_joins_under_load_and_all_replicas_agree() {
-    let mut cluster = PROFILE.start(3).await;
+    let mut cluster = PROFILE.start_with(3, &[EIGHT_SHARDS]).await;
     for index in 0..20 {
         let options = ClientOptions::v5(format!("asleep-{index}")).persistent();
         let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &options).await;
@@ -99,7 +100,7 @@ async fn fourth_node_joins_under_load_and_all_replicas_agree() {
 async fn connected_client_keeps_receiving_after_its_shard_moves() {
     /// The number of clients: enough for every node to have one in every shard.
     const CLIENTS: usize = 60;
-    let mut cluster = PROFILE.start(3).await;
+    let mut cluster = PROFILE.start_with(3, &[EIGHT_SHARDS]).await;
     let mut clients = Vec::new();
     for index in 0..CLIENTS {
         let options = ClientOptions::v5(format!("awake-{index}")).persistent();
@@ -122,7 +123,7 @@ async fn connected_client_keeps_receiving_after_its_shard_moves() {
 #[apply(simulated!)]
 async fn pubacks_do_not_wait_for_moved_replica() {
     // Longer than a client waits for its PUBACK.
-    let mut cluster = PROFILE.start_with(3, &["cluster.claim_timeout=60s"]).await;
+    let mut cluster = PROFILE.start_with(3, &[EIGHT_SHARDS, "cluster.claim_timeout=60s"]).await;
     let stop = Arc::new(AtomicBool::new(false));
     let publish = |index: usize| {
         let address = cluster.nodes[index].mqtt();

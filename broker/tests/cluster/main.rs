@@ -30,6 +30,7 @@ mod access_servers;
 mod backlog;
 mod backup;
 mod bad_input;
+mod batch_interval;
 mod certificates;
 mod clients;
 #[cfg(target_os = "linux")]
@@ -98,6 +99,7 @@ mod reload;
 mod resumed_sessions;
 mod retained;
 mod rolling_restart;
+mod shard_count;
 mod shared;
 mod shared_group_api;
 mod shared_queues;

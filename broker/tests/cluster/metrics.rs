@@ -95,13 +95,12 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
             spec.settings.extend(settings);
         })
         .await;
-    let shards: Vec<String> = (1..=8).map(|shard| format!("shard-{shard}")).collect();
     let version = rollcall::version();
     let names = BTreeMap::from([
         ("listener", vec!["tcp", "tls"]),
         ("cert", vec!["listeners.tls.tls"]),
         ("node", vec!["node-0", "node-1", "node-2"]),
-        ("group", shards.iter().map(String::as_str).chain(["roster", "odd", "jobs"]).collect()),
+        ("group", vec!["shard-1", "roster", "odd", "jobs"]),
         ("version", vec![version]),
         ("sink", vec!["news"]),
     ]);

@@ -35,9 +35,7 @@ async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
         std::fs::read_dir(workspace_root().join("tests/data")).expect("failed to list directory").count();
     assert_eq!(archive_count, LATEST_FORMAT as usize, "one directory of each format");
     for format in 1..=LATEST_FORMAT {
-        let cluster = PROFILE
-            .start_customized(1, &["cluster.name=old", "cluster.shards=2"], |spec| unpack_data_dir(format, spec))
-            .await;
+        let cluster = PROFILE.start_customized(1, &["cluster.name=old"], |spec| unpack_data_dir(format, spec)).await;
         let node = &cluster.nodes[0];
         let limits = node.api().get("limits").await.expect("failed to get limits");
         assert_eq!(limits["max_connections"], 1234);

@@ -8,6 +8,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::node::TestNode;
+use rollcall_testkit::profile::EIGHT_SHARDS;
 
 use crate::PROFILE;
 
@@ -16,7 +17,7 @@ use crate::PROFILE;
 /// Without `disks_sync` they lose all writes, which shows that these tests can fail.
 async fn start_with_power_cut_layer(count: u16, disks_sync: bool) -> TestCluster {
     PROFILE
-        .start_customized(count, &[], |spec| {
+        .start_customized(count, &[EIGHT_SHARDS], |spec| {
             let power = PowerCut::for_data_dir(&spec.data_dir);
             spec.env = if disks_sync { power.env() } else { power.env_ignoring_syncs() };
         })

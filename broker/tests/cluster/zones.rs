@@ -3,6 +3,7 @@
 use rollcall_proto::packet::QoS;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::profile::EIGHT_SHARDS;
 use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
@@ -12,7 +13,7 @@ use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};
 async fn start_in_zones(zones: &str) -> TestCluster {
     let zone_of = |name: &str| name.strip_prefix("node-")?.parse().ok().and_then(|index| zones.chars().nth(index));
     PROFILE
-        .start_customized(zones.len() as u16, &[], |spec| {
+        .start_customized(zones.len() as u16, &[EIGHT_SHARDS], |spec| {
             spec.settings.push(format!("node.zone={}", zone_of(&spec.name).expect("no zone for node")));
         })
         .await

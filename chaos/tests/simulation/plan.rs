@@ -38,8 +38,8 @@ const MAX_FAULT_DURATION: Duration = Duration::from_secs(14);
 const LOAD_DIVISOR: usize = 6;
 /// Each seed picks one value for each of these keys. The last one is usually the default.
 const LIMIT_CHOICES: [(&str, &[&str]); 10] = [
-    ("cluster.shards", &["1", "1", "2", "3"]),
-    ("cluster.batch_interval", &["0ms", "4ms"]),
+    ("cluster.shards", &["auto", "1", "2", "3"]),
+    ("cluster.batch_interval", &["4ms", "0ms", "0ms", "0ms"]),
     ("cluster.max_batch_commands", &["1", "3", "4096"]),
     ("cluster.max_pending_commands", &["8", "65536"]),
     ("cluster.max_pending_shard_commands", &["4", "16384"]),

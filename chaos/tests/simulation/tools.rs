@@ -1,5 +1,7 @@
 //! The commands that an operator runs on the data directory of a stopped node.
 
+use std::num::NonZeroU32;
+
 use rollcall_cluster::backup::BackupRecords;
 use rollcall_cluster::recover::{RecoveryTarget, recover};
 use rollcall_cluster::restore::restore;
@@ -8,8 +10,8 @@ use rollcall_config::Config;
 pub enum OfflineTool {
     /// `rollcall recover --accept-data-loss`
     Recover,
-    /// `rollcall restore`, with the bytes of the backup.
-    Restore(Vec<u8>),
+    /// `rollcall restore`, with the bytes of the backup and the value of `--shards`.
+    Restore(Vec<u8>, Option<NonZeroU32>),
 }
 
 impl OfflineTool {
@@ -22,7 +24,9 @@ impl OfflineTool {
         };
         match self {
             Self::Recover => recover(&target).await?,
-            Self::Restore(backup) => restore(BackupRecords::open(&backup[..])?, &target, &mut |_| None).await?,
+            Self::Restore(backup, shards) => {
+                restore(BackupRecords::open(&backup[..])?, &target, shards, &mut |_| None).await?
+            }
         }
         Ok(())
     }

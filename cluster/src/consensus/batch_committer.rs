@@ -10,7 +10,7 @@ use rollcall_schema::ids::{LogTime, NodeId};
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 
-use crate::consensus::liveness::RaftGroupLiveness;
+use crate::consensus::liveness::confirm_leadership;
 use crate::consensus::raft::{Raft, StampedBatch};
 use crate::node::clock::LogClock;
 use crate::replica::replicated::ReplicatedState;
@@ -28,17 +28,11 @@ pub(crate) struct BatchCommitter {
     roster_clock: Arc<LogClock>,
     /// Every write holds this for reading. A backup takes it for writing to pause the group.
     pause_lock: Arc<RwLock<()>>,
-    liveness: Arc<RaftGroupLiveness>,
 }
 
 impl BatchCommitter {
-    pub(crate) fn new(
-        raft: Raft,
-        state: Arc<dyn ReplicatedState>,
-        roster_clock: Arc<LogClock>,
-        liveness: Arc<RaftGroupLiveness>,
-    ) -> Self {
-        BatchCommitter { raft, state, stamper: Mutex::default(), roster_clock, pause_lock: Arc::default(), liveness }
+    pub(crate) fn new(raft: Raft, state: Arc<dyn ReplicatedState>, roster_clock: Arc<LogClock>) -> Self {
+        BatchCommitter { raft, state, stamper: Mutex::default(), roster_clock, pause_lock: Arc::default() }
     }
 
     /// Waits for the writes in progress, and blocks new ones until the guard is dropped.
@@ -55,13 +49,12 @@ impl BatchCommitter {
         let estimate = if estimate == LogTime::NEVER { LogTime(wall_ms()) } else { estimate };
         let time = self.stamper.lock().stamp(term, estimate, boottime());
         let entry = StampedBatch { time, batch };
-        self.liveness.mark_active();
         let mut written = self.raft.client_write(entry.clone()).await;
         // openraft's leader lease expires while a group is idle, so renew it and retry.
         if let Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) = &written
             && to.reason == ForwardReason::LeaseExpired
         {
-            self.liveness.wake(&self.raft).await;
+            confirm_leadership(&self.raft).await;
             written = self.raft.client_write(entry).await;
         }
         match written {

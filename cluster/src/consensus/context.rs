@@ -1,22 +1,25 @@
 //! The components that the background tasks of a node share.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use rollcall_schema::node::PingReply;
 use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
+use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
 
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
-use crate::consensus::rounds::ProposalRounds;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
+use crate::node::downtime::DowntimeClock;
 use crate::replica::RosterReplica;
 use crate::replica::presence_history::PresenceHistory;
 use crate::transport::identity::RecentCallers;
 use crate::transport::peers::PeerConnections;
+use crate::transport::protocol::announced_feature_level;
 use crate::transport::relay::RelayService;
 
 /// Handles to the core components of a running node.
@@ -30,8 +33,8 @@ pub(crate) struct NodeContext {
     pub leases: Arc<NodeLeases>,
     pub files: Arc<FileStore>,
     pub presence: Arc<PresenceHistory>,
-    pub rounds: Arc<ProposalRounds>,
     pub relay: RelayService,
+    pub downtime_clock: Arc<DowntimeClock>,
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub disk_health: watch::Sender<DiskHealth>,
     pub repair_marker: RepairMarker,
@@ -42,4 +45,26 @@ pub(crate) struct NodeContext {
     /// A random id of this process. It distinguishes the node from a duplicate that runs on a copy of its data
     /// directory.
     pub instance_id: u64,
+}
+
+impl NodeContext {
+    /// Returns whether this node is fit to lead a group: it has a lease and is not being repaired.
+    pub(crate) fn may_lead(&self) -> bool {
+        self.leases.may_keep_connections() && !self.groups.vote_guard().is_repairing()
+    }
+
+    /// Returns this node's status, with which it responds to a ping.
+    pub(crate) fn ping_reply(&self) -> PingReply {
+        PingReply {
+            max_feature_level: announced_feature_level(),
+            fenced: !self.may_lead(),
+            instance_id: self.instance_id,
+            unhealthy_disk: self.disk_health.borrow().is_unhealthy,
+            log_time_ms: self.replica.clock().now().max(self.downtime_clock.now()).0,
+            wall_clock_ms: wall_ms(),
+            is_stopping: self.is_stopping.load(Ordering::Acquire),
+            low_disk_space: self.disk_space.is_low(),
+            lacks_peers: self.config.lacks_peers(),
+        }
+    }
 }

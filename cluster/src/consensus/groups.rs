@@ -24,7 +24,7 @@ use tracing::{Instrument as _, Span};
 use crate::consensus::batch_committer::{BatchCommitter, NotLeader};
 use crate::consensus::catch_up_target::CatchUpTarget;
 use crate::consensus::heartbeat::HeartbeatResponses;
-use crate::consensus::liveness::RaftGroupLiveness;
+use crate::consensus::liveness::{RaftGroupLiveness, confirm_leadership};
 use crate::consensus::quorum::is_quorum;
 use crate::consensus::raft::heartbeat_acks::HeartbeatAcks;
 use crate::consensus::raft::log::LogStore;
@@ -37,7 +37,6 @@ use crate::consensus::vote_guard::{VoteGuard, are_contradictory};
 use crate::node::blocking::run_blocking;
 use crate::node::clock::LogClock;
 use crate::node::damage::DamageTracker;
-use crate::node::fleet_load::FleetLoad;
 use crate::node::supervisor::Supervisor;
 use crate::replica::replicated::ReplicatedState;
 use crate::replica::shard::ShardReplica;
@@ -219,9 +218,10 @@ impl RaftGroup {
         self.member(id).map(|member| self.env.addresses.lookup_or(id, &member.rpc_address))
     }
 
-    /// Wakes the group if it is idle, and returns its Raft handle for a membership change: see [`RaftGroupLiveness::wake`].
+    /// Wakes the group if it is idle, and returns its Raft handle for a membership change: see [`confirm_leadership`].
     pub(crate) async fn wake_raft(&self) -> &Raft {
-        self.liveness.wake(&self.raft).await;
+        self.liveness.mark_active();
+        confirm_leadership(&self.raft).await;
         &self.raft
     }
 
@@ -330,7 +330,6 @@ pub(crate) struct RaftGroupEnvironment {
     pub vote_guard: VoteGuard,
     pub damage: DamageTracker,
     pub supervisor: Supervisor,
-    pub fleet_load: Arc<FleetLoad>,
 }
 
 #[derive(Default)]
@@ -381,10 +380,6 @@ impl RaftGroups {
 
     pub(crate) fn heartbeat_responses(&self) -> &HeartbeatResponses {
         &self.heartbeat_responses
-    }
-
-    pub(crate) fn fleet_load(&self) -> &FleetLoad {
-        &self.env.fleet_load
     }
 
     pub(crate) fn vote_guard(&self) -> &VoteGuard {
@@ -473,8 +468,7 @@ impl RaftGroups {
         };
         self.env.supervisor.spawn("Raft group", watcher.instrument(group_span(group_id)));
         let liveness = Arc::new(RaftGroupLiveness::new(leader_timeout(&self.env.raft_config, self.env.me, group_id)));
-        let batch_committer =
-            BatchCommitter::new(raft.clone(), state.clone(), self.env.clock.clone(), liveness.clone());
+        let batch_committer = BatchCommitter::new(raft.clone(), state.clone(), self.env.clock.clone());
         let read_index_timeout = 2 * Duration::from_millis(self.env.raft_config.election_timeout_max);
         let env = self.env.clone();
         let group = RaftGroup {

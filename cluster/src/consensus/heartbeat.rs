@@ -163,7 +163,6 @@ impl HeartbeatSender {
             led_groups: terms.iter().map(|(group, term)| GroupTerm { group: group.0, term: *term }).collect(),
             response: responses.given.lock().get(&node).map(|(_, response)| response.clone()),
             omit_reply,
-            has_fleet_load: self.groups.fleet_load().is_local(now),
         };
         let request = PeerRequest { to: node.0, heartbeat: Some(heartbeat), ..PeerRequest::default() };
         if omit_reply {
@@ -197,9 +196,6 @@ fn record_response(groups: &RaftGroups, node: NodeId, response: &HeartbeatReply,
 pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Option<HeartbeatReply> {
     let from = heartbeat.from();
     let now = boottime();
-    if heartbeat.has_fleet_load {
-        groups.fleet_load().record_peer_report(now);
-    }
     if let Some(response) = &heartbeat.response {
         record_response(groups, from, response, true);
     }

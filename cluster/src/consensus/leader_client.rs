@@ -5,17 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeId};
-use rollcall_schema::node::{
-    ConfirmRequest, PeerRequest, ProposeRequest, confirm_reply, peer_reply, peer_request, propose_reply,
-};
-use rollcall_state::roster::level::PEER_CALLS;
+use rollcall_schema::node::{ConfirmRequest, ProposeRequest, confirm_reply, peer_reply, peer_request, propose_reply};
 use rollcall_util::clock::boottime;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::consensus::batch_committer::NotLeader;
 use crate::consensus::context::NodeContext;
 use crate::consensus::leader_service::CommittedBatch;
-use crate::consensus::legacy_calls::call_without_stream;
+use crate::consensus::peer_calls::call_peer;
 use crate::replica::pending::InFlightBatch;
 use crate::transport::peers::timeout_for_size;
 
@@ -172,14 +169,7 @@ impl LeaderClient {
 
     /// Sends a request to another node. Returns `None` if it fails, or has no response within `max_wait`.
     async fn call(&self, node: NodeId, call: peer_request::Call, max_wait: Duration) -> Option<peer_reply::Result> {
-        let address = self.address_of(node)?;
-        let peers = &self.context.peers;
-        if self.context.replica.roster().level() < PEER_CALLS {
-            return timeout(max_wait, Box::pin(call_without_stream(peers, node, &address, call))).await.ok()?;
-        }
-        let request = PeerRequest { to: node.0, call: Some(call), ..PeerRequest::default() };
-        let reply = timeout(max_wait, peers.stream(node, &address).ok()?.call(request)).await.ok()?;
-        reply.inspect_err(|error| tracing::debug!(%error, address, "request to leader failed")).ok()?.result
+        call_peer(&self.context, node, &self.address_of(node)?, call, max_wait).await
     }
 
     /// Like [`Self::read_index`], but retries until a leader responds.
@@ -255,74 +245,5 @@ impl LeaderClient {
     fn address_of(&self, node: NodeId) -> Option<String> {
         let groups = &self.context.groups;
         groups.addresses().lookup(node).or_else(|| groups.get(self.group)?.address_of(node))
-    }
-}
-
-/// After a batch with more commands than this, the next one waits for the whole batch interval.
-const BUSY_BATCH_COMMANDS: u32 = 8;
-
-/// Delays the next batch under load, so that more commands share one log entry.
-///
-/// A single caller that sends one command at a time is never delayed. The larger the last batch was, the longer the
-/// next one waits, up to `cluster.batch_interval`. The wait ends early once as many commands are queued as the last
-/// batch had, because its callers have then most likely all sent their next ones.
-#[derive(Debug, Default)]
-pub(crate) struct BatchPacer {
-    /// When the last batch was sent, and its number of commands.
-    last_batch: Option<(Instant, usize)>,
-}
-
-impl BatchPacer {
-    /// Waits until the next batch is due. `wait_for_commands` must complete when the given number of commands is
-    /// queued.
-    pub(crate) async fn wait_for_next_batch<F: Future<Output = ()>>(
-        &self,
-        interval: Duration,
-        wait_for_commands: impl FnOnce(usize) -> F,
-    ) {
-        let Some((sent_at, commands)) = self.last_batch else { return };
-        let next = sent_at + batch_delay(interval, commands);
-        // Tokio's timers have millisecond resolution, so even an expired one may wait for the next tick.
-        if next > Instant::now() {
-            drop(timeout_at(next, wait_for_commands(commands)).await);
-        }
-    }
-
-    /// Records that a batch with this many commands is sent now.
-    pub(crate) fn record_batch(&mut self, commands: usize) {
-        self.last_batch = Some((Instant::now(), commands));
-    }
-}
-
-/// Returns the minimum time between a batch with this many commands and the next one.
-pub(crate) fn batch_delay(interval: Duration, commands: usize) -> Duration {
-    let others = u32::try_from(commands.saturating_sub(1)).unwrap_or(BUSY_BATCH_COMMANDS);
-    interval * others.min(BUSY_BATCH_COMMANDS) / BUSY_BATCH_COMMANDS
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn batch_delay_grows_with_previous_batch_size_up_to_interval() {
-        let interval = Duration::from_millis(4);
-        assert_eq!(batch_delay(interval, 0), Duration::ZERO);
-        assert_eq!(batch_delay(interval, 1), Duration::ZERO);
-        assert_eq!(batch_delay(interval, 5), Duration::from_millis(2));
-        assert_eq!(batch_delay(interval, 9), interval);
-        assert_eq!(batch_delay(interval, usize::MAX), interval);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn delay_ends_once_batch_is_as_large_as_previous_one() {
-        let interval = Duration::from_millis(4);
-        let mut pacer = BatchPacer::default();
-        pacer.record_batch(50);
-        let started_at = Instant::now();
-        pacer.wait_for_next_batch(interval, |commands| async move { assert_eq!(commands, 50) }).await;
-        assert_eq!(started_at.elapsed(), Duration::ZERO);
-        pacer.wait_for_next_batch(interval, |_| std::future::pending()).await;
-        assert_eq!(started_at.elapsed(), interval, "no more commands arrive");
     }
 }

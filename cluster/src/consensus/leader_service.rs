@@ -24,7 +24,6 @@ use crate::consensus::cluster_clock::ClusterClock;
 use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::lease::LeaseTable;
 use crate::consensus::partition::PartitionDetector;
-use crate::consensus::rounds::ProposalRounds;
 use crate::replica::RosterReplica;
 
 /// The leader's response to a batch that it has committed and applied.
@@ -53,7 +52,6 @@ pub(crate) struct LeaderService {
     /// Notified when a grant or a progress report may have moved the barrier.
     changed: Notify,
     cluster_clock: Arc<ClusterClock>,
-    rounds: Arc<ProposalRounds>,
 }
 
 impl LeaderService {
@@ -62,7 +60,6 @@ impl LeaderService {
         group: Arc<RaftGroup>,
         replica: Arc<RosterReplica>,
         route_lease: Duration,
-        rounds: Arc<ProposalRounds>,
     ) -> Self {
         LeaderService {
             groups,
@@ -73,7 +70,6 @@ impl LeaderService {
             barrier: watch::Sender::new(LogIndex(0)),
             changed: Notify::new(),
             cluster_clock: Arc::default(),
-            rounds,
         }
     }
 
@@ -82,8 +78,12 @@ impl LeaderService {
         let group = self.groups.get(group_id).ok_or(NotLeader(None))?;
         let Some(term) = group.leader_term() else { return Err(NotLeader(group.leader())) };
         if group_id == GroupId::ROSTER {
-            let index =
-                group.batch_committer.commit(term, self.add_timestamp(self.validate_batch(term, batch)?)).await?;
+            let decoded = RosterBatch::decode(batch.clone()).map_err(|error| reject_undecodable(&error))?;
+            if !is_presence_heartbeat(&decoded) {
+                group.liveness.mark_active();
+            }
+            let batch = self.add_timestamp(self.blank_foreign_node_downs(term, decoded).unwrap_or(batch));
+            let index = group.batch_committer.commit(term, batch).await?;
             return Ok(CommittedBatch {
                 index: LogIndex(index),
                 outcomes: Vec::new(),
@@ -93,10 +93,7 @@ impl LeaderService {
         }
         let shard = self.groups.shard(group_id).ok_or(NotLeader(None))?;
         let decoded = shard::ShardBatch::decode(batch.clone()).map_err(|error| reject_undecodable(&error))?;
-        // A node without clients has to take part in the rounds too.
-        if decoded.node() != self.replica.node_id() {
-            self.rounds.record_commands(decoded.commands.len());
-        }
+        group.liveness.mark_active();
         let index = group.batch_committer.commit(term, batch).await?;
         let outcomes = shard.outcomes_of(&decoded);
         let predecessors = shard.predecessors(&decoded);
@@ -132,12 +129,9 @@ impl LeaderService {
         Ok((index, group.stable_voters().into_iter().collect()))
     }
 
-    /// Rejects a roster batch that cannot be decoded, because every node would fail to apply it.
-    ///
-    /// Also blanks `NodeDown` commands that this leader has not decided itself. The node may have been granted a lease
-    /// since another leader did, so its failure must be detected again.
-    fn validate_batch(&self, term: u64, bytes: Bytes) -> Result<Bytes, NotLeader> {
-        let mut batch = RosterBatch::decode(bytes.clone()).map_err(|error| reject_undecodable(&error))?;
+    /// Blanks the `NodeDown` commands that this leader has not decided itself, and returns the encoded batch if there
+    /// were any. The node may have been granted a lease since another leader did, so its failure must be detected again.
+    fn blank_foreign_node_downs(&self, term: u64, mut batch: RosterBatch) -> Option<Bytes> {
         self.reset_on_new_term(term);
         let table = self.lease_table.lock();
         let mut changed = false;
@@ -149,7 +143,7 @@ impl LeaderService {
                 changed = true;
             }
         }
-        Ok(if changed { batch.encode_to_vec().into() } else { bytes })
+        changed.then(|| batch.encode_to_vec().into())
     }
 
     /// Grants a lease to the requesting node, and returns the index that it must apply before the lease is valid.
@@ -330,6 +324,13 @@ impl LeaderService {
 /// How often the barrier is recomputed when no lease is about to expire.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Returns whether a batch only confirms that its node is alive. An idle cluster commits those too, so they do not make
+/// the roster's group active.
+fn is_presence_heartbeat(batch: &RosterBatch) -> bool {
+    batch.commands.iter().all(|command| matches!(command.kind, Some(roster_command::Kind::ReportAlive(_))))
+}
+
+/// Rejects a batch that cannot be decoded, because every node would fail to apply it.
 fn reject_undecodable(error: &prost::DecodeError) -> NotLeader {
     tracing::error!(%error, "rejected undecodable batch");
     NotLeader(None)

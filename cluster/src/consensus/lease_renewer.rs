@@ -1,6 +1,7 @@
 //! The task on every node that renews its leases with the roster leader, reports its progress and learns the barrier.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +10,14 @@ use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
 use rollcall_schema::node::{FollowerReport, LeaderUpdate};
 use rollcall_util::clock::boottime;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
 use crate::consensus::peer_monitor::PeerMonitor;
+use crate::node::clock::next_tick_at;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_health::DiskHealth;
 use crate::replica::RosterReplica;
@@ -56,10 +58,9 @@ impl LeaseRenewer {
         }
     }
 
-    fn renewal_interval(&self) -> tokio::time::Interval {
-        let mut ticks = interval(self.config.route_lease / RENEWALS_PER_LEASE);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        ticks
+    /// Returns the time of the next renewal. It falls on a tick of the heartbeats, so both share a wakeup and a write.
+    fn next_renewal_at(&self) -> Instant {
+        next_tick_at(self.config.route_lease / RENEWALS_PER_LEASE)
     }
 
     fn advance_barrier(&self, index: LogIndex) {
@@ -72,7 +73,7 @@ impl LeaseRenewer {
 
     /// Renews the leases through the local [`LeaderService`] for as long as this node leads.
     async fn renew_as_leader(&self) {
-        let mut ticks = self.renewal_interval();
+        let mut renewal = pin!(sleep(Duration::ZERO));
         let mut epoch = self.replica.epoch();
         let mut applied = self.replica.applied();
         let mut barrier = self.leader_service.barrier();
@@ -80,7 +81,8 @@ impl LeaseRenewer {
         let mut pending = PendingGrants::new();
         while self.leader_service.leader() == Some(me) {
             tokio::select! {
-                _ = ticks.tick() => {
+                () = &mut renewal => {
+                    renewal.as_mut().reset(self.next_renewal_at());
                     let requested_at = boottime();
                     let request = self.build_request(true);
                     if self.wants_lease()
@@ -89,7 +91,7 @@ impl LeaseRenewer {
                         pending.push_back((requested_at, index));
                     }
                 }
-                Ok(()) = epoch.changed() => ticks.reset_immediately(),
+                Ok(()) = epoch.changed() => renewal.as_mut().reset(Instant::now()),
                 closed = applied.changed() => if closed.is_err() { return },
                 closed = barrier.changed() => if closed.is_err() { return },
             }
@@ -111,7 +113,7 @@ impl LeaseRenewer {
             Ok(Err(status)) => return tracing::debug!(%status, %address, "failed to open lease stream to leader"),
             Err(_) => return,
         };
-        let mut ticks = self.renewal_interval();
+        let mut renewal = pin!(sleep(Duration::ZERO));
         let mut epoch = self.replica.epoch();
         let mut applied = self.replica.applied();
         let mut reported = LogIndex(0);
@@ -119,7 +121,8 @@ impl LeaseRenewer {
         let mut last_response_at = boottime();
         while self.leader_service.leader() == Some(leader) {
             let response = tokio::select! {
-                _ = ticks.tick() => {
+                () = &mut renewal => {
+                    renewal.as_mut().reset(self.next_renewal_at());
                     if boottime() > last_response_at + self.config.route_lease {
                         return tracing::debug!(%address, "lease stream to leader timed out");
                     }
@@ -127,7 +130,7 @@ impl LeaseRenewer {
                     None
                 }
                 Ok(()) = epoch.changed() => {
-                    ticks.reset_immediately();
+                    renewal.as_mut().reset(Instant::now());
                     None
                 }
                 closed = applied.changed() => {

@@ -79,16 +79,6 @@ impl RaftGroupLiveness {
         members.all.iter().copied().all(follows)
     }
 
-    /// Marks the group as active and confirms the leadership with a quorum. After an idle period, openraft rejects
-    /// writes until it has done that.
-    pub(crate) async fn wake(&self, raft: &Raft) {
-        self.mark_active();
-        let max_wait = Duration::from_millis(raft.config().election_timeout_max);
-        if let Ok(Err(error)) = timeout(max_wait, raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
-            tracing::debug!(%error, "failed to confirm leadership of idle group");
-        }
-    }
-
     /// Records that the group is in use, so that it keeps sending Raft heartbeats.
     pub(crate) fn mark_active(&self) {
         *self.last_used_at.lock() = boottime();
@@ -112,6 +102,14 @@ impl RaftGroupLiveness {
     /// Returns when a quorum last confirmed this replica as the leader, or `None` if it has not led since it started.
     pub(crate) fn last_quorum_ack(&self) -> Option<BootTime> {
         *self.last_quorum_ack.lock()
+    }
+}
+
+/// Confirms the leadership with a quorum. After an idle period, openraft rejects writes until it has done that.
+pub(crate) async fn confirm_leadership(raft: &Raft) {
+    let max_wait = Duration::from_millis(raft.config().election_timeout_max);
+    if let Ok(Err(error)) = timeout(max_wait, raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
+        tracing::debug!(%error, "failed to confirm leadership of idle group");
     }
 }
 

@@ -1,5 +1,7 @@
 //! Pings all other nodes periodically, to learn which are reachable, how their clocks differ, and the state of their
 //! disks.
+//!
+//! A ping is sent on a tick of the heartbeats and on their stream, so both share a wakeup and a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,10 +10,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{LogTime, NodeEpoch, NodeId};
-use rollcall_schema::node::PingReply;
+use rollcall_schema::node::{PingReply, PingRequest, peer_reply, peer_request};
 use rollcall_util::clock::{boottime, wall_ms};
 
 use crate::consensus::context::NodeContext;
+use crate::consensus::peer_calls::call_peer;
 use crate::node::clock::next_tick;
 use crate::node::task::spawn_boxed;
 
@@ -146,9 +149,10 @@ impl PeerMonitor {
 
     async fn ping(self, context: Arc<NodeContext>, node: NodeId, epoch: NodeEpoch, address: String) {
         let sent_at = boottime();
-        let response = context.peers.ping(node, &address, context.config.route_lease).await;
+        let call = peer_request::Call::Ping(PingRequest { to: node.0, probe_disk: false });
+        let response = call_peer(&context, node, &address, call, context.config.route_lease).await;
         let mut results = self.0.lock();
-        let Some(reply) = response else {
+        let Some(peer_reply::Result::Status(reply)) = response else {
             *results.failed_pings.entry(node).or_default() += 1;
             return;
         };

@@ -146,7 +146,7 @@ impl PeerServer {
     }
 }
 
-/// Serves a request to the leader. Returns `None` if the caller wants no response, or has stopped waiting for it.
+/// Serves a ping or a request to the leader. Returns `None` if the caller wants no response, or has stopped waiting for it.
 async fn serve_call(context: Arc<NodeContext>, call: peer_request::Call) -> Option<peer_reply::Result> {
     let NodeContext { leader_service, config, .. } = &*context;
     match call {
@@ -161,6 +161,7 @@ async fn serve_call(context: Arc<NodeContext>, call: peer_request::Call) -> Opti
             let reply = timeout(config.rpc_timeout, serve_read_index(leader_service, request)).await.ok()?;
             Some(peer_reply::Result::Confirmed(reply))
         }
+        peer_request::Call::Ping(_) => Some(peer_reply::Result::Status(context.ping_reply())),
     }
 }
 

@@ -15,12 +15,12 @@ use rollcall_schema::roster::{RosterBatch, RosterCommand, roster_command, roster
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_util::clock::boottime;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::consensus::changes::{ChangeStatus, ChangeTracker};
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
-use crate::consensus::leader_client::{BatchPacer, LeaderClient};
+use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::lease::NodeLeases;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
@@ -34,15 +34,6 @@ pub(crate) trait ProposalSource: Send + 'static {
 
     /// Waits until there is something to propose. Returns false if all senders are gone.
     fn wait_until_non_empty(&mut self) -> impl Future<Output = bool> + Send;
-
-    /// Waits until this many commands are queued, or all senders are gone.
-    fn wait_for_commands(&mut self, commands: usize) -> impl Future<Output = ()> + Send;
-
-    /// Waits until the next batch is due, if the source has a schedule that replaces the [`BatchPacer`]. Otherwise it
-    /// returns false at once.
-    fn wait_for_round(&mut self) -> impl Future<Output = bool> + Send {
-        std::future::ready(false)
-    }
 
     /// Removes the next commands in order, within the limits. Returns `None` if there is no reason to send a batch.
     fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<Self::Item>>;
@@ -86,11 +77,13 @@ impl BatchSequencer {
 }
 
 /// The task that takes batches from a [`ProposalSource`] and proposes them, one at a time.
+///
+/// A command leaves at once if no batch is in flight, and otherwise with all others that arrive until that batch is
+/// settled. So batches grow with the load, without a timer.
 pub(crate) struct BatchProposer<W> {
     config: Arc<ClusterNodeConfig>,
     source: W,
     sequencer: BatchSequencer,
-    pacer: BatchPacer,
 }
 
 impl<W: ProposalSource> BatchProposer<W> {
@@ -98,7 +91,7 @@ impl<W: ProposalSource> BatchProposer<W> {
         let leader_client = LeaderClient::new(context.clone(), group);
         let sequencer =
             BatchSequencer { leader_client, node_epoch: context.replica.epoch(), epoch: NodeEpoch(0), last_number: 0 };
-        BatchProposer { config: context.config.clone(), source, sequencer, pacer: BatchPacer::default() }
+        BatchProposer { config: context.config.clone(), source, sequencer }
     }
 
     pub(crate) async fn run(mut self) {
@@ -117,18 +110,13 @@ impl<W: ProposalSource> BatchProposer<W> {
                     continue;
                 }
             }
-            self.wait_for_next_batch().await;
+            // Even a sleep of zero would last until the timer's next millisecond.
+            if !self.config.batch_interval.is_zero() {
+                sleep(self.config.batch_interval).await;
+            }
             if let Some(proposals) = self.source.take_batch(self.config.max_batch_commands, MAX_BATCH_BYTES) {
-                self.pacer.record_batch(proposals.len());
                 self.source.propose_batch(proposals, &mut self.sequencer).await;
             }
-        }
-    }
-
-    async fn wait_for_next_batch(&mut self) {
-        if !self.source.wait_for_round().await {
-            let interval = self.config.batch_interval;
-            self.pacer.wait_for_next_batch(interval, |commands| self.source.wait_for_commands(commands)).await;
         }
     }
 
@@ -278,13 +266,6 @@ impl ProposalSource for RosterQueue {
             }
         }
         true
-    }
-
-    async fn wait_for_commands(&mut self, commands: usize) {
-        while self.next_batch.len() < commands {
-            let Some(next) = self.queue.recv().await else { return };
-            self.next_batch.push(next);
-        }
     }
 
     fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<RosterProposal>> {

@@ -14,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::hello::{hello, hello_all};
-use super::upgrade::announced_feature_level;
 use crate::consensus::raft::{MemberInfo, Raft};
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
@@ -24,7 +23,7 @@ use crate::replica::RosterReplica;
 use crate::transport::identity::RecentCallers;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
-use crate::transport::protocol::PROTOCOL_VERSION;
+use crate::transport::protocol::{PROTOCOL_VERSION, announced_feature_level};
 
 /// The delay between attempts to form or join a cluster.
 const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -107,7 +107,15 @@ impl ShardManager {
     async fn start(&mut self, shard: GroupId) {
         let client = self.shards.client(shard);
         let roster = &self.context.replica;
-        let replica = ShardReplica::new(shard, roster.node_id(), client, self.spill.clone(), roster.clock().clone());
+        let budget_bytes = self.context.config.inbox_memory_bytes / u64::from(roster.roster().shard_count().max(1));
+        let replica = ShardReplica::new(
+            shard,
+            roster.node_id(),
+            client,
+            self.spill.clone(),
+            budget_bytes,
+            roster.clock().clone(),
+        );
         match self.context.groups.start_shard(replica.clone()).await {
             Ok(group) => {
                 self.spawn_leader_tasks(&group, replica);

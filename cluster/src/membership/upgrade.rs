@@ -3,23 +3,18 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use rollcall_platform::environment::simulator;
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::roster::{RaiseLevel, roster_command};
-use rollcall_state::roster::level::{INITIAL_LEVEL, MAX_SUPPORTED_LEVEL};
+use rollcall_state::roster::level::INITIAL_LEVEL;
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
+use crate::transport::protocol::announced_feature_level;
 
 /// The members are asked for their levels once per this many maintenance ticks.
 const TICKS_PER_CHECK: u32 = 4;
-
-/// Returns the highest feature level that this node offers to the cluster. A simulator lowers it to model an older version.
-pub(crate) fn announced_feature_level() -> u32 {
-    simulator().and_then(|simulator| simulator.feature_level_limit()).unwrap_or(MAX_SUPPORTED_LEVEL)
-}
 
 /// Asks all members which feature level they support, and raises the cluster's level accordingly.
 pub(crate) struct FeatureLevelUpgrader {

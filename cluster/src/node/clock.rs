@@ -6,13 +6,19 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rollcall_schema::ids::LogTime;
 use rollcall_util::clock::boottime;
+use tokio::time::{Instant, sleep_until};
 
 /// Sleeps until the boot time is the next multiple of `interval`.
 ///
 /// All periodic tasks tick at the same moments this way, so an idle node wakes up once for all of them.
 pub async fn next_tick(interval: Duration) {
+    sleep_until(next_tick_at(interval)).await;
+}
+
+/// Returns when [`next_tick`] would return.
+pub(crate) fn next_tick_at(interval: Duration) -> Instant {
     let interval = interval.as_nanos() as u64;
-    tokio::time::sleep(Duration::from_nanos(interval - boottime().as_nanos() % interval)).await;
+    Instant::now() + Duration::from_nanos(interval - boottime().as_nanos() % interval)
 }
 
 /// Estimates the current log time between entries, from recently applied entries and the monotonic clock. The wall

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_schema::roster::{ConnectionLimits, NodePresenceConfig, PresenceSettings};
@@ -11,7 +10,6 @@ use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::shared_group::SharedGroupDefaults;
 
-use crate::node::fleet_load::FleetLoad;
 use crate::node::meters::ClusterMetrics;
 use crate::node::supervisor::Supervisor;
 use crate::node::tls::NodeTlsConfig;
@@ -68,7 +66,7 @@ pub struct ClusterNodeConfig {
     pub node_lease: Duration,
     /// `cluster.node_timeout`: how long a node may be without a lease before it is declared down.
     pub node_timeout: Duration,
-    /// `cluster.batch_interval`: the time between two batches of a busy node.
+    /// `cluster.batch_interval`: how long each batch waits for further commands.
     pub batch_interval: Duration,
     /// `cluster.max_batch_commands`: the maximum number of commands in one batch.
     pub max_batch_commands: usize,
@@ -107,7 +105,6 @@ pub struct ClusterNodeConfig {
     pub inbox_memory_bytes: u64,
     pub meters: ClusterMetrics,
     pub supervisor: Supervisor,
-    pub fleet_load: Arc<FleetLoad>,
 }
 
 /// `presence.*`. The roster's leader applies them to the whole cluster, with the highest limits of any node.
@@ -140,14 +137,14 @@ impl ClusterNodeConfig {
         self.peers.iter().all(|address| *address == self.rpc_advertise)
     }
 
-    /// Returns one shard's share of the limits on retained messages, plus an eighth because topics are not spread
-    /// evenly.
+    /// Returns one shard's share of the limits on retained messages, plus an eighth if there are several, because topics
+    /// are not spread evenly.
     ///
     /// Returns `None` below the feature level that has these limits, because older replicas would keep what newer ones
     /// reject.
     pub(crate) fn retained_limits_per_shard(&self, roster: &Roster) -> Option<RetainedLimits> {
         let shards = u64::from(roster.shard_count().max(1));
-        let share = |total: u64| (total + total / 8).div_ceil(shards);
+        let share = |total: u64| if shards == 1 { total } else { (total + total / 8).div_ceil(shards) };
         let RetainedLimits { max_messages, max_bytes } = self.retained_limits;
         (roster.level() >= ORDERED_TAKEOVER)
             .then(|| RetainedLimits { max_messages: share(max_messages), max_bytes: share(max_bytes) })

@@ -1,6 +1,9 @@
 //! Restores a backup into an empty data directory, which becomes a single-node cluster.
 
+mod reshard;
+
 use std::io::{self, Read, Write as _};
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -15,7 +18,7 @@ use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{
     DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, RaftLog, RaftLogError, SnapshotStore,
-    SnapshotStoreError, SnapshotWriter,
+    SnapshotStoreError, SnapshotWriter, StoredSnapshot,
 };
 
 use super::stored_data::raft_log_options;
@@ -57,6 +60,7 @@ pub enum RestoreError {
 pub type RosterEditor<'a> = &'a mut dyn FnMut(&Roster) -> Option<Roster>;
 
 /// Restores a backup into an empty data directory, as a single-node cluster with a new node id.
+/// `shards` replaces the backup's number of shards.
 /// `edit_roster` sees the restored roster, and may return another to store instead.
 ///
 /// # Errors
@@ -64,6 +68,7 @@ pub type RosterEditor<'a> = &'a mut dyn FnMut(&Roster) -> Option<Roster>;
 pub async fn restore<R: Read>(
     backup: BackupRecords<R>,
     node: &RecoveryTarget,
+    shards: Option<NonZeroU32>,
     edit_roster: RosterEditor<'_>,
 ) -> Result<(), RestoreError> {
     let level = backup.header().feature_level;
@@ -71,8 +76,8 @@ pub async fn restore<R: Read>(
         return Err(RestoreError::NewerLevel { found: level });
     }
     let dir = DataDir::create_empty(&node.data_dir, &data_dir_identity(node))?;
-    let created_dirs = [dir.snapshots_dir(), dir.events_dir(), dir.raft_log_dir(), dir.presence_dir()];
-    let restored = write_data_dir(dir, backup, node, edit_roster).await;
+    let created_dirs = [dir.snapshots_dir(), dir.events_dir(), dir.raft_log_dir(), dir.presence_dir(), dir.spill_dir()];
+    let restored = write_data_dir(dir, backup, node, shards, edit_roster).await;
     if restored.is_err() {
         created_dirs.iter().for_each(|path| remove_dir(path));
     }
@@ -94,6 +99,7 @@ async fn write_data_dir<R: Read>(
     dir: DataDir,
     mut backup: BackupRecords<R>,
     node: &RecoveryTarget,
+    shards: Option<NonZeroU32>,
     edit_roster: RosterEditor<'_>,
 ) -> Result<(), RestoreError> {
     let me = random_node_id();
@@ -108,7 +114,7 @@ async fn write_data_dir<R: Read>(
     while let Some(kind) = backup.read()? {
         match kind {
             Kind::Events(next) => append_events(&events, next)?,
-            Kind::Group(group) => snapshots.begin(group)?,
+            Kind::Group(group) => _ = snapshots.begin(group)?,
             Kind::State(chunk) => snapshots.write(&chunk)?,
             Kind::Presence(rows) => match &mut presence {
                 Some(import) => PresenceImport::write(import, &rows)?,
@@ -119,33 +125,49 @@ async fn write_data_dir<R: Read>(
             }
         }
     }
-    let groups = snapshots.finish()?;
+    snapshots.finish_current_group()?;
+    let groups = &snapshots.finished_groups;
     let has_all_groups = groups.iter().map(|group| group.number).eq(GroupId::ROSTER.0..backup.header().group_count);
     if !has_all_groups || groups.first().is_none_or(|roster| roster.seq != events.last_seq()) {
         return Err(RestoreError::Inconsistent("groups or events are missing"));
     }
-    edit_roster_snapshot(&dir, edit_roster)?;
+    let (stored, mut roster) = read_roster(&dir)?;
+    let mut is_changed = false;
+    if let Some(edited) = edit_roster(&roster) {
+        roster = edited;
+        is_changed = true;
+    }
+    if let Some(shards) = shards.filter(|shards| shards.get() != roster.shard_count()) {
+        roster.set_shard_count(shards.get());
+        reshard::reshard(&dir, &mut snapshots, &roster)?;
+        is_changed = true;
+    }
+    if is_changed {
+        replace_roster(&dir, &stored, &roster)?;
+    }
     events.sync()?;
     drop(events);
     if let Some(import) = presence {
         import.finish()?.install()?;
     }
     let log = RaftLog::open(&dir.raft_log_dir(), raft_log_options(&dir))?;
-    for group in &groups {
+    for group in &snapshots.finished_groups {
         LogStore::new(log.clone(), GroupId(group.number)).purge(decode_log_id(&snapshot_log_id(group))).await?;
     }
     Ok(OfflineStorage { dir, log }.force_new_cluster(me, node).await?)
 }
 
-fn edit_roster_snapshot(dir: &DataDir, edit_roster: RosterEditor<'_>) -> Result<(), RestoreError> {
+fn read_roster(dir: &DataDir) -> Result<(StoredSnapshot, Roster), RestoreError> {
     let snapshots = SnapshotStore::open(&dir.snapshots_dir(), GroupId::ROSTER.0)?;
     let stored = snapshots.latest().ok_or(RestoreError::Inconsistent("the roster is missing"))?;
     let roster = Roster::read_from(&mut stored.open()?);
-    if let Some(edited) = edit_roster(&roster.map_err(|_| RestoreError::Inconsistent("the roster is unreadable"))?) {
-        let mut writer = snapshots.begin()?;
-        edited.write_to(&mut writer)?;
-        writer.finish(stored.index, &stored.meta)?;
-    }
+    Ok((stored, roster.map_err(|_| RestoreError::Inconsistent("the roster is unreadable"))?))
+}
+
+fn replace_roster(dir: &DataDir, stored: &StoredSnapshot, roster: &Roster) -> Result<(), RestoreError> {
+    let mut writer = SnapshotStore::open(&dir.snapshots_dir(), GroupId::ROSTER.0)?.begin()?;
+    roster.write_to(&mut writer)?;
+    writer.finish(stored.index, &stored.meta)?;
     Ok(())
 }
 
@@ -175,11 +197,11 @@ struct SnapshotImporter {
 }
 
 impl SnapshotImporter {
-    fn begin(&mut self, group: BackupGroup) -> Result<(), RestoreError> {
+    fn begin(&mut self, group: BackupGroup) -> Result<&mut SnapshotWriter, RestoreError> {
         self.finish_current_group()?;
         let writer = SnapshotStore::open(&self.dir, group.number)?.begin()?;
-        self.current_group = Some((group, writer));
-        Ok(())
+        let (_, writer) = self.current_group.insert((group, writer));
+        Ok(writer)
     }
 
     fn write(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
@@ -197,10 +219,5 @@ impl SnapshotImporter {
         writer.finish(group.index, &meta.encode_to_vec())?;
         self.finished_groups.push(group);
         Ok(())
-    }
-
-    fn finish(mut self) -> Result<Vec<BackupGroup>, RestoreError> {
-        self.finish_current_group()?;
-        Ok(self.finished_groups)
     }
 }

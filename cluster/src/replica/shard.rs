@@ -54,6 +54,8 @@ pub struct ShardReplica {
     /// The index of the last batch that was applied to `shard`. It is written under that lock.
     last_batch_index: AtomicU64,
     spill: Arc<SpillManager>,
+    /// This shard's share of `inbox.max_memory`.
+    budget_bytes: u64,
     /// Where the spilled bodies are stored. A snapshot changes it, but a body id that was looked up before still means
     /// the same body.
     namespace: Mutex<SpillNamespace>,
@@ -102,6 +104,7 @@ impl ShardReplica {
         me: NodeId,
         listener: Arc<dyn BatchListener>,
         spill: Arc<SpillManager>,
+        budget_bytes: u64,
         roster_clock: Arc<LogClock>,
     ) -> Arc<Self> {
         Arc::new(ShardReplica {
@@ -113,6 +116,7 @@ impl ShardReplica {
             last_batch_index: AtomicU64::new(0),
             namespace: Mutex::new(spill.new_namespace()),
             spill,
+            budget_bytes,
             spill_failed: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             applied: watch::Sender::new(LogIndex(0)),
@@ -234,8 +238,7 @@ impl ShardReplica {
     fn excess_bodies(&self, shard: &Shard, max_bytes: u64) -> Vec<(u64, Bytes)> {
         // The index cannot be spilled, so it reduces the budget for bodies. But the newest bodies keep a quarter, or
         // every live message would be written to disk and read back.
-        let budget =
-            self.spill.budget_bytes().saturating_sub(shard.index_memory_bytes()).max(self.spill.budget_bytes() / 4);
+        let budget = self.budget_bytes.saturating_sub(shard.index_memory_bytes()).max(self.budget_bytes / 4);
         match shard.body_memory_bytes().saturating_sub(budget) {
             0 => Vec::new(),
             excess_bytes => shard.spill_candidates(max_bytes.min(excess_bytes + budget / 16)),
@@ -331,9 +334,9 @@ impl ReplicatedState for ShardReplica {
 
     fn restore(&self, mut reader: &mut dyn Read, index: LogIndex) -> io::Result<()> {
         let namespace = self.spill.new_namespace();
-        let shard = Shard::read_spilling(&mut reader, self.spill.budget_bytes(), &mut |bodies| {
-            self.try_spill(namespace, bodies)
-        });
+        // The state that is being replaced stays in memory until the new one is complete.
+        let free_bytes = self.budget_bytes.saturating_sub(self.shard().body_memory_bytes()).max(self.budget_bytes / 8);
+        let shard = Shard::read_spilling(&mut reader, free_bytes, &mut |bodies| self.try_spill(namespace, bodies));
         let read = shard.map_err(io::Error::other).and_then(|shard| {
             io::copy(reader, &mut io::sink())?;
             Ok(shard)

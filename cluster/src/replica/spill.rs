@@ -15,8 +15,6 @@ use crate::node::disk_space::DiskSpaceMonitor;
 /// too.
 pub(crate) struct SpillManager {
     bodies: Arc<SpillStore>,
-    /// How much memory the bodies of one shard may take.
-    budget_bytes: u64,
     /// Marked as failed if a spilled body cannot be read back, because only a restart can rebuild it.
     log: RaftLog,
     /// Counts the spilled messages.
@@ -47,25 +45,15 @@ pub(crate) struct SpillReadGuard {
 }
 
 impl SpillManager {
-    pub(crate) fn new(
-        bodies: SpillStore,
-        budget_bytes: u64,
-        log: RaftLog,
-        spilled: Counter,
-        disk: Arc<DiskSpaceMonitor>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(bodies: SpillStore, log: RaftLog, spilled: Counter, disk: Arc<DiskSpaceMonitor>) -> Arc<Self> {
         let bodies = Arc::new(bodies);
         let next_namespace = AtomicU32::new(1);
-        Arc::new(SpillManager { bodies, budget_bytes, log, spilled, disk, next_namespace, deferred: Arc::default() })
+        Arc::new(SpillManager { bodies, log, spilled, disk, next_namespace, deferred: Arc::default() })
     }
 
     /// Allocates an empty namespace.
     pub(crate) fn new_namespace(&self) -> SpillNamespace {
         SpillNamespace(self.next_namespace.fetch_add(1, Ordering::Relaxed))
-    }
-
-    pub(crate) fn budget_bytes(&self) -> u64 {
-        self.budget_bytes
     }
 
     /// Writes bodies, each with its id.
@@ -147,7 +135,7 @@ mod tests {
     #[test]
     fn unreadable_body_fails_the_log_but_released_body_does_not() {
         let dir = tempfile::tempdir().unwrap();
-        let spill = open_spill_manager(dir.path(), 0);
+        let spill = open_spill_manager(dir.path());
         // More than sled keeps in its cache.
         let many: Vec<_> = (0..40).map(|id| (id, Bytes::from(vec![id as u8; 4 << 20]))).collect();
         let namespace = spill.new_namespace();
@@ -167,7 +155,7 @@ mod tests {
     #[test]
     fn removals_are_deferred_until_last_read_guard_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let spill = open_spill_manager(dir.path(), 0);
+        let spill = open_spill_manager(dir.path());
         let old = spill.new_namespace();
         let new = spill.new_namespace();
         let all = [(1, Bytes::from_static(b"one")), (2, Bytes::from_static(b"two"))];

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rollcall_schema::ids::Epoch;
 use rollcall_schema::roster::{self, InboxOverflowed};
 use rollcall_schema::shard::{CloseInbox, ForgetOrigins, OriginKind, SweepExpired, shard_command};
@@ -25,8 +26,10 @@ use crate::replica::RosterReplica;
 const CLEANUP_INTERVAL: Duration = Duration::from_millis(250);
 /// How many pages of inboxes are scanned per tick. A full scan takes about half a minute.
 const PAGES_PER_TICK: usize = PAGE_COUNT / 128;
-/// The maximum number of inboxes, topics or origins that each step handles per tick.
-const MAX_ITEMS_PER_TICK: usize = 1_000;
+/// The maximum number of inboxes, topics or origins that one step handles.
+const MAX_ITEMS_PER_STEP: usize = 1_000;
+/// How often per tick a step is repeated while it reaches that maximum.
+const MAX_STEPS_PER_TICK: usize = 8;
 /// How long the deduplication state of an origin (a QoS 2 publisher or a will) is kept after its last message, once its
 /// session has ended. It must be longer than a partitioned leader of the origin's shard can keep resending.
 const ORIGIN_TTL: Duration = Duration::from_secs(3_600);
@@ -50,16 +53,21 @@ impl ShardCleanupTask {
             next_tick(CLEANUP_INTERVAL).await;
             self.end_overflowed_sessions().await;
             let used = if self.replica.shard().inbox_count() == 0 { 0..0 } else { pages.clone() };
-            self.close_ended_inboxes(used.clone()).await;
-            self.sweep_expired(used).await;
+            for _ in 0..MAX_STEPS_PER_TICK {
+                let closed = self.close_ended_inboxes(used.clone()).await;
+                let swept = self.sweep_expired(used.clone()).await;
+                if closed.max(swept) < MAX_ITEMS_PER_STEP {
+                    break;
+                }
+            }
             origin = self.forget_origins(origin).await;
             pages = if pages.end >= PAGE_COUNT { 0..PAGES_PER_TICK } else { pages.end..pages.end + PAGES_PER_TICK };
         }
     }
 
     /// Closes the inboxes in `pages` whose sessions or groups are no longer in the roster. Inboxes that are newer than
-    /// the local roster are skipped.
-    async fn close_ended_inboxes(&self, pages: Range<usize>) {
+    /// the local roster are skipped. Returns how many were closed.
+    async fn close_ended_inboxes(&self, pages: Range<usize>) -> usize {
         let roster_index = *self.roster.applied().borrow();
         let now = self.replica.log_time_now();
         let ended: Vec<CloseInbox> = {
@@ -77,26 +85,28 @@ impl ShardCleanupTask {
                 incarnation: inbox.incarnation().0,
                 roster_index: roster_index.0,
             };
-            ended.take(MAX_ITEMS_PER_TICK).map(close).collect()
+            ended.take(MAX_ITEMS_PER_STEP).map(close).collect()
         };
-        for close in ended {
-            drop(self.shards.submit(self.replica.shard_id(), shard_command::Kind::Close(close)));
-        }
+        let submit = |close| self.shards.submit(self.replica.shard_id(), shard_command::Kind::Close(close));
+        join_all(ended.into_iter().map(submit)).await.iter().flatten().count()
     }
 
-    /// Removes the expired messages of the inboxes in `pages`, and expired retained messages.
-    async fn sweep_expired(&self, pages: Range<usize>) {
+    /// Removes the expired messages of the inboxes in `pages`, and expired retained messages. Returns the number of
+    /// inboxes or of topics, whichever is higher.
+    async fn sweep_expired(&self, pages: Range<usize>) -> usize {
         let now = self.replica.log_time_now();
         let sweep = {
             let shard = self.replica.shard();
             SweepExpired {
-                client_ids: shard.inboxes_with_expired(pages, now, MAX_ITEMS_PER_TICK),
-                topics: shard.expired_topics(now, MAX_ITEMS_PER_TICK),
+                client_ids: shard.inboxes_with_expired(pages, now, MAX_ITEMS_PER_STEP),
+                topics: shard.expired_topics(now, MAX_ITEMS_PER_STEP),
             }
         };
-        if !sweep.client_ids.is_empty() || !sweep.topics.is_empty() {
-            drop(self.shards.submit(self.replica.shard_id(), shard_command::Kind::Sweep(sweep)));
+        let count = sweep.client_ids.len().max(sweep.topics.len());
+        if count == 0 {
+            return 0;
         }
+        self.shards.submit(self.replica.shard_id(), shard_command::Kind::Sweep(sweep)).await.map_or(0, |_| count)
     }
 
     /// Forgets old origins whose sessions have ended. It starts after `after`, and returns where to continue.
@@ -107,7 +117,7 @@ impl ShardCleanupTask {
         {
             let shard = self.replica.shard();
             let roster = self.roster.roster();
-            for (source, mark) in shard.origins(after.as_ref()).take(MAX_ITEMS_PER_TICK) {
+            for (source, mark) in shard.origins(after.as_ref()).take(MAX_ITEMS_PER_STEP) {
                 last = Some(source.clone());
                 let session = roster.session(&source.client_id);
                 let is_alive = session.is_some_and(|session| match source.kind {

@@ -97,7 +97,6 @@ impl ShardClient {
         if !self.context.replica.is_up() {
             return None;
         }
-        self.context.rounds.record_commands(1);
         let (sender, response) = oneshot::channel();
         self.queue.push(ShardProposal::new(command, ReplySlot { sender, retained_by, is_publish }));
         Some(response)
@@ -208,20 +207,10 @@ impl ProposalSource for ShardProposalSource {
     type Item = ShardProposal;
 
     async fn wait_until_non_empty(&mut self) -> bool {
-        self.client.queue.wait_for_commands(1).await;
+        self.client.queue.wait_until_non_empty().await;
         // The timer starts only if the queue is not urgent yet.
         drop(timeout(MAX_LAZY_DELAY, self.client.queue.wait_until_urgent()).await);
         true
-    }
-
-    async fn wait_for_round(&mut self) -> bool {
-        let Some(round) = self.client.context.rounds.next_round() else { return false };
-        round.wait(&self.client.queue).await;
-        true
-    }
-
-    async fn wait_for_commands(&mut self, commands: usize) {
-        self.client.queue.wait_for_commands(commands).await;
     }
 
     fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<ShardProposal>> {
@@ -234,7 +223,7 @@ impl ProposalSource for ShardProposalSource {
 
     async fn wait_until_node_up(&mut self, sequencer: &mut BatchSequencer) -> bool {
         tokio::select! {
-            () = self.client.queue.wait_for_commands(1) => true,
+            () = self.client.queue.wait_until_non_empty() => true,
             changed = sequencer.node_epoch.changed() => changed.is_ok(),
         }
     }

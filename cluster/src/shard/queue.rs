@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use prost::Message as _;
-use rollcall_schema::shard::{ShardCommand, shard_command};
-use rollcall_state::shared_group::subscription_of_inbox;
+use rollcall_schema::shard::ShardCommand;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::response::ShardResponse;
@@ -38,12 +37,6 @@ impl ShardProposal {
     fn is_cancelled(&self) -> bool {
         self.reply.retained_by.is_some() && self.reply.sender.is_closed()
     }
-
-    /// Returns whether this is a message for the queues of shared subscriptions, and for no session.
-    fn is_group_message(&self) -> bool {
-        let Some(shard_command::Kind::Enqueue(enqueue)) = &self.command.kind else { return false };
-        enqueue.targets.iter().all(|target| subscription_of_inbox(&target.client_id).is_some())
-    }
 }
 
 #[derive(Default)]
@@ -58,7 +51,7 @@ struct QueueState {
 /// What the proposer waits for.
 #[derive(Clone, Copy, Default)]
 enum WakeCondition {
-    Length(usize),
+    NonEmpty,
     #[default]
     Urgent,
 }
@@ -69,7 +62,7 @@ const MAX_LAZY_COMMANDS: usize = 256;
 impl QueueState {
     fn meets_wake_condition(&self) -> bool {
         match self.wake_condition {
-            WakeCondition::Length(commands) => self.commands.len() >= commands,
+            WakeCondition::NonEmpty => !self.commands.is_empty(),
             WakeCondition::Urgent => self.is_urgent || self.commands.len() >= MAX_LAZY_COMMANDS,
         }
     }
@@ -110,11 +103,6 @@ impl ShardQueue {
         state.commands.len() < self.max_commands && state.bytes < self.max_bytes
     }
 
-    /// Returns whether all queued commands are messages for the queues of shared subscriptions.
-    pub(crate) fn has_only_group_messages(&self) -> bool {
-        self.state.lock().commands.iter().all(ShardProposal::is_group_message)
-    }
-
     /// Waits until the queue is below both of its limits.
     pub(crate) async fn wait_for_capacity(&self) {
         let mut taken = self.dequeued.subscribe();
@@ -146,9 +134,9 @@ impl ShardQueue {
         }
     }
 
-    /// Waits until this many commands are queued. Only the consumer may call it.
-    pub(crate) async fn wait_for_commands(&self, commands: usize) {
-        self.wait_for(WakeCondition::Length(commands)).await;
+    /// Waits until a command is queued. Only the consumer may call it.
+    pub(crate) async fn wait_until_non_empty(&self) {
+        self.wait_for(WakeCondition::NonEmpty).await;
     }
 
     /// Waits until the queued commands should not be delayed any more. Only the consumer may call it.
@@ -210,12 +198,8 @@ impl ShardQueue {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::time::Duration;
-
     use futures_util::FutureExt as _;
-    use rollcall_schema::shard::Enqueue;
-    use tokio::time::timeout;
+    use rollcall_schema::shard::{Enqueue, shard_command};
 
     use super::*;
 
@@ -233,21 +217,6 @@ mod tests {
         }
         let sizes = || queue.take_batch(2, 1_000).iter().map(|proposal| proposal.size_bytes / 400).collect::<Vec<_>>();
         assert_eq!([sizes(), sizes(), sizes(), sizes(), sizes()], [vec![12], vec![1, 1], vec![0, 0], vec![0], vec![]]);
-    }
-
-    #[tokio::test]
-    async fn proposer_is_woken_at_threshold() {
-        let queue = Arc::new(ShardQueue::new(10, 1 << 20));
-        let waiter = tokio::spawn({
-            let queue = queue.clone();
-            async move { queue.wait_for_commands(3).await }
-        });
-        for gathered in 1..=3 {
-            tokio::task::yield_now().await;
-            assert!(!waiter.is_finished(), "{gathered}");
-            queue.push(proposal(1));
-        }
-        timeout(Duration::from_secs(10), waiter).await.expect("the waiter was not woken").expect("the waiter panicked");
     }
 
     #[test]

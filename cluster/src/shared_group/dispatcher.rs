@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use rollcall_state::shared_group::scheduler::{
 use rollcall_state::shared_group::{ErrorAckAction, GroupQueue, ShareStrategy, SharedGroup};
 use rollcall_util::throttle::LogThrottle;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, Sleep, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_stream::StreamMap;
 use tonic::Status;
 use tracing::Instrument as _;
@@ -30,7 +30,6 @@ use super::dead_letters::DeadLetterWriter;
 use super::source::{ReplicaQueueSource, StoredMessage};
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
-use crate::consensus::leader_client::batch_delay;
 use crate::consensus::peer_monitor::PeerMonitor;
 use crate::shard::{ShardResponseFuture, ShardRouter};
 use crate::transport::peers::MAX_BATCH_BYTES;
@@ -39,11 +38,6 @@ use crate::transport::peers::MAX_BATCH_BYTES;
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// The same while no message is in flight.
 const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest pause between two rounds of assignments while the members keep up. The pause grows with the last round,
-/// so a lone message does not wait, and a steady stream shares frames and writes.
-const MAX_DISPATCH_INTERVAL: Duration = Duration::from_millis(10);
-/// The same while a fleet publishes, whose messages arrive in small batches.
-const MAX_DISPATCH_INTERVAL_FOR_FLEET: Duration = Duration::from_millis(30);
 /// With a shorter `ack_timeout`, the delay of a report would be a noticeable part of it.
 const MIN_TIMEOUT_FOR_DELAYED_REPORTS: Duration = Duration::from_secs(2);
 /// How many new streams may wait for the dispatcher. Further nodes try again.
@@ -188,16 +182,13 @@ impl SharedGroupDispatcher {
         let inbox = self.source.replica.watch_inbox(&self.queue.inbox_id);
         let mut tick = pin!(sleep_until(self.started_at + TICK_INTERVAL));
         let mut is_tick_slow = false;
-        // While it is set, no messages are assigned.
-        let mut pause: Option<Pin<Box<Sleep>>> = None;
         let mut is_interrupted = false;
         loop {
             tokio::select! {
                 _ = leader_term.changed() => return Err(StopReason::LeaderChanged),
                 Some(stream) = new_streams.recv() => self.accept_stream(stream),
                 Some((node, report)) = self.reports.next() => self.handle_report(node, report),
-                () = inbox.changed(), if pause.is_none() => {}
-                Some(()) = OptionFuture::from(pause.as_mut()) => pause = None,
+                () = inbox.changed() => {}
                 () = tokio::task::yield_now(), if is_interrupted => {}
                 Some((letter, is_stored)) = self.dead_letters.next() => {
                     self.scheduler.finish_dead_letter(letter, is_stored, self.now_ms());
@@ -212,24 +203,11 @@ impl SharedGroupDispatcher {
                     tick.as_mut().reset(Instant::now() + if is_tick_slow { IDLE_TICK_INTERVAL } else { TICK_INTERVAL });
                 }
             }
-            if pause.is_none() {
-                let (end, assigned) = self.dispatch()?;
-                is_interrupted = end == RoundEnd::Interrupted;
-                let delay = batch_delay(self.max_dispatch_interval(), assigned);
-                pause = (!self.is_urgent && !delay.is_zero()).then(|| Box::pin(sleep(delay)));
-            }
+            is_interrupted = self.dispatch()? == RoundEnd::Interrupted;
             if is_tick_slow && !self.scheduler.is_idle() {
                 is_tick_slow = false;
                 tick.as_mut().reset(Instant::now() + TICK_INTERVAL);
             }
-        }
-    }
-
-    fn max_dispatch_interval(&self) -> Duration {
-        if self.dispatchers.context.rounds.is_active() {
-            MAX_DISPATCH_INTERVAL_FOR_FLEET
-        } else {
-            MAX_DISPATCH_INTERVAL
         }
     }
 
@@ -306,16 +284,15 @@ impl SharedGroupDispatcher {
         self.commit = Some(self.dispatchers.shards.submit(*shard, shard_command::Kind::Acknowledge(acknowledge)));
     }
 
-    /// Assigns and sends messages. Returns why the round has ended, and how many it has assigned.
-    fn dispatch(&mut self) -> Result<(RoundEnd, usize), StopReason> {
+    /// Assigns and sends messages. Returns why the round has ended.
+    fn dispatch(&mut self) -> Result<RoundEnd, StopReason> {
         self.refresh_group()?;
         if self.awaits_members {
-            return Ok((RoundEnd::Blocked, 0));
+            return Ok(RoundEnd::Blocked);
         }
         let mut assignments = Vec::new();
         let now_ms = self.now_ms();
         let end = self.scheduler.assign(&mut self.source, now_ms, &mut assignments);
-        let assigned = assignments.len();
         let is_filling_up = self.source.is_filling_up();
         if is_filling_up {
             self.commit_completed();
@@ -324,7 +301,7 @@ impl SharedGroupDispatcher {
         self.send(assignments, is_filling_up || has_short_timeout || end != RoundEnd::CaughtUp);
         self.dispatchers.context.config.meters.group_redeliveries.increment(self.scheduler.take_redelivery_count());
         self.start_dead_letters();
-        self.source.error.take().map_or(Ok((end, assigned)), |error| Err(StopReason::Read(error)))
+        self.source.error.take().map_or(Ok(end), |error| Err(StopReason::Read(error)))
     }
 
     /// Passes the group's current settings to the scheduler and the nodes.

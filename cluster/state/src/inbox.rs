@@ -29,6 +29,7 @@ mod overflow;
 mod qos2;
 mod queue;
 mod read;
+mod reshard;
 mod retained;
 mod retained_order;
 mod session;
@@ -51,6 +52,7 @@ pub use effects::ShardEffects;
 pub use origins::{OriginKey, OriginMark};
 pub use queue::{Inbox, InboxEntry, MAX_INBOX_PACKET_ID, packet_id};
 pub use read::{PendingHandoff, QueuedMessage};
+pub use reshard::Resharded;
 pub use retained::{RetainedItem, RetainedPage};
 
 use bodies::BodyStore;

@@ -38,10 +38,11 @@ impl RaftLog {
     /// Stops writing to a damaged segment. [`Self::has_retired_segment`] returns true until it has been deleted.
     pub fn retire_segment(&self, number: u64) {
         let mut state = self.inner.shared.lock();
-        if number > state.retired_up_to && number == state.end.segment {
-            self.inner.shared.enqueue(&mut state, WriteOp::Rotate);
-        }
+        let must_rotate = number > state.retired_up_to && number == state.end.segment;
         state.retired_up_to = state.retired_up_to.max(number);
+        if must_rotate {
+            self.inner.shared.enqueue(state, WriteOp::Rotate);
+        }
     }
 
     /// Returns whether a retired segment still exists. If so, the owner should snapshot and purge the groups now.

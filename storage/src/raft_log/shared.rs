@@ -23,8 +23,6 @@ pub(crate) type DoneCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub(crate) type FailureCallback = Box<dyn FnOnce(String) + Send>;
 /// Called with the duration of each `fdatasync`.
 pub(crate) type SyncCallback = Box<dyn Fn(Duration) + Send + Sync>;
-/// Returns how long the writer waits for further operations.
-pub(crate) type WriteDelayCallback = Box<dyn Fn() -> Duration + Send + Sync>;
 
 /// Counters since the write-ahead log was opened, and its current sizes, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -161,7 +159,6 @@ pub(crate) struct SharedWal {
     state: Mutex<WalState>,
     pub(crate) work_available: WorkerSignal,
     pub(crate) sync_callback: OnceLock<SyncCallback>,
-    pub(crate) write_delay: OnceLock<WriteDelayCallback>,
 }
 
 impl SharedWal {
@@ -173,10 +170,12 @@ impl SharedWal {
         self.state.lock()
     }
 
-    /// Queues an operation and wakes the writer.
-    pub(crate) fn enqueue(&self, state: &mut WalState, op: WriteOp) {
+    /// Queues an operation, releases the lock and wakes the writer.
+    pub(crate) fn enqueue(&self, mut state: MutexGuard<'_, WalState>, op: WriteOp) {
         state.stats.queued_bytes += op.size();
         state.queue.push(op);
+        // Otherwise the lock could be handed to the writer while that is still asleep, and readers would spin for it.
+        drop(state);
         self.work_available.notify();
     }
 
@@ -196,14 +195,9 @@ impl SharedWal {
     /// left to write.
     pub(crate) fn take_work(&self) -> Option<PendingWrites> {
         let mut state = self.state.lock();
-        let mut write_delay = self.write_delay.get();
         loop {
             if state.failure.is_some() {
                 return None;
-            }
-            if let Some(delay) = write_delay.take_if(|_| !state.queue.is_empty()) {
-                MutexGuard::unlocked(&mut state, || std::thread::sleep(delay()));
-                continue;
             }
             if !state.queue.is_empty() || state.closing && !state.committed.is_empty() {
                 return Some(state.take_all());

@@ -8,7 +8,6 @@ pub mod dns;
 pub mod net;
 pub mod open_files;
 pub mod percent;
-pub mod rate;
 pub mod retry;
 pub mod template;
 pub mod text;

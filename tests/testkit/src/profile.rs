@@ -27,6 +27,9 @@ const MIN_OPEN_FILES: u64 = 10_000;
 /// exceed them.
 pub const SHORT_LEASES: [&str; 2] = ["cluster.lease=4s", "cluster.node_timeout=5s"];
 
+/// A setting for tests in which messages pass between shards, or shards move to a new node. Three nodes have one by default.
+pub const EIGHT_SHARDS: &str = "cluster.shards=8";
+
 /// Whether a test checks only behaviour, or speed too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TestProfile {

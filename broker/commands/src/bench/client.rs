@@ -19,6 +19,7 @@ use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use super::ack_timer::AckTimer;
 use super::error::BenchError;
 use super::target::TargetBroker;
 
@@ -54,6 +55,8 @@ pub struct BenchClient {
     last_packet_id: u16,
     /// The number of PUBLISH and SUBSCRIBE packets whose final acknowledgement has not been read.
     unacknowledged: u64,
+    /// It measures nothing until a benchmark replaces it.
+    pub ack_timer: AckTimer,
 }
 
 impl BenchClient {
@@ -113,6 +116,7 @@ impl BenchClient {
             response_timeout,
             last_packet_id: 0,
             unacknowledged: 0,
+            ack_timer: AckTimer::default(),
         };
         client.enqueue(&Packet::Connect(Box::new(connect)));
         client.flush().await?;
@@ -141,6 +145,9 @@ impl BenchClient {
     /// Appends a PUBLISH packet to the write buffer.
     pub fn enqueue_publish(&mut self, topic: ByteString, qos: QoS, retain: bool, payload: Bytes) {
         let packet_id = (qos != QoS::AtMostOnce).then(|| self.start_request());
+        if let Some(packet_id) = packet_id {
+            self.ack_timer.record_publish(packet_id);
+        }
         self.enqueue(&Packet::Publish(Publish {
             dup: false,
             qos,
@@ -250,6 +257,9 @@ impl BenchClient {
     }
 
     fn process_ack(&mut self, packet: &Packet) -> Result<(), BenchError> {
+        if let Packet::PubAck(ack) | Packet::PubRec(ack) = packet {
+            self.ack_timer.record_ack(ack.packet_id);
+        }
         match packet {
             Packet::SubAck(ack) if ack.reasons.iter().any(|reason| reason.is_error()) => {
                 return Err(BenchError::SubscriptionRefused { client_id: self.client_id.clone() });

@@ -13,11 +13,12 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::ack_timer::AckTimer;
 use super::client::BenchClient;
 use super::cpu::CpuMeter;
 use super::device::FleetDevice;
 use super::error::BenchError;
-use super::stats::{DeliveryTotals, parse_rate_arg};
+use super::stats::{DeliveryTotals, LatencySamples, parse_rate_arg};
 use super::subscribers::{SubscriberSettings, SubscriberTasks};
 use super::target::TargetBroker;
 use super::tasks::{MAX_CONCURRENT_OPERATIONS, join_tasks, run_concurrently, run_with_concurrency};
@@ -94,7 +95,8 @@ impl FleetBenchmark {
         let mut subscribers = SubscriberTasks::spawn(subscribers, &settings);
         let mut publishing = JoinSet::new();
         let mut triggers = Vec::new();
-        for device in devices {
+        for mut device in devices {
+            device.client.ack_timer = AckTimer::starting_at(run_started + self.warm_up);
             let (trigger, triggered) = mpsc::channel(MAX_PENDING_TRIGGERS);
             triggers.push(trigger);
             publishing.spawn(device.publish(triggered, run_started));
@@ -115,7 +117,11 @@ impl FleetBenchmark {
         let elapsed = schedule.started.elapsed().max(self.warm_up + self.time);
         drop(schedule);
 
-        let devices = join_tasks(publishing).await?;
+        let mut devices = join_tasks(publishing).await?;
+        let mut ack_latencies = LatencySamples::default();
+        for device in &mut devices {
+            ack_latencies.merge(std::mem::take(&mut device.client.ack_timer).latencies);
+        }
         let stats = subscribers.finish().await?;
         run_concurrently(devices.into_iter().map(FleetDevice::finish)).await?;
         if self.persistent {
@@ -123,7 +129,7 @@ impl FleetBenchmark {
             run_concurrently(names.map(|name| async move { BenchClient::delete_session(target, &name).await })).await?;
         }
         let measured = stats.received - received_in_warm_up;
-        let (mut report, error_count) = DeliveryTotals { published, expected, elapsed }.report(stats);
+        let (mut report, error_count) = DeliveryTotals { published, expected, elapsed, ack_latencies }.report(stats);
         cpu.write_to(&mut report, measured);
         Ok((report, error_count))
     }

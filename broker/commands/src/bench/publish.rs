@@ -12,11 +12,12 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::ack_timer::AckTimer;
 use super::client::BenchClient;
 use super::cpu::CpuMeter;
 use super::error::BenchError;
 use super::payload::{MIN_PAYLOAD_BYTES, encode_payload};
-use super::stats::DeliveryTotals;
+use super::stats::{DeliveryTotals, LatencySamples};
 use super::subscribers::{ArrivalCounter, SubscriberSettings, SubscriberTasks};
 use super::target::TargetBroker;
 use super::tasks::join_tasks;
@@ -86,7 +87,8 @@ impl PublishBenchmark {
         let run_started = Instant::now();
         let mut connected = Vec::new();
         for number in 0..publishers {
-            let client = BenchClient::connect(target, &format!("pub-{number}"), true).await?;
+            let mut client = BenchClient::connect(target, &format!("pub-{number}"), true).await?;
+            client.ack_timer = AckTimer::starting_at(run_started);
             let publisher = BenchPublisher {
                 number,
                 topics: self.topics(target, number, publishers),
@@ -105,26 +107,26 @@ impl PublishBenchmark {
         let copies = if self.shape == Topology::FanOut { u64::from(subscribers) } else { 1 };
         let meter = CpuMeter::start(&target.broker_pids)?;
         let started = Instant::now();
-        let published = self.publish(connected, arrivals, copies).await?;
+        let (published, ack_latencies) = self.publish(connected, arrivals, copies).await?;
         let elapsed = started.elapsed();
         let expected = published * copies;
         subscribing.wait_for(expected, IDLE_TIMEOUT).await;
         let cpu = meter.stop()?;
         let stats = subscribing.finish().await?;
         let received = stats.received;
-        let (mut report, error_count) = DeliveryTotals { published, expected, elapsed }.report(stats);
+        let (mut report, error_count) = DeliveryTotals { published, expected, elapsed, ack_latencies }.report(stats);
         cpu.write_to(&mut report, received);
         Ok((report, error_count))
     }
 
-    /// Runs the publishers for `--time`, and returns how many messages they have sent. Each message has `copies`
-    /// subscribers.
+    /// Runs the publishers for `--time`, and returns how many messages they have sent, and the latencies of their
+    /// acknowledgements. Each message has `copies` subscribers.
     async fn publish(
         &self,
         publishers: Vec<(BenchPublisher, BenchClient)>,
         arrivals: Arc<[ArrivalCounter]>,
         copies: u64,
-    ) -> Result<u64, BenchError> {
+    ) -> Result<(u64, LatencySamples), BenchError> {
         let deadline = Instant::now() + self.time;
         let mut publishing = JoinSet::new();
         for (publisher, client) in publishers {
@@ -146,7 +148,13 @@ impl PublishBenchmark {
         });
         let published = join_tasks(publishing).await;
         ticking.abort();
-        Ok(published?.into_iter().sum())
+        let mut total = 0;
+        let mut ack_latencies = LatencySamples::default();
+        for (sent, latencies) in published? {
+            total += sent;
+            ack_latencies.merge(latencies);
+        }
+        Ok((total, ack_latencies))
     }
 
     fn base_topic(&self, target: &TargetBroker, number: u32) -> String {
@@ -185,8 +193,8 @@ pub struct BenchPublisher {
 }
 
 impl BenchPublisher {
-    /// Publishes until `deadline` or `max_messages`, and returns how many messages were sent. Above QoS 0, all of them
-    /// have been acknowledged by then.
+    /// Publishes until `deadline` or `max_messages`, and returns how many messages were sent, and what the client's
+    /// [`AckTimer`] has measured. Above QoS 0, all of them have been acknowledged by then.
     ///
     /// `arrivals` holds this publisher's counter and the number of subscribers of each message. If it is given,
     /// messages are sent no faster than they arrive.
@@ -195,7 +203,7 @@ impl BenchPublisher {
         mut client: BenchClient,
         deadline: Instant,
         arrivals: Option<(&ArrivalCounter, u64)>,
-    ) -> Result<u64, BenchError> {
+    ) -> Result<(u64, LatencySamples), BenchError> {
         let started = Instant::now();
         let mut sent = 0;
         let mut lost = 0;
@@ -233,8 +241,9 @@ impl BenchPublisher {
             client.flush().await?;
         }
         client.wait_for_acks(0).await?;
+        let ack_latencies = std::mem::take(&mut client.ack_timer).latencies;
         client.disconnect().await?;
-        Ok(sent)
+        Ok((sent, ack_latencies))
     }
 
     fn enqueue_message(&self, client: &mut BenchClient, number: u64) {

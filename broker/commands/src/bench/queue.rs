@@ -116,7 +116,8 @@ impl QueueBenchmark {
             run_started,
         };
         // No overall deadline is needed, because each acknowledgement has a timeout.
-        bar.inc(publisher.publish(client, run_started + NO_TIME_LIMIT, None).await?);
+        let (sent, _) = publisher.publish(client, run_started + NO_TIME_LIMIT, None).await?;
+        bar.inc(sent);
         Ok(())
     }
 

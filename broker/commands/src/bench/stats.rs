@@ -26,11 +26,13 @@ pub struct DeliveryTotals {
     /// How many messages all subscribers together should have received.
     pub expected: u64,
     pub elapsed: Duration,
+    /// How long they have waited for their acknowledgements. Empty at QoS 0.
+    pub ack_latencies: LatencySamples,
 }
 
 impl DeliveryTotals {
     /// Returns the report, and the number of messages that were lost, repeated or reordered.
-    pub fn report(&self, stats: ReceiveStats) -> (Value, u64) {
+    pub fn report(self, stats: ReceiveStats) -> (Value, u64) {
         let lost = self.expected.saturating_sub(stats.received);
         // A message that two members of a shared subscription have received shows only in the total.
         let disordered = stats.duplicate_or_reordered + stats.received.saturating_sub(self.expected);
@@ -44,6 +46,9 @@ impl DeliveryTotals {
             "received_per_second": rate_per_second(stats.received, self.elapsed),
         });
         stats.latencies.write_to(&mut report);
+        if !self.ack_latencies.0.is_empty() {
+            self.ack_latencies.write_with_prefix("puback_", &mut report);
+        }
         (report, lost + disordered)
     }
 }
@@ -62,14 +67,18 @@ impl LatencySamples {
     }
 
     /// Adds the median, the 99th percentile and the maximum to `report`, in milliseconds.
-    pub fn write_to(mut self, report: &mut Value) {
+    pub fn write_to(self, report: &mut Value) {
+        self.write_with_prefix("", report);
+    }
+
+    fn write_with_prefix(mut self, prefix: &str, report: &mut Value) {
         self.0.sort_unstable();
         let quantile_us = |quantile: f64| {
             let rank = (quantile * self.0.len() as f64).ceil() as usize;
             self.0.get(rank.saturating_sub(1)).copied().unwrap_or_default()
         };
         for (name, quantile) in [("p50_ms", 0.5), ("p99_ms", 0.99), ("longest_ms", 1.0)] {
-            report[name] = json!(f64::from(quantile_us(quantile)) / 1_000.0);
+            report[format!("{prefix}{name}")] = json!(f64::from(quantile_us(quantile)) / 1_000.0);
         }
     }
 }

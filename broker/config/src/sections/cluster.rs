@@ -1,5 +1,6 @@
 //! The `[cluster]` section with its TLS settings, and the cluster-wide `[limits]`.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,6 +8,9 @@ use std::time::Duration;
 use crate::key::config_section;
 use crate::units::{DAY, GIB, KIB, SECOND};
 use crate::value_type::{ValueType, duration, integer, size};
+
+/// The highest number of shards in a cluster.
+pub const MAX_SHARDS: u32 = 256;
 
 config_section! {
     /// The `[cluster]` section: membership, replication, timeouts and queues between nodes.
@@ -27,9 +31,10 @@ config_section! {
         /// Allows a non-loopback `rpc_bind` without TLS. Anyone who reaches the port can then act as a node.
         #[config(ValueType::Bool, default = "false")]
         pub plaintext: bool,
-        /// The number of Raft groups that store inboxes and retained messages. Fixed when the cluster is formed.
-        #[config(integer(1, 256), default = "8")]
-        pub shards: u32,
+        /// The number of Raft groups that store inboxes and retained messages. With `auto`, it is the fewest that give each
+        /// of the `peers` an equal share. Fixed when the cluster is formed, so set it if you plan to grow beyond `replicas`.
+        #[config(ValueType::AutoInteger { min: 1, max: MAX_SHARDS as u64 }, default = "auto")]
+        pub shards: Option<u32>,
         /// The odd number of nodes that store each shard, or all nodes if there are fewer. Fixed when the cluster is
         /// formed.
         #[config(integer(1, 7), default = "3")]
@@ -54,10 +59,9 @@ config_section! {
         /// How long a node may be silent before it counts as down and its sessions are released. Must be above `lease`.
         #[config(duration(500, 600 * SECOND), default = "10s")]
         pub node_timeout: Duration,
-        /// Maximum delay between batches of log commands, which makes them fewer and larger. A lone command is not
-        /// delayed. Under a fleet load, it also spaces writes to shards and polls of the sockets. 0 turns
-        /// all of this off.
-        #[config(duration(0, 100), default = "4ms")]
+        /// How long each batch of log commands waits for further ones. That saves CPU time and disk writes, but delays
+        /// every commit. A connect, a subscription or a stored message takes one to three of those.
+        #[config(duration(0, 100), default = "0ms")]
         pub batch_interval: Duration,
         /// Maximum commands per batch.
         #[config(integer(1, 65_536), default = "4096", formerly = "batch_commands")]
@@ -100,6 +104,14 @@ impl ClusterSection {
     /// Returns the address at which other nodes reach this one.
     pub fn advertised_rpc(&self) -> String {
         self.rpc_advertise.clone().unwrap_or_else(|| self.rpc_bind.to_string())
+    }
+
+    /// Returns the number of shards with which this node would form a cluster.
+    pub fn initial_shard_count(&self) -> u32 {
+        let nodes = self.peers.iter().collect::<BTreeSet<_>>().len().max(1) as u32;
+        let replicas = self.replicas.min(nodes);
+        let fewest_even = || (1..MAX_SHARDS).find(|shards| (shards * replicas).is_multiple_of(nodes));
+        self.shards.or_else(fewest_even).unwrap_or(MAX_SHARDS)
     }
 }
 

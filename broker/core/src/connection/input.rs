@@ -66,7 +66,6 @@ impl Connection {
         }
         let now = boottime();
         if self.framed.has_undecoded() {
-            self.client.listener.cluster.config().fleet_load.record_input(self.client.session.last_packet_at(), now);
             self.client.session.record_progress(self.framed.take_received_bytes(), now);
             self.client.mailbox.set_last_input_at(now);
         }

@@ -1,7 +1,6 @@
 //! Translates the configuration into the settings of the cluster and of sessions.
 
 use std::num::NonZeroU16;
-use std::sync::Arc;
 
 use bytestring::ByteString;
 use rollcall_cluster::tls::NodeTlsConfig;
@@ -47,7 +46,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
             max_connections: config.limits.max_connections,
             max_connections_per_node: config.limits.max_connections_per_node,
         },
-        shards: cluster.shards,
+        shards: cluster.initial_shard_count(),
         replicas: cluster.replicas,
         max_voters: cluster.voters,
         heartbeat_interval: cluster.heartbeat_interval,
@@ -86,7 +85,6 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
         scrub_bytes_per_second: config.disk.scrub_rate,
         zone: config.node.zone.clone(),
         supervisor: Supervisor::default(),
-        fleet_load: Arc::default(),
         meters: meters::cluster_meters(cluster.tls.cert.is_some()),
     }
 }

@@ -7,6 +7,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::{delete, put};
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, new_publish};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::profile::EIGHT_SHARDS;
 use rollcall_testkit::samples::{fetch_samples, sum_samples};
 use rollcall_testkit::wait::until;
 use serde_json::json;
@@ -17,7 +18,7 @@ use crate::PROFILE;
 
 #[apply(simulated!)]
 async fn no_change_of_members_or_declaration_loses_a_message() {
-    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT, SHORT_BACKOFF, "inbox.max_messages=5"]).await;
+    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT, SHORT_BACKOFF, EIGHT_SHARDS, "inbox.max_messages=5"]).await;
     tokio::join!(
         qos_2_backlog_exceeds_the_inbox_of_its_member(&cluster),
         qos_2_messages_of_an_ended_session_are_dead_letters(&cluster),

@@ -13,9 +13,8 @@ use crate::PROFILE;
 
 #[apply(simulated!)]
 async fn queue_survives_death_of_follower_leader_and_all_nodes() {
-    // With one shard, its leader is the node that dispatches.
-    let settings = [NO_ACK_TIMEOUT, "cluster.shards=1"];
-    let mut cluster = PROFILE.start_with(3, &settings).await;
+    // Three nodes have one shard, whose leader is the node that dispatches.
+    let mut cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
     let follower = (shard_leader(&cluster).await + 1) % 3;
     assert_failover(&mut cluster, "follower", follower).await;
     let leader = shard_leader(&cluster).await;

@@ -1,6 +1,7 @@
 //! The procedures of the manual, each as an operator follows it.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -320,7 +321,9 @@ impl ProcedureRun<'_> {
             self.nodes.set_peers(first, &BTreeSet::new());
         }
         self.nodes.cluster.wipe(first)?;
-        self.rebuild_from(first, OfflineTool::Restore(backup)).await
+        // 0 keeps the number of shards.
+        let shards = NonZeroU32::new(rand::random_range(0..=4));
+        self.rebuild_from(first, OfflineTool::Restore(backup, shards)).await
     }
 
     async fn kill_all(&mut self) -> anyhow::Result<()> {

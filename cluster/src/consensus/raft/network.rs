@@ -298,7 +298,7 @@ pub(super) fn decode_append_reply(
             let vote = decode_vote(Some(vote)).map_err(|error| network_error(&error))?;
             Ok(Err(AppendError::HigherVote(vote)))
         }
-        Some(Reply::Heartbeat(_) | Reply::Proposed(_) | Reply::Confirmed(_)) => {
+        Some(Reply::Heartbeat(_) | Reply::Proposed(_) | Reply::Confirmed(_) | Reply::Status(_)) => {
             Err(network_error(&io::Error::other("unexpected response to an append")))
         }
         // The group does not run on the peer or is overloaded. `Unreachable` makes openraft back off.

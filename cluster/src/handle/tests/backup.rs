@@ -49,7 +49,7 @@ async fn backup_restores_sessions_and_events_on_new_node() {
         node_name: "a".into(),
         rpc_address: "127.0.0.1:1".into(),
     };
-    restore(BackupRecords::open(&file[..]).unwrap(), &node, &mut |_| None).await.unwrap();
+    restore(BackupRecords::open(&file[..]).unwrap(), &node, None, &mut |_| None).await.unwrap();
     let restored = start_ready_node(&other).await;
     assert_ne!(restored.node_id(), cluster.node_id(), "the restored node must have a new id");
     assert_eq!(restored.roster().cluster_id(), cluster.roster().cluster_id());

@@ -16,8 +16,8 @@ impl BatchListener for NoListener {
 }
 
 fn replica_with_budget(dir: &TempDir, budget_bytes: u64) -> Arc<ShardReplica> {
-    let spill = open_spill_manager(dir.path(), budget_bytes);
-    ShardReplica::new(GroupId(1), NodeId(1), Arc::new(NoListener), spill, Arc::default())
+    let spill = open_spill_manager(dir.path());
+    ShardReplica::new(GroupId(1), NodeId(1), Arc::new(NoListener), spill, budget_bytes, Arc::default())
 }
 
 /// Returns a batch that retains `count` messages of about 250 bytes.
@@ -51,6 +51,19 @@ fn restored_shard_is_within_its_budget_including_its_index() {
     let restored = replica.shard();
     assert!(restored.body_memory_bytes() + restored.index_memory_bytes() <= budget_bytes);
     assert_eq!(restored.body_bytes(), shard.body_bytes());
+}
+
+#[test]
+fn snapshot_uses_only_the_memory_that_the_replaced_state_leaves() {
+    let shard = full_shard();
+    let budget_bytes = shard.body_memory_bytes() * 3 / 2;
+    let mut snapshot = Vec::new();
+    shard.write_to(&mut snapshot, &|_| Err(io::ErrorKind::NotFound.into())).unwrap();
+    let dir = TempDir::new().unwrap();
+    let replica = replica_with_budget(&dir, budget_bytes);
+    *replica.shard.write() = shard.clone();
+    replica.restore(&mut snapshot.as_slice(), LogIndex(1)).unwrap();
+    assert!(replica.shard().body_memory_bytes() + shard.body_memory_bytes() <= budget_bytes);
 }
 
 #[test]

@@ -235,6 +235,22 @@ impl BodyStore {
         self.insert_body(id, message, expires_at, 0);
     }
 
+    /// Adds a reference to a body of another store, copying it on the first call. Returns its id here, which is `offset`
+    /// higher, or 0 if there is no such body.
+    pub fn copy_from(&mut self, source: &BodyStore, source_id: u64, offset: u64) -> u64 {
+        let Some(body) = source.get(source_id) else { return 0 };
+        let id = source_id + offset;
+        if self.get(id).is_none() {
+            self.total_bytes += u64::from(body.len);
+            if let BodyLocation::Memory(bytes) = &body.location {
+                self.memory_bytes += bytes.len() as u64;
+            }
+            self.bodies.insert(id, StoredBody { ref_count: 0, ..body.clone() });
+        }
+        self.add_ref(id);
+        id
+    }
+
     /// Sets the next id from a snapshot.
     pub fn restore_next_id(&mut self, next_id: u64) {
         self.next_id = next_id;

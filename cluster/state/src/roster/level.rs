@@ -65,6 +65,8 @@ pub const DEVICE_PRESENCE: u32 = 12;
 pub const PEER_CALLS: u32 = 13;
 /// The feature level from which a claim is refused if the session's latest CONNECT arrived after its own.
 pub const ORDERED_CONNECTS: u32 = 14;
+/// The feature level from which periodic pings use the peer stream.
+pub const PEER_PINGS: u32 = ORDERED_CONNECTS;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = ORDERED_CONNECTS;
 

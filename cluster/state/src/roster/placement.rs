@@ -31,12 +31,17 @@ enum PlacementError {
 }
 
 impl Roster {
-    /// Creates the shards, without members. Their number never changes, because keys would move to other shards.
+    /// Creates the shards, without members. Their number never changes in a running cluster, because keys would move.
     pub(super) fn init_shards(&mut self, init: &InitCluster, effects: &mut RosterEffects) {
         self.replicas = init.replicas;
-        self.placements =
-            (1..=init.shards).map(|shard| ShardPlacement { shard, ..ShardPlacement::default() }).collect();
+        self.set_shard_count(init.shards);
         effects.placements_changed = !self.placements.is_empty();
+    }
+
+    /// Replaces all shards by `count` others, without members. For a cluster that has data, this is only valid in a
+    /// snapshot whose shards are [replaced](crate::inbox::Resharded) too.
+    pub fn set_shard_count(&mut self, count: u32) {
+        self.placements = (1..=count).map(|shard| ShardPlacement { shard, ..ShardPlacement::default() }).collect();
     }
 
     /// Replaces the members of the listed shards. If any placement is invalid, nothing changes.

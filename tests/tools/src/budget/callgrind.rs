@@ -139,7 +139,6 @@ const CLUSTER_SETTINGS: &[&str] = &[
     "cluster.route_lease=40s",
     "cluster.lease=80s",
     "cluster.node_timeout=120s",
-    "cluster.shards=1",
 ];
 
 /// Functions that are not counted. They run on timers, and cost more in a busy node than in an idle one, so a slow

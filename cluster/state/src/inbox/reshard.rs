@@ -1,0 +1,141 @@
+//! Divides the contents of all shards among another number of shards, for the restore of a backup.
+//!
+//! Inboxes keep their positions, and so their packet ids. Whatever refers to the old logs is settled or dropped: pending
+//! handoffs are applied first, and the state that recognizes repeated batches and handoffs is not carried over.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use rollcall_schema::ids::{GroupId, LogTime};
+use rollcall_schema::shard::{ConfirmHandoffs, Enqueue, ShardTargets, entry_note};
+
+use super::bodies::BodyRef;
+use super::entries::{BlockInterner, PackedQueue};
+use super::queue::Inbox;
+use super::read::PendingHandoff;
+use super::{Shard, ShardEffects};
+use crate::roster::Roster;
+use crate::roster::level::GROUP_ACCOUNTING;
+use crate::shared_group::subscription_of_inbox;
+
+/// A callback that loads a spilled body, by its old shard and its id there.
+pub type FetchBody<'a> = dyn Fn(GroupId, u64) -> io::Result<Bytes> + 'a;
+
+/// The shards that replace those of a backup.
+#[derive(Debug)]
+pub struct Resharded {
+    shards: Vec<Shard>,
+    /// Each old shard, with what was added to the ids of its bodies to make them unique. The offsets ascend.
+    body_offsets: Vec<(GroupId, u64)>,
+}
+
+impl Resharded {
+    /// Divides `old`, which must be all shards in the order of their ids, among the shards of `roster`.
+    ///
+    /// # Errors
+    /// If the body of a handoff cannot be loaded.
+    pub fn new(mut old: Vec<Shard>, roster: &Roster, fetch: &FetchBody<'_>) -> io::Result<Self> {
+        let time = old.iter().map(Shard::time).max().unwrap_or(LogTime::NEVER);
+        for shard in &mut old {
+            shard.time = time;
+            shard.accounts_for_groups = roster.level() >= GROUP_ACCOUNTING;
+        }
+        // A handoff that finds no inbox can cause another, which returns the message to its group.
+        while let Some((source, pending)) = first_pending_handoff(&old) {
+            apply_handoff(&mut old, source, &pending, fetch)?;
+        }
+
+        let shards = (1..=roster.shard_count()).map(|id| Shard { time, ..Shard::new(GroupId(id)) }).collect();
+        let mut resharded = Resharded { shards, body_offsets: Vec::new() };
+        let mut next_body_id = 0;
+        for source in old {
+            resharded.add_contents(&source, next_body_id, roster);
+            next_body_id += source.bodies.next_id();
+        }
+        for shard in &mut resharded.shards {
+            shard.bodies.restore_next_id(next_body_id);
+        }
+        Ok(resharded)
+    }
+
+    /// Writes the snapshot of one of the new shards.
+    ///
+    /// # Errors
+    /// If the output or `fetch` fails.
+    pub fn write_to(&self, shard: GroupId, out: &mut impl Write, fetch: &FetchBody<'_>) -> io::Result<()> {
+        self.shards[index_of(shard)].write_to(out, &|id| {
+            let (source, offset) = self.body_offsets[self.body_offsets.partition_point(|(_, offset)| *offset < id) - 1];
+            fetch(source, id - offset)
+        })
+    }
+
+    /// Copies the inboxes and retained messages of `source`, adding `offset` to the ids of their bodies.
+    fn add_contents(&mut self, source: &Shard, offset: u64, roster: &Roster) {
+        self.body_offsets.push((source.group_id, offset));
+        let mut pool = BlockInterner::default();
+        for entry in source.inboxes.iter() {
+            let shard = &mut self.shards[index_of(shard_of_inbox(roster, &entry.key))];
+            let mut inbox = Inbox { queue: PackedQueue::default(), bytes: 0, ..entry.value.clone() };
+            for (position, mut queued) in entry.value.queue.iter() {
+                queued.body_id = shard.bodies.copy_from(&source.bodies, queued.body_id, offset);
+                inbox.append(position, queued, &shard.bodies);
+                inbox.queue.share_last_block(&mut pool);
+            }
+            for (position, _) in entry.value.notes() {
+                if let Some(ShardTargets { targets, .. }) = entry.value.return_target(position) {
+                    let shard = targets.first().map_or(0, |target| shard_of_inbox(roster, &target.client_id).0);
+                    let note = entry_note::Kind::ReturnTo(ShardTargets { shard, targets: targets.clone() });
+                    inbox.extras_mut().notes.insert(position, note);
+                }
+            }
+            shard.inboxes.insert(&entry.key, inbox);
+        }
+        for (topic, body_id) in source.retained_topics.body_ids.iter() {
+            let shard = &mut self.shards[index_of(roster.shard_of(topic))];
+            let body_id = shard.bodies.copy_from(&source.bodies, *body_id, offset);
+            shard.retained_topics.insert(topic.clone(), body_id, &shard.bodies);
+        }
+    }
+}
+
+fn index_of(shard: GroupId) -> usize {
+    shard.0 as usize - 1
+}
+
+/// Returns the shard of an inbox. The queue and the dead letters of a shared subscription are in the same one.
+fn shard_of_inbox(roster: &Roster, inbox_id: &str) -> GroupId {
+    roster.shard_of(subscription_of_inbox(inbox_id).unwrap_or(inbox_id))
+}
+
+fn first_pending_handoff(shards: &[Shard]) -> Option<(GroupId, PendingHandoff)> {
+    shards.iter().find_map(|shard| Some((shard.group_id, shard.pending_handoffs(0, 1).pop()?)))
+}
+
+/// Adds a handoff's message to the target shards that do not have it yet, and confirms the handoff in `source`.
+fn apply_handoff(
+    shards: &mut [Shard],
+    source: GroupId,
+    pending: &PendingHandoff,
+    fetch: &FetchBody<'_>,
+) -> io::Result<()> {
+    let PendingHandoff { handoff, body, expires_at } = pending;
+    let message = match body {
+        BodyRef::Memory(bytes) => bytes.clone(),
+        BodyRef::Spilled(id) => fetch(source, *id)?,
+    };
+    // Nobody has to be woken, and each inbox counts what it drops.
+    let mut effects = ShardEffects::default();
+    for targets in &handoff.targets {
+        let shard = &mut shards[index_of(targets.shard())];
+        let enqueue = Enqueue {
+            message: message.clone(),
+            targets: targets.targets.clone(),
+            expires_in_ms: (*expires_at != LogTime::NEVER).then(|| expires_at.since(shard.time)),
+            origin: handoff.origin.clone(),
+            copy_as_of: 0,
+        };
+        shard.enqueue(&enqueue, &mut effects);
+    }
+    shards[index_of(source)].confirm_handoffs(&ConfirmHandoffs { up_to: handoff.number }, &mut effects);
+    Ok(())
+}
