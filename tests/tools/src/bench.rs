@@ -8,12 +8,14 @@
 
 mod contestants;
 mod disk;
+pub mod latency;
+mod latency_plot;
 mod measurement;
 mod plot;
 mod report;
 mod workloads;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
@@ -26,47 +28,62 @@ use measurement::WorkloadRun;
 use report::ComparisonReport;
 use workloads::{Workload, WorkloadMetric, all_workloads};
 
-/// What connects, messages and storms cost, beside other brokers.
+/// Which brokers are measured, how often, and with which load generator.
 #[derive(Debug, Args)]
-pub struct ComparisonArgs {
+struct BrokerSelection {
     /// Each result is the median of this many rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Run only the brokers whose names start with one of these.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Run only the workloads whose names contain one of these.
-    #[arg(long, value_delimiter = ',')]
-    work: Vec<String>,
     /// Use NATS and RabbitMQ from a directory that `tests/peers/install-queues.sh` has filled, not Debian's.
     #[arg(long, value_name = "DIRECTORY")]
     peers: Option<PeerDirectory>,
     /// The `rollcall` program that generates the load, if it is not the one that is measured (`ROLLCALL_BIN`).
     #[arg(long, value_name = "FILE")]
     generator: Option<PathBuf>,
+}
+
+impl BrokerSelection {
+    fn contestants(&self) -> Vec<&'static Contestant> {
+        let is_selected = |contestant: &&Contestant| {
+            let is_named = self.only.iter().any(|name| contestant.name.starts_with(name.as_str()));
+            is_named || self.only.is_empty() && contestant.is_installed(self.peers.as_ref())
+        };
+        CONTESTANTS.iter().filter(is_selected).collect()
+    }
+
+    fn generator(&self) -> &Path {
+        self.generator.as_deref().unwrap_or_else(|| rollcall_binary())
+    }
+}
+
+/// What connects, messages and storms cost, beside other brokers.
+#[derive(Debug, Args)]
+pub struct ComparisonArgs {
+    #[command(flatten)]
+    selection: BrokerSelection,
+    /// Run only the workloads whose names contain one of these.
+    #[arg(long, value_delimiter = ',')]
+    work: Vec<String>,
     /// Rewrite the part of this document between `<!-- measured -->` and `<!-- end -->`, and write the plot next to it.
     #[arg(long)]
     write: Option<PathBuf>,
 }
 
 impl ComparisonArgs {
-    fn selects_broker(&self, contestant: &Contestant) -> bool {
-        let is_named = self.only.iter().any(|name| contestant.name.starts_with(name.as_str()));
-        is_named || self.only.is_empty() && contestant.is_installed(self.peers.as_ref())
-    }
-
     fn selects_workload(&self, workload: &Workload) -> bool {
         self.work.is_empty() || self.work.iter().any(|name| workload.name.contains(name.as_str()))
     }
 
     /// Runs one round of `workload` on each of `contestants`, and adds the results to `report`.
     async fn run_round(&self, workload: &Workload, contestants: &[&Contestant], report: &mut ComparisonReport) {
-        let generator = self.generator.as_deref().unwrap_or_else(|| rollcall_binary());
         let mut idle_runs = Vec::new();
         for contestant in contestants.iter().filter(|contestant| contestant.runs(workload)) {
             let started = Instant::now();
-            let broker = contestant.start(workload, self.peers.as_ref()).await;
-            let run = WorkloadRun::start(generator, workload, broker).await;
+            let broker = contestant.start(workload, self.selection.peers.as_ref()).await;
+            let run = WorkloadRun::start(self.selection.generator(), workload, broker).await;
             eprintln!("  {}: {:.1?}", contestant.name, started.elapsed());
             let Some(run) = run else {
                 report.add_note(contestant.name, workload, "the run failed or timed out");
@@ -95,7 +112,7 @@ impl ComparisonArgs {
 #[tokio::main(worker_threads = 2)]
 pub async fn run(arguments: ComparisonArgs) {
     raise_open_file_limit();
-    let contestants: Vec<_> = CONTESTANTS.iter().filter(|contestant| arguments.selects_broker(contestant)).collect();
+    let contestants = arguments.selection.contestants();
     let names = contestants.iter().map(|contestant| contestant.name).collect();
     let mut report = ComparisonReport::new(names, disk::median_sync_time());
     let needs_scaled_down = contestants.iter().any(|contestant| contestant.needs_scaled_down_workloads());
@@ -103,8 +120,8 @@ pub async fn run(arguments: ComparisonArgs) {
         if workload.is_scaled_down && !needs_scaled_down {
             continue;
         }
-        for round in 1..=arguments.rounds {
-            eprintln!("{}, {round} of {}", workload.name, arguments.rounds);
+        for round in 1..=arguments.selection.rounds {
+            eprintln!("{}, {round} of {}", workload.name, arguments.selection.rounds);
             arguments.run_round(workload, &contestants, &mut report).await;
         }
         // Write after each workload, so that a later failure does not lose the earlier results.

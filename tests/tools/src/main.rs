@@ -25,6 +25,7 @@ enum Tool {
     Fuzz(fuzz::FuzzArgs),
     Growth(growth::GrowthArgs),
     Hostile(hostile::HostileArgs),
+    Latency(bench::latency::LatencyArgs),
     Reconnects(reconnects::ReconnectsArgs),
     #[command(subcommand)]
     SharedQueue(shared_queue::SharedQueueCommand),
@@ -40,6 +41,7 @@ fn main() -> ExitCode {
         Tool::Fuzz(arguments) => return fuzz::run(arguments),
         Tool::Growth(arguments) => return growth::run(arguments),
         Tool::Hostile(arguments) => return hostile::run(arguments),
+        Tool::Latency(arguments) => bench::latency::run(arguments),
         Tool::Reconnects(arguments) => return reconnects::run(arguments),
         Tool::SharedQueue(command) => shared_queue::run(command),
         Tool::Upgrade(arguments) => upgrade::run(arguments),

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use super::contestants::CONTESTANTS;
 use super::report::{ComparisonRow, format_value};
 use super::workloads::WorkloadMetric;
 
@@ -14,26 +15,14 @@ const GROUP_GAP: f64 = 14.0;
 const AXIS_MIN_US: f64 = 0.1;
 /// How many powers of ten the axis covers.
 const AXIS_DECADES: f64 = 5.0;
-/// A palette that is distinguishable with colour blindness.
-const BROKER_COLOURS: [&str; 10] =
+/// One for each of [`CONTESTANTS`], distinguishable with colour blindness.
+const BROKER_COLOURS: [&str; CONTESTANTS.len()] =
     ["#999999", "#0072b2", "#003f66", "#e69f00", "#d55e00", "#56b4e9", "#cc79a7", "#7a3f61", "#009e73", "#005c43"];
 
 /// Renders one group of bars for each CPU row, with one bar per broker.
 pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
     let mut body = String::new();
-    let mut y = 24.0;
-    let mut x = 10.0;
-    for (broker, colour) in brokers.iter().zip(BROKER_COLOURS) {
-        let width = 30.0 + 7.0 * broker.len() as f64;
-        if x + width > IMAGE_WIDTH {
-            x = 10.0;
-            y += GROUP_GAP;
-        }
-        let _ = writeln!(body, r#"<rect x="{x}" y="{}" width="10" height="10" fill="{colour}"/>"#, y - 16.0);
-        let _ = writeln!(body, r#"<text x="{}" y="{}">{broker}</text>"#, x + 14.0, y - 7.0);
-        x += width;
-    }
-    y += GROUP_GAP;
+    let mut y = draw_legend(&mut body, brokers) + GROUP_GAP;
     for row in rows.iter().filter(|row| row.metric == WorkloadMetric::Cpu) {
         let _ = writeln!(
             body,
@@ -42,7 +31,8 @@ pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
             y + BAR_HEIGHT,
             row.workload
         );
-        for (broker, colour) in brokers.iter().zip(BROKER_COLOURS) {
+        for broker in brokers {
+            let colour = broker_colour(broker);
             let Some(value) = row.median(broker) else { continue };
             let share = (value / AXIS_MIN_US).log10().clamp(0.0, AXIS_DECADES) / AXIS_DECADES;
             let length = (share * (IMAGE_WIDTH - LABEL_WIDTH - 60.0)).max(1.0);
@@ -62,9 +52,36 @@ pub fn render(brokers: &[&str], rows: &[ComparisonRow]) -> String {
         }
         y += GROUP_GAP;
     }
+    svg_image("CPU µs of the broker for each message or connect, on a scale of tens", y, &body)
+}
+
+pub fn broker_colour(broker: &str) -> &'static str {
+    BROKER_COLOURS[CONTESTANTS.iter().position(|contestant| contestant.name == broker).unwrap_or_default()]
+}
+
+/// Draws the names and colours of the brokers at the top of the image, and returns where they end.
+pub fn draw_legend(body: &mut String, brokers: &[&str]) -> f64 {
+    let mut y = 24.0;
+    let mut x = 10.0;
+    for broker in brokers {
+        let colour = broker_colour(broker);
+        let width = 30.0 + 7.0 * broker.len() as f64;
+        if x + width > IMAGE_WIDTH {
+            x = 10.0;
+            y += GROUP_GAP;
+        }
+        let _ = writeln!(body, r#"<rect x="{x}" y="{}" width="10" height="10" fill="{colour}"/>"#, y - 16.0);
+        let _ = writeln!(body, r#"<text x="{}" y="{}">{broker}</text>"#, x + 14.0, y - 7.0);
+        x += width;
+    }
+    y
+}
+
+/// Puts the shapes in `body` on a white background.
+pub fn svg_image(title: &str, height: f64, body: &str) -> String {
     format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {IMAGE_WIDTH} {y}\" font-family=\"sans-serif\" font-size=\"11\">\n\
-         <title>CPU µs of the broker for each message or connect, on a scale of tens</title>\n\
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {IMAGE_WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"11\">\n\
+         <title>{title}</title>\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n{body}</svg>\n"
     )
 }

@@ -26,13 +26,14 @@ pub enum WorkloadMetric {
 
 use WorkloadMetric::{Cpu, Idle, Memory, Reported};
 
-const P50: WorkloadMetric = Reported("p50_ms", "p50, ms");
-const P99: WorkloadMetric = Reported("p99_ms", "p99, ms");
+pub const P50: WorkloadMetric = Reported("p50_ms", "p50, ms");
+pub const P99: WorkloadMetric = Reported("p99_ms", "p99, ms");
 const RATE: WorkloadMetric = Reported("per_second", "a second");
-const RECEIVE_RATE: WorkloadMetric = Reported("received_per_second", "a second");
+pub const RECEIVE_RATE: WorkloadMetric = Reported("received_per_second", "a second");
 const QUEUE_RATE: WorkloadMetric = Reported("queued_per_second", "queued a second");
 
 const FLEET_METRICS: &[WorkloadMetric] = &[Cpu, P50, P99];
+const STORED_METRICS: &[WorkloadMetric] = &[Cpu, P50, P99, Reported("puback_p50_ms", "PUBACK p50, ms")];
 const SUITE_METRICS: &[WorkloadMetric] = &[Cpu, RECEIVE_RATE, P50, P99];
 const FLOOD_METRICS: &[WorkloadMetric] = &[Cpu, RECEIVE_RATE];
 
@@ -41,7 +42,7 @@ pub fn all_workloads() -> impl Iterator<Item = &'static Workload> {
     [FLEET, OPEN_MQTT_BENCHMARK_SUITE, CONNECTS, FLOODS, OFFLINE_QUEUES].into_iter().flatten()
 }
 
-/// Many devices that each send rarely. The `fleet` workloads send 4,000 messages of 256 bytes a second at QoS 1, and
+/// Many devices that each send rarely. The large `fleet` workloads send 4,000 messages of 256 bytes a second at QoS 1, and
 /// every publisher sends once in the warm-up.
 const FLEET: &[Workload] = &[
     tcp_workload(
@@ -58,7 +59,12 @@ const FLEET: &[Workload] = &[
     tcp_workload(
         "4,000 pairs, persistent subscribers",
         "fleet --shape pairs --publishers 4000 --persistent --time 3s",
-        FLEET_METRICS,
+        STORED_METRICS,
+    ),
+    tcp_workload(
+        "500 pairs, persistent subscribers",
+        "fleet --shape pairs --publishers 500 --persistent --time 3s",
+        STORED_METRICS,
     ),
     // Over MQTT, NATS and RabbitMQ create a JetStream consumer or a quorum queue per subscriber, and need more than two
     // cores for 4,000 messages a second. NATS sends its PUBACK without waiting for the stream.
@@ -180,7 +186,11 @@ const OFFLINE_QUEUES: &[Workload] = &[
     ),
 ];
 
-const fn tcp_workload(name: &'static str, bench_args: &'static str, metrics: &'static [WorkloadMetric]) -> Workload {
+pub const fn tcp_workload(
+    name: &'static str,
+    bench_args: &'static str,
+    metrics: &'static [WorkloadMetric],
+) -> Workload {
     Workload { name, bench_args, uses_tls: false, is_scaled_down: false, metrics }
 }
 
