@@ -25,7 +25,6 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinSet;
 
 use crate::PROFILE;
-use crate::shard_count::shard_count;
 
 const SESSION_COUNT: usize = 12;
 const PUBLISHER_COUNT: usize = 4;
@@ -241,7 +240,8 @@ async fn backup_under_load_restores_everything_acknowledged_before_it_into_other
     }
     cluster.wait_until_all_ready().await;
 
-    assert_eq!(shard_count(&cluster).await, 3);
+    let status = cluster.nodes[2].api().get("cluster?hash=false").await.expect("failed to get the status");
+    assert_eq!(status["groups"].as_array().map(Vec::len), Some(4), "the roster and three shards");
     assert!(combined_output(&output).contains("\nShards: 3\n"));
     let limits = cluster.nodes[2].api().get("limits").await.expect("failed to get limits");
     assert_eq!(limits, json!({"max_connections": 77, "max_connections_per_node": 66}));

@@ -11,7 +11,7 @@ async fn status(cluster: &TestCluster) -> Value {
     cluster.nodes[0].api().get("cluster?hash=false").await.expect("failed to get the status")
 }
 
-pub async fn shard_count(cluster: &TestCluster) -> usize {
+async fn shard_count(cluster: &TestCluster) -> usize {
     let view = status(cluster).await;
     view["groups"].as_array().expect("no groups").iter().filter(|group| group["group"] != "roster").count()
 }
