@@ -6,14 +6,12 @@
 //!
 //! `cargo xtask benchmarks/brokers --long` installs the other brokers and runs it.
 
-mod contestants;
-mod disk;
-pub mod latency;
-mod latency_plot;
-mod measurement;
-mod plot;
-mod report;
-mod workloads;
+pub mod contestants;
+pub mod disk;
+pub mod measurement;
+pub mod plot;
+pub mod report;
+pub mod workloads;
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -30,23 +28,23 @@ use workloads::{Workload, WorkloadMetric, all_workloads};
 
 /// Which brokers are measured, how often, and with which load generator.
 #[derive(Debug, Args)]
-struct BrokerSelection {
+pub struct BrokerSelection {
     /// Each result is the median of this many rounds.
     #[arg(long, default_value_t = 3)]
-    rounds: usize,
+    pub rounds: usize,
     /// Run only the brokers whose names start with one of these.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Use NATS and RabbitMQ from a directory that `tests/peers/install-queues.sh` has filled, not Debian's.
     #[arg(long, value_name = "DIRECTORY")]
-    peers: Option<PeerDirectory>,
+    pub peers: Option<PeerDirectory>,
     /// The `rollcall` program that generates the load, if it is not the one that is measured (`ROLLCALL_BIN`).
     #[arg(long, value_name = "FILE")]
     generator: Option<PathBuf>,
 }
 
 impl BrokerSelection {
-    fn contestants(&self) -> Vec<&'static Contestant> {
+    pub fn contestants(&self) -> Vec<&'static Contestant> {
         let is_selected = |contestant: &&Contestant| {
             let is_named = self.only.iter().any(|name| contestant.name.starts_with(name.as_str()));
             is_named || self.only.is_empty() && contestant.is_installed(self.peers.as_ref())
@@ -54,7 +52,7 @@ impl BrokerSelection {
         CONTESTANTS.iter().filter(is_selected).collect()
     }
 
-    fn generator(&self) -> &Path {
+    pub fn generator(&self) -> &Path {
         self.generator.as_deref().unwrap_or_else(|| rollcall_binary())
     }
 }

@@ -7,6 +7,7 @@ mod forwarding;
 mod fuzz;
 mod growth;
 mod hostile;
+mod latency;
 mod reconnects;
 mod shared_queue;
 mod upgrade;
@@ -25,7 +26,7 @@ enum Tool {
     Fuzz(fuzz::FuzzArgs),
     Growth(growth::GrowthArgs),
     Hostile(hostile::HostileArgs),
-    Latency(bench::latency::LatencyArgs),
+    Latency(latency::LatencyArgs),
     Reconnects(reconnects::ReconnectsArgs),
     #[command(subcommand)]
     SharedQueue(shared_queue::SharedQueueCommand),
@@ -41,7 +42,7 @@ fn main() -> ExitCode {
         Tool::Fuzz(arguments) => return fuzz::run(arguments),
         Tool::Growth(arguments) => return growth::run(arguments),
         Tool::Hostile(arguments) => return hostile::run(arguments),
-        Tool::Latency(arguments) => bench::latency::run(arguments),
+        Tool::Latency(arguments) => latency::run(arguments),
         Tool::Reconnects(arguments) => return reconnects::run(arguments),
         Tool::SharedQueue(command) => shared_queue::run(command),
         Tool::Upgrade(arguments) => upgrade::run(arguments),

@@ -1,15 +1,16 @@
 //! Measures the latency of live and stored messages at rising rates, until each broker no longer keeps up.
 
+mod plot;
+
 use std::path::PathBuf;
 
 use clap::Args;
 use rollcall_testkit::bench::raise_open_file_limit;
 
-use super::contestants::Contestant;
-use super::latency_plot;
-use super::measurement::WorkloadRun;
-use super::workloads::{P50, P99, RECEIVE_RATE, WorkloadMetric, tcp_workload};
-use super::{BrokerSelection, disk};
+use crate::bench::contestants::Contestant;
+use crate::bench::measurement::WorkloadRun;
+use crate::bench::workloads::{P50, P99, RECEIVE_RATE, WorkloadMetric, tcp_workload};
+use crate::bench::{BrokerSelection, disk};
 
 /// The messages per second of all publishers together.
 const RATES: [u32; 12] = [100, 200, 400, 600, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 100_000];
@@ -85,6 +86,6 @@ pub async fn run(arguments: LatencyArgs) {
         }
     }
     if let Some(file) = &arguments.plot {
-        std::fs::write(file, latency_plot::render(&curves)).expect("failed to write the plot");
+        std::fs::write(file, plot::render(&curves)).expect("failed to write the plot");
     }
 }

@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
-use super::latency::{LatencyCurve, LatencyPoint};
-use super::plot::{broker_colour, draw_legend, svg_image};
-use super::report::format_value;
+use super::{LatencyCurve, LatencyPoint};
+use crate::bench::plot::{broker_colour, draw_legend, svg_image};
+use crate::bench::report::format_value;
 
 const PANEL_WIDTH: f64 = 360.0;
 const PANEL_HEIGHT: f64 = 220.0;
