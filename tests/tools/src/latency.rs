@@ -13,9 +13,9 @@ use crate::bench::workloads::{P50, P99, RECEIVE_RATE, WorkloadMetric, tcp_worklo
 use crate::bench::{BrokerSelection, disk};
 
 /// The messages per second of all publishers together.
-const RATES: [u32; 12] = [100, 200, 400, 600, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 100_000];
+const MESSAGE_RATES: [u32; 12] = [100, 200, 400, 600, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 100_000];
 /// NATS and RabbitMQ cannot serve many more persistent subscribers on two cores.
-const PAIRS: u32 = 100;
+const CLIENT_PAIR_COUNT: u32 = 100;
 /// A broker keeps up if it delivers this share of the rate.
 const MIN_DELIVERED_SHARE: f64 = 0.9;
 
@@ -49,8 +49,8 @@ impl LatencyArgs {
     /// Returns the round with the median p50, or `None` if the broker has failed to keep up in any round.
     async fn measure(&self, contestant: &Contestant, is_stored: bool, rate: u32) -> Option<LatencyPoint> {
         let persistent = if is_stored { " --persistent --at-once 1" } else { "" };
-        let each = rate / PAIRS;
-        let bench_args = format!("fleet --publishers {PAIRS} --rate {each} --time 2s{persistent}");
+        let each = rate / CLIENT_PAIR_COUNT;
+        let bench_args = format!("fleet --publishers {CLIENT_PAIR_COUNT} --rate {each} --time 2s{persistent}");
         let workload = tcp_workload("latency", bench_args.leak(), &[]);
         let mut rounds = Vec::new();
         for _ in 0..self.selection.rounds {
@@ -76,7 +76,7 @@ pub async fn run(arguments: LatencyArgs) {
     for (is_stored, kind) in [(false, "live"), (true, "stored")] {
         for contestant in arguments.selection.contestants() {
             let mut points = Vec::new();
-            for rate in RATES {
+            for rate in MESSAGE_RATES {
                 let Some(point) = arguments.measure(contestant, is_stored, rate).await else { break };
                 let LatencyPoint { p50_ms, p99_ms, cpu_us, .. } = point;
                 println!("| {} | {kind} | {rate} | {p50_ms:.2} | {p99_ms:.2} | {cpu_us:.0} |", contestant.name);

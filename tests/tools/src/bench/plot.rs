@@ -59,7 +59,7 @@ pub fn broker_colour(broker: &str) -> &'static str {
     BROKER_COLOURS[CONTESTANTS.iter().position(|contestant| contestant.name == broker).unwrap_or_default()]
 }
 
-/// Draws the names and colours of the brokers at the top of the image, and returns where they end.
+/// Draws the legend at the top of the image, and returns the y coordinate below it.
 pub fn draw_legend(body: &mut String, brokers: &[&str]) -> f64 {
     let mut y = 24.0;
     let mut x = 10.0;

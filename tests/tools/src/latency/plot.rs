@@ -10,7 +10,7 @@ use crate::bench::report::format_value;
 const PANEL_WIDTH: f64 = 360.0;
 const PANEL_HEIGHT: f64 = 220.0;
 /// The space to the left of a panel and below it, for its labels.
-const MARGIN: f64 = 65.0;
+const PANEL_MARGIN: f64 = 65.0;
 /// Both axes are logarithmic, and cover these powers of ten.
 const RATE_EXPONENTS: RangeInclusive<i32> = 2..=5;
 const LATENCY_EXPONENTS: RangeInclusive<i32> = -2..=3;
@@ -72,19 +72,19 @@ fn share_of_axis(value: f64, exponents: &RangeInclusive<i32>) -> f64 {
 pub fn render(curves: &[LatencyCurve]) -> String {
     let mut body = String::new();
     let brokers: Vec<&str> = curves.iter().filter(|curve| curve.is_stored).map(|curve| curve.broker).collect();
-    let mut top = draw_legend(&mut body, &brokers) + MARGIN / 2.0;
+    let mut top = draw_legend(&mut body, &brokers) + PANEL_MARGIN / 2.0;
     let quantiles: [(&str, Quantile); 2] = [("p50", |point| point.p50_ms), ("p99", |point| point.p99_ms)];
     for (is_stored, kind) in [(false, "Clean sessions"), (true, "Persistent sessions")] {
-        let mut left = MARGIN;
+        let mut left = PANEL_MARGIN;
         for (quantile, latency_of) in quantiles {
             let panel = Panel { left, top };
             panel.draw_axes(&mut body, &format!("{kind}, {quantile}"));
             for curve in curves.iter().filter(|curve| curve.is_stored == is_stored) {
                 panel.draw_curve(&mut body, curve, latency_of);
             }
-            left += PANEL_WIDTH + MARGIN * 1.25;
+            left += PANEL_WIDTH + PANEL_MARGIN * 1.25;
         }
-        top += PANEL_HEIGHT + MARGIN;
+        top += PANEL_HEIGHT + PANEL_MARGIN;
     }
-    svg_image("Time from a publish to its delivery, against messages per second", top - MARGIN / 2.0, &body)
+    svg_image("Time from a publish to its delivery, against messages per second", top - PANEL_MARGIN / 2.0, &body)
 }

@@ -10,7 +10,7 @@ use crate::roster::Roster;
 
 const OLD_SHARDS: u32 = 3;
 const CLIENT_IDS: [&str; 8] = ["pump", "valve", "fan", "meter", "door", "lamp", "tank", "gate"];
-const GROUP: &str = "$share/workers/jobs";
+const SHARED_SUBSCRIPTION: &str = "$share/workers/jobs";
 const GROUP_INBOX: &str = "$share/workers/jobs\u{0}1";
 
 fn roster_with(shards: u32) -> Roster {
@@ -139,15 +139,15 @@ fn queue_of_a_group_follows_its_subscription_and_members_return_messages_there()
     let mut old = OldCluster::new();
     let queue = InboxTarget { group_limits: Some(InboxLimits::default()), ..target(GROUP_INBOX) };
     let queued = Enqueue { targets: vec![queue.clone()], ..enqueue(&[], "job") };
-    old.shard_of(GROUP).run(shard_command::Kind::Enqueue(queued));
-    let return_to = ShardTargets { shard: old.roster.shard_of(GROUP).0, targets: vec![queue] };
+    old.shard_of(SHARED_SUBSCRIPTION).run(shard_command::Kind::Enqueue(queued));
+    let return_to = ShardTargets { shard: old.roster.shard_of(SHARED_SUBSCRIPTION).0, targets: vec![queue] };
     let note = Some(Box::new(EntryNote { kind: Some(entry_note::Kind::ReturnTo(return_to)) }));
     let taken = Enqueue { targets: vec![InboxTarget { note, ..target("pump") }], ..enqueue(&[], "taken") };
     old.shard_of("pump").run(shard_command::Kind::Enqueue(taken));
     for count in [1, 16] {
         let mut new = old.reshard(count);
-        assert_eq!(new.shard_of(GROUP).describe_inbox(GROUP_INBOX), ["1:job"]);
+        assert_eq!(new.shard_of(SHARED_SUBSCRIPTION).describe_inbox(GROUP_INBOX), ["1:job"]);
         let return_shard = new.shard_of("pump").shard.inbox("pump").unwrap().return_target(1).unwrap().shard();
-        assert_eq!(return_shard, new.roster.shard_of(GROUP));
+        assert_eq!(return_shard, new.roster.shard_of(SHARED_SUBSCRIPTION));
     }
 }
