@@ -228,8 +228,8 @@ pub(crate) struct RosterQueue {
     pub(super) replica: Arc<RosterReplica>,
     leases: Arc<NodeLeases>,
     queue: mpsc::Receiver<RosterProposal>,
-    /// The commands that have been received for the next batch.
-    next_batch: Vec<RosterProposal>,
+    /// The first command of the next batch, if it has been received already.
+    first_proposal: Option<RosterProposal>,
 }
 
 impl RosterQueue {
@@ -246,7 +246,7 @@ impl RosterQueue {
             claim_timeout: config.claim_timeout,
             changes: ChangeTracker::default(),
         };
-        (RosterQueue { config, replica, leases, queue, next_batch: Vec::new() }, proposals)
+        (RosterQueue { config, replica, leases, queue, first_proposal: None }, proposals)
     }
 }
 
@@ -254,11 +254,11 @@ impl ProposalSource for RosterQueue {
     type Item = RosterProposal;
 
     async fn wait_until_non_empty(&mut self) -> bool {
-        while self.next_batch.is_empty() && !self.replica.pending.has_abandoned_claims() {
+        while self.first_proposal.is_none() && !self.replica.pending.has_abandoned_claims() {
             tokio::select! {
                 biased;
                 first = self.queue.recv() => match first {
-                    Some(first) => self.next_batch.push(first),
+                    Some(first) => self.first_proposal = Some(first),
                     None => return false,
                 },
                 // An abandoned claim needs a release, and an idle node has no other batch to add it to.
@@ -269,7 +269,7 @@ impl ProposalSource for RosterQueue {
     }
 
     fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<RosterProposal>> {
-        let mut proposals = std::mem::take(&mut self.next_batch);
+        let mut proposals = Vec::from_iter(self.first_proposal.take());
         let mut bytes: usize = proposals.iter().map(|proposal| proposal.command.encoded_len()).sum();
         while proposals.len() < max_commands && bytes < max_bytes {
             let Ok(next) = self.queue.try_recv() else { break };
@@ -280,7 +280,7 @@ impl ProposalSource for RosterQueue {
     }
 
     fn clear(&mut self) {
-        self.next_batch.clear();
+        self.first_proposal = None;
         while self.queue.try_recv().is_ok() {}
     }
 

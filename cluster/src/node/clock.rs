@@ -15,7 +15,7 @@ pub async fn next_tick(interval: Duration) {
     sleep_until(next_tick_at(interval)).await;
 }
 
-/// Returns when [`next_tick`] would return.
+/// Returns the instant at which the boot time is the next multiple of `interval`.
 pub(crate) fn next_tick_at(interval: Duration) -> Instant {
     let interval = interval.as_nanos() as u64;
     Instant::now() + Duration::from_nanos(interval - boottime().as_nanos() % interval)

@@ -131,18 +131,14 @@ async fn write_data_dir<R: Read>(
     if !has_all_groups || groups.first().is_none_or(|roster| roster.seq != events.last_seq()) {
         return Err(RestoreError::Inconsistent("groups or events are missing"));
     }
-    let (stored, mut roster) = read_roster(&dir)?;
-    let mut is_changed = false;
-    if let Some(edited) = edit_roster(&roster) {
-        roster = edited;
-        is_changed = true;
-    }
-    if let Some(shards) = shards.filter(|shards| shards.get() != roster.shard_count()) {
+    let (stored, original) = read_roster(&dir)?;
+    let edited = edit_roster(&original);
+    if let Some(shards) = shards.filter(|shards| shards.get() != original.shard_count()) {
+        let mut roster = edited.unwrap_or(original);
         roster.set_shard_count(shards.get());
         reshard::reshard(&dir, &mut snapshots, &roster)?;
-        is_changed = true;
-    }
-    if is_changed {
+        replace_roster(&dir, &stored, &roster)?;
+    } else if let Some(roster) = edited {
         replace_roster(&dir, &stored, &roster)?;
     }
     events.sync()?;

@@ -55,7 +55,7 @@ pub struct BenchClient {
     last_packet_id: u16,
     /// The number of PUBLISH and SUBSCRIBE packets whose final acknowledgement has not been read.
     unacknowledged: u64,
-    /// It measures nothing until a benchmark replaces it.
+    /// Measures the time from each PUBLISH to its acknowledgement. The default timer records nothing.
     pub ack_timer: AckTimer,
 }
 
