@@ -19,7 +19,10 @@ use crate::spans::SpanRow;
 /// Applies the event that erases clients. One that is online stays.
 pub(crate) fn erase_clients(txn: &WriteTransaction, meta: &mut StoreMeta, erase: &ErasePresence) -> Result<()> {
     let numbers = match erase.one_time {
-        Some(one_time) => delete_one_time_clients(txn, one_time)?,
+        Some(one_time) => {
+            meta.expired_residue_since_ms.get_or_insert(meta.pruned_before_ms);
+            delete_one_time_clients(txn, one_time)?
+        }
         None => {
             meta.has_retired_residue = true;
             delete_retired_client(txn, erase)?

@@ -10,7 +10,7 @@ use crate::former::FormerKey;
 use crate::intervals::scrub_intervals;
 use crate::rows::{
     ALL_TABLES, CLIENTS_TABLE, ClientRow, ClientStatus, DEVICE_IDS_TABLE, FORMER_TABLE, FREE_NUMBERS_TABLE,
-    NAMES_TABLE, NameRow, StoreMeta,
+    NAMES_TABLE, NameRow, StoreMeta, write_row,
 };
 
 /// Deletes the intervals and refusals from before `before_ms`, and the clients that have been offline since before
@@ -40,8 +40,9 @@ pub(crate) fn delete_expired(
     let has_trimmed = trim_clients(txn, &deleted_ends, before_ms)?;
     delete_refusals(txn, |_, refusal| refusal.at_ms < before_ms)?;
     delete_unused_names(txn, before_ms)?;
+    let has_trimmed_names = trim_names(txn, before_ms)?;
     txn.open_table(FORMER_TABLE)?.retain(|key, _| !FormerKey::parse(key).is_ok_and(|key| key.time_ms < before_ms))?;
-    if has_trimmed || count_rows(txn)? != rows_before {
+    if has_trimmed || has_trimmed_names || count_rows(txn)? != rows_before {
         meta.expired_residue_since_ms.get_or_insert(before_ms);
     }
     Ok(())
@@ -74,9 +75,10 @@ fn trim_clients(txn: &WriteTransaction, deleted_ends: &[u64], before_ms: u64) ->
         row.decode_from(value.value())?;
         let deleted_end_ms = deleted_ends.get(row.status.number as usize).copied().unwrap_or_default();
         let had_refusal = row.profile.refusal.take_if(|refusal| refusal.at_ms < before_ms).is_some();
-        if had_refusal || deleted_end_ms > row.status.deleted_end_ms {
+        let has_expired_address = row.status.is_expired(before_ms) && !row.profile.peername.is_empty();
+        if had_refusal || has_expired_address || deleted_end_ms > row.status.deleted_end_ms {
             row.status.deleted_end_ms = deleted_end_ms.max(row.status.deleted_end_ms);
-            if row.status.is_expired(before_ms) {
+            if has_expired_address {
                 row.profile.peername.clear();
             }
             trimmed.push((key.value().to_vec(), row.clone()));
@@ -84,6 +86,23 @@ fn trim_clients(txn: &WriteTransaction, deleted_ends: &[u64], before_ms: u64) ->
     }
     let mut buffer = Vec::new();
     trimmed.iter().try_for_each(|(client_id, row)| row.write(&mut clients, client_id, &mut buffer))?;
+    Ok(!trimmed.is_empty())
+}
+
+/// Removes expired refusals from the rows of registered names. Returns whether any row has changed.
+fn trim_names(txn: &WriteTransaction, before_ms: u64) -> Result<bool> {
+    let mut names = txn.open_table(NAMES_TABLE)?;
+    let mut trimmed = Vec::new();
+    for entry in names.iter()? {
+        let (key, value) = entry?;
+        let mut row = NameRow::decode(value.value())?;
+        if row.refusal.take_if(|refusal| refusal.at_ms < before_ms).is_some() {
+            trimmed.push((key.value().to_vec(), row));
+        }
+    }
+    for (name, row) in &trimmed {
+        write_row(&mut names, name, row)?;
+    }
     Ok(!trimmed.is_empty())
 }
 

@@ -171,13 +171,13 @@ impl PresenceStore {
     }
 
     /// Copies the rows to a new file, which has none of the deleted data, and still needs [`Self::install`]. After a
-    /// client was retired, a damaged file that was set aside is deleted too.
+    /// client was retired or data has expired, a damaged file that was set aside is deleted too.
     ///
     /// # Errors
     /// If the disk fails.
     pub fn rewrite(&self) -> Result<PresenceStore> {
         let mut export = self.export()?;
-        if export.position().residue.has_retired_clients {
+        if export.position().residue != FileResidue::default() {
             remove_if_present(&self.dir.join(DAMAGED_FILE))?;
         }
         let mut copy = || {
@@ -261,7 +261,13 @@ impl PresenceStore {
     /// # Errors
     /// If the disk fails.
     pub fn prune(&self, expired_before_ms: u64, forgotten_before_ms: u64) -> Result<()> {
-        self.update(|txn, meta| prune::delete_expired(txn, meta, expired_before_ms, forgotten_before_ms))
+        self.update(|txn, meta| {
+            // A damaged file has expired data too, and is deleted by the next rewrite.
+            if self.dir.join(DAMAGED_FILE).exists() {
+                meta.expired_residue_since_ms.get_or_insert(expired_before_ms);
+            }
+            prune::delete_expired(txn, meta, expired_before_ms, forgotten_before_ms)
+        })
     }
 
     /// Makes all changes durable.

@@ -220,3 +220,21 @@ async fn retired_client_leaves_the_history_and_the_file_of_every_node() {
     }
     assert_eq!(delete(&cluster, "presence/sold-device").await, 404);
 }
+
+#[apply(simulated!)]
+async fn expired_client_leaves_the_file_of_an_idle_node() {
+    let cluster = PROFILE.start_with(1, &["presence.retention=1s"]).await;
+    let client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("expired-device")).await;
+    let wait_for_file = async |has_id: bool| {
+        until("the file is as expected", 2 * HANG_TIMEOUT, || async {
+            let file =
+                std::fs::read(history_dir(&cluster, 0).join("history.redb")).map_err(|error| error.to_string())?;
+            let is_found = String::from_utf8_lossy(&file).contains("expired-device");
+            if is_found == has_id { Ok(()) } else { Err(format!("found: {is_found}")) }
+        })
+        .await;
+    };
+    wait_for_file(true).await;
+    client.disconnect().await;
+    wait_for_file(false).await;
+}

@@ -204,3 +204,16 @@ fn member_whose_connection_ends_before_its_start_is_counted_from_that_end() {
     history.set_online(100, "a", false);
     assert_eq!(history.uptime("ann", 100, 200), (1, None));
 }
+
+#[test]
+fn expired_refusal_of_a_connected_device_leaves_the_file() {
+    let mut history = TestHistory::with_registered_client();
+    history.refuse("other-id", "ann");
+    history.set_online(200, "pump", true);
+    history.view();
+    history.store.prune(START_MS + 100, 0).unwrap();
+    history.store = history.store.rewrite().unwrap();
+    history.store.install().unwrap();
+    let file = std::fs::read(history.dir.path().join("history.redb")).unwrap();
+    assert!(!String::from_utf8_lossy(&file).contains("mallory"));
+}

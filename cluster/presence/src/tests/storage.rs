@@ -158,6 +158,17 @@ fn retired_and_expired_clients_leave_the_file() {
 }
 
 #[test]
+fn damaged_file_is_deleted_once_history_expires() {
+    let history = TestHistory::new();
+    let damaged = history.dir.path().join("damaged.redb");
+    std::fs::write(&damaged, "expired-id").unwrap();
+    history.store.prune(START_MS, 0).unwrap();
+    assert_eq!(history.store.position().unwrap().residue.expired_since_ms, Some(START_MS));
+    history.store.rewrite().unwrap();
+    assert!(!damaged.exists());
+}
+
+#[test]
 fn short_one_time_clients_make_room_first() {
     let mut history = TestHistory::new();
     history.connect("device");
@@ -171,6 +182,7 @@ fn short_one_time_clients_make_room_first() {
     let SizeRelief::OneTimeClients(one_time) = history.view().plan_size_relief(0.5, true).unwrap() else { panic!() };
     history.emit("", lifecycle_event::Body::Erased(ErasePresence { one_time: Some(one_time), ..Default::default() }));
     let left = history.client_ids(PresenceFilter::default());
+    assert!(history.store.position().unwrap().residue.expired_since_ms.is_some(), "the file needs a rewrite");
     assert!((200..700).contains(&left.len()), "{} clients are left", left.len());
     assert!(["device", "often", "once-0"].iter().all(|kept| left.contains(&kept.to_string())));
     assert!(matches!(history.view().plan_size_relief(0.5, false).unwrap(), SizeRelief::Oldest { .. }));
