@@ -159,7 +159,7 @@ fn escape_and_truncate(text: &str) -> String {
 fn last_forwarded_address(headers: &HeaderMap) -> Option<String> {
     let line = headers.get_all("x-forwarded-for").iter().next_back()?.to_str().ok()?;
     let last: IpAddr = line.rsplit(',').next()?.trim().parse().ok()?;
-    Some(last.to_string())
+    Some(last.to_canonical().to_string())
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

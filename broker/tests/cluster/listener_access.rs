@@ -152,3 +152,13 @@ async fn username_can_replace_client_id() {
     older.wait_for_close(HANG_TIMEOUT).await;
     assert!(!can_connect(address, &ClientOptions::v5("three")).await);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ipv4_client_of_an_ipv6_socket_has_ipv4_addresses() {
+    let address = free_address();
+    let bind = format!("listeners.second.bind=[::ffff:{}]:{}", address.ip(), address.port());
+    let cluster = PROFILE.start_with(1, &[bind.as_str()]).await;
+    let _client = RawClient::connect(address, &ClientOptions::v5("pump")).await;
+    let session = cluster.nodes[0].api().get("sessions/pump").await.expect("failed to get session").to_string();
+    assert!(session.contains("127.") && !session.contains("::ffff"), "{session}");
+}

@@ -19,6 +19,12 @@ use tokio::net::TcpSocket;
 /// The number of connections that the kernel queues until they are accepted.
 const LISTEN_BACKLOG: u32 = 4_096;
 
+/// Converts an IPv4-mapped address (`::ffff:192.0.2.1`), as a dual-stack socket reports it, to IPv4.
+pub fn canonical_address(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}
+
 /// A listening socket.
 pub enum TcpListener {
     System(tokio::net::TcpListener),
@@ -54,12 +60,12 @@ impl TcpListener {
         socket.listen(LISTEN_BACKLOG).map(Self::System)
     }
 
-    /// Waits for a connection, and returns it with its peer's address. This is cancel safe.
+    /// Waits for a connection, and returns it with its peer's [canonical address](canonical_address). This is cancel safe.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match self {
             Self::System(listener) => {
                 let (stream, peer) = listener.accept().await?;
-                Ok((TcpStream::new(Socket::System(stream)), peer))
+                Ok((TcpStream::new(Socket::System(stream)), canonical_address(peer)))
             }
             Self::Simulated(listener) => {
                 let (stream, peer) = poll_fn(|cx| listener.poll_accept(cx)).await;
@@ -133,7 +139,7 @@ impl TcpStream {
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match &self.socket {
-            Socket::System(stream) => stream.local_addr(),
+            Socket::System(stream) => stream.local_addr().map(canonical_address),
             Socket::Simulated(stream) => Ok(stream.local_addr()),
         }
     }

@@ -169,7 +169,7 @@ pub async fn check_access(
     let is_unproven = has_unproven_username || same_connection.is_some_and(|denial| !denial.is_proven);
     let is_proven = query.username.is_some() || !is_unproven;
     let username = query.username.clone().or(last.username);
-    let ip = query.ip.or(last.peername.map(|peername| peername.ip()));
+    let ip = query.ip.or(last.peername.map(|peername| peername.ip())).map(|ip| ip.to_canonical());
     let candidates = directory.listeners_at(&last.sockname);
     let known_listener = query.listener.as_deref().or(same_connection.map(|denial| &*denial.listener));
     let known_listener = known_listener.or(candidates.first().copied().filter(|_| candidates.len() == 1));

@@ -7,6 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use rollcall_config::ProxyProtocol;
+use rollcall_util::net::canonical_address;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// The maximum length of a version 1 header, including its CRLF.
@@ -75,7 +76,7 @@ async fn read_v1(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Pro
         line.push(stream.read_u8().await?);
     }
     let line = std::str::from_utf8(&line[..line.len() - 2]).map_err(|_| ProxyHeaderError::InvalidUtf8)?;
-    Ok(ProxyHeader { source: parse_v1(line)?, common_name: None })
+    Ok(ProxyHeader { source: parse_v1(line)?.map(canonical_address), common_name: None })
 }
 
 async fn read_v2(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<ProxyHeader, ProxyHeaderError> {
@@ -136,7 +137,7 @@ fn parse_v2(version_and_command: u8, family: u8, rest: &[u8]) -> Result<ProxyHea
         (PROXY_COMMAND | LOCAL_COMMAND, _) => return Ok(ProxyHeader::default()),
         (_, _) => return Err(ProxyHeaderError::UnsupportedCommand(version_and_command)),
     };
-    Ok(ProxyHeader { source, common_name: verified_common_name(fields) })
+    Ok(ProxyHeader { source: source.map(canonical_address), common_name: verified_common_name(fields) })
 }
 
 /// Reads the source address, the destination address and their ports. Returns the source, and what follows.
@@ -230,6 +231,15 @@ mod tests {
             None,
             "a UNIX socket"
         );
+    }
+
+    #[tokio::test]
+    async fn ipv4_mapped_source_becomes_ipv4() {
+        let v1 = b"PROXY TCP6 ::ffff:192.0.2.1 ::ffff:192.0.2.2 7 8\r\n".to_vec();
+        let addresses = [&[0; 10][..], &[0xFF, 0xFF, 192, 0, 2, 1], &[0; 16], &[0, 7, 0, 8]].concat();
+        for header in [v1, v2_header(0x21, 0x21, &addresses)] {
+            assert_eq!(read_header(&header, ProxyProtocol::Any).await.0.unwrap(), some_address("192.0.2.1:7"));
+        }
     }
 
     #[test]
