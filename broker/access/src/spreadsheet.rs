@@ -5,6 +5,8 @@
 
 pub mod credentials;
 
+use rollcall_util::text::escape_controls;
+
 /// The supported separators, in the order in which they are tried.
 const CANDIDATE_SEPARATORS: [char; 3] = [',', ';', '\t'];
 /// The header must be within this many non-empty lines from the start.
@@ -58,10 +60,11 @@ impl CsvTable {
     }
 }
 
-/// Quotes `text` as a CSV cell that a spreadsheet shows as text, even if it starts like a formula.
+/// Quotes `text` as a CSV cell that a spreadsheet shows as text, even if it starts like a formula. Control
+/// characters are escaped, because the file may be printed on a terminal.
 pub fn escape_cell(text: &str) -> String {
     let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r']);
-    format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
+    format!("\"{}{}\"", if is_formula { "'" } else { "" }, escape_controls(text).replace('"', "\"\""))
 }
 
 /// Returns whether this is a line such as `sep=;`, which Excel writes first.
@@ -136,9 +139,15 @@ mod tests {
     #[test]
     fn escaped_cell_is_never_a_formula() {
         assert_eq!(escape_cell("say \"hi\""), "\"say \"\"hi\"\"\"");
-        for formula in ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "\t1"] {
+        for formula in ["=1+1", "+1", "-1", "@SUM(A1)", " =1"] {
             assert_eq!(escape_cell(formula), format!("\"'{formula}\""));
         }
+    }
+
+    #[test]
+    fn escaped_cell_has_no_control_characters() {
+        assert_eq!(escape_cell("a\u{1b}[2J\r\n\u{202e}"), r#""a\u{1b}[2J\r\n\u{202e}""#);
+        assert_eq!(escape_cell("\t1"), r#""'\t1""#);
     }
 
     #[test]

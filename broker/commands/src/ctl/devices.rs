@@ -7,7 +7,6 @@ use clap::Subcommand;
 use rollcall_access::spreadsheet::credentials::{AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header};
 use rollcall_access::spreadsheet::{CsvTable, escape_cell};
 use rollcall_util::percent;
-use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
@@ -211,7 +210,7 @@ impl AdminClient<'_> {
 /// Writes the import results as a CSV file that is safe to open in a spreadsheet.
 fn write_report(file: &Path, results: &[Value]) -> Result<(), CtlError> {
     let row = |item: &Value| {
-        let text = |name: &str| escape_cell(&escape_controls(item[name].as_str().unwrap_or_default()));
+        let text = |name: &str| escape_cell(item[name].as_str().unwrap_or_default());
         format!(
             "{},{},{},{},{}\n",
             item["line"],
