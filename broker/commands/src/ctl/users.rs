@@ -12,7 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use rollcall_access::spreadsheet::credentials::{ambiguous_line, is_header, name_column, secret_column};
 use rollcall_access::spreadsheet::{CsvRow, CsvTable};
-use rollcall_access::{hash, mosquitto};
+use rollcall_access::{MAX_NAME_CHARS, hash, mosquitto};
 use rollcall_util::percent;
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
@@ -26,12 +26,28 @@ use crate::terminal::progress_bar;
 const MAX_CONCURRENT_IMPORTS: usize = 32;
 /// The lower concurrency for plain passwords, which take the node much CPU time to hash.
 const MAX_CONCURRENT_PASSWORD_IMPORTS: usize = 4;
+/// The longest password that fits into a CONNECT packet.
+const MAX_PASSWORD_BYTES: usize = 65_535;
 
 /// A user parsed from one line of an import file.
 struct UserLine {
     line: usize,
     name: String,
     credentials: Value,
+}
+
+impl UserLine {
+    /// Checks the limits that apply in every file format, so that the node refuses no user halfway through an import.
+    fn check(&self) -> Result<(), UserLineError> {
+        if self.name.chars().count() > MAX_NAME_CHARS || self.name.contains(char::is_control) {
+            return Err(UserLineError::InvalidName);
+        }
+        let secret = self.credentials["password"].as_str().or(self.credentials["password_hash"].as_str());
+        if secret.is_some_and(|secret| secret.len() > MAX_PASSWORD_BYTES) {
+            return Err(UserLineError::PasswordTooLong);
+        }
+        Ok(())
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -240,6 +256,10 @@ enum UserLineError {
     TooManyColumns,
     #[error("neither the username nor the password may be empty")]
     EmptyField,
+    #[error("a name has at most {MAX_NAME_CHARS} characters and no control characters")]
+    InvalidName,
+    #[error("a password has at most {MAX_PASSWORD_BYTES} bytes")]
+    PasswordTooLong,
     #[error("this user is in the file twice")]
     DuplicateUser,
     #[error("say how this hash was made: give --hash, and --salt or --iterations")]
@@ -258,9 +278,18 @@ fn parse_user_file(
     has_header: Option<bool>,
 ) -> Result<UserFile, InvalidUserLine> {
     let first = mosquitto::content_lines(text).next().and_then(|(_, line)| line.split_once(':'));
-    if !first.is_some_and(|(_, rest)| hash::has_hash_prefix(rest.trim())) {
-        return users_from_table(read_table(text, has_header)?, hash_format);
+    let file = if first.is_some_and(|(_, rest)| hash::has_hash_prefix(rest.trim())) {
+        users_from_password_file(text)?
+    } else {
+        users_from_table(read_table(text, has_header)?, hash_format)?
+    };
+    for user in &file.users {
+        user.check().map_err(|cause| InvalidUserLine { line: user.line, cause })?;
     }
+    Ok(file)
+}
+
+fn users_from_password_file(text: &str) -> Result<UserFile, InvalidUserLine> {
     let accounts = mosquitto::parse_password_file(text).map_err(|error| InvalidUserLine {
         line: error.line,
         cause: UserLineError::InvalidCredentials(error.reason.into()),
@@ -382,6 +411,18 @@ mod tests {
         };
         assert_eq!(names(true), ["eve"]);
         assert_eq!(names(false), ["meter", "eve"]);
+    }
+
+    #[test]
+    fn user_that_a_node_would_refuse_invalidates_the_file() {
+        let hash = "$2b$04$6pR11ENG7uX1Qhjf1IJUeOwngbmbl8npgyL2tdskSF19vzQRrGZfq";
+        for name in ["n".repeat(MAX_NAME_CHARS + 1), "a\u{1b}b".to_owned()] {
+            for text in [format!("username,password\neve,b\n{name},c"), format!("a:{hash}\nb:{hash}\n{name}:{hash}")] {
+                assert_eq!(parse_users(&text), Err((3, UserLineError::InvalidName.to_string())));
+            }
+        }
+        let text = format!("username,password\neve,{}", "p".repeat(MAX_PASSWORD_BYTES + 1));
+        assert_eq!(parse_users(&text), Err((2, UserLineError::PasswordTooLong.to_string())));
     }
 
     #[test]
