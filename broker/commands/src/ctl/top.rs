@@ -3,7 +3,7 @@
 mod draw;
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::thread;
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub struct TopOptions {
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the UI loop waits for a key press before it redraws.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the dashboard checks that its terminal still exists.
+const HANGUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How many points of history the charts keep.
 const MAX_CHART_POINTS: usize = 300;
 /// How many of the latest events are shown.
@@ -71,11 +73,12 @@ struct TopScreen {
     messages_out: VecDeque<u64>,
 }
 
-/// Runs the dashboard until `q`, Escape or Ctrl-C is pressed.
+/// Runs the dashboard until `q`, Escape or Ctrl-C is pressed. Exits the process if the terminal hangs up.
 ///
 /// # Errors
 /// If the first request fails, or there is no terminal.
 pub fn run(options: &TopOptions) -> Result<(), TopError> {
+    let hangup_detector = HangupDetector::start();
     let first = take_snapshot(&AdminClient::new(&options.access))?;
     let (sender, snapshots) = sync_channel(1);
     thread::scope(|scope| {
@@ -86,9 +89,42 @@ pub fn run(options: &TopOptions) -> Result<(), TopError> {
         view.update(Ok(first));
         let mut terminal = ratatui::try_init()?;
         let ended = run_ui_loop(&mut view, &snapshots, &mut terminal);
+        hangup_detector.exit_if_hung_up();
         ratatui::restore();
         Ok(ended?)
     })
+}
+
+/// Ends the process when its terminal is closed and no SIGHUP does so, as under `setsid` or `sudo`.
+#[derive(Clone, Copy)]
+struct HangupDetector {
+    was_terminal: [bool; 2],
+}
+
+impl HangupDetector {
+    /// Starts checking on a thread of its own, because crossterm retries a read from a closed terminal for ever.
+    fn start() -> Self {
+        let detector = HangupDetector { was_terminal: Self::terminal_streams() };
+        thread::spawn(move || {
+            loop {
+                thread::sleep(HANGUP_POLL_INTERVAL);
+                detector.exit_if_hung_up();
+            }
+        });
+        detector
+    }
+
+    /// Returns whether standard input and output are terminals. After a hangup they no longer are.
+    fn terminal_streams() -> [bool; 2] {
+        [io::stdin().is_terminal(), io::stdout().is_terminal()]
+    }
+
+    fn exit_if_hung_up(self) {
+        if Self::terminal_streams() != self.was_terminal {
+            // There is nothing to restore, and printing an error would panic.
+            std::process::exit(1);
+        }
+    }
 }
 
 fn poll_snapshots(access: &ConnectArgs, sender: &SyncSender<Result<ClusterSnapshot, CtlError>>) {
