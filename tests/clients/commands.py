@@ -118,8 +118,8 @@ SECTIONS = [
     ("Users and policies", [
         ctl("users set ann", typed=("secret\r", "secret\r")), ctl("users import users.csv"), ctl("users list"),
         ctl("users show ann"), ctl("users remove ann"),
-        ctl("policies set own --effect allow --action publish,subscribe --resource 'plant/${ClientId}/#'"), ctl("policies list"),
-        ctl("policies show own"), ctl("access settings"), ctl("access check pump-7 publish plant/pump-7/state"), ctl("policies remove own"),
+        ctl("policies set own --effect allow --action publish,subscribe --resource 'plant/${Username}/#'"), ctl("policies list"),
+        ctl("policies show own"), ctl("access settings"), ctl("access check pump-7 publish plant/pump-7/state --username pump-7"), ctl("policies remove own"),
         ctl("block-rules set noisy --client-id 'pump-*' --dry-run"), ctl("block-rules set noisy --client-id 'test-*'"), ctl("block-rules list"), ctl("block-rules show noisy"),
         ctl("block-rules remove noisy"),
         ctl("clients set pump-7 --from pump.json"), ctl("clients list"), ctl("clients disable pump-7"),
@@ -308,6 +308,18 @@ def watch(url):
     assert terminal.end() == 0
 
 
+def lose_terminal(url):
+    """The live view ends with its terminal, even if SIGHUP does not end it."""
+    command = ["sh", "-c", 'trap "" HUP; exec "$@"', "sh", PROGRAM, "top", "--url", url]
+    terminal = Terminal(command, FOLDER, {**os.environ, "TERM": "xterm"}, 24, 80)
+    try:
+        terminal.until("Top clients")
+        os.close(terminal.master)
+        assert terminal.process.wait(60) == 1
+    finally:
+        terminal.process.kill()
+
+
 # A link that the receiver of a webhook opens, and what browsers do to sign in.
 OF_OTHERS = ["get /api/v1/sinks/{name}/validate", "get /api/v1/signin", "post /api/v1/signin", "delete /api/v1/signin"]
 
@@ -335,6 +347,7 @@ def main():
     for node, (client_id, filter) in enumerate({"pump-7": "plant/7/#", "pump-8": "plant/8/#", "valve-1": "plant/7/set"}.items()):
         CLIENTS[client_id] = connect(client_id, node, filter)
     watch(recorder.url)
+    lose_terminal(f"http://127.0.0.1:{CLUSTER['http'][0]}")
     time.sleep(max(0, 6 - time.monotonic() + STARTED))  # two samples of activity
     told = INTRODUCTION
     for title, steps in SECTIONS:

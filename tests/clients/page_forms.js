@@ -52,6 +52,7 @@ const createPolicyByKeyboard = async () => {
   await tabTo(saveButton)
   await page.keyboard.press('Enter')
   await see('the policy', row('plant/${ClientId}/#'))
+  await see('the warning about its client ID', page.getByText('can choose any client ID'))
   assert.deepEqual(await fetchApi('policies/own'), {
     name: 'own',
     priority: 0,

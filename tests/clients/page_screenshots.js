@@ -18,14 +18,14 @@ const EXAMPLE_POLICIES = {
     priority: 20,
     effect: 'allow',
     actions: ['pub', 'sub'],
-    client_id: 'truck-*',
-    resources: ['fleet/trucks/${ClientId}/#'],
+    username: 'truck-*',
+    resources: ['fleet/trucks/${Username}/#'],
   },
   'plant-berlin': {
     priority: 30,
     effect: 'allow',
     actions: ['pub', 'sub'],
-    client_id: 'berlin-*',
+    username: 'berlin-*',
     resources: ['plant/berlin/#'],
   },
 }

@@ -211,7 +211,7 @@ impl AccessDirectory {
     ///
     /// An operator expects a new rule to apply to the very next client, so outdated rules are recompiled first, as far
     /// as the time budget allows.
-    fn rules(&self) -> Arc<CompiledRules> {
+    pub fn rules(&self) -> Arc<CompiledRules> {
         self.compile(|last| last.budget_used_until <= Instant::now() + MAX_COMPILE_BUDGET_DEBT);
         self.rules.load_full()
     }

@@ -1,6 +1,8 @@
 //! Policies, which allow or deny clients to connect, publish, subscribe and receive.
 
 mod effectiveness;
+mod lints;
+pub(super) mod lists;
 pub(super) mod origin;
 pub(super) mod resolved;
 
@@ -74,13 +76,14 @@ pub struct Policy {
     /// `OU` …) from the client's certificate; `${Claim.NAME}` from its token; `${client.attributes.NAME}` from its
     /// entry in the registry; `${Device.ProductKey}` and `${Device.Name}` for devices of products. Filters that begin
     /// with a wildcard do not match `$events/…`. `${$}` is a plain `$`. `$share/GROUP/#` decides who may join that group.
+    /// A claim may be a list, and its name a path such as `realm_access.roles`. Clients choose their own `${ClientId}`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) resources: Vec<String>,
     /// May contain the wildcards `*` and `?`. An allow policy only matches clients that have authenticated as this
     /// user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) username: Option<String>,
-    /// May contain the wildcards `*` and `?`.
+    /// May contain the wildcards `*` and `?`. Clients choose their own id, unless their listener binds it to the login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client_id: Option<String>,
     /// Treat `*` and `?` in `username` and `client_id` as ordinary characters.

@@ -27,6 +27,8 @@ pub struct CompiledRules {
     by_client_id: HashMap<String, Vec<usize>>,
     /// Indexes of the policies that name no single user or client.
     general: Vec<usize>,
+    /// Indexes of the policies that [rely on the client id](Policy::relies_on_client_id).
+    relying_on_client_id: Vec<usize>,
     block_rules: Vec<(String, BlockRule)>,
     /// The permission bindings, which give registered clients access to topic spaces.
     bindings: Vec<ResolvedBinding>,
@@ -65,6 +67,9 @@ impl CompiledRules {
                 Some(RuleSubject::Client(name)) => rules.by_client_id.entry(name.to_owned()).or_default().push(index),
                 None => rules.general.push(index),
             }
+            if policy.relies_on_client_id() {
+                rules.relying_on_client_id.push(index);
+            }
             rules.policies.push((name.into(), policy));
         }
         rules
@@ -75,6 +80,16 @@ impl CompiledRules {
         CompiledRules { has_logged_unresolved: true.into(), ..self }
     }
 
+    /// Returns the policies and permission bindings that rely on the client id, each with a description such as
+    /// `the policy own`.
+    pub fn policies_relying_on_client_id(&self) -> Vec<(String, &Policy)> {
+        let policies = self.relying_on_client_id.iter().map(|index| &self.policies[*index]);
+        let policies = policies.map(|(name, policy)| (origin_of(name, policy), policy));
+        let bindings = self.bindings.iter().filter(|binding| binding.policy.relies_on_client_id());
+        let bindings = bindings.map(|binding| (PolicyOrigin::Binding(binding.name.clone()), &binding.policy));
+        policies.chain(bindings).map(|(origin, policy)| (origin.to_string(), policy)).collect()
+    }
+
     /// Returns the policies that apply to a client, in evaluation order.
     fn applicable_policies<'a>(&'a self, principal: Principal<'a>) -> Vec<ApplicablePolicy<'a>> {
         let named = principal.username.and_then(|name| self.by_username.get(name));
@@ -83,13 +98,7 @@ impl CompiledRules {
         indexes.sort_unstable();
         let registered = indexes.into_iter().map(|index| &self.policies[index]);
         let registered = registered.filter(|(_, policy)| policy.applies_to(principal));
-        let registered = registered.map(|(name, policy)| ApplicablePolicy {
-            origin: match policy.file.clone() {
-                Some(file) => PolicyOrigin::File(name.clone(), file),
-                None => PolicyOrigin::Policy(name.clone()),
-            },
-            policy,
-        });
+        let registered = registered.map(|(name, policy)| ApplicablePolicy { origin: origin_of(name, policy), policy });
         let granted = principal.client.map(|client| self.bindings.iter().filter(|grant| grant.applies_to(client)));
         let granted = granted.into_iter().flatten();
         let granted = granted
@@ -133,7 +142,7 @@ impl CompiledRules {
                 client_id = principal.client_id,
                 username = principal.username,
                 resource,
-                "unresolved policy variable: its value is missing or contains /, + or #, so the resource allows nothing or denies all values; logged once for all clients"
+                "unresolved policy variable: its value is missing, is too long a list, or contains /, + or #, so it allows nothing or denies all values; logged once for all clients"
             );
         }
         Ok(ClientPermissions::new(policies, allows_by_default))
@@ -184,6 +193,13 @@ impl RuleDecision {
     fn new(is_allowed: bool, origin: Option<&PolicyOrigin>, otherwise: &str) -> Self {
         let decided_by = origin.map_or_else(|| otherwise.to_owned(), ToString::to_string);
         RuleDecision { is_allowed, decided_by, entry: origin.and_then(PolicyOrigin::registry_entry) }
+    }
+}
+
+fn origin_of(name: &Arc<str>, policy: &Policy) -> PolicyOrigin {
+    match policy.file.clone() {
+        Some(file) => PolicyOrigin::File(name.clone(), file),
+        None => PolicyOrigin::Policy(name.clone()),
     }
 }
 

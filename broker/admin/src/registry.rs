@@ -9,6 +9,7 @@ pub(super) mod ca_certificates;
 pub(super) mod clients;
 pub(super) mod device_certificates;
 pub(super) mod dry_run;
+pub(super) mod policy_warnings;
 pub(super) mod sinks;
 
 use axum::{Json, http::StatusCode};

@@ -26,6 +26,7 @@ macro_rules! simulated {
 
 mod access;
 mod access_files;
+mod access_recipes;
 mod access_servers;
 mod backlog;
 mod backup;

@@ -2,6 +2,7 @@
 //!
 //! A valid token determines the client's username, attributes and policies until it expires.
 
+mod claims;
 mod key_store;
 
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use rollcall_util::clock::wall_ms;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
-use crate::{ClientAttributes, Policy, Proof, Refusal};
+use crate::{Policy, Proof, Refusal};
+use claims::{claim_attributes, claims_by_path};
 pub use key_store::JwtKeyError;
 use key_store::JwtKeyStore;
 
@@ -68,7 +70,9 @@ impl JwtVerifier {
                 .await
                 .unwrap_or(Err(Refusal::Busy))?,
         };
-        let text = |name: &Option<String>| name.as_ref().and_then(|name| claims.get(name)).and_then(Value::as_str);
+        let by_path = claims_by_path(&claims);
+        let text =
+            |path: &Option<String>| path.as_ref().and_then(|path| by_path.get(path).copied()).and_then(Value::as_str);
         if self.config.client_id_claim.is_some() && text(&self.config.client_id_claim) != Some(client_id) {
             tracing::debug!(client_id, "refusing JWT that was issued for another client id");
             return Err(Refusal::NotAuthenticated);
@@ -86,7 +90,7 @@ impl JwtVerifier {
         };
         Ok(Proof {
             username: text(&self.config.username_claim).map(str::to_owned),
-            attributes: claim_attributes(&claims),
+            attributes: claim_attributes(&by_path),
             policies: policies.into(),
             expires_at_ms: expires_at,
             ..Proof::of_bearer()
@@ -148,20 +152,6 @@ impl JwtVerifier {
 /// Returns whether the text looks like a JWT: three parts, of which the first is a base64-encoded JSON object.
 fn is_token(text: &str) -> bool {
     text.starts_with("eyJ") && text.bytes().filter(|byte| *byte == b'.').count() == 2
-}
-
-/// Returns the values for `${Claim.…}` in policies: all claims that are strings, numbers or booleans.
-fn claim_attributes(claims: &Claims) -> ClientAttributes {
-    let attributes = claims.iter().filter_map(|(name, value)| {
-        let text = match value {
-            Value::String(text) => text.clone(),
-            Value::Number(number) => number.to_string(),
-            Value::Bool(value) => value.to_string(),
-            Value::Null | Value::Array(_) | Value::Object(_) => return None,
-        };
-        Some((format!("Claim.{name}"), text))
-    });
-    attributes.collect()
 }
 
 /// Parses the `policies` claim. A token with invalid policies is refused, because they might deny something.
@@ -228,7 +218,7 @@ mod tests {
             new_verifier(test_config()).verify_blocking(&sign_token(&claims), "c").expect("input should be valid");
         assert_eq!((proof.username.as_deref(), proof.expires_at_ms), (Some("eve"), Some(4_000_000_060_000)));
         assert_eq!((&*proof.attributes["Claim.tenant"], proof.policies.len()), ("7", 1));
-        assert!(!proof.attributes.contains_key("Claim.groups"));
+        assert_eq!(proof.attributes["List.Claim.groups"], "a");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic::{self, SHARE_PREFIX, TopicFilter};
 
+use super::lists::list_combinations;
 use super::origin::PolicyOrigin;
 use super::{
     CLIENT_ID_VARIABLE, ESCAPED_DOLLAR, Policy, PolicyAction, PolicyEffect, ResourceMatch, USERNAME_VARIABLE,
@@ -145,31 +146,59 @@ impl Policy {
             && matches(&self.client_id, Some(principal.client_id))
             && self.anonymous.is_none_or(|anonymous| anonymous != (principal.is_proven && principal.username.is_some()))
             && self.ip.as_ref().is_none_or(|ip| ip.contains(principal.address))
-            && (self.listeners.is_empty() || self.listeners.iter().any(|name| name == principal.listener))
-            && self.file.as_ref().is_none_or(|file| file.applies_to(principal.listener))
+            && self.applies_on_listener(principal.listener)
+    }
+
+    /// Returns whether the policy is in force for the clients of this listener.
+    pub fn applies_on_listener(&self, listener: &str) -> bool {
+        (self.listeners.is_empty() || self.listeners.iter().any(|name| name == listener))
+            && self.file.as_ref().is_none_or(|file| file.applies_to(listener))
+    }
+
+    /// Returns the client's value for a variable. That of a list is its element in `combination`.
+    fn variable_value<'a>(
+        &self,
+        name: &str,
+        principal: Principal<'a>,
+        combination: &[(&str, &'a str)],
+    ) -> Option<&'a str> {
+        if let Some(&(_, element)) = combination.iter().find(|(variable, _)| *variable == name) {
+            return Some(element);
+        }
+        match name {
+            USERNAME_VARIABLE => self.matchable_username(principal),
+            CLIENT_ID_VARIABLE => Some(principal.client_id),
+            other => principal.attributes.into_iter().find_map(|attributes| attributes.get(other)).map(String::as_str),
+        }
     }
 
     /// Substitutes the client's values for the variables in the policy's resources.
     pub fn resolve_for(&self, principal: Principal<'_>, origin: PolicyOrigin) -> ResolvedPolicy {
         let matches_all_topics = self.resources.is_empty();
-        let value = |name: &str| match name {
-            USERNAME_VARIABLE => self.matchable_username(principal),
-            CLIENT_ID_VARIABLE => Some(principal.client_id),
-            other => principal.attributes.iter().find_map(|attributes| attributes.get(other)).map(String::as_str),
-        };
-        // A value that is empty or contains topic separators or wildcards counts as missing.
-        let usable_value = |name: &str| value(name).filter(|text| !text.is_empty() && !text.contains(['/', '+', '#']));
+        let mut matching = self.matching;
         let mut resources = Vec::with_capacity(self.resources.len());
         let mut unresolved_resource = None;
         for resource in &self.resources {
-            match expand_variables(resource, usable_value)
-                .filter(|expanded| expanded.starts_with('$') == is_reserved(resource))
-            {
-                Some(expanded) => resources.push(expanded),
-                None => {
-                    unresolved_resource = Some(resource.clone());
-                    if self.effect == PolicyEffect::Deny {
-                        resources.extend(widen_denied_resource(resource, value));
+            let combinations = list_combinations(resource, principal.attributes);
+            if combinations.is_none() && self.effect == PolicyEffect::Deny {
+                // The wildcard that replaces the elements would deny none of them in an exact comparison.
+                matching = matching.filter(|mode| *mode != ResourceMatch::Exact);
+            }
+            // Lists that are too long count as missing.
+            for combination in combinations.unwrap_or_else(|| vec![Vec::new()]) {
+                let value = |name: &str| self.variable_value(name, principal, &combination);
+                // A value that is empty or contains topic separators or wildcards counts as missing.
+                let usable_value =
+                    |name: &str| value(name).filter(|text| !text.is_empty() && !text.contains(['/', '+', '#']));
+                match expand_variables(resource, usable_value)
+                    .filter(|expanded| expanded.starts_with('$') == is_reserved(resource))
+                {
+                    Some(expanded) => resources.push(expanded),
+                    None => {
+                        unresolved_resource = Some(resource.clone());
+                        if self.effect == PolicyEffect::Deny {
+                            resources.extend(widen_denied_resource(resource, value));
+                        }
                     }
                 }
             }
@@ -180,7 +209,7 @@ impl Policy {
             publish: self.actions.contains(&PolicyAction::Publish),
             subscribe: self.actions.contains(&PolicyAction::Subscribe),
             receive: self.actions.contains(&PolicyAction::Receive),
-            matching: self.matching,
+            matching,
             matches_all_topics,
             resources,
             unresolved_resource,

@@ -267,3 +267,17 @@ fn policy_that_can_never_match_is_refused_with_the_reason() {
         Ok(())
     );
 }
+
+#[test]
+fn policies_that_a_chosen_client_id_defeats_are_listed() {
+    let rules = compile_policies(&[
+        ("a", r#"{"effect":"allow","actions":["pub"],"resources":["plant/${ClientId}"],"username":"ann"}"#),
+        ("b", r#"{"effect":"allow","actions":["pub"],"client_id":"pump-*"}"#),
+        ("c", r#"{"effect":"deny","actions":["pub"],"client_id":"pump-1"}"#),
+        ("own", r#"{"effect":"allow","actions":["pub"],"resources":["${Username}/${ClientId}"]}"#),
+        ("pair", r#"{"effect":"allow","actions":["connect"],"username":"ann","client_id":"pump-1"}"#),
+        ("wildcards", r#"{"effect":"deny","actions":["pub"],"client_id":"*+*"}"#),
+    ]);
+    let listed: Vec<_> = rules.policies_relying_on_client_id().into_iter().map(|(subject, _)| subject).collect();
+    assert_eq!(listed, ["the policy a", "the policy b", "the policy c"]);
+}

@@ -1,6 +1,7 @@
 //! Routes for access control: users, policies, block rules, client groups, topic spaces and permission bindings.
 
-use axum::{Json, extract::State, http::StatusCode};
+use axum::http::{HeaderMap, StatusCode};
+use axum::{Json, extract::State};
 use bytes::Bytes;
 use rollcall_access::registry::parse_value;
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
@@ -13,6 +14,7 @@ use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use utoipa::ToSchema;
 
+use super::policy_warnings::policy_warning_headers;
 use super::{
     decode_entry, encode_entry, get_entry_as_json, list_entries, remove_entry, validate_entry_name, write_entry,
 };
@@ -90,11 +92,21 @@ async fn validate_name_and_upsert_entry(
     write_entry(state, section, name, encode_entry(entry)?).await
 }
 
+/// Expands to the given headers, or to none.
+macro_rules! response_headers {
+    () => {
+        HeaderMap::new()
+    };
+    ($headers:expr) => {
+        $headers
+    };
+}
+
 /// Defines the list, get, put and delete handlers of one registry section.
 ///
 /// `operation_ids` are for list and get; the others use their names. `nouns` go into summaries. `response` is the type
 /// that they return and the function that builds it from an entry. `request` is the body of a `PUT` and the function
-/// that stores it.
+/// that stores it. `headers` describes the headers of its response, and names the function that returns them.
 macro_rules! registry_section_routes {
     (
         section: $section:expr,
@@ -104,6 +116,7 @@ macro_rules! registry_section_routes {
         nouns: [$plural:literal, $singular:literal],
         response: $view:ty => $to_view:expr,
         request: $body:ty => $store:expr,
+        $(headers: $headers_description:literal => $to_headers:expr,)?
     ) => {
         #[utoipa::path(
             get, operation_id = $list_id, path = $list_path, tag = "access", params(ListQuery),
@@ -138,7 +151,7 @@ macro_rules! registry_section_routes {
         #[utoipa::path(
             put, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
             summary = concat!("Creates or updates ", $singular, "."),
-            description = "The change applies to open connections within a second.",
+            description = concat!("The change applies to open connections within a second." $(, " ", $headers_description)?),
             request_body = $body,
             responses(
                 (status = 201, description = "The entry was created"),
@@ -150,9 +163,10 @@ macro_rules! registry_section_routes {
             State(state): State<AdminState>,
             ApiPath(name): ApiPath<String>,
             ApiJson(body): ApiJson<$body>,
-        ) -> Result<StatusCode, Problem> {
+        ) -> Result<(StatusCode, HeaderMap), Problem> {
             let existed = $store(&state, &name, &body).await?;
-            Ok(if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED })
+            let status = if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED };
+            Ok((status, response_headers!($($to_headers(&state, &body))?)))
         }
 
         #[utoipa::path(
@@ -191,6 +205,7 @@ registry_section_routes! {
     nouns: ["policies", "a policy"],
     response: Named<Policy> => decode_entry_with_name,
     request: Policy => validate_and_upsert_policy,
+    headers: "The response has a `Rollcall-Warning` header for each likely mistake." => policy_warning_headers,
 }
 
 registry_section_routes! {

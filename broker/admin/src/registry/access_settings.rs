@@ -6,7 +6,7 @@ use axum::{Json, extract::State};
 use rollcall_config::access::DenyAction;
 use rollcall_config::{
     AccessDefault, AccessSection, AuthenticationMethod, ClientAuth, Config, ListenerDialect, ListenerSection,
-    ListenerType, UnknownUsernameAction,
+    ListenerType, UnknownUsernameAction, UsernameSource,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -43,6 +43,8 @@ pub struct ListenerAccessSettings {
     unknown_username: UnknownUsernameAction,
     /// Whether clients are asked for a TLS certificate.
     client_auth: ClientAuth,
+    /// Whether every client must prove its client id, so that policies can rely on it.
+    binds_client_id: bool,
     /// Whether `access.http.acl_url` is asked before `default` applies.
     http_authorization: bool,
     /// The file with further users. Null if there is none.
@@ -62,6 +64,11 @@ impl AccessSettings {
             listeners: listeners.map(|(name, listener)| ListenerAccessSettings::new(name, listener, access)).collect(),
         }
     }
+
+    /// Returns the names of the listeners on which a client can choose any client id.
+    pub(super) fn listeners_with_unbound_client_ids(&self) -> impl Iterator<Item = &str> {
+        self.listeners.iter().filter(|listener| !listener.binds_client_id).map(|listener| listener.name.as_str())
+    }
 }
 
 impl ListenerAccessSettings {
@@ -80,11 +87,38 @@ impl ListenerAccessSettings {
             authentication: methods.filter(|method| is_configured(*method, access)).collect(),
             unknown_username: listener.unknown_username,
             client_auth: if listener.r#type.is_encrypted() { listener.tls.client_auth } else { ClientAuth::None },
+            binds_client_id: binds_client_id(listener, access),
             http_authorization: uses_http && access.http.acl_url.is_some() && !uses_only_policies,
             users_file: listener.users_file.as_ref().or(access.users_file.as_ref()).map(display),
             acl_file: listener.acl_file.as_ref().or(access.acl_file.as_ref()).map(display),
         }
     }
+}
+
+/// Returns whether every way to log in on the listener proves the client id.
+fn binds_client_id(listener: &ListenerSection, access: &AccessSection) -> bool {
+    let tls = &listener.tls;
+    let client_auth = if listener.r#type.is_encrypted() { tls.client_auth } else { ClientAuth::None };
+    let has_certificates = client_auth != ClientAuth::None || listener.takes_name_from_proxy();
+    let needs_credentials = !(listener.allows_anonymous(access) || (has_certificates && tls.client_cert_authenticates));
+    let mut methods = listener.authentication.iter().copied().filter(|method| is_configured(*method, access));
+    if !listener.client_id_from_username {
+        let proves_client_id = |method: AuthenticationMethod| match method {
+            AuthenticationMethod::Sas => true,
+            AuthenticationMethod::Jwt => access.jwt.client_id_claim.is_some(),
+            AuthenticationMethod::Password | AuthenticationMethod::Http => false,
+        };
+        return needs_credentials && methods.next().is_some_and(proves_client_id) && methods.all(proves_client_id);
+    }
+    // A token that supplies no username leaves the one in the CONNECT.
+    if access.jwt.username_claim.is_none() && methods.any(|method| method == AuthenticationMethod::Jwt) {
+        return false;
+    }
+    let needs_credentials_or_certificate =
+        !listener.allows_anonymous(access) || client_auth == ClientAuth::Required || listener.takes_name_from_proxy();
+    needs_credentials
+        || matches!(listener.unknown_username, UnknownUsernameAction::Refuse)
+        || (needs_credentials_or_certificate && tls.username_from != UsernameSource::Connect)
 }
 
 /// Returns whether an authentication method has the key or the URL that it needs.

@@ -46,8 +46,8 @@ pub(super) struct PolicyArgs {
     /// Which actions the policy applies to. `publish` and `subscribe` work too
     #[arg(long = "action", value_delimiter = ',', value_parser = policy_actions(), required_unless_present = "from")]
     actions: Vec<String>,
-    /// A topic filter that the policy applies to. ${Username} and ${ClientId} expand to those of the client. Can be
-    /// repeated
+    /// A topic filter that the policy applies to. ${Username} expands to the name that the client has proved, and
+    /// ${ClientId} to the id that it has chosen. Can be repeated
     #[arg(long = "resource", visible_alias = "topic", value_name = "FILTER")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     resources: Vec<String>,
@@ -59,7 +59,7 @@ pub(super) struct PolicyArgs {
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
     username: Option<String>,
-    /// Only for clients with this id; * and ? are wildcards
+    /// Only for clients that have chosen this id; * and ? are wildcards
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
     client_id: Option<String>,
@@ -144,7 +144,7 @@ pub(super) enum BlockRuleCommand {
 #[derive(Debug, Args, Serialize)]
 #[group(required = true, multiple = false)]
 pub(super) struct BlockTargetArgs {
-    /// Block clients with this id; * and ? are wildcards
+    /// Block clients while they use this id; * and ? are wildcards
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
     client_id: Option<String>,
@@ -231,10 +231,23 @@ impl AdminClient<'_> {
         match command {
             PolicyCommand::List => self.print_list("policies", "", &columns),
             PolicyCommand::Show { name } => self.show_entry("policies", name),
-            PolicyCommand::Set { name, from: Some(file), .. } => self.set_entry("policies", name, &read_entry(file)?),
-            PolicyCommand::Set { name, from: None, policy } => self.set_entry("policies", name, &json!(policy)),
+            PolicyCommand::Set { name, from: Some(file), .. } => self.set_policy(name, &read_entry(file)?),
+            PolicyCommand::Set { name, from: None, policy } => self.set_policy(name, &json!(policy)),
             PolicyCommand::Remove { name } => self.remove_entry("policies", name),
         }
+    }
+
+    /// Saves a policy, and prints the node's warnings about it on standard error.
+    fn set_policy(&self, name: &str, policy: &Value) -> Result<(), CtlError> {
+        if self.dry_run {
+            return self.dry_run_entry("policies", name, Some(policy));
+        }
+        let response = self.send_json("PUT", &format!("policies/{}", percent::encode(name)), policy)?;
+        self.print_confirmation(name, if response.status() == 201 { "was created" } else { "was changed" });
+        for warning in response.headers().get_all("rollcall-warning").iter().filter_map(|value| value.to_str().ok()) {
+            eprintln!("warning: {warning}");
+        }
+        Ok(())
     }
 
     pub(super) fn run_block_rules(&self, command: &BlockRuleCommand) -> Result<(), CtlError> {

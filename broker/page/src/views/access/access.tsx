@@ -1,12 +1,13 @@
 // Access control: the settings in force, and one tab for each kind of rule.
 import type { ComponentChildren } from 'preact'
+import { useApi } from '../../api/polling'
 import type { GetRoute } from '../../api/types'
 import { type Resource, ResourceTable } from '../../forms/resource-table'
 import { PageHeader, Tabs } from '../../ui/navigation'
 import { AccessCheck } from './check'
 import { NEW_USER } from './new-user'
 import { CLIENT_GROUPS, PERMISSIONS, REGISTERED_CLIENTS, TOPIC_SPACES } from './registered-clients'
-import { BLOCK_RULES, POLICIES, USERS } from './rules'
+import { BLOCK_RULES, POLICIES, UnboundListeners, USERS } from './rules'
 import { AccessSettings } from './settings'
 
 interface AccessTab {
@@ -21,8 +22,18 @@ const resourceTab = <Route extends GetRoute>(resource: Resource<Route>): AccessT
   render: () => <ResourceTable key={resource.path} resource={resource} />,
 })
 
+const Policies = () => {
+  const listeners = useApi('access/settings', {}).data?.listeners ?? []
+  const unbound = listeners.filter((listener) => !listener.binds_client_id).map(({ name }) => name)
+  return (
+    <UnboundListeners.Provider value={unbound}>
+      <ResourceTable resource={POLICIES} />
+    </UnboundListeners.Provider>
+  )
+}
+
 const TABS: AccessTab[] = [
-  resourceTab(POLICIES),
+  { path: POLICIES.path, title: POLICIES.title, render: () => <Policies /> },
   resourceTab({ ...USERS, creation: NEW_USER }),
   resourceTab(BLOCK_RULES),
   resourceTab(REGISTERED_CLIENTS),

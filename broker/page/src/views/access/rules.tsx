@@ -1,6 +1,8 @@
 // Policies, block rules and users: their tables and forms.
 // biome-ignore-all lint/suspicious/noTemplateCurlyInString: these are the broker's template variables
 import { Ban, ShieldCheck, Users } from 'lucide-preact'
+import { createContext } from 'preact'
+import { useContext } from 'preact/hooks'
 import type { ListItem } from '../../api/types'
 import { asList, type FieldHint, type FormField, type FormSection, type FormValues } from '../../forms/model'
 import type { Resource } from '../../forms/resource-table'
@@ -12,7 +14,12 @@ export const ACTION_LABELS = { connect: 'Connect', pub: 'Publish', sub: 'Subscri
 
 const WILDCARD_HELP = '`*` and `?` are wildcards.'
 const USERNAME_FIELD: FormField = { name: 'username', label: 'Username', kind: 'text', help: WILDCARD_HELP }
-const CLIENT_ID_FIELD: FormField = { name: 'client_id', label: 'Client ID', kind: 'text', help: WILDCARD_HELP }
+const CLIENT_ID_FIELD: FormField = {
+  name: 'client_id',
+  label: 'Client ID',
+  kind: 'text',
+  help: `Chosen by the client, so it proves nothing by default. ${WILDCARD_HELP}`,
+}
 const ADDRESS_FIELD: FormField = {
   name: 'ip',
   label: 'IP address',
@@ -96,9 +103,9 @@ const POLICY_FORM: FormSection[] = [
         name: 'resources',
         label: 'Topic filters',
         kind: 'list',
-        placeholder: 'plant/${ClientId}/#',
+        placeholder: 'plant/${Username}/#',
         hint: mosquittoPlaceholderHint,
-        help: 'May contain `+`, `#`, `${ClientId}` and `${Username}`.',
+        help: 'May contain `+`, `#` and `${Username}`. Also `${ClientId}`, which the client chooses.',
       },
       importedField({
         name: 'match',
@@ -165,12 +172,36 @@ const MatchedClients = ({ rule }: { rule: ClientSelector }) => {
   )
 }
 
+/** The names of the listeners on which a client can choose any client ID. */
+export const UnboundListeners = createContext<string[]>([])
+
+/** Whether a client could gain rights by choosing its ID, as in the broker's `Policy::relies_on_client_id`. */
+const reliesOnClientId = (policy: ListItem<'policies'>) => {
+  const isAllow = policy.effect === 'allow'
+  const isOwn = (filter: string) => isAllow && filter.includes('${Username}')
+  if (policy.resources?.some((filter) => filter.includes('${ClientId}') && !isOwn(filter))) return true
+  if (!policy.client_id || policy.client_id === '*') return false
+  if (!isAllow) return !/[+#]/.test(policy.client_id)
+  return !policy.username || (!policy.literal && /[*?]/.test(policy.username))
+}
+
+const ClientIdWarning = ({ policy }: { policy: ListItem<'policies'> }) => {
+  const listener = useContext(UnboundListeners).find((name) => policy.listeners?.includes(name) ?? true)
+  if (listener === undefined || !reliesOnClientId(policy)) return null
+  return (
+    <small class="error-text">
+      Clients of the listener {listener} can choose any client ID. Rely on the username instead.
+    </small>
+  )
+}
+
 const PolicyTopics = ({ policy }: { policy: ListItem<'policies'> }) => (
   <>
     <CodeList values={policy.resources} fallback={hasTopicAction(policy) ? 'All' : NO_VALUE} />
     {mosquittoPlaceholderHint(policy.resources) && (
       <small class="error-text">%c and %u are matched literally. Edit the policy to replace them.</small>
     )}
+    <ClientIdWarning policy={policy} />
   </>
 )
 
@@ -183,7 +214,7 @@ export const POLICIES: Resource<'policies'> = {
   sections: POLICY_FORM,
   isSearchable: true,
   description: 'The matching policy with the lowest priority number decides.',
-  emptyHint: 'Add a policy to restrict clients to their own topics, such as `plant/${ClientId}/#`.',
+  emptyHint: 'To keep users to their own topics, allow `plant/${Username}/#`, and deny all topics after that.',
   deleteConsequence: 'The remaining policies and the default then apply to its clients.',
   columns: [
     { header: 'Name', cell: (policy) => <strong>{policy.name}</strong> },
