@@ -39,6 +39,8 @@ on_volume() {
 END
   claim=$(of_backups 'volumes[0].persistentVolumeClaim.claimName')
   backups='"emptyDir": {}'
+  ca=$(of_backups 'volumes[0].secret')
+  [ -z "$ca" ] || backups="\"secret\": $ca"
   [ -z "$claim" ] || backups="\"persistentVolumeClaim\": {\"claimName\": \"$claim\"}"
   keys=$(of_backups 'containers[0].envFrom[0].secretRef.name')
   kubectl run "$node" --image=none --restart=Never --stdin --rm --quiet --override-type=json --overrides="$(cat <<END
@@ -52,7 +54,8 @@ END
      {"op": "add", "path": "/spec/volumes/-", "value": {"name": "data", "persistentVolumeClaim": {"claimName": "data-$node"}}},
      {"op": "add", "path": "/spec/volumes/-", "value": {"name": "backups", $backups}},
      {"op": "add", "path": "/spec/containers/0/volumeMounts/-", "value": {"name": "backups", "mountPath": "/backups"}},
-     $(from_secret AWS_ACCESS_KEY_ID), $(from_secret AWS_SECRET_ACCESS_KEY), $(as_in_backups AWS_REGION), $(as_in_backups AWS_ENDPOINT_URL)]
+     $(from_secret AWS_ACCESS_KEY_ID), $(from_secret AWS_SECRET_ACCESS_KEY), $(as_in_backups AWS_REGION),
+     $(as_in_backups AWS_ENDPOINT_URL), $(as_in_backups AWS_CA_BUNDLE)]
 END
   )"
 }

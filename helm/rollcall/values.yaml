@@ -220,6 +220,8 @@ backup:
     region: ""
     # The endpoint of an S3-compatible store, such as `https://minio.example.com`.
     endpoint: ""
+    # A Secret whose `ca.crt` has the CAs of the endpoint. Empty: the system's CAs.
+    caSecretName: ""
 
 networkPolicy:
   # Whether only this release's pods may reach the node-to-node port.

@@ -18,7 +18,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rollcall_config::{self as config, AuthenticationMethod, UnknownUsernameAction, UsernameSource};
+use rollcall_outbound::trust::{self, CaFileError};
 use rollcall_proto::session::ConnectRequest;
+use rollcall_util::clock::wall_ms;
+use rollcall_util::text::escape_controls;
 
 use super::{
     AccessDirectory, AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, ClientPermissions, Login,
@@ -39,15 +42,27 @@ pub enum AuthenticationSetupError {
     Jwt(#[from] JwtKeyError),
     #[error(transparent)]
     Http(#[from] HttpAuthConfigError),
+    #[error(transparent)]
+    Ca(#[from] CaFileError),
 }
 
 /// A source of keys or decisions whose last request has failed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct AuthenticationOutage {
     /// The setting that names the source.
     pub config_key: &'static str,
     /// When the failures began, in milliseconds since the Unix epoch.
     pub since_ms: u64,
+    /// The last error. It contains no secret and no text from a client.
+    pub cause: String,
+}
+
+impl AuthenticationOutage {
+    /// Records a failure, which begins an outage or continues the `current` one.
+    fn record(current: &mut Option<Self>, config_key: &'static str, cause: &str) {
+        let since_ms = current.as_ref().map_or_else(wall_ms, |outage| outage.since_ms);
+        *current = Some(AuthenticationOutage { config_key, since_ms, cause: escape_controls(cause) });
+    }
 }
 
 /// The state of all configured authentication methods, shared by all listeners of a node.
@@ -64,8 +79,11 @@ impl AuthenticationBackends {
     /// Sets up every method that `config` enables.
     ///
     /// # Errors
-    /// Fails if a JWT key file or an HTTP request template is invalid.
+    /// Fails if a JWT key file, a CA file or an HTTP request template is invalid.
     pub fn new(config: &config::AccessSection) -> Result<Arc<Self>, AuthenticationSetupError> {
+        if let Some(path) = config.ocsp_ca.as_deref() {
+            trust::from_file("access.ocsp_ca", Some(path))?;
+        }
         let passwords = Arc::new(PasswordVerifier::new(config));
         Ok(Arc::new(AuthenticationBackends {
             rehasher: config.rehash_passwords.then(|| PasswordRehasher::new(passwords.clone())),
@@ -97,13 +115,11 @@ impl AuthenticationBackends {
     /// Returns the servers and key files on which the node depends for judging clients, and that are failing.
     pub fn outages(&self) -> Vec<AuthenticationOutage> {
         let sources = [
-            ("access.jwt", self.jwt.as_ref().and_then(|tokens| tokens.keys.failing_since_ms())),
-            ("access.http.url", self.http_authenticator.as_ref().and_then(|http| http.server.failing_since_ms())),
-            ("access.http.acl_url", self.http_authorizer.as_ref().and_then(|http| http.server.failing_since_ms())),
+            self.jwt.as_ref().and_then(|tokens| tokens.keys.outage()),
+            self.http_authenticator.as_ref().and_then(|http| http.server.outage()),
+            self.http_authorizer.as_ref().and_then(|http| http.server.outage()),
         ];
-        let failing =
-            |(config_key, since_ms): (_, Option<u64>)| Some(AuthenticationOutage { config_key, since_ms: since_ms? });
-        sources.into_iter().filter_map(failing).collect()
+        sources.into_iter().flatten().collect()
     }
 }
 

@@ -267,7 +267,7 @@ fn oidc_error_page(error: &OidcError) -> Response {
         | OidcError::GroupOverage { .. } => StatusCode::FORBIDDEN,
         OidcError::TooManySignIns => StatusCode::SERVICE_UNAVAILABLE,
         OidcError::Request(_)
-        | OidcError::ReadCaFile(_)
+        | OidcError::Ca(_)
         | OidcError::IssuerMismatch { .. }
         | OidcError::InsecureEndpoint(_) => StatusCode::BAD_GATEWAY,
     };

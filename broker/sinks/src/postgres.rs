@@ -1,9 +1,11 @@
 //! The PostgreSQL sink, which inserts each batch of records into a table in one transaction.
 //!
+//! - `connector`: finds a server and logs in
 //! - `statement`: builds the INSERT for the table's current columns
 //! - `connection`: runs it and classifies its errors
 
 mod connection;
+mod connector;
 mod statement;
 
 use std::error::Error as _;
@@ -13,12 +15,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rollcall_outbound::SecretUrl;
-use tokio::task::JoinSet;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Config, Error};
+use tokio_postgres::{Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
-use tracing::Instrument as _;
 
 use super::definition::Sink;
 use super::outcome::SendOutcome;
@@ -27,6 +26,7 @@ use super::template::RecordTemplateError;
 use super::tls::{self, ServerSettingsError};
 use crate::destination::{BatchLimits, CheckFinding, CheckResult, Destination, SendAttempt, send_async, with_timeout};
 use connection::PostgresConnection;
+use connector::PostgresConnector;
 use statement::TableMapping;
 
 /// The length to which server errors are truncated. They quote the offending value, which may be a whole payload.
@@ -54,8 +54,7 @@ pub enum PostgresDefinitionError {
 
 /// Inserts a sink's records into a PostgreSQL table.
 pub struct PostgresDestination {
-    config: Config,
-    tls: MakeRustlsConnect,
+    connector: PostgresConnector,
     mapping: TableMapping,
     /// The open connection. An attempt takes it out, so it is closed if the attempt loses the server or times out.
     connection: Mutex<Option<PostgresConnection>>,
@@ -93,17 +92,24 @@ impl PostgresDestination {
             tls::accept_any_certificate(&mut tls);
         }
         let mapping = TableMapping::new(sink)?;
-        Ok(PostgresDestination { config, tls: MakeRustlsConnect::new(tls), mapping, connection: Mutex::default() })
+        let connector = PostgresConnector { config, tls: MakeRustlsConnect::new(tls) };
+        Ok(PostgresDestination { connector, mapping, connection: Mutex::default() })
     }
 
     /// Inserts all records or none.
     async fn send_batch(&self, records: &[Arc<SinkRecord>], timeout: Duration) -> Result<(), SendOutcome> {
         let open = self.connection.lock().take().filter(PostgresConnection::is_open);
+        let is_reused = open.is_some();
         let mut connection = match open {
             Some(connection) => connection,
             None => self.open_connection(timeout).await?,
         };
-        let inserted = connection.insert(&self.mapping, records).await;
+        let mut inserted = connection.insert(&self.mapping, records).await;
+        // The server or a proxy may have given up the idle connection, which is no failure.
+        if is_reused && matches!(inserted, Err(SendOutcome::Unavailable(_))) && connection.is_lost().await {
+            connection = self.open_connection(timeout).await?;
+            inserted = connection.insert(&self.mapping, records).await;
+        }
         if !matches!(inserted, Err(SendOutcome::Unavailable(_))) {
             *self.connection.lock() = Some(connection);
         }
@@ -112,21 +118,8 @@ impl PostgresDestination {
 
     /// Connects, and reads the table's schema.
     async fn open_connection(&self, timeout: Duration) -> Result<PostgresConnection, SendOutcome> {
-        let (client, task) = self.connect().await.map_err(|error| SendOutcome::Unavailable(describe_error(&error)))?;
+        let (client, task) = self.connector.connect(timeout).await.map_err(SendOutcome::unavailable)?;
         PostgresConnection::new(client, task, &self.mapping, timeout).await
-    }
-
-    async fn connect(&self) -> Result<(Client, JoinSet<Result<(), Error>>), Error> {
-        let (client, socket) = match self.config.connect(self.tls.clone()).await {
-            // Fall back to plaintext like libpq: the handshake has failed, or pg_hba.conf only allows this client
-            // without TLS.
-            Err(error) if self.config.get_ssl_mode() == SslMode::Prefer && may_work_without_tls(&error) => {
-                let mut plain = self.config.clone();
-                plain.ssl_mode(SslMode::Disable).connect(self.tls.clone()).await.map_err(|_| error)?
-            }
-            connected => connected?,
-        };
-        Ok((client, JoinSet::from_iter([socket.in_current_span()])))
     }
 }
 
@@ -147,10 +140,6 @@ impl Destination for PostgresDestination {
             Ok(CheckFinding::Verified("connected to PostgreSQL, and rows can be inserted into the table".to_owned()))
         }))
     }
-}
-
-fn may_work_without_tls(error: &Error) -> bool {
-    error.code().is_none_or(|code| *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
 }
 
 fn describe_error(error: &Error) -> String {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rollcall_outbound::SecretUrl;
-use rollcall_outbound::web::SYSTEM_TRUST_STORE;
+use rollcall_outbound::trust::SYSTEM_TRUST_STORE;
 use rollcall_x509::pem::{PemError, PemFile};
 use rollcall_x509::{CertificateProfile, ChainVerifier, ServerCheck, ServerVerifier};
 use rustls::sign::SingleCertAndKey;

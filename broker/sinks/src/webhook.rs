@@ -12,13 +12,13 @@ use chrono::DateTime;
 use futures_util::future::BoxFuture;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ring::hmac;
-use rollcall_outbound::{SecretUrl, web};
+use rollcall_outbound::{SecretUrl, trust, web};
 use rollcall_util::clock::wall_ms;
 use tokio::task::JoinError;
+use ureq::Agent;
 use ureq::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
-use ureq::http::{Response, StatusCode};
-use ureq::typestate::WithBody;
-use ureq::{Agent, RequestBuilder};
+use ureq::http::request::Builder;
+use ureq::http::{Request, Response, StatusCode};
 
 use super::cloudevents::format_rfc3339;
 use super::definition::{SinkOutputMode, WebhookValidation};
@@ -82,7 +82,7 @@ impl WebhookDestination {
     pub fn new(name: &str, format: RecordFormatter, origin: &str, timeout: Duration) -> Self {
         let sink = &format.sink;
         let keys = sink.secret.as_deref().map(secret::signing_keys).unwrap_or_default();
-        let agent = web::custom_agent(timeout, sink.ca.as_deref(), 0);
+        let agent = web::pooling_agent(timeout, trust::from_pem(sink.ca.as_deref()), 0);
         let name = name.to_owned();
         let url = sink.url.clone().unwrap_or_default();
         let origin = sink.origin.clone().unwrap_or_else(|| origin.to_owned());
@@ -113,8 +113,8 @@ impl WebhookDestination {
     /// Runs the CloudEvents handshake, an `OPTIONS` request.
     fn validate_by_options(&self, link: &str) -> Result<Option<u32>, ValidationFailure> {
         let is_required = self.format.sink.validation == WebhookValidation::Required;
-        let request = self.agent.options(self.url.expose()).header(ORIGIN_HEADER, &self.origin);
-        let response = match request.header("webhook-request-callback", link).call() {
+        let request = Request::options(self.url.expose()).header(ORIGIN_HEADER, &self.origin);
+        let response = match web::send(&self.agent, request.header("webhook-request-callback", link), ()) {
             Ok(response) => response,
             Err(error) if is_required => return Err(ValidationFailure::from_request_error(error)),
             Err(_) => return Ok(None),
@@ -144,10 +144,9 @@ impl WebhookDestination {
     fn validate_by_event(&self, code: &str, link: &str) -> Result<(), ValidationFailure> {
         let event =
             eventgrid::validation_event(self.format.source.path(), &format_rfc3339(wall_ms()), code, link).to_string();
-        let mut response = self
-            .new_request(EVENT_GRID_CONTENT_TYPE, "SubscriptionValidation", 0)
-            .send(event.as_bytes())
-            .map_err(ValidationFailure::from_request_error)?;
+        let request = self.new_request(EVENT_GRID_CONTENT_TYPE, "SubscriptionValidation", 0);
+        let mut response =
+            web::send(&self.agent, request, event.as_bytes()).map_err(ValidationFailure::from_request_error)?;
         let status = response.status();
         let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec();
         if status != StatusCode::OK {
@@ -162,9 +161,10 @@ impl WebhookDestination {
     /// Checks the webhook with an `OPTIONS` request, which delivers nothing. This blocks.
     fn check_reachable(&self) -> CheckResult {
         let sink = &self.format.sink;
-        let request = self.agent.options(self.url.expose()).header(ORIGIN_HEADER, &self.origin);
+        let request = Request::options(self.url.expose()).header(ORIGIN_HEADER, &self.origin);
         let request = sink.headers.iter().fold(request, |request, (name, value)| request.header(&**name, &**value));
-        let response = request.call().map_err(|error| SendOutcome::unavailable(web::redact_url_in_error(error)))?;
+        let response = web::send(&self.agent, request, ())
+            .map_err(|error| SendOutcome::unavailable(web::redact_url_in_error(error)))?;
         let status = response.status();
         let only_handles_post = matches!(status, StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED);
         if !status.is_success() && !only_handles_post {
@@ -210,7 +210,7 @@ impl WebhookDestination {
     }
 
     /// Starts a POST with Event Grid's headers and the sink's own, which take precedence.
-    fn new_request(&self, content_type: &str, event_type: &str, attempts: u32) -> RequestBuilder<WithBody> {
+    fn new_request(&self, content_type: &str, event_type: &str, attempts: u32) -> Builder {
         let attempts = attempts.to_string();
         let own = [
             (ORIGIN_HEADER, &*self.origin),
@@ -224,7 +224,7 @@ impl WebhookDestination {
             |name: &str| self.format.sink.headers.keys().any(|configured| configured.eq_ignore_ascii_case(name));
         let own = own.into_iter().filter(|(name, _)| !is_replaced(name));
         let configured = self.format.sink.headers.iter().map(|(name, value)| (&**name, &**value));
-        let request = self.agent.post(self.url.expose()).header(CONTENT_TYPE, content_type);
+        let request = Request::post(self.url.expose()).header(CONTENT_TYPE, content_type);
         own.chain(configured).fold(request, |request, (name, value)| request.header(name, value))
     }
 
@@ -248,7 +248,7 @@ impl WebhookDestination {
         request = request
             .header("webhook-id", encode_header_value(id))
             .header("webhook-timestamp", timestamp_secs.to_string());
-        match request.send(body) {
+        match web::send(&self.agent, request, body) {
             Ok(response) => classify_response(response),
             Err(error) => SendOutcome::retry_later(web::redact_url_in_error(error)),
         }

@@ -84,6 +84,7 @@ mod open_files;
 mod openapi;
 mod operators;
 mod ordering;
+mod outbound;
 mod output_safety;
 #[cfg(target_os = "linux")]
 mod partitions;

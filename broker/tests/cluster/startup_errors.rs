@@ -109,6 +109,7 @@ async fn unusable_keys_and_urls_are_reported_with_expected_form() {
         (format!("access.jwt.public_key={}", private.display()), "holds a private key"),
         (format!("node.secrets_key_file={}", short.display()), "at least 32 characters"),
         ("node.secrets_key_file=/no/such/file".to_owned(), "/no/such/file"),
+        (format!("access.ocsp_ca={}", short.display()), "access.ocsp_ca"),
         ("access.http.url=example.org/who".to_owned(), "access.http.url"),
     ] {
         let output = failed_start_output(serve_command(&dir.path().join("data"), &[&setting])).await;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
+use rollcall_harness::http_server::HttpServer;
 use rollcall_proto::packet::QoS;
 use rollcall_testkit::authority::TestCa;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
@@ -16,6 +17,7 @@ use rollcall_testkit::forwarding::{
 use rollcall_testkit::ports::PortBlock;
 use rollcall_testkit::receiver::WebhookReceiver;
 use rollcall_testkit::sockets::count_accepted_sockets;
+use rollcall_testkit::tunnel::terminate_tls;
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
@@ -188,6 +190,32 @@ async fn sink_trusts_an_intermediate_and_logs_out_before_its_token_expires() {
             (open == 0).then_some(()).ok_or(open)
         })
         .await;
+    }
+}
+
+#[tokio::test]
+async fn token_from_a_server_with_a_private_ca_stays_in_use_while_that_is_down() {
+    let (cluster, kafka) = tokio::join!(TestCluster::start(1), TestKafka::start_builtin());
+    let topic = kafka.create_topic("secure").await;
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
+    let (_proxy, address) = start_sign_in_proxy(&kafka, &authority).await;
+    let mut provider = HttpServer::start(|_| std::future::ready(r#"{"access_token":"right","expires_in":40}"#)).await;
+    let secured = terminate_tls(SocketAddr::from(([127, 0, 0, 1], provider.port())), &authority.issue("tokens")).await;
+    let sink = json!({
+        "type": "kafka", "url": format!("kafkas://{address}"), "topic": topic, "messages": ["a"],
+        "ca": read_or_empty(authority.ca_certificate_path("ca")),
+        "sasl": "oauthbearer", "username": "ann", "secret": "x", "token_url": format!("https://{secured}/"),
+    });
+    set_sink(&cluster, "secure", sink).await;
+    let mut delivered = 0;
+    let mut has_refresh_failed = false;
+    while !has_refresh_failed {
+        has_refresh_failed = !cluster.nodes[0].log_lines("failed to refresh Kafka token").is_empty();
+        publish(&cluster, &[("a", b"1")]).await;
+        delivered += 1;
+        wait_for_sink(&cluster, "secure", |sink| sink["position"]["delivered"] == delivered).await;
+        provider.go_offline().await;
     }
 }
 

@@ -132,6 +132,24 @@ async fn sink_that_has_just_started_waits_while_kafka_knows_none_of_its_topics()
 }
 
 #[tokio::test]
+async fn records_for_a_deleted_topic_become_dead_letters_and_others_are_stored_once() {
+    let (mock, kafka) = start_mock_kafka();
+    mock.create_topic("deleted", 1, 1).expect("failed to create topic");
+    let cluster = TestCluster::start(1).await;
+    let sink = json!({ "type": "kafka", "url": kafka.url(), "topic": "${Topic}", "messages": ["+"], "mode": "raw" });
+    set_sink(&cluster, "sink", sink).await;
+    publish(&cluster, &[("deleted", b"1"), (KAFKA_TOPIC, b"1")]).await;
+    wait_for_sink(&cluster, "sink", |sink| sink["position"]["delivered"] == 2).await;
+    mock.topic_error("deleted", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART)
+        .expect("failed to set the error");
+    // The error only affects metadata. Without a leader, the mock broker stores no records either.
+    mock.partition_leader("deleted", 0, None).expect("failed to remove the leader");
+    publish(&cluster, &[("deleted", b"2"), (KAFKA_TOPIC, b"2")]).await;
+    wait_for_sink(&cluster, "sink", |sink| sink["dead_letters"] == 1 && sink["position"]["delivered"] == 3).await;
+    assert_eq!(kafka.read(KAFKA_TOPIC, &[]).await, ["1", "2"]);
+}
+
+#[tokio::test]
 async fn retriable_errors_are_retried_and_reported_by_name() {
     let (mock, kafka) = start_mock_kafka();
     let cluster = TestCluster::start(1).await;

@@ -11,6 +11,7 @@ mod faults;
 mod kafka;
 mod kafka_faults;
 mod manual;
+mod outbound;
 mod postgres;
 mod postgres_faults;
 

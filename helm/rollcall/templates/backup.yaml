@@ -8,6 +8,13 @@
 {{- range $variable, $value := dict "AWS_REGION" .s3.region "AWS_ENDPOINT_URL" .s3.endpoint }}
 {{- if $value }}{{ $env = append $env (dict "name" $variable "value" $value) }}{{ end }}
 {{- end }}
+{{- with .s3.caSecretName }}
+{{- $env = append $env (dict "name" "AWS_CA_BUNDLE" "value" "/backups/ca.crt") }}
+{{- /* recovery.sh mounts this volume at the same path. */}}
+{{- $secret := dict "secretName" . "items" (list (dict "key" "ca.crt" "path" "ca.crt")) }}
+{{- $_ := set $pod "volumes" (list (dict "name" "backups" "secret" $secret)) }}
+{{- $_ := set $pod "mounts" (list (dict "name" "backups" "mountPath" "/backups" "readOnly" true)) }}
+{{- end }}
 {{- $_ := set $pod "env" $env }}
 {{- $_ := set $pod "serviceAccountName" .s3.serviceAccountName }}
 {{- with .s3.secretName }}

@@ -3,13 +3,17 @@
 //! The sources are tried in this order: static keys, a web identity (IRSA on Kubernetes), and a container endpoint (EKS
 //! Pod Identity, ECS). All functions here block.
 
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use rollcall_x509::TrustedCertificates;
 use serde::Deserialize;
 use ureq::Agent;
 use ureq::http::Uri;
 
 use crate::SecretUrl;
+use crate::trust::{self, CaFileError};
 use crate::web::{self, WebError};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,6 +30,8 @@ pub struct AwsCredentials {
     /// Only temporary credentials have a session token.
     #[serde(rename = "Token")]
     pub session_token: Option<String>,
+    /// When temporary credentials expire, in the format of RFC 3339.
+    pub expiration: Option<String>,
 }
 
 /// AWS credentials cannot be loaded.
@@ -43,6 +49,8 @@ pub enum AwsCredentialsError {
     InsecureUrl,
     #[error("failed to get AWS credentials: {0}")]
     Web(#[from] WebError),
+    #[error(transparent)]
+    Ca(#[from] CaFileError),
     #[error("STS refuses the web identity with status {status}, {code}: {message}")]
     Refused { status: u16, code: String, message: String },
     #[error("{0} answers without AWS credentials")]
@@ -62,6 +70,14 @@ pub fn region() -> Option<String> {
     env_variable("AWS_REGION").or_else(|| env_variable("AWS_DEFAULT_REGION"))
 }
 
+/// Returns the CAs in the file `AWS_CA_BUNDLE`, or the system's if that is not set.
+///
+/// # Errors
+/// Fails if the file is unreadable or invalid.
+pub fn trusted_certificates() -> Result<Arc<TrustedCertificates>, CaFileError> {
+    trust::from_file("AWS_CA_BUNDLE", env_variable("AWS_CA_BUNDLE").as_deref().map(Path::new))
+}
+
 /// Loads credentials from the first source that is configured. Temporary credentials expire, so call this again every
 /// few minutes.
 ///
@@ -74,6 +90,7 @@ pub fn load_credentials() -> Result<AwsCredentials, AwsCredentialsError> {
             access_key_id,
             secret_access_key,
             session_token: env_variable("AWS_SESSION_TOKEN"),
+            expiration: None,
         });
     }
     if let Some(token) = read_token("AWS_WEB_IDENTITY_TOKEN_FILE")? {
@@ -110,7 +127,7 @@ fn assume_role(token: &str) -> Result<AwsCredentials, AwsCredentialsError> {
         ("RoleSessionName", &env_variable("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "rollcall".into())),
         ("WebIdentityToken", token),
     ];
-    let response = web::custom_agent(REQUEST_TIMEOUT, None, 0).post(url.expose()).send_form(form);
+    let response = web::agent(REQUEST_TIMEOUT, trusted_certificates()?, 0).post(url.expose()).send_form(form);
     let (status, body) = web::read_status_and_body(&url, response)?;
     let body = String::from_utf8_lossy(&body);
     let field = |name| xml_field(&body, name).map(str::to_owned);
@@ -120,7 +137,12 @@ fn assume_role(token: &str) -> Result<AwsCredentials, AwsCredentialsError> {
     }
     let keys = field("AccessKeyId").zip(field("SecretAccessKey"));
     let (access_key_id, secret_access_key) = keys.ok_or(AwsCredentialsError::Malformed(url))?;
-    Ok(AwsCredentials { access_key_id, secret_access_key, session_token: field("SessionToken") })
+    Ok(AwsCredentials {
+        access_key_id,
+        secret_access_key,
+        session_token: field("SessionToken"),
+        expiration: field("Expiration"),
+    })
 }
 
 fn fetch_from_container_agent(url: &SecretUrl) -> Result<AwsCredentials, AwsCredentialsError> {
@@ -131,7 +153,8 @@ fn fetch_from_container_agent(url: &SecretUrl) -> Result<AwsCredentials, AwsCred
     }
     // The agent runs on this machine, and no proxy may see the credentials.
     let config = Agent::config_builder().proxy(None).timeout_global(Some(REQUEST_TIMEOUT));
-    let agent = web::configured_agent(config.http_status_as_error(false).max_redirects(0).build(), None);
+    let agent =
+        web::agent_with_trust(config.http_status_as_error(false).max_redirects(0).build(), trusted_certificates()?);
     let mut request = agent.get(url.expose());
     let token = read_token("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
     if let Some(token) = token.or_else(|| env_variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")) {

@@ -1,20 +1,21 @@
 //! Blocking HTTP requests to other servers. From async code, call these functions through `spawn_blocking`.
 
 use std::net::IpAddr;
-use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rollcall_x509::TrustedCertificates;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use ureq::config::Config;
-use ureq::http::{Response, Uri};
-use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnector};
-use ureq::{Agent, Body};
+use ureq::http::request::Builder;
+use ureq::http::{Request, Response, Uri};
+use ureq::unversioned::transport::{ConnectProxyConnector, Connector};
+use ureq::{Agent, AsSendBody, Body};
 
-use crate::SecretUrl;
 use crate::https::HttpsConnector;
 use crate::resolver::SharedResolver;
+use crate::reuse::{ReuseConnector, is_stale_connection};
+use crate::tcp::DialingConnector;
+use crate::{SecretUrl, trust};
 
 /// An HTTP request has failed. URLs are displayed with their secrets redacted.
 #[derive(Debug, thiserror::Error)]
@@ -31,24 +32,12 @@ pub enum WebError {
 
 /// The timeout of [`get`].
 const GET_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_REDIRECTS: u32 = 5;
-/// The number of idle connections to one server that are kept for reuse.
-const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 16;
+/// The limit for clients that follow redirects.
+pub const MAX_REDIRECTS: u32 = 5;
+/// The number of idle connections that a client keeps for reuse.
+const MAX_IDLE_CONNECTIONS: usize = 16;
 /// The size limit of a response body.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
-
-/// The root certificates in the system's trust store.
-pub static SYSTEM_ROOT_CERTIFICATES: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
-    let found = rustls_native_certs::load_native_certs();
-    for error in &found.errors {
-        tracing::warn!(%error, "failed to load some of the system's root certificates");
-    }
-    found.certs
-});
-
-/// [`SYSTEM_ROOT_CERTIFICATES`], parsed once.
-pub static SYSTEM_TRUST_STORE: LazyLock<Arc<TrustedCertificates>> =
-    LazyLock::new(|| Arc::new(TrustedCertificates::parse_valid(&SYSTEM_ROOT_CERTIFICATES)));
 
 type RequestResult = Result<Response<Body>, ureq::Error>;
 
@@ -65,44 +54,66 @@ pub fn is_confidential(url: &str) -> bool {
     url.scheme_str() == Some("https") || host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Creates an HTTP client that trusts the system's root certificates and follows redirects.
-pub fn agent(timeout: Duration) -> Agent {
-    custom_agent(timeout, None, MAX_REDIRECTS)
+/// Creates an HTTP client that opens a connection for each request. A redirect beyond `max_redirects` is returned as the
+/// response.
+pub fn agent(timeout: Duration, trusted: Arc<TrustedCertificates>, max_redirects: u32) -> Agent {
+    agent_with_trust(agent_config(timeout, max_redirects, 0), trusted)
 }
 
-/// Creates an HTTP client from `config`, whose TLS settings are not used. It trusts only the certificates in `ca_pem`, or
-/// the system's root certificates if it is `None`.
-pub fn configured_agent(config: Config, ca_pem: Option<&str>) -> Agent {
-    let trusted = match ca_pem {
-        // The PEM was validated when it was stored. Anything that is unreadable nevertheless is not trusted.
-        Some(pem) => {
-            let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
-            Arc::new(TrustedCertificates::parse_valid(&certificates))
-        }
-        None => SYSTEM_TRUST_STORE.clone(),
-    };
-    let plain = Connector::<()>::chain(ConnectProxyConnector::default(), TcpConnector::default());
-    Agent::with_parts(config, plain.chain(HttpsConnector::new(trusted)), SharedResolver)
+/// Like [`agent`], but keeps connections for reuse. Make its requests with [`send`] or [`run`].
+pub fn pooling_agent(timeout: Duration, trusted: Arc<TrustedCertificates>, max_redirects: u32) -> Agent {
+    agent_with_trust(agent_config(timeout, max_redirects, MAX_IDLE_CONNECTIONS), trusted)
 }
 
-/// Creates an HTTP client with its own trust and redirect settings. For `ca_pem`, see [`configured_agent`]. A redirect beyond
-/// `max_redirects` is returned as the response.
-pub fn custom_agent(timeout: Duration, ca_pem: Option<&str>, max_redirects: u32) -> Agent {
-    let config = Agent::config_builder()
+fn agent_config(timeout: Duration, max_redirects: u32, max_idle_connections: usize) -> Config {
+    Agent::config_builder()
         .timeout_global(Some(timeout))
         .http_status_as_error(false)
         .max_redirects(max_redirects)
         .max_redirects_will_error(false)
-        .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS_PER_HOST);
-    configured_agent(config.build(), ca_pem)
+        .max_idle_connections(max_idle_connections)
+        .max_idle_connections_per_host(max_idle_connections)
+        .build()
+}
+
+/// Like [`agent_with_trust`], with the CAs in `ca_pem`, or the system's if it is `None`.
+pub fn configured_agent(config: Config, ca_pem: Option<&str>) -> Agent {
+    agent_with_trust(config, trust::from_pem(ca_pem))
+}
+
+/// Creates an HTTP client from `config`, whose TLS settings are not used.
+pub fn agent_with_trust(config: Config, trusted: Arc<TrustedCertificates>) -> Agent {
+    let plain = Connector::<()>::chain(ConnectProxyConnector::default(), DialingConnector);
+    let connector = plain.chain(HttpsConnector::new(trusted)).chain(ReuseConnector::default());
+    Agent::with_parts(config, connector, SharedResolver)
+}
+
+/// Builds a request and passes it to [`run`].
+pub fn send(agent: &Agent, request: Builder, body: impl AsSendBody + Clone) -> RequestResult {
+    run(agent, request.body(body)?)
+}
+
+/// Sends a request that is safe to repeat. If the server has closed the kept connection, it is sent once more on a new
+/// one, within the same timeout.
+pub fn run(agent: &Agent, request: Request<impl AsSendBody + Clone>) -> RequestResult {
+    let started_at = Instant::now();
+    match agent.run(request.clone()) {
+        Err(error) if is_stale_connection(&error) => {
+            let time_left = agent.config().timeouts().global.map(|limit| limit.saturating_sub(started_at.elapsed()));
+            // No kept connection is young enough, so ureq opens a new one.
+            let request = agent.configure_request(request).max_idle_age(Duration::ZERO).timeout_global(time_left);
+            agent.run(request.build())
+        }
+        result => result,
+    }
 }
 
 /// Fetches `url` and returns the response body.
 ///
 /// # Errors
 /// Fails unless the server responds with status 200.
-pub fn get(url: &SecretUrl) -> Result<Vec<u8>, WebError> {
-    let response = agent(GET_TIMEOUT).get(url.expose()).call();
+pub fn get(url: &SecretUrl, trusted: Arc<TrustedCertificates>) -> Result<Vec<u8>, WebError> {
+    let response = agent(GET_TIMEOUT, trusted, MAX_REDIRECTS).get(url.expose()).call();
     read_ok_body(url, response)
 }
 
@@ -129,6 +140,8 @@ fn require_response(url: &SecretUrl, response: RequestResult) -> Result<Response
 pub fn redact_url_in_error(error: ureq::Error) -> ureq::Error {
     match error {
         ureq::Error::BadUri(_) => ureq::Error::BadUri("the URL is not valid".into()),
+        // This can quote the target of a redirect.
+        ureq::Error::Protocol(cause) if cause.to_string().contains("location") => ureq::Error::RedirectFailed,
         other => other,
     }
 }

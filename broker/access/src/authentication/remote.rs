@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_config::access::{GoAuthResponseMode, HttpFormat, HttpMethod};
 use rollcall_outbound::SecretUrl;
+use rollcall_outbound::trust::CaFileError;
 use rollcall_util::cache::{LruCache, lru_cache};
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,8 @@ pub enum HttpAuthConfigError {
     RequiresTemplateFormat,
     #[error("the request to {config_key}: {source}")]
     Template { config_key: &'static str, source: RequestTemplateError },
+    #[error(transparent)]
+    Ca(#[from] CaFileError),
 }
 
 /// A client's credentials as sent to the server. In the native format, this is the JSON body of the request.
@@ -152,7 +155,7 @@ impl HttpAuthenticator {
     pub fn new(config: &config::HttpAuthSection) -> Result<Option<Self>, HttpAuthConfigError> {
         let Some(url) = &config.url else { return Ok(None) };
         Ok(Some(HttpAuthenticator {
-            server: AuthServerClient::new(config, config.format == HttpFormat::Rollcall),
+            server: AuthServerClient::new(config, config.format == HttpFormat::Rollcall)?,
             format: RequestFormat::new(config, url)?,
             cache_ttl: config.cache_ttl,
             cache_secret: rand::random(),
@@ -380,6 +383,7 @@ mod tests {
             assert_eq!(remote.authenticate(login_request("broken")).await.err(), Some(Refusal::Busy));
         }
         assert_eq!(request_count.load(Ordering::SeqCst), 3 + server::MAX_CONSECUTIVE_FAILURES as usize);
+        assert_eq!(remote.server.outage().expect("missing outage").cause, "access.http.url answers 500");
         assert!(remote.authenticate(login_request("good")).await.is_ok(), "cached results stay usable");
     }
 }

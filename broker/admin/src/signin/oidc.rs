@@ -12,8 +12,9 @@ use ring::{digest, hmac};
 use rollcall_access::keys::{HMAC_ALGORITHMS, JsonWebKeySet, VerificationKey};
 use rollcall_config as config;
 use rollcall_outbound::SecretUrl;
+use rollcall_outbound::trust::{self, CaFileError};
 use rollcall_outbound::web::{self, WebError};
-use rollcall_util::{percent, text};
+use rollcall_util::percent;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
@@ -38,8 +39,8 @@ const MAX_PROVIDER_TEXT_CHARS: usize = 100;
 pub enum OidcError {
     #[error("the request to the provider failed: {0}")]
     Request(#[from] WebError),
-    #[error("http.oidc.ca cannot be read: {0}")]
-    ReadCaFile(std::io::Error),
+    #[error(transparent)]
+    Ca(#[from] CaFileError),
     #[error("{url} says that its issuer is {found}: http.oidc.issuer has to be exactly that")]
     IssuerMismatch { url: SecretUrl, found: String },
     #[error("the provider's endpoint {0} is not protected by https://")]
@@ -122,6 +123,8 @@ pub struct OidcProvider {
     url: String,
     /// The discovery document, and when it was fetched.
     cached_metadata: Mutex<Option<(Instant, OidcDiscoveryDocument)>>,
+    /// The last key set that was fetched, as JSON.
+    last_keys: Mutex<Option<Vec<u8>>>,
     /// Limits the sign-ins that wait for the provider at the same time.
     pub permits: Arc<Semaphore>,
 }
@@ -139,6 +142,7 @@ impl OidcProvider {
             client_id,
             url: url.to_owned(),
             cached_metadata: Mutex::default(),
+            last_keys: Mutex::default(),
             permits,
         })
     }
@@ -208,8 +212,7 @@ impl OidcProvider {
         let agent = self.build_http_agent()?;
         let provider = self.cached_or_fetched_discovery_document(&agent)?;
         let tokens = self.exchange_code_for_tokens(&agent, &provider, attempt, code)?;
-        // Fetch the keys every time: sign-ins are rare, and providers rotate their keys.
-        let keys = web::read_ok_body(&provider.jwks_uri.as_str().into(), agent.get(&provider.jwks_uri).call())?;
+        let keys = self.fetched_or_last_keys(&agent, &provider.jwks_uri.as_str().into())?;
         let mut claims = self.verify_id_token(&provider.issuer, &keys, &tokens.id_token, &attempt.nonce)?;
         // In the code flow, the claims of the scopes need not be in the ID token [OpenID Connect Core 1.0 §5.4].
         let lacks_claim = claim_string_values(&claims, self.role_claim_name()).is_empty()
@@ -226,18 +229,43 @@ impl OidcProvider {
     }
 
     fn build_http_agent(&self) -> Result<Agent, OidcError> {
-        let issuer = self.config.ca.as_ref().map(|file| text::read(file).map_err(OidcError::ReadCaFile)).transpose()?;
-        Ok(web::custom_agent(PROVIDER_REQUEST_TIMEOUT, issuer.as_deref(), 0))
+        let trusted = trust::from_file("http.oidc.ca", self.config.ca.as_deref())?;
+        Ok(web::agent(PROVIDER_REQUEST_TIMEOUT, trusted, 0))
     }
 
-    /// Returns the OIDC discovery document from the cache if that is fresh, and otherwise fetches, validates and caches
-    /// it.
-    fn cached_or_fetched_discovery_document(&self, agent: &Agent) -> Result<OidcDiscoveryDocument, OidcError> {
-        if let Some((since, metadata)) = &*self.cached_metadata.lock()
-            && since.elapsed() < DISCOVERY_DOCUMENT_CACHE_TTL
-        {
-            return Ok(metadata.clone());
+    /// Fetches the provider's key set, or returns the previous one if that fails. It is fetched every time, because
+    /// sign-ins are rare and providers rotate their keys.
+    fn fetched_or_last_keys(&self, agent: &Agent, url: &SecretUrl) -> Result<Vec<u8>, WebError> {
+        match fetch_keys(agent, url) {
+            Ok(keys) => {
+                *self.last_keys.lock() = Some(keys.clone());
+                Ok(keys)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "failed to fetch the OIDC provider's keys");
+                self.last_keys.lock().clone().ok_or(error)
+            }
         }
+    }
+
+    /// Returns the OIDC discovery document from the cache if that is fresh or cannot be refreshed.
+    fn cached_or_fetched_discovery_document(&self, agent: &Agent) -> Result<OidcDiscoveryDocument, OidcError> {
+        let cached = self.cached_metadata.lock().clone();
+        let Some((fetched_at, cached)) = cached else { return self.fetch_discovery_document(agent) };
+        if fetched_at.elapsed() < DISCOVERY_DOCUMENT_CACHE_TTL {
+            return Ok(cached);
+        }
+        match self.fetch_discovery_document(agent) {
+            Err(OidcError::Request(error)) => {
+                tracing::warn!(%error, "failed to refresh the OIDC discovery document; using the previous one");
+                Ok(cached)
+            }
+            result => result,
+        }
+    }
+
+    /// Fetches, validates and caches the OIDC discovery document.
+    fn fetch_discovery_document(&self, agent: &Agent) -> Result<OidcDiscoveryDocument, OidcError> {
         let url = SecretUrl::from(format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/')));
         let body = web::read_ok_body(&url, agent.get(url.expose()).call())?;
         let found: OidcDiscoveryDocument =
@@ -433,6 +461,14 @@ fn claim_string_values(claims: &Map<String, Value>, claim: &str) -> Vec<String> 
     }
 }
 
+/// Fetches a JSON Web Key Set, and checks that it is one.
+fn fetch_keys(agent: &Agent, url: &SecretUrl) -> Result<Vec<u8>, WebError> {
+    let body = web::read_ok_body(url, agent.get(url.expose()).call())?;
+    serde_json::from_slice::<JsonWebKeySet>(&body)
+        .map_err(|source| WebError::InvalidJson { url: url.clone(), source })?;
+    Ok(body)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -476,6 +512,24 @@ mod tests {
         );
         assert_eq!(role_from_claims("groups", json!({ "sub": "1", "groups": ["others"] })), None);
         assert_eq!(role_from_claims("groups", json!({ "sub": "1" })), None);
+    }
+
+    #[test]
+    fn keys_and_discovery_document_stay_in_use_while_the_provider_is_silent() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let issuer = format!("http://{}", silent.local_addr().unwrap());
+        let url = SecretUrl::from(issuer.as_str());
+        let provider = OidcProvider { issuer, ..provider_with_role_claim("groups") };
+        let agent = web::agent(Duration::from_millis(20), Arc::default(), 0);
+        assert!(provider.fetched_or_last_keys(&agent, &url).is_err());
+        assert!(provider.cached_or_fetched_discovery_document(&agent).is_err());
+
+        let document = json!({ "issuer": "old", "authorization_endpoint": "", "token_endpoint": "", "jwks_uri": "" });
+        let fetched_at = Instant::now() - DISCOVERY_DOCUMENT_CACHE_TTL;
+        *provider.cached_metadata.lock() = Some((fetched_at, serde_json::from_value(document).unwrap()));
+        *provider.last_keys.lock() = Some(b"old".to_vec());
+        assert_eq!(provider.fetched_or_last_keys(&agent, &url).unwrap(), b"old");
+        assert_eq!(provider.cached_or_fetched_discovery_document(&agent).unwrap().issuer, "old");
     }
 
     fn claims_from_json(value: Value) -> Map<String, Value> {

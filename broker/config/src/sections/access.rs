@@ -54,6 +54,9 @@ config_section! {
         /// Timeout of an OCSP request.
         #[config(duration(100, MINUTE), default = "3s")]
         pub ocsp_timeout: Duration,
+        /// PEM file with the CAs of OCSP responders that use HTTPS. Unset: the system's CAs.
+        #[config(ValueType::OptionalPath)]
+        pub ocsp_ca: Option<PathBuf>,
         /// Authentication with JSON Web Tokens, enabled by `secret`, `public_key` or `jwks`.
         #[config(section)]
         pub jwt: JwtSection,
@@ -82,6 +85,9 @@ config_section! {
         /// A JSON Web Key Set: a file, or an HTTP or HTTPS URL.
         #[config(ValueType::OptionalText)]
         pub jwks: Option<SecretUrl>,
+        /// PEM file with the CAs of the server at `jwks`. Unset: the system's CAs.
+        #[config(ValueType::OptionalPath)]
+        pub ca: Option<PathBuf>,
         /// How often the keys are reloaded. After a failure, the previous keys stay in use.
         #[config(duration(SECOND, 1_000 * SECOND), default = "5m", formerly = "refresh")]
         pub refresh_interval: Duration,
@@ -129,6 +135,9 @@ config_section! {
         /// A token, sent to the server as `Authorization: Bearer`.
         #[config(ValueType::Secret)]
         pub token: Option<SecretString>,
+        /// PEM file with the CAs of the servers at `url`, `acl_url` and `superuser_url`. Unset: the system's CAs.
+        #[config(ValueType::OptionalPath)]
+        pub ca: Option<PathBuf>,
         /// The request timeout, after which the client is refused as "server busy".
         #[config(duration(10, MINUTE), default = "2s")]
         pub timeout: Duration,

@@ -1,7 +1,10 @@
 //! The settings shared by Kafka producers and consumers, and the errors that a client reports in the background.
 
+use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -11,7 +14,9 @@ use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
-use rollcall_outbound::web::{self, SYSTEM_ROOT_CERTIFICATES};
+use rollcall_outbound::trust::SYSTEM_ROOT_CERTIFICATES;
+use rollcall_outbound::{dial, web};
+use rollcall_util::dns;
 use rollcall_x509::pem::{PemError, PemFile};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::Notify;
@@ -22,11 +27,17 @@ use crate::kafka::token::TokenRefresher;
 use crate::kafka::{InvalidKafkaTopic, KafkaDefinitionError, MAX_TOPIC_CHARS};
 use crate::tls;
 
-const COMMON_SETTINGS: [(&str, &str); 7] = [
+/// The time limit for resolving, and for connecting, when the address family is chosen.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const COMMON_SETTINGS: [(&str, &str); 9] = [
     ("client.id", "rollcall"),
     // While all brokers are down, the library starts over instead of backing off, twice within this time.
     ("reconnect.backoff.ms", "1000"),
     ("reconnect.backoff.max.ms", "5000"),
+    // The library tries one address at a time, and shuffles them at each lookup. So it only moves on from a silent one
+    // for certain if the list outlives the attempt.
+    ("socket.connection.setup.timeout.ms", "10000"),
+    ("broker.address.ttl", "15000"),
     // Azure's load balancers silently drop a connection that is idle for four minutes.
     ("socket.keepalive.enable", "true"),
     ("connections.max.idle.ms", "180000"),
@@ -49,7 +60,14 @@ impl KafkaClientSettings {
     /// # Errors
     /// Fails if the URL, the certificates or the SASL fields are invalid.
     pub fn new(sink: &Sink) -> Result<Self, KafkaDefinitionError> {
-        let (addresses, tls) = tls::parse_server_url(sink, "kafka", [9092, 9093])?;
+        let mut brokers = sink.clone();
+        if sink.url.as_ref().is_some_and(|url| url.expose().starts_with("kafka://"))
+            && sink.token_url.as_ref().is_some_and(|url| url.expose().starts_with("https://"))
+        {
+            // It is only meant for the token server.
+            brokers.ca = None;
+        }
+        let (addresses, tls) = tls::parse_server_url(&brokers, "kafka", [9092, 9093])?;
         check_sasl(sink, tls.is_some())?;
         let protocol = match (sink.sasl.is_some(), tls.is_some()) {
             (false, false) => "plaintext",
@@ -72,6 +90,27 @@ impl KafkaClientSettings {
         }
         Ok(KafkaClientSettings { config, tokens })
     }
+
+    /// Returns the configuration for a new client. This blocks.
+    ///
+    /// librdkafka cannot race addresses. So the dialer races those of the first broker, and the client leaves out IPv6
+    /// if that loses despite a head start.
+    pub fn probed_config(&self) -> ClientConfig {
+        let mut config = self.config.clone();
+        let first = self.config.get("bootstrap.servers").and_then(|servers| servers.split(',').next());
+        let addresses = first.and_then(|broker| dns::resolve_blocking(broker, PROBE_TIMEOUT).ok());
+        if addresses.is_some_and(needs_ipv4) {
+            config.set("broker.address.family", "v4");
+        }
+        config
+    }
+}
+
+/// Returns whether there are addresses of both families, and IPv4 connects first although it is tried second.
+fn needs_ipv4(mut addresses: Vec<SocketAddr>) -> bool {
+    addresses.sort_by_key(SocketAddr::is_ipv4);
+    let has_both = addresses.iter().any(SocketAddr::is_ipv4) && addresses.iter().any(SocketAddr::is_ipv6);
+    has_both && dial::connect_blocking(&addresses, PROBE_TIMEOUT).is_ok_and(|(_, address)| address.is_ipv4())
 }
 
 fn mechanism_name(sasl: SaslMechanism) -> &'static str {
@@ -148,6 +187,7 @@ pub fn describe_creation_error(error: KafkaError) -> String {
 pub struct KafkaClientStatus {
     last_error: Mutex<Option<String>>,
     retried_error: Mutex<Option<String>>,
+    missing_topics: Mutex<HashSet<String>>,
     /// Notified when no broker can be used, or the client has failed for good.
     pub failed: Notify,
     /// Whether a consumer has an asynchronous offset commit in flight.
@@ -168,7 +208,13 @@ impl KafkaClientStatus {
         self.retried_error.lock().clone()
     }
 
+    /// Returns whether Kafka has reported a producer's topic as missing since [`Self::clear_error`].
+    pub fn was_missing(&self, topic: &str) -> bool {
+        self.missing_topics.lock().contains(topic)
+    }
+
     pub fn clear_error(&self) {
+        self.missing_topics.lock().clear();
         *self.last_error.lock() = None;
         *self.retried_error.lock() = None;
     }
@@ -182,6 +228,12 @@ impl ClientContext for KafkaCallbacks {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
         if !matches!(level, RDKafkaLogLevel::Debug) {
             return DefaultClientContext.log(level, facility, line);
+        }
+        // The line is `… Topic NAME does not exist, allowing …`.
+        if facility == "TOPICPROP"
+            && let Some((topic, _)) = line.split_once("Topic ").and_then(|(_, rest)| rest.split_once(' '))
+        {
+            self.0.missing_topics.lock().insert(topic.to_owned());
         }
         // The line is `… encountered error: TEXT (actions Refresh,Retry,…)`.
         let failure = line.split_once("encountered error: ").and_then(|(_, rest)| rest.split_once(" (actions "));

@@ -25,7 +25,7 @@ impl KafkaClientSettings {
     fn fetch_metadata(mut self, callbacks: KafkaCallbacks, topic: Option<&str>, timeout: Duration) -> CheckResult {
         self.config.set("allow.auto.create.topics", "false");
         let producer: FutureProducer<KafkaCallbacks> = self
-            .config
+            .probed_config()
             .create_with_context(callbacks)
             .map_err(|error| SendOutcome::Unavailable(describe_creation_error(error)))?;
         let client = producer.client();

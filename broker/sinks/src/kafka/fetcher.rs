@@ -120,7 +120,7 @@ impl SourceTopics {
     }
 
     fn connect(&self) -> Result<(ConsumerClient, Option<TokenRefresher>), KafkaFetchError> {
-        let consumer = self.settings.config.create_with_context(KafkaCallbacks::default());
+        let consumer = self.settings.probed_config().create_with_context(KafkaCallbacks::default());
         let client = ConsumerClient(consumer.map_err(|error| KafkaFetchError::Kafka(describe_creation_error(error)))?);
         let mut tokens = self.settings.tokens.clone();
         client.refresh_token(&mut tokens)?;

@@ -58,6 +58,7 @@ mod tests {
             access_key_id: "AKIDEXAMPLE".into(),
             secret_access_key: "secret/key+1".into(),
             session_token: Some("session/token+1==".into()),
+            expiration: None,
         };
         let region = region_in("b-1.fleet.abc123.c2.kafka.eu-central-1.amazonaws.com:9098")
             .expect("host should contain a region");

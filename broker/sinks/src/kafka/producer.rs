@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::definition::KafkaCompression;
 use crate::destination::{BatchLimits, CheckResult, Destination, SendAttempt, send_async};
@@ -37,6 +37,8 @@ use topics::{CREATION_TIMEOUT, Evidence, TopicHistory, TopicState};
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(200);
 /// How long one attempt waits for missing topics. The next attempt continues to wait.
 const MAX_TOPIC_WAIT: Duration = CREATION_TIMEOUT.saturating_add(Duration::from_secs(1));
+/// The time limit for looking up the topics of a chunk that makes no progress.
+const STALL_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum size of `KafkaDestination::results`. It is far above one batch, so only the results of batches that the
 /// worker has abandoned can fill it. A record whose result was evicted is sent again if the worker retries it.
 const MAX_RESULTS: usize = 65_536;
@@ -153,7 +155,10 @@ impl KafkaDestination {
             let mut reports = Vec::new();
             let waited = client.wait_for_chunk(started_at + limit, &mut reports).await;
             let failures = self.record_reports(client, reports);
-            waited?;
+            if let Err(outcome) = waited {
+                let checked = timeout(STALL_CHECK_TIMEOUT, self.check_stalled_chunk(client)).await;
+                return Err(checked.ok().flatten().unwrap_or(outcome));
+            }
             let failures = failures?;
             max_chunk_records = match failures.refused {
                 0 | 1 => max_chunk_records.saturating_mul(2),
@@ -176,6 +181,35 @@ impl KafkaDestination {
         }
     }
 
+    /// Looks up the topics of a chunk that makes no progress, because the library keeps retrying for a deleted one.
+    /// Refuses the records of topics that stay missing. Returns the outcome of the attempt if a topic is the cause.
+    async fn check_stalled_chunk(&self, client: &mut ProducerClient) -> Option<SendOutcome> {
+        let pending = client.pending_records();
+        // If Kafka is only slow or throttling, a lookup could time out, which would end the connection.
+        if !pending.iter().any(|(_, topic)| client.was_missing(topic)) {
+            return None;
+        }
+        let names: BTreeSet<&str> = pending.iter().map(|(_, topic)| topic.as_str()).collect();
+        for topic in &names {
+            client.forget_topic(topic);
+        }
+        let unusable = self.find_unusable_topics(client, &names).await.ok()?;
+        let mut results = self.results.lock();
+        for (id, topic) in &pending {
+            if unusable.contains(&topic.as_str())
+                && let Ok(reason) = self.unusable_topic_reason(topic)
+            {
+                results.insert(id.clone(), RecordResult::Refused(reason));
+            }
+        }
+        if pending.iter().all(|(id, _)| results.contains_key(id)) {
+            client.abandon();
+        }
+        let missing = names.into_iter().find(|topic| !client.has_topic(topic));
+        client.record_stall(missing.is_some());
+        missing.map(|topic| self.missing_topic_outcome(client, topic))
+    }
+
     fn without_result<'a, 'b>(&self, records: &'a [AddressedRecord<'b>]) -> Vec<&'a AddressedRecord<'b>> {
         let results = self.results.lock();
         records.iter().filter(|entry| !results.contains_key(&entry.record.id)).collect()
@@ -195,6 +229,7 @@ impl KafkaDestination {
         for DeliveryReport { id, topic, error } in reports {
             let Some(code) = error else {
                 results.insert(id, RecordResult::Stored);
+                self.topics.lock().record_stored(&topic);
                 last_written_topic = Some(topic);
                 continue;
             };
@@ -231,9 +266,25 @@ impl KafkaDestination {
     ) -> Result<(), SendOutcome> {
         let names: BTreeSet<&str> =
             records.iter().map(|entry| &*entry.topic).filter(|topic| !client.has_topic(topic)).collect();
+        let unusable = self.find_unusable_topics(client, &names).await?;
+        for topic in unusable {
+            let reason = self.unusable_topic_reason(topic)?;
+            let refused = records.iter().filter(|entry| entry.topic == topic);
+            let results = refused.map(|entry| (entry.record.id.clone(), RecordResult::Refused(reason.clone())));
+            self.results.lock().extend(results);
+        }
+        Ok(())
+    }
+
+    /// Looks up topics, and returns those that are forbidden or have been missing for too long.
+    async fn find_unusable_topics<'a>(
+        &self,
+        client: &mut ProducerClient,
+        names: &BTreeSet<&'a str>,
+    ) -> Result<Vec<&'a str>, SendOutcome> {
         let mut missing = Vec::new();
         let mut unusable = Vec::new();
-        for topic in names {
+        for &topic in names {
             match client.look_up_topic(topic).await? {
                 TopicState::Exists => self.topics.lock().record_existing(topic),
                 TopicState::Missing => missing.push(topic),
@@ -246,13 +297,7 @@ impl KafkaDestination {
             let mut topics = self.topics.lock();
             unusable.extend(missing.into_iter().filter(|topic| topics.record_missing(topic, evidence, Instant::now())));
         }
-        for topic in unusable {
-            let reason = self.unusable_topic_reason(topic)?;
-            let refused = records.iter().filter(|entry| entry.topic == topic);
-            let results = refused.map(|entry| (entry.record.id.clone(), RecordResult::Refused(reason.clone())));
-            self.results.lock().extend(results);
-        }
-        Ok(())
+        Ok(unusable)
     }
 
     /// Looks up other topics, which show whether Kafka's answer about a missing one can be trusted.

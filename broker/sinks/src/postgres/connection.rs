@@ -65,6 +65,11 @@ impl PostgresConnection {
         !self.client.is_closed()
     }
 
+    /// Returns whether the connection has ended, after a failed insert. [`Self::is_open`] may not show that yet.
+    pub async fn is_lost(&self) -> bool {
+        self.client.batch_execute("ROLLBACK").await.is_err()
+    }
+
     /// Inserts a batch in one transaction. Nothing is committed if this future is dropped before the server has
     /// responded to the INSERT.
     pub async fn insert(&mut self, mapping: &TableMapping, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {

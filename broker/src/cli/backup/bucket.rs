@@ -60,7 +60,7 @@ impl Bucket {
             .timeout_send_body(Some(REQUEST_TIMEOUT))
             .timeout_recv_response(Some(REQUEST_TIMEOUT))
             .timeout_per_read(Some(REQUEST_TIMEOUT));
-        let agent = web::configured_agent(config.build(), None);
+        let agent = web::agent_with_trust(config.build(), aws::trusted_certificates().map_err(io::Error::other)?);
         Ok(Self { agent, bucket, credentials })
     }
 
@@ -96,8 +96,7 @@ impl Bucket {
             // A bucket with Object Lock accepts no upload without a checksum.
             request = request.header("content-md5", BASE64_STANDARD.encode(Md5::digest(body)));
         }
-        let request = request.body(body);
-        let response = request.map_err(ureq::Error::from).and_then(|request| self.agent.run(request));
+        let response = web::send(&self.agent, request, body);
         let server = self.bucket.base_url().host_str().unwrap_or_default();
         response.map_err(|cause| io::Error::other(format!("no answer from {server}: {cause}")))
     }

@@ -49,7 +49,7 @@ impl HttpAuthorizer {
             extra_placeholders: &["topic", "action", "qos", "retain", "access", "acc", "client_attrs."],
         })?;
         Ok(Some(Arc::new(HttpAuthorizer {
-            server: AuthServerClient::new(config, false),
+            server: AuthServerClient::new(config, false)?,
             template,
             go_auth,
             cache_ttl: config.acl_cache_ttl,

@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_outbound::SecretUrl;
+use rollcall_outbound::trust::{self, CaFileError};
 use rollcall_outbound::web::{self, WebError};
 use rollcall_util::blocking::spawn_blocking;
-use rollcall_util::clock::wall_ms;
 use tokio::sync::Semaphore;
 use tokio::task::JoinError;
 use tokio::time::timeout;
 use ureq::Agent;
 use ureq::http::{HeaderValue, Method, Request};
 
-use crate::Refusal;
+use crate::{AuthenticationOutage, Refusal};
 
 /// The number of consecutive failures that opens the circuit breaker.
 pub const MAX_CONSECUTIVE_FAILURES: u32 = 5;
@@ -49,6 +49,16 @@ pub enum AuthServerError {
     Task(JoinError),
 }
 
+impl AuthServerError {
+    /// Describes the error without quoting the response, which may repeat what a client has sent.
+    fn redacted(&self) -> String {
+        if matches!(self, AuthServerError::Response(ResponseError::InvalidJson(_))) {
+            return "the response body is not the expected JSON".to_owned();
+        }
+        self.to_string()
+    }
+}
+
 /// Sends requests to the operator's authentication or authorization server.
 pub struct AuthServerClient {
     agent: Agent,
@@ -64,8 +74,7 @@ pub struct AuthServerClient {
 #[derive(Default)]
 struct CircuitBreaker {
     failures: u32,
-    /// When the first of them happened, in milliseconds since the Unix epoch.
-    failing_since_ms: Option<u64>,
+    outage: Option<AuthenticationOutage>,
     open_until: Option<Instant>,
 }
 
@@ -78,19 +87,19 @@ pub struct AuthServerResponse {
 }
 
 impl AuthServerClient {
-    pub fn new(config: &config::HttpAuthSection, follows_redirects: bool) -> Arc<Self> {
-        Arc::new(AuthServerClient {
-            agent: if follows_redirects {
-                web::agent(config.timeout)
-            } else {
-                web::custom_agent(config.timeout, None, 0)
-            },
+    /// # Errors
+    /// Fails if `access.http.ca` is unreadable or invalid.
+    pub fn new(config: &config::HttpAuthSection, follows_redirects: bool) -> Result<Arc<Self>, CaFileError> {
+        let trusted = trust::from_file("access.http.ca", config.ca.as_deref())?;
+        let max_redirects = if follows_redirects { web::MAX_REDIRECTS } else { 0 };
+        Ok(Arc::new(AuthServerClient {
+            agent: web::pooling_agent(config.timeout, trusted, max_redirects),
             timeout: config.timeout,
             open_duration: config.circuit_breaker_timeout,
             request_permits: Arc::new(Semaphore::new(config.max_concurrent_requests)),
             breaker: Mutex::default(),
             client_error_logged_at: Mutex::default(),
-        })
+        }))
     }
 
     /// Sends `request` and converts the response with `parse`. Logs show `config_key` instead of the URL, which may
@@ -132,7 +141,7 @@ impl AuthServerClient {
     }
 
     /// Records a failed request, and returns the refusal for the client.
-    fn on_error(&self, config_key: &str, error: &AuthServerError, has_unusual_input: bool) -> Refusal {
+    fn on_error(&self, config_key: &'static str, error: &AuthServerError, has_unusual_input: bool) -> Refusal {
         // An unauthenticated client must not be able to open the circuit breaker for everyone by sending input that the
         // server cannot handle.
         if has_unusual_input {
@@ -142,9 +151,9 @@ impl AuthServerClient {
         self.record_failure(config_key, error)
     }
 
-    /// Returns since when all requests have failed, in milliseconds since the Unix epoch.
-    pub fn failing_since_ms(&self) -> Option<u64> {
-        self.breaker.lock().failing_since_ms
+    /// Returns the outage, if the last request has failed.
+    pub fn outage(&self) -> Option<AuthenticationOutage> {
+        self.breaker.lock().outage.clone()
     }
 
     /// Logs an error that concerns only one client. It does not count as a failure of the server.
@@ -157,10 +166,10 @@ impl AuthServerClient {
     }
 
     /// Logs a failure of the server and counts it towards the circuit breaker. Returns the refusal for the client.
-    pub fn record_failure(&self, config_key: &str, error: &AuthServerError) -> Refusal {
+    pub fn record_failure(&self, config_key: &'static str, error: &AuthServerError) -> Refusal {
         let mut breaker = self.breaker.lock();
         breaker.failures += 1;
-        breaker.failing_since_ms.get_or_insert_with(wall_ms);
+        AuthenticationOutage::record(&mut breaker.outage, config_key, &error.redacted());
         if breaker.failures >= MAX_CONSECUTIVE_FAILURES {
             // The count is not reset, so a single failure after this period opens the breaker again.
             breaker.open_until = Some(Instant::now() + self.open_duration);
@@ -189,7 +198,8 @@ fn has_unusual_input(request: &Request<Vec<u8>>) -> bool {
 }
 
 fn send_blocking(agent: &Agent, config_key: &str, request: Request<Vec<u8>>) -> Result<AuthServerResponse, WebError> {
-    let response = if request.method() == Method::GET { agent.run(request.map(drop)) } else { agent.run(request) };
+    let response =
+        if request.method() == Method::GET { web::run(agent, request.map(drop)) } else { web::run(agent, request) };
     let content_type = response.as_ref().ok().and_then(|response| response.headers().get("content-type"));
     let is_form = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/x-www-form-urlencoded"));
     let name = SecretUrl::from(config_key);

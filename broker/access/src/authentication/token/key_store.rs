@@ -9,19 +9,20 @@ use arc_swap::ArcSwap;
 use jsonwebtoken::DecodingKey;
 use parking_lot::Mutex;
 use rollcall_config as config;
+use rollcall_outbound::trust::{self, CaFileError};
 use rollcall_outbound::web::WebError;
 use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::blocking::spawn_blocking;
-use rollcall_util::clock::wall_ms;
 use rollcall_util::text;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::sleep;
 
-use crate::Refusal;
 use crate::keys::{
     ECDSA_ALGORITHMS, EDDSA_ALGORITHMS, HMAC_ALGORITHMS, JsonWebKeySet, RSA_ALGORITHMS, VerificationKey,
 };
+use crate::{AuthenticationOutage, Refusal};
 
+const CA_CONFIG_KEY: &str = "access.jwt.ca";
 /// The delay before the next attempt after loading the keys has failed, and between two lookups of unknown keys.
 const MIN_LOAD_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -43,6 +44,18 @@ pub enum JwtKeyError {
     NoUsableKey { from: SecretUrl, unusable: String },
     #[error(transparent)]
     Web(#[from] WebError),
+    #[error(transparent)]
+    Ca(#[from] CaFileError),
+}
+
+impl JwtKeyError {
+    /// Describes the error without quoting the key set, which may hold secrets.
+    fn redacted(&self) -> String {
+        if let JwtKeyError::InvalidKeySet { from, .. } = self {
+            return format!("{from} has no set of JSON Web Keys");
+        }
+        self.to_string()
+    }
 }
 
 #[derive(Default)]
@@ -68,30 +81,37 @@ pub struct JwtKeyStore {
     config: config::JwtSection,
     pub current: ArcSwap<LoadedKeys>,
     last_lookup: Arc<tokio::sync::Mutex<Option<KeyLookup>>>,
-    failing_since_ms: Mutex<Option<u64>>,
+    outage: Mutex<Option<AuthenticationOutage>>,
 }
 
 impl JwtKeyStore {
     /// Loads the keys, except for a key set from a URL.
     ///
     /// # Errors
-    /// Fails if a key file is unreadable or invalid.
+    /// Fails if a key file or the CA file is unreadable or invalid.
     pub fn new(config: &config::JwtSection) -> Result<Arc<Self>, JwtKeyError> {
         let is_remote = config.jwks.as_ref().is_some_and(|from| web::is_url(from.expose()));
+        if let Some(path) = config.ca.as_deref() {
+            trust::from_file(CA_CONFIG_KEY, Some(path))?;
+        }
         let local_only = config::JwtSection { jwks: config.jwks.clone().filter(|_| !is_remote), ..config.clone() };
         let store = JwtKeyStore {
             config: config.clone(),
             current: ArcSwap::default(),
             last_lookup: Arc::default(),
-            failing_since_ms: Mutex::default(),
+            outage: Mutex::default(),
         };
         store.replace_keys(load_keys(&local_only)?);
         Ok(Arc::new(store))
     }
 
-    /// Returns since when loading the keys has failed, in milliseconds since the Unix epoch.
-    pub fn failing_since_ms(&self) -> Option<u64> {
-        *self.failing_since_ms.lock()
+    /// Returns the outage, if the last attempt to load the keys has failed.
+    pub fn outage(&self) -> Option<AuthenticationOutage> {
+        self.outage.lock().clone()
+    }
+
+    fn record_failure(&self, cause: &str) {
+        AuthenticationOutage::record(&mut self.outage.lock(), "access.jwt", cause);
     }
 
     /// Waits until no other task is loading the keys.
@@ -113,7 +133,7 @@ impl JwtKeyStore {
                 self.load(guard).await;
             }
         }
-        if self.failing_since_ms().is_some() { Err(Refusal::Busy) } else { Ok(()) }
+        if self.outage().is_some() { Err(Refusal::Busy) } else { Ok(()) }
     }
 
     /// Reloads the keys periodically. Returns at once if they come from neither a file nor a URL.
@@ -126,7 +146,7 @@ impl JwtKeyStore {
             let due_at = Instant::now() + self.config.refresh_interval;
             while let Some(remaining) = due_at.checked_duration_since(Instant::now()) {
                 sleep(remaining.min(MIN_LOAD_INTERVAL)).await;
-                if self.failing_since_ms().is_some() {
+                if self.outage().is_some() {
                     break;
                 }
             }
@@ -142,15 +162,15 @@ impl JwtKeyStore {
                 Ok(keys) if keys.is_key_set_empty => {
                     tracing::error!("access.jwt.jwks has no keys");
                     store.replace_keys(keys);
-                    store.failing_since_ms.lock().get_or_insert_with(wall_ms);
+                    store.record_failure("access.jwt.jwks has no keys");
                 }
                 Ok(keys) => {
                     store.replace_keys(keys);
-                    *store.failing_since_ms.lock() = None;
+                    *store.outage.lock() = None;
                 }
                 Err(error) => {
                     tracing::error!(%error, "failed to reload JWT keys; keeping the previous ones");
-                    store.failing_since_ms.lock().get_or_insert_with(wall_ms);
+                    store.record_failure(&error.redacted());
                 }
             }
             drop(guard);
@@ -198,7 +218,11 @@ pub(super) fn load_keys(config: &config::JwtSection) -> Result<LoadedKeys, JwtKe
         keys.usable.push(found.ok_or_else(|| JwtKeyError::PublicKey { path: path.clone() })?);
     }
     if let Some(from) = &config.jwks {
-        let text = if web::is_url(from.expose()) { web::get(from)? } else { read_key_file(Path::new(from.expose()))? };
+        let text = if web::is_url(from.expose()) {
+            web::get(from, trust::from_file(CA_CONFIG_KEY, config.ca.as_deref())?)?
+        } else {
+            read_key_file(Path::new(from.expose()))?
+        };
         let set: JsonWebKeySet = serde_json::from_slice(&text)
             .map_err(|source| JwtKeyError::InvalidKeySet { from: from.clone(), source })?;
         keys.is_key_set_empty = set.keys.is_empty();

@@ -4,10 +4,11 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{FutureExt as _, OptionFuture};
 use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::metadata::MetadataBroker;
 use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _};
 use rollcall_util::blocking::spawn_blocking;
 use tokio::task::{AbortHandle, JoinHandle};
@@ -34,7 +35,17 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HOLD_TIME: Duration = Duration::from_secs(1);
 /// How long the library may retry after an error of Kafka, before the sink reports that error.
 const RETRY_REPORT_DELAY: Duration = Duration::from_secs(1);
-const PRODUCER_SETTINGS: [(&str, &str); 7] = [
+/// How long the library ignores that Kafka reports a topic as missing, as a broker does after a restart. Afterwards it
+/// fails the topic's records, even those that may be stored, and sending them again would duplicate them.
+///
+/// The time counts from when the client first saw the topic. A longer one overflows the library's `int` of microseconds.
+const METADATA_PROPAGATION_TIME: Duration = Duration::from_secs(35 * 60);
+/// The age at which a client is replaced between two chunks, so that [`METADATA_PROPAGATION_TIME`] does not run out.
+const MAX_CLIENT_AGE: Duration = Duration::from_secs(20 * 60);
+/// How long a chunk may stay pending after one of its topics was missing. If the topic has been created anew, the
+/// library may take its leaders for outdated ones.
+const MAX_WAIT_AFTER_MISSING_TOPIC: Duration = Duration::from_secs(180);
+const PRODUCER_SETTINGS: [(&str, &str); 6] = [
     ("acks", "all"),
     ("message.timeout.ms", "0"),
     ("request.timeout.ms", "60000"),
@@ -42,10 +53,8 @@ const PRODUCER_SETTINGS: [(&str, &str); 7] = [
     ("message.max.bytes", "1000000000"),
     // The same partition that Kafka's Java client chooses.
     ("partitioner", "murmur2"),
-    // The sink decides how long to wait for a missing topic.
-    ("topic.metadata.propagation.max.ms", "0"),
-    // Only this log names the errors that the library retries.
-    ("debug", "msg"),
+    // Only this log names the errors that the library retries, and the missing topics that it waits for.
+    ("debug", "msg,metadata"),
 ];
 
 /// Holds the client between two attempts.
@@ -58,6 +67,11 @@ pub struct ProducerClient {
     producer: Option<FutureProducer<KafkaCallbacks>>,
     status: Arc<KafkaClientStatus>,
     tokens: Option<TokenRefresher>,
+    created_at: Instant,
+    /// The `host:port` of each broker in the last metadata.
+    brokers: Vec<String>,
+    /// When a topic of the pending chunk was first found missing.
+    topic_missing_since: Option<Instant>,
     /// The topics whose partitions the library knows.
     topics: HashSet<String>,
     /// The last topic that was [`TopicState::NotReady`], with its error.
@@ -81,6 +95,19 @@ struct PendingDelivery {
     report: Result<DeliveryFuture, RDKafkaErrorCode>,
 }
 
+impl PendingDelivery {
+    /// Waits until the delivery has ended, and returns its error.
+    async fn wait(&mut self) -> Option<RDKafkaErrorCode> {
+        match &mut self.report {
+            Ok(report) => match report.await {
+                Ok(delivered) => delivered.err().map(|(error, _)| error_code(&error)),
+                Err(_) => Some(RDKafkaErrorCode::PurgeQueue),
+            },
+            Err(code) => Some(*code),
+        }
+    }
+}
+
 /// How the delivery of one record has ended.
 pub struct DeliveryReport {
     pub id: String,
@@ -97,9 +124,15 @@ impl ClientSlot {
     ) -> Result<ProducerClient, SendOutcome> {
         let current = self.0.lock().take();
         let mut client = match current {
-            Some(client) => client,
-            None => {
-                let settings = settings.clone();
+            Some(client) if !client.chunk.is_empty() || client.created_at.elapsed() < MAX_CLIENT_AGE => client,
+            previous => {
+                let mut settings = settings.clone();
+                if let Some(previous) = previous {
+                    // The configured brokers may be down while the others work.
+                    let mut servers = previous.brokers.clone();
+                    servers.extend(settings.config.get("bootstrap.servers").map(str::to_owned));
+                    settings.config.set("bootstrap.servers", servers.join(","));
+                }
                 let opening = spawn_blocking(move || ProducerClient::new(settings, is_idempotent));
                 opening.await.map_err(SendOutcome::unavailable)??
             }
@@ -142,8 +175,9 @@ impl ClientSlot {
 impl ProducerClient {
     /// Creates a librdkafka producer. This blocks.
     fn new(settings: KafkaClientSettings, is_idempotent: bool) -> Result<Self, SendOutcome> {
-        let KafkaClientSettings { mut config, tokens } = settings;
+        let mut config = settings.probed_config();
         config.extend(PRODUCER_SETTINGS.map(|(key, value)| (key.into(), value.into())));
+        config.set("topic.metadata.propagation.max.ms", METADATA_PROPAGATION_TIME.as_millis().to_string());
         config.set("linger.ms", MAX_HOLD_TIME.as_millis().to_string());
         config.set("batch.size", (2 * MAX_CHUNK_BYTES).to_string());
         config.set("enable.idempotence", is_idempotent.to_string());
@@ -155,7 +189,10 @@ impl ProducerClient {
         Ok(ProducerClient {
             producer: Some(producer),
             status,
-            tokens,
+            tokens: settings.tokens,
+            created_at: Instant::now(),
+            brokers: Vec::new(),
+            topic_missing_since: None,
             topics: HashSet::new(),
             unready_topic: None,
             chunk: VecDeque::new(),
@@ -203,6 +240,35 @@ impl ProducerClient {
         self.unready_topic.as_ref().filter(|(name, _)| name == topic).map(|(_, code)| *code)
     }
 
+    /// Returns the id and the topic of each record that the library is still trying to deliver.
+    pub fn pending_records(&self) -> Vec<(String, String)> {
+        if self.is_abandoned || self.fatal_error().is_some() {
+            return Vec::new();
+        }
+        let pending = self.chunk.iter().filter(|pending| pending.report.is_ok());
+        pending.map(|pending| (pending.id.clone(), pending.topic.clone())).collect()
+    }
+
+    /// Returns whether Kafka has reported the topic as missing since the last complete chunk.
+    pub fn was_missing(&self, topic: &str) -> bool {
+        self.status.was_missing(topic)
+    }
+
+    /// Records whether a topic of the pending chunk is missing, and gives up the chunk long after one was.
+    pub fn record_stall(&mut self, has_missing_topic: bool) {
+        if has_missing_topic {
+            self.topic_missing_since.get_or_insert_with(Instant::now);
+        }
+        if self.topic_missing_since.is_some_and(|since| since.elapsed() > MAX_WAIT_AFTER_MISSING_TOPIC) {
+            self.abandon();
+        }
+    }
+
+    /// Gives up the pending chunk, together with this client.
+    pub fn abandon(&mut self) {
+        self.is_abandoned = true;
+    }
+
     /// Requests the metadata of a topic. A Kafka that creates topics on demand does so now.
     pub async fn look_up_topic(&mut self, topic: &str) -> Result<TopicState, SendOutcome> {
         let producer = self.producer().clone();
@@ -211,13 +277,16 @@ impl ProducerClient {
             let metadata = producer.client().fetch_metadata(Some(&name), LOOKUP_TIMEOUT)?;
             let found = metadata.topics().iter().find(|found| found.name() == name);
             let has_partitions = found.is_some_and(|found| !found.partitions().is_empty());
-            Ok::<_, KafkaError>((found.and_then(|found| found.error()).map(RDKafkaErrorCode::from), has_partitions))
+            let error = found.and_then(|found| found.error()).map(RDKafkaErrorCode::from);
+            let brokers: Vec<String> = metadata.brokers().iter().map(broker_address).collect();
+            Ok::<_, KafkaError>((error, has_partitions, brokers))
         });
         let answer = tokio::select! {
             fetched = fetching => fetched.map_err(SendOutcome::unavailable)?.ok(),
             () = self.status.failed.notified() => None,
         };
-        let (error, has_partitions) = answer.ok_or_else(|| SendOutcome::Unavailable(self.describe_delay()))?;
+        let (error, has_partitions, brokers) = answer.ok_or_else(|| SendOutcome::Unavailable(self.describe_delay()))?;
+        self.brokers = brokers;
         let state = match error.map(ErrorScope::of) {
             None if has_partitions => TopicState::Exists,
             Some(ErrorScope::ForbiddenTopic) => TopicState::Forbidden,
@@ -239,6 +308,7 @@ impl ProducerClient {
         // While the previous flush lasts, the library would send each record as it arrives.
         drop(OptionFuture::from(self.flush.take()).await);
         self.chunk_failures = 0;
+        self.topic_missing_since = None;
         let mut chunk_bytes = 0;
         for record in records {
             let size_bytes = record.max_size_bytes();
@@ -291,6 +361,7 @@ impl ProducerClient {
             let _ = timeout(DRAIN_TIMEOUT, self.collect_reports(reports)).await;
             return Err(SendOutcome::Unavailable(reason));
         }
+        self.collect_finished_reports(reports);
         if self.chunk.is_empty() {
             status.clear_error();
             return Ok(());
@@ -317,16 +388,19 @@ impl ProducerClient {
     /// Waits for the delivery reports. If this future is dropped, unfinished deliveries stay pending.
     async fn collect_reports(&mut self, reports: &mut Vec<DeliveryReport>) {
         while let Some(pending) = self.chunk.front_mut() {
-            let error = match &mut pending.report {
-                Ok(report) => match report.await {
-                    Ok(delivered) => delivered.err().map(|(error, _)| error_code(&error)),
-                    Err(_) => Some(RDKafkaErrorCode::PurgeQueue),
-                },
-                Err(code) => Some(*code),
-            };
+            let error = pending.wait().await;
             let done = self.chunk.pop_front();
             reports.extend(done.map(|PendingDelivery { id, topic, .. }| DeliveryReport { id, topic, error }));
         }
+    }
+
+    /// Takes the reports that are ready behind a pending one, so that they are not lost if the chunk is given up.
+    fn collect_finished_reports(&mut self, reports: &mut Vec<DeliveryReport>) {
+        self.chunk.retain_mut(|pending| {
+            let Some(error) = pending.wait().now_or_never() else { return true };
+            reports.push(DeliveryReport { id: pending.id.clone(), topic: pending.topic.clone(), error });
+            false
+        });
     }
 
     /// Returns the best known reason why a request has no response.
@@ -346,6 +420,66 @@ impl Drop for ProducerClient {
     }
 }
 
+fn broker_address(broker: &MetadataBroker) -> String {
+    let host = broker.host();
+    let port = broker.port();
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 fn error_code(error: &KafkaError) -> RDKafkaErrorCode {
     error.rdkafka_error_code().unwrap_or(RDKafkaErrorCode::Fail)
+}
+
+#[cfg(test)]
+mod tests {
+    use rdkafka::mocking::MockCluster;
+    use rdkafka::types::RDKafkaApiKey;
+    use rdkafka::types::RDKafkaRespErr::{RD_KAFKA_RESP_ERR_NO_ERROR, RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART};
+
+    use super::*;
+    use crate::definition::Sink;
+
+    const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn settings_for(servers: &str) -> KafkaClientSettings {
+        KafkaClientSettings::new(&Sink { url: Some(format!("kafka://{servers}").into()), ..Sink::default() }).unwrap()
+    }
+
+    /// Only the library can repeat a record with its sequence number, by which Kafka detects the duplicate.
+    #[tokio::test]
+    async fn record_stays_with_the_library_while_a_restarted_broker_does_not_know_its_topic() {
+        let mock = MockCluster::new(1).unwrap();
+        mock.create_topic("t", 1, 1).unwrap();
+        let client = ProducerClient::new(settings_for(&mock.bootstrap_servers()), true).unwrap();
+        let send = || client.producer().send_result(FutureRecord::to("t").key("k").payload("v")).unwrap();
+        let scenario = async {
+            send().await.unwrap().unwrap();
+            mock.topic_error("t", RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).unwrap();
+            mock.request_errors(RDKafkaApiKey::Produce, &[RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART; 1_000]);
+            let delivery = send();
+            while !client.was_missing("t") {
+                sleep(Duration::from_millis(20)).await;
+            }
+            mock.topic_error("t", RD_KAFKA_RESP_ERR_NO_ERROR).unwrap();
+            mock.clear_request_errors(RDKafkaApiKey::Produce);
+            delivery.await.unwrap().unwrap();
+        };
+        timeout(HANG_TIMEOUT, scenario).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn old_client_is_replaced_by_one_that_knows_its_brokers() {
+        let mock = MockCluster::new(1).unwrap();
+        mock.create_topic("t", 1, 1).unwrap();
+        let slot = ClientSlot::default();
+        let mut settings = settings_for(&mock.bootstrap_servers());
+        for _ in 0..2 {
+            let mut client = slot.take_or_open(&settings, true).await.unwrap();
+            assert!(!client.has_topic("t"));
+            assert_eq!(client.look_up_topic("t").await.unwrap(), TopicState::Exists);
+            client.created_at -= MAX_CLIENT_AGE;
+            slot.put_back(client);
+            settings.config.remove("bootstrap.servers");
+        }
+    }
 }

@@ -70,6 +70,11 @@ impl TopicHistory {
         self.record_witness(topic);
     }
 
+    /// Records that Kafka has stored a record, which ends any wait for its topic.
+    pub fn record_stored(&mut self, topic: &str) {
+        self.absences.remove(topic);
+    }
+
     /// Records that Kafka has just shown that it knows a topic.
     pub fn record_witness(&mut self, topic: &str) {
         if !self.witnesses.iter().any(|witness| witness == topic) {
