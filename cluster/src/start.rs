@@ -141,7 +141,8 @@ impl Cluster {
             StoredData::NotOurs(error) => return Err(DiskError::from(error).into()),
         };
         if let Some(tls) = tls.clone() {
-            let reloader = tls.reload_periodically(config.meters.certificate_expiry.clone());
+            let expiry = config.meters.certificate_expiry.clone();
+            let reloader = tls.reload_periodically(expiry, config.meters.certificate_reload_failing.clone());
             config.supervisor.spawn("node certificate", reloader);
         }
         Self::open_roster(config, disk, tls, connections).await

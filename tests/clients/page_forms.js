@@ -261,7 +261,9 @@ const auditOtherSinkForms = async () => {
 }
 
 const editProduct = async () => {
-  await openView('Products')
+  await openView('Access control')
+  assert.equal(await link('Products', page.getByRole('navigation', { name: 'Views' })).count(), 0)
+  await link('Alibaba Cloud IoT products').click()
   await button('New product').click()
   await textBox('Product key').fill('a1Valve')
   await select('Dynamic registration').selectOption('listed')

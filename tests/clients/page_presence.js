@@ -6,7 +6,7 @@ import { readFile } from 'node:fs/promises'
 import process from 'node:process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import mqtt from 'mqtt'
-import { openPage } from './browser.js'
+import { openPage, PHONE } from './browser.js'
 
 const [profileDir, url, broker] = process.argv.slice(2)
 const { page, dialog, button, link, row, select, audit, see, openView, confirm, run } = await openPage(profileDir)
@@ -114,9 +114,31 @@ const manageGroup = async () => {
   await see('that the group is removed', page.getByText('No groups yet'))
 }
 
+const showNewClient = async () => {
+  const clientId = 'pump-\u202e21'
+  await connect(clientId)
+  await page.goto(`${url}/#/clients/${encodeURIComponent(clientId)}`)
+  await see('the time before its first connect', page.getByText('Not seen yet'))
+  assert.equal(await page.locator('.periods .offline').count(), 0)
+  for (const text of [await page.title(), await page.locator('body').innerText()]) {
+    assert.ok(text.includes('pump-\\u{202e}21') && !text.includes('\u202e'), text)
+  }
+}
+
+const showFleetOnPhone = async () => {
+  await page.setViewportSize(PHONE)
+  await openView('Presence')
+  const firstRow = await row('north-1').boundingBox()
+  assert.ok(firstRow.y < PHONE.height / 2, `the list begins at ${firstRow.y} px`)
+  await button('Filters').click()
+  await see('the filters', select('Status'))
+}
+
 await run(async () => {
   const allOnlineAt = await createFleet()
   await findOfflineClients()
   await showPastFleet(allOnlineAt)
   await manageGroup()
+  await showNewClient()
+  await showFleetOnPhone()
 })

@@ -20,7 +20,7 @@ use super::{
     extract::{ApiJson, ApiQuery},
     problem::Problem,
     state::AdminState,
-    warnings::{self, ClusterWarning, clients::collect_client_warnings},
+    warnings::{ClusterWarning, CollectedWarnings, collect_warnings},
 };
 use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting};
 use nodes::node_name;
@@ -51,6 +51,9 @@ pub struct ClusterStatusView {
     health: ClusterHealthSummary,
     /// Problems that need an operator's attention, the most severe first.
     warnings: Vec<ClusterWarning>,
+    /// The running nodes whose own problems are missing from `warnings`, because they did not respond in time or are not
+    /// upgraded.
+    missing_nodes: Vec<String>,
     /// The URL of Grafana (`http.grafana_url`). Null if it is not configured.
     grafana_url: Option<String>,
     /// The Raft groups: the roster, and the shards with the messages.
@@ -108,7 +111,7 @@ pub(super) async fn get_cluster_status(
 ) -> Result<Json<ClusterStatusView>, Problem> {
     let cluster = state.cluster()?;
     // First, because it waits for other nodes, and everything else should be as recent as possible.
-    let client_warnings = collect_client_warnings(&state).await?;
+    let CollectedWarnings { warnings, missing_nodes } = collect_warnings(&state).await?;
     // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = cluster.roster().clone();
     let config = cluster.config();
@@ -118,14 +121,6 @@ pub(super) async fn get_cluster_status(
         let state = if should_hash { hash_local_raft_group_state(cluster, status.group_id).await? } else { None };
         groups.push(raft_group_status_view(&roster, &status, state));
     }
-    let warnings = warnings::collect_warnings(
-        cluster,
-        &roster,
-        client_warnings,
-        &state.config_warnings.load(),
-        state.listener_tls_identities(),
-        state.authentication_outages(),
-    );
     Ok(Json(ClusterStatusView {
         name: config.cluster_name.clone(),
         cluster_id: if roster.cluster_id() == 0 { String::new() } else { format!("{:016x}", roster.cluster_id()) },
@@ -142,6 +137,7 @@ pub(super) async fn get_cluster_status(
             cluster.status().tolerated_failures(),
         ),
         warnings,
+        missing_nodes,
         grafana_url: state.grafana_url.as_deref().map(Into::into),
         groups,
     }))

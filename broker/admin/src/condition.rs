@@ -78,7 +78,7 @@ impl ClusterHealthSummary {
             state,
             text,
             since: same_kind.filter_map(|warning| warning.since).min(),
-            runbook: worst_warning.runbook,
+            runbook: Some(worst_warning.about.runbook()),
             tolerated_failures,
         }
     }
@@ -105,11 +105,9 @@ fn not_ready_summary_and_runbook(reason: NotReadyReason) -> Option<(&'static str
         NotReadyReason::Draining => {
             Some(("This node is draining: its clients go to other nodes", "/docs/runbooks#rollcallnotready"))
         }
-        NotReadyReason::Fenced => Some((NO_MAJORITY_SUMMARY_TEXT, "/docs/runbooks#rollcallfenced")),
+        NotReadyReason::Fenced => Some((WarningKind::NoMajority.summary(), "/docs/runbooks#rollcallfenced")),
     }
 }
-
-const NO_MAJORITY_SUMMARY_TEXT: &str = "No majority: nobody can connect to this node";
 
 /// Returns the one-sentence health summary for `count` cluster warnings of one kind.
 fn summary_text_for_warning_kind(about: WarningKind, count: usize, tolerated_failures: Option<usize>) -> String {
@@ -118,32 +116,12 @@ fn summary_text_for_warning_kind(about: WarningKind, count: usize, tolerated_fai
         count => format!("{count} more may fail"),
     };
     match (about, count) {
-        (WarningKind::NoMajority, _) => NO_MAJORITY_SUMMARY_TEXT.into(),
-        (WarningKind::ShardWithoutMajority, _) => "Too many nodes are down: some clients cannot connect".into(),
-        (WarningKind::NodeSilent, 1) => format!("One node is down, {margin}"),
-        (WarningKind::NodeSilent, count) => format!("{count} nodes are down, {margin}"),
-        (WarningKind::NodeStopped, 1) => format!("One node is out of service, {margin}"),
-        (WarningKind::NodeStopped, count) => format!("{count} nodes are out of service, {margin}"),
-        (WarningKind::LinkStalled, _) => "Serving, but messages do not reach another node".into(),
-        (WarningKind::DiskSlow, _) => "Serving, but the disk of a node is very slow".into(),
-        (WarningKind::DataDamaged, _) => "Serving, but a file of this node is damaged".into(),
-        (WarningKind::ZoneAtRisk, _) => "Serving, but the loss of one zone would stop clients".into(),
-        (WarningKind::DiskLow, _) => "Serving, but the disk of this node is almost full".into(),
-        (WarningKind::CertificateExpired, _) => "Serving, but a certificate has expired".into(),
-        (WarningKind::SinkFailing, 1) => "Serving, but a sink accepts nothing".into(),
-        (WarningKind::SinkFailing, count) => format!("Serving, but {count} sinks accept nothing"),
-        (WarningKind::AccessFile, _) => "A users or ACL file is not active".into(),
-        (WarningKind::AuthenticationUnavailable, _) => {
-            "Authentication is unavailable: some clients cannot connect".into()
-        }
-        (WarningKind::ClientDropping, 1) => "Serving, but a client loses messages".into(),
-        (WarningKind::ClientDropping, _) => "Serving, but several clients lose messages".into(),
-        (WarningKind::ClientIdShared, _) => "Serving, but clients share a client id".into(),
-        (WarningKind::PresenceCut, _) => "Serving, but presence history was dropped early".into(),
-        (WarningKind::PresenceRetention, _) => "Serving, but the nodes differ in presence.retention".into(),
-        (WarningKind::PeersMissing, _) => "Serving, but a node lists no other in cluster.peers".into(),
-        (WarningKind::TooFewShards, _) => "Serving, but not every node can hold a shard".into(),
-        (WarningKind::OpenListener, _) => "Serving, and open to everybody".into(),
+        (WarningKind::NodeSilent | WarningKind::NodeStopped, 1) => format!("{}, {margin}", about.summary()),
+        (WarningKind::NodeSilent, _) => format!("{count} nodes are down, {margin}"),
+        (WarningKind::NodeStopped, _) => format!("{count} nodes are out of service, {margin}"),
+        (WarningKind::SinkFailing, 2..) => format!("Serving, but {count} sinks accept nothing"),
+        (WarningKind::ClientDropping, 2..) => "Serving, but several clients lose messages".into(),
+        (about, _) => about.summary().into(),
     }
 }
 
@@ -152,7 +130,7 @@ mod tests {
     use super::*;
 
     fn sample_warning(about: WarningKind, since: u64) -> ClusterWarning {
-        ClusterWarning { about, since: Some(since), text: String::new(), runbook: None, clientid: None }
+        ClusterWarning::new(about, "").since(since)
     }
 
     #[test]
@@ -173,7 +151,7 @@ mod tests {
         for readiness in [Ok(()), Err(NotReadyReason::Fenced), Err(NotReadyReason::CatchingUp)] {
             assert_eq!(
                 condition_of(readiness, &no_majority),
-                (ServingState::NotServing, NO_MAJORITY_SUMMARY_TEXT.into(), Some(9))
+                (ServingState::NotServing, WarningKind::NoMajority.summary().into(), Some(9))
             );
         }
         assert_eq!(condition_of(Err(NotReadyReason::Draining), &down).0, ServingState::NotServing);

@@ -14,6 +14,7 @@ use super::extract::ApiQuery;
 use super::presence::metrics::render_presence_metrics;
 use super::responses::BadRequest;
 use super::shared_groups::metrics::render_shared_group_metrics;
+use super::warnings::render_warning_metrics;
 use super::{problem::Problem, state::AdminState};
 
 /// The body of a successful liveness or readiness probe.
@@ -87,6 +88,6 @@ pub(super) async fn get_prometheus_metrics(State(state): State<AdminState>, head
         tokio::join!(render_presence_metrics(&state), render_shared_group_metrics(&state, &headers));
     (
         [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
-        state.metrics.render() + &current + &presence + &shared_groups,
+        state.metrics.render() + &current + &presence + &shared_groups + &render_warning_metrics(&state),
     )
 }

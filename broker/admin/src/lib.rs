@@ -59,12 +59,12 @@ use auth::role::Role::{Admin, Metrics, Operator, Viewer};
 use cluster::{activity, backup, changes, diagnostics, nodes};
 use registry::{access, access_check, ca_certificates, clients, device_certificates, dry_run, sinks};
 use sessions::{bulk, connection, drops, import, packets};
-use warnings::clients::{NODE_CLIENT_PROBLEMS_PATH, get_node_client_problems};
 
 pub use auth::role::Role;
 pub use problem::Problem;
 pub use routes::ApiRoutes;
 pub use state::AdminState;
+pub use warnings::WarningKind;
 
 use rollcall_core::system_topics::cluster_stats::{NODE_STATS_PATH, NodeStats};
 
@@ -107,7 +107,7 @@ fn node_to_node_routes() -> Router<AdminState> {
         .route(top::NODE_TOP_TOPICS_PATH, get(top::get_node_top_topics))
         .route(drops::NODE_DROPS_PATH, get(drops::get_node_drops))
         .route(presence::last_seen::NODE_SILENCES_PATH, get(presence::last_seen::get_node_silences))
-        .route(NODE_CLIENT_PROBLEMS_PATH, get(get_node_client_problems))
+        .route(warnings::NODE_REPORT_PATH, get(warnings::get_node_report))
 }
 
 /// Builds the router with all API routes, `extra_routes` from other crates, and the web UI.

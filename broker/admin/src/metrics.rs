@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use rollcall_access::registry::parse_value;
 use rollcall_cluster::{Cluster, NodeFailure, NotReadyReason, RaftGroupStatus};
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::roster::{NodeRecord, NodeState};
+use rollcall_sinks::SinkEntry;
 use rollcall_sinks::progress::SinkProgress;
-use rollcall_sinks::{SINKS_SECTION, SinkEntry};
 use rollcall_telemetry::exposition::MetricsText;
 use rollcall_telemetry::{MetricSpec, process, table, traffic};
 
@@ -79,11 +78,7 @@ fn add_cluster_metrics(page: &mut MetricsText, cluster: &Cluster) {
 fn add_sink_metrics(page: &mut MetricsText, cluster: &Cluster) {
     let last = cluster.events().last();
     let roster = cluster.roster().clone();
-    let read = roster
-        .registry_entries(SINKS_SECTION, None)
-        .filter_map(|(name, value)| Some((name, parse_value::<SinkEntry>(value)?)));
-    let sinks: Vec<_> =
-        read.map(|(name, entry)| (name, SinkProgress::read(&roster, last.0, name, &entry.sink), entry)).collect();
+    let sinks: Vec<_> = SinkProgress::read_all(&roster, last.0).collect();
     let mut add_gauge = |metric: &MetricSpec, value: fn(&SinkProgress, &SinkEntry) -> f64| {
         page.add_labeled(metric, sinks.iter().map(|(name, progress, entry)| ([*name], value(progress, entry))));
     };

@@ -25,6 +25,7 @@ use super::problem::Problem;
 use super::registry::access_settings::AccessSettings;
 use super::reloader::ConfigReloader;
 use super::signin::oidc::OidcProvider;
+use super::warnings::monitor::{MonitorFindings, run_health_monitor};
 use super::warnings::{self, ClusterWarning};
 use crate::http::StaticFile;
 
@@ -75,6 +76,8 @@ pub struct AdminState {
     pub(super) max_message_bytes: u64,
     /// Warnings about the effective configuration.
     pub(super) config_warnings: Arc<ArcSwap<Vec<ClusterWarning>>>,
+    /// The warnings that depend on the recent past.
+    pub(super) monitor_findings: Arc<ArcSwap<MonitorFindings>>,
     /// The access settings of the effective configuration.
     pub(super) access_settings: Arc<ArcSwap<AccessSettings>>,
     /// Serves the consumers of pull sinks.
@@ -115,6 +118,7 @@ impl AdminState {
             event_node_format: config.events.node_format,
             max_message_bytes: config.inbox.max_bytes,
             config_warnings: Arc::new(ArcSwap::from_pointee(collect_and_log_config_warnings(config))),
+            monitor_findings: Arc::default(),
             access_settings: Arc::new(ArcSwap::from_pointee(AccessSettings::new(config))),
             pull: Arc::new(PullService::new(config)),
             history_retention: config.http.history_retention,
@@ -128,7 +132,8 @@ impl AdminState {
         })
     }
 
-    /// Makes the started node available to the handlers, and lets the audit journal write to disk. Call it once.
+    /// Makes the started node available to the handlers, lets the audit journal write to disk, and starts the health
+    /// monitor. Call it once.
     pub fn attach(&self, node: &BrokerNode, sinks: Arc<SinkManager>) {
         self.node.get_or_init(|| StartedNodeComponents {
             cluster: node.cluster.clone(),
@@ -140,6 +145,7 @@ impl AdminState {
             sinks,
         });
         self.audit_journal.enable_disk_writes();
+        node.cluster.supervisor().spawn("health monitor", run_health_monitor(self.clone(), node.cluster.clone()));
     }
 
     /// Enables the routes that show and reload the configuration.
@@ -217,7 +223,7 @@ fn oidc_provider_from_config(http: &config::HttpSection) -> Option<OidcProvider>
 
 /// Returns the warnings about `config`, and logs each of them.
 fn collect_and_log_config_warnings(config: &Config) -> Vec<ClusterWarning> {
-    let warnings = warnings::open_listener_warnings(config);
+    let warnings = warnings::node::open_listener_warnings(config);
     warnings.iter().for_each(|warning| tracing::warn!("{}", warning.text));
     warnings
 }

@@ -118,7 +118,7 @@ enum CtlCommand {
     Reasons,
     /// Show each node's clients, message rates, CPU and memory
     Activity,
-    /// Check whether the node is alive and ready to serve clients
+    /// Show what needs attention, and fail unless the node is ready
     Health,
     /// Show the outcome of a change whose request timed out
     Change {
@@ -265,6 +265,8 @@ impl AdminClient<'_> {
                 | CtlCommand::Top(_)
                 | CtlCommand::Presence(_)
                 | CtlCommand::SharedGroups { .. }
+                | CtlCommand::Sinks { .. }
+                | CtlCommand::Bridges { .. }
                 | CtlCommand::Activity
         ) {
             node.warn_if_no_majority();

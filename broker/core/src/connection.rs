@@ -73,6 +73,7 @@ use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep_until};
 
+use crate::listener::failures::HandshakeFailureReporter;
 use crate::listener::handshake::AcceptedConnection;
 use crate::listener::open_sockets::OpenSocketGuard;
 use crate::listener::transport::forwarded::ForwardingProxies;
@@ -112,6 +113,7 @@ pub struct ListenerContext {
     pub rate_limit_action: RateLimitAction,
     /// Reports refused connections as lifecycle events.
     pub refusal_reporter: Arc<RefusalReporter>,
+    pub handshake_failures: HandshakeFailureReporter,
     pub meters: Arc<BrokerMeters>,
     pub session_config: Arc<SessionConfig>,
     pub mailbox_limits: MailboxLimits,

@@ -1,5 +1,6 @@
 //! The layers below MQTT: sockets, the PROXY protocol, TLS and WebSocket.
 
+pub mod failures;
 pub mod handshake;
 pub mod open_sockets;
 pub mod socket;

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::connection::ListenerContext;
 use crate::connection::close::GO_AWAY_TIMEOUT;
+use crate::listener::failures::HandshakeFailureReporter;
 use crate::listener::handshake::ListenerHandshake;
 use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::tls::TlsIdentity;
@@ -101,6 +102,7 @@ impl BrokerNode {
             client_rates: listener.client_rate_limits(),
             rate_limit_action: listener.rate_limit_action,
             refusal_reporter: self.refusal_reporter.clone(),
+            handshake_failures: HandshakeFailureReporter::new(name),
             meters: self.meters.clone(),
             session_config: Arc::new(session),
             mailbox_limits: MailboxLimits {

@@ -31,13 +31,20 @@ pub(crate) fn is_running(node: &NodeRecord) -> bool {
     matches!(node.state(), NodeState::Up | NodeState::Draining)
 }
 
+/// Returns whether a node is up or draining, and responds to this node's pings.
+pub fn is_responding(cluster: &Cluster, node: &NodeRecord) -> bool {
+    is_running(node) && cluster.status().silence_of(node.id()).is_none()
+}
+
 impl NodeQuery<'_> {
     /// Returns the response of another node, or `None` if there is no valid one in time. A node that is known to be
     /// down or unresponsive is not waited for.
     pub async fn send_to<T: DeserializeOwned>(self, cluster: &Cluster, node: &NodeRecord) -> Option<T> {
-        if !is_running(node) || cluster.status().silence_of(node.id()).is_some() {
-            return None;
-        }
+        if is_responding(cluster, node) { self.send_even_if_down(cluster, node).await } else { None }
+    }
+
+    /// Like [`Self::send_to`], but tries the node whatever its state is.
+    pub async fn send_even_if_down<T: DeserializeOwned>(self, cluster: &Cluster, node: &NodeRecord) -> Option<T> {
         let request = async {
             let response = cluster.members().relay(node.id(), self.path_and_query).await;
             let mut response = response.ok().filter(|response| response.status == 200)?;

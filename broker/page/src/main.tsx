@@ -9,6 +9,7 @@ import { Layout } from './shell/layout'
 import { type Route, useRoute } from './shell/route'
 import { restoreRouteAfterSignIn, SignInView } from './shell/sign-in'
 import { findView, type View } from './shell/views'
+import { escapeAllRenderedText, escapeDirectionControls } from './ui/bidi'
 import { Card } from './ui/card'
 import { EmptyState, ErrorAlert } from './ui/feedback'
 import { PageHeader } from './ui/navigation'
@@ -44,7 +45,7 @@ const App = () => {
   const signIn = useApi('signin', {}, { intervalMs: SIGN_IN_POLL_INTERVAL_MS })
   const title = (view.renderItem && route.item) || view.title
   useEffect(() => {
-    document.title = `${title} – Rollcall`
+    document.title = `${escapeDirectionControls(title)} – Rollcall`
     scrollTo(0, 0)
   }, [title])
   const refresh = () => {
@@ -54,14 +55,16 @@ const App = () => {
   if (cluster.error?.status === 401) {
     return signIn.data ? <SignInView methods={signIn.data} onSignIn={refresh} /> : <ErrorAlert error={signIn.error} />
   }
+  // The last response of a node that no longer answers must not pass for the current health.
+  const status = cluster.error ? undefined : cluster.data
   // The overview always shows the warnings. During an outage, every view does.
-  const showsOutage = view.path !== '' && cluster.data?.health.state === 'not_serving'
+  const showsOutage = view.path !== '' && status?.health.state === 'not_serving'
   return (
     <SignInContext.Provider value={signIn.data}>
-      <ClusterContext.Provider value={cluster.data}>
+      <ClusterContext.Provider value={status}>
         <Layout view={view} onSignOut={refresh}>
           <ErrorAlert error={cluster.error} />
-          {showsOutage && cluster.data && <WarningsCard cluster={cluster.data} />}
+          {showsOutage && status && <WarningsCard cluster={status} />}
           <ViewContent view={view} route={route} />
         </Layout>
       </ClusterContext.Provider>
@@ -69,6 +72,7 @@ const App = () => {
   )
 }
 
+escapeAllRenderedText()
 restoreRouteAfterSignIn()
 const root = document.getElementById('page')
 if (root !== null) render(<App />, root)

@@ -1,6 +1,7 @@
 //! Reports a sink's progress for the API, the live page and the metrics. It is read from the registry, so all nodes
 //! report the same.
 
+use rollcall_access::registry::parse_value;
 use rollcall_cluster::{Cluster, InboxDepth};
 use rollcall_core::events;
 use rollcall_state::roster::Roster;
@@ -12,11 +13,13 @@ use super::definition::{Sink, SinkKind};
 use super::journal::{self, BacklogDepth, InboxPosition, SinkJournal, SinkPosition};
 use super::messages::sink_client_id;
 use super::outcome::{redact_stored_outcome, strip_sensitive_details};
-use super::{placement, pull};
+use super::{SINKS_SECTION, SinkEntry, placement, pull};
 
 /// How long a sink with a backlog may make no progress before it counts as stalled. This exceeds the interval of a
 /// webhook that allows one request per minute.
 const STALL_TIMEOUT_MS: u64 = 120_000;
+/// The `lag_seconds` from which a sink needs attention.
+pub const LAGGING_AFTER_SECONDS: u64 = 60;
 
 /// The delivery progress and backlog of a sink.
 #[derive(Debug, Serialize, ToSchema)]
@@ -70,6 +73,14 @@ impl SinkProgress {
             used_fraction: depth.used_fraction,
             position,
         }
+    }
+
+    /// Returns the name, the progress and the registry entry of every sink.
+    pub fn read_all(roster: &Roster, last_seq: u64) -> impl Iterator<Item = (&str, Self, SinkEntry)> {
+        roster.registry_entries(SINKS_SECTION, None).filter_map(move |(name, value)| {
+            let entry: SinkEntry = parse_value(value)?;
+            Some((name, Self::read(roster, last_seq, name, &entry.sink), entry))
+        })
     }
 
     /// Removes the parts of the errors that may quote messages.

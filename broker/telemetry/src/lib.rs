@@ -3,7 +3,7 @@
 //! - `table` declares all metrics, and `reference` renders `docs/metrics.md` from it.
 //! - `meters`, `traffic`, `groups` and `probe` count and time events as they happen.
 //! - `exposition` and `process` produce the values that are read at scrape time.
-//! - `totals` reads counters back as numbers, for the `$SYS` topics.
+//! - `totals` reads counters back as numbers, for the `$SYS` topics and for health warnings.
 //! - `activity` keeps a history of samples, for the charts in the web UI.
 //! - `sketch` finds the busiest clients and topics in bounded memory.
 //! - `log_format` formats log lines, and escapes client-supplied text in them.

@@ -129,16 +129,19 @@ impl Default for BrokerMeters {
     }
 }
 
-/// Registers the handles that the cluster crate updates. The certificate expiry gauge only exists if `has_certificate`,
+/// Registers the handles that the cluster crate updates. The certificate gauges only exist if `has_certificate`,
 /// that is, with `cluster.tls`.
 pub fn cluster_meters(has_certificate: bool) -> rollcall_cluster::meters::ClusterMetrics {
     let group_meters = |log: &str| RaftGroupMetrics {
         commit_latency: table::RAFT_COMMIT_SECONDS.histogram(&[log]),
         batch_size: table::RAFT_BATCH_COMMANDS.histogram(&[log]),
     };
+    let certificate_gauge =
+        |metric: &crate::MetricSpec| if has_certificate { metric.gauge(&["cluster"]) } else { Gauge::noop() };
     rollcall_cluster::meters::ClusterMetrics {
         fences: table::FENCES.counter(&[]),
-        certificate_expiry: if has_certificate { table::CERT_EXPIRY.gauge(&["cluster"]) } else { Gauge::noop() },
+        certificate_expiry: certificate_gauge(&table::CERT_EXPIRY),
+        certificate_reload_failing: certificate_gauge(&table::CERT_RELOAD_FAILING),
         inbox_dropped: table::MESSAGES_DROPPED.counter(&["inbox_full"]),
         inbox_expired: table::MESSAGES_DROPPED.counter(&["expired"]),
         group_deleted: table::MESSAGES_DROPPED.counter(&["no_member"]),

@@ -107,6 +107,12 @@ impl PresenceGroupMeters {
         }
     }
 
+    /// Returns how many ended connections this node has counted for the named group.
+    pub fn disconnect_count(&self, name: &str) -> u64 {
+        let state = self.state.lock();
+        state.counters.get(name).map_or(0, |group| group.disconnects.iter().map(|count| count.load(Relaxed)).sum())
+    }
+
     /// Appends the series of all groups to `page`. Those that are 0 are included, so that Prometheus sees their first
     /// increase.
     pub fn collect(&self, page: &mut MetricsText) {

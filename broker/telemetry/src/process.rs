@@ -29,12 +29,20 @@ pub fn collect(page: &mut MetricsText) {
     if let Some(open) = open_descriptors() {
         page.add(&table::PROCESS_FDS, open as f64);
     }
-    let max_fds = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    page.add(&table::PROCESS_MAX_FDS, max_fds.map_or(f64::INFINITY, |max_fds| max_fds as f64));
+    page.add(&table::PROCESS_MAX_FDS, open_file_limit().map_or(f64::INFINITY, |max_fds| max_fds as f64));
     if let Some((committed, peak)) = allocator_stats() {
         page.add(&table::ALLOCATOR_COMMITTED, committed as f64);
         page.add(&table::ALLOCATOR_PEAK, peak as f64);
     }
+}
+
+/// Returns the number of open file descriptors and their limit, if both are known.
+pub fn open_files_and_limit() -> Option<(u64, u64)> {
+    open_descriptors().zip(open_file_limit())
+}
+
+fn open_file_limit() -> Option<u64> {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
 /// The start time of the process, in seconds since the Unix epoch. It is set on first use, which `init_metrics` forces

@@ -45,6 +45,26 @@ const DROP_REASON_LABEL: LabelSpec = label(
         "publisher_closed",
     ]),
 );
+const HANDSHAKE_REASON_LABEL: LabelSpec = label(
+    "reason",
+    LabelValues::Fixed(&[
+        "closed",
+        "proxy_untrusted",
+        "proxy_missing",
+        "proxy_invalid",
+        "proxy_unexpected",
+        "tls_missing",
+        "tls_unexpected",
+        "tls_incompatible",
+        "tls_aborted",
+        "server_certificate",
+        "client_certificate",
+        "websocket",
+        "http_unexpected",
+        "timeout",
+    ]),
+);
+const WARNING_KIND_LABEL: LabelSpec = label("about", LabelValues::Dynamic("[health conditions](health.md)"));
 const HOLD_REASON_LABEL: LabelSpec =
     label("reason", LabelValues::Fixed(&["lease", "link_full", "shard_busy", "disk_low"]));
 
@@ -74,6 +94,8 @@ table! {
 "Node health" {
     BUILD_INFO: "rollcall_build_info", Gauge, "", [VERSION_LABEL], "Always 1.";
     READY: "rollcall_ready", Gauge, "", [], "1 while this node accepts clients, as `/readyz` reports.";
+    HEALTH_WARNINGS: "rollcall_health_warnings", Gauge, "warnings", [WARNING_KIND_LABEL],
+        "Health warnings about this node, its clients and the whole cluster. Combine nodes with `max`.";
     DISK_FAILED: "rollcall_disk_failed", Gauge, "", [],
         "1 after a disk failure. The node serves no clients, and exits after `node.exit_delay`.";
     DAMAGED: "rollcall_damaged_parts", Gauge, "parts", [],
@@ -103,6 +125,8 @@ table! {
         "Times this node closed all connections because no majority renewed its lease.";
     CERT_EXPIRY: "rollcall_cert_expiry_timestamp_seconds", Gauge, "seconds", [CERT_LABEL],
         "Unix time when the certificate in use expires.";
+    CERT_RELOAD_FAILING: "rollcall_cert_reload_failing", Gauge, "", [CERT_LABEL],
+        "1 while the certificate's files are unreadable or invalid, so that the previous one stays in use.";
 }
 "Connections and sessions" {
     LIVE_CONNECTIONS: "rollcall_live_connections", Gauge, "connections", [LISTENER_LABEL],
@@ -111,6 +135,9 @@ table! {
     REFUSED_SOCKETS: "rollcall_refused_sockets_total", Counter, "sockets", [LISTENER_LABEL],
         "Connections closed before MQTT began: the listener was full, or TLS, WebSocket or the PROXY protocol \
         failed.";
+    HANDSHAKE_FAILURES: "rollcall_handshake_failures_total", Counter, "sockets", [LISTENER_LABEL, HANDSHAKE_REASON_LABEL],
+        "Failed PROXY, TLS and WebSocket handshakes, and those that the listener does not expect. Health checks count \
+        as `closed`.";
     CLIENT_CONNECTED: "rollcall_client_connected_total", Counter, "connections", [], "Accepted CONNECTs.";
     CLIENT_REFUSED: "rollcall_client_refused_total", Counter, "connections", [DISCONNECT_REASON_LABEL],
         "Connections that ended before their CONNECT was accepted.";

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use rollcall_admin::WarningKind;
 use rollcall_chaos::clock::SkewedClock;
 use rollcall_chaos::disk::{DiskOperation, FaultyDisk, InjectedErrno, SmallDisk, damage};
 use rollcall_chaos::net::LinkCondition;
@@ -29,6 +30,18 @@ use rollcall_testkit::wait::until;
 /// The test scales the rules' minutes to seconds. The longest `for` clause is then 30 seconds.
 /// A replica falls behind only after 1,000 commits in a row, which take long on a busy machine.
 const FIRING_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The alerts whose conditions need longer than this test keeps their cause, because only the rules run faster.
+const ALERTS_AHEAD_OF_HEALTH: [&str; 8] = [
+    "RollcallNoTargets",
+    "RollcallNoLeader",
+    "RollcallDiskFilling",
+    "RollcallPeerSilent",
+    "RollcallReplicaBehind",
+    "RollcallGroupOffline",
+    "RollcallPresenceBehind",
+    "RollcallSharedGroupBacklog",
+];
 
 /// Waits until each of these alerts has fired.
 async fn wait_for_alerts(prometheus: &Prometheus, alerts: &[&str]) {
@@ -160,7 +173,7 @@ async fn every_alert_fires_on_its_cause() {
     .await;
     wait_for_alerts(&prometheus, &["RollcallConnectionsRefused", "RollcallEventsMissing", "RollcallMessagesDropped"])
         .await;
-    wait_for_alerts(&prometheus, &["RollcallClockWrong", "RollcallPresenceBehind"]).await;
+    wait_for_alerts(&prometheus, &["RollcallClockWrong", "RollcallPresenceBehind", "RollcallNeedsAttention"]).await;
     std::fs::remove_file(blocking_file).expect("failed to remove file");
     wait_for_alerts(&prometheus, &["RollcallSinkFailing", "RollcallDeadLetters", "RollcallSinkFilling"]).await;
     wait_for_alerts(&prometheus, &["RollcallConnectionsNearLimit", "RollcallFilesNearLimit"]).await;
@@ -177,4 +190,18 @@ async fn every_alert_fires_on_its_cause() {
     cause_node_loss_alerts(&mut cluster, &prometheus, leader, faulty).await;
     let all: BTreeSet<String> = files::alert_names(&rules).into_iter().collect();
     assert_eq!(prometheus.fired_alerts().await.unwrap(), all, "this test must trigger every alert");
+    assert_health_has_agreed(&prometheus, &all).await;
+}
+
+/// Asserts that, for each of the `fired` alerts, some node has reported one of its health conditions.
+async fn assert_health_has_agreed(prometheus: &Prometheus, fired: &BTreeSet<String>) {
+    let mut unexplained: BTreeSet<&str> = fired.iter().map(String::as_str).collect();
+    for kind in WarningKind::ALL {
+        let query = format!("max_over_time(rollcall_health_warnings{{about=\"{}\"}}[1d]) > 0", kind.as_str());
+        if !prometheus.query(&query).await.expect("the query has failed").is_empty() {
+            unexplained.retain(|alert| !kind.alerts().contains(alert));
+        }
+    }
+    unexplained.retain(|alert| !ALERTS_AHEAD_OF_HEALTH.contains(alert));
+    assert_eq!(unexplained, BTreeSet::new(), "these alerts have fired without a health warning");
 }

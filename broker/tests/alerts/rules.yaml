@@ -568,6 +568,7 @@ tests:
       - { series: 'rollcall_group_clients{job="r",instance="a",group="asleep",state="offline"}', values: "0x1 98x17 0x1 98x28" }
       - { series: 'rollcall_group_clients{job="r",instance="a",group="few-awake",state="online"}', values: "300x29 50x20" }
       - { series: 'rollcall_group_clients{job="r",instance="a",group="few-awake",state="offline"}', values: "700x29 950x20" }
+      - { series: 'rollcall_group_disconnects_total{job="r",instance="a",group="few-awake",reason="normal"}', values: "0+300x29 8750+50x20" }
       # A changed definition, and newly registered devices that have not connected yet.
       - { series: 'rollcall_group_clients{job="r",instance="a",group="narrowed",state="online"}', values: "1000x29 95x20" }
       - { series: 'rollcall_group_clients{job="r",instance="a",group="narrowed",state="offline"}', values: "5x50" }
@@ -677,3 +678,39 @@ tests:
               runbook: docs/runbooks.md#rollcallpresencecut
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencecut
       - { alertname: RollcallPresenceCut, eval_time: 135m, exp_alerts: [] }
+
+  - name: the live devices of a group fail, and it has more devices that are gone for good
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="north",state="online"}', values: "100x19 20x79" }
+      - { series: 'rollcall_group_clients{job="r",instance="a",group="north",state="offline"}', values: "900x19 980x79" }
+      - { series: 'rollcall_group_disconnects_total{job="r",instance="a",group="north",reason="tcp_closed"}', values: "0x19 80x79" }
+    alert_rule_test:
+      - { alertname: RollcallGroupOffline, eval_time: 24m, exp_alerts: [] }
+      - alertname: RollcallGroupOffline
+        eval_time: 99m
+        exp_alerts:
+          - exp_labels: { group: north, job: r, severity: warning }
+            exp_annotations:
+              summary: A large part of the group north of r went offline
+              description: 63 fewer clients than usual are online. `rollcall ctl presence --group north --offline` lists the offline clients with their reasons.
+              runbook: docs/runbooks.md#rollcallgroupoffline
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
+
+  - name: one node reports a condition without an alert of its own, and one with such an alert
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_health_warnings{job="r",instance="a",about="handshakes_failing"}', values: "1x10" }
+      - { series: 'rollcall_health_warnings{job="r",instance="b",about="handshakes_failing"}', values: "0x10" }
+      - { series: 'rollcall_health_warnings{job="r",instance="a",about="disk_low"}', values: "1x10" }
+    alert_rule_test:
+      - { alertname: RollcallNeedsAttention, eval_time: 4m, exp_alerts: [] }
+      - alertname: RollcallNeedsAttention
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { about: handshakes_failing, job: r, severity: warning }
+            exp_annotations:
+              summary: "r needs attention: handshakes_failing"
+              description: "`rollcall ctl health` and the live page name the cause."
+              runbook: docs/runbooks.md#rollcallneedsattention
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallneedsattention

@@ -1,15 +1,18 @@
 //! Health warnings in the API, the command line, metrics and logs.
-//!
-//! They cover a lost quorum, a failing sink, a listener without authentication and an expired certificate.
 
 use std::process::Output;
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
+use rollcall_chaos::disk::{DiskOperation, FaultyDisk, InjectedErrno};
+use rollcall_proto::packet::QoS;
 use rollcall_testkit::access::put;
 use rollcall_testkit::authority::TestCa;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::{set_sink, wait_for_sink};
+use rollcall_testkit::node::TestNode;
+use rollcall_testkit::receiver::{ValidationPolicy, WebhookReceiver};
 use rollcall_testkit::samples::{fetch_samples, sum_samples};
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
@@ -33,6 +36,18 @@ async fn wait_for_health_text(cluster: &TestCluster, needle: &str, is_expected: 
         if text.contains(needle) == is_expected { Ok(text) } else { Err(format!("{health:?}")) }
     })
     .await
+}
+
+/// Waits until a node lists a warning of the kind `about` that contains `text`.
+pub async fn wait_for_warning(node: &TestNode, about: &str, text: &str) {
+    // Presence groups are sampled once a minute.
+    until(&format!("health reports {about}: {text}"), HANG_TIMEOUT + Duration::from_secs(60), || async {
+        let status = node.api().get("cluster?hash=false").await?;
+        let mut warnings = status["warnings"].as_array().expect("no warnings").iter();
+        let is_listed = warnings.any(|warning| warning["about"] == about && warning["text"].to_string().contains(text));
+        if is_listed && status["health"]["state"] != "serving" { Ok(()) } else { Err(status.to_string()) }
+    })
+    .await;
 }
 
 /// Returns how many nodes the first node reports as up and as unknown.
@@ -129,4 +144,98 @@ async fn clean_shutdown_logs_no_error() {
         let errors = node.log_lines("\"ERROR\"");
         assert!(errors.is_empty(), "{}", errors.join("\n"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_fails_with_a_wrong_token_and_warns_without_one() {
+    let cluster = TestCluster::spawn_customized(1, &["http.token=a-long-random-admin-token"], |_| {});
+    let anonymous = until("the node is ready", HANG_TIMEOUT, || async {
+        let health = cluster.ctl(0, &["health"], "").await;
+        if health.status.success() { Ok(health) } else { Err(format!("{health:?}")) }
+    })
+    .await;
+    assert!(stderr_text(&anonymous).contains("the health of the cluster is unknown"), "{anonymous:?}");
+    let wrong = cluster.ctl(0, &["--token", "wrong", "health"], "").await;
+    assert!(!wrong.status.success() && wrong.stdout.is_empty() && stderr_text(&wrong).contains("401"), "{wrong:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letters_need_attention_until_they_are_discarded() {
+    let cluster = PROFILE.start(1).await;
+    let node = &cluster.nodes[0];
+    let receiver = WebhookReceiver::start_with(ValidationPolicy::NoHeaders, |_| StatusCode::BAD_REQUEST).await;
+    set_sink(&cluster, "backend", json!({ "type": "webhook", "url": receiver.url, "messages": ["plant/#"] })).await;
+    let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5("pump-7")).await;
+    client.publish("plant/7", b"900", QoS::AtLeastOnce).await;
+    wait_for_sink(&cluster, "backend", |sink| sink["dead_letters"] == 1).await;
+    wait_for_warning(node, "dead_letters", "backend has 1 dead letter (last error: it answered 400").await;
+    let listed = stdout_text(&cluster.ctl(0, &["sinks", "list"], "").await);
+    assert!(listed.contains("dead letters") && !listed.contains("running"), "{listed}");
+    let samples = fetch_samples(&node.api()).await;
+    assert_eq!(sum_samples(&samples, "rollcall_health_warnings", &[("about", "dead_letters")]), 1.0);
+    assert_eq!(node.api().get("nodes").await.unwrap()["items"][0]["connections"], 1, "the sink is no client");
+
+    assert!(cluster.ctl(0, &["sinks", "discard", "backend"], "").await.status.success());
+    wait_for_health_text(&cluster, "dead letter", false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_node_reports_the_certificate_and_the_failed_disk_of_another() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let identity = TestCa::new(dir.path(), "ca").issue_with_validity("node", Duration::from_secs(3_600));
+    let tls = [
+        "type=tls".to_owned(),
+        "bind=127.0.0.1:0".to_owned(),
+        "tls.reload_interval=1s".to_owned(),
+        format!("tls.cert={}", identity.cert.display()),
+        format!("tls.key={}", identity.key.display()),
+    ];
+    let mut cluster = PROFILE
+        .start_customized(3, &["node.exit_delay=1h"], |spec| {
+            if spec.name == "node-2" {
+                spec.settings.extend(tls.iter().map(|setting| format!("listeners.secure.{setting}")));
+                spec.env = FaultyDisk::for_data_dir(&spec.data_dir).env();
+            }
+        })
+        .await;
+    let observer = &cluster.nodes[0];
+    wait_for_warning(observer, "certificate_expiring", "on node-2: the certificate of the listener secure").await;
+    let valid = std::fs::read(&identity.cert).unwrap();
+    std::fs::write(&identity.cert, "no certificate").unwrap();
+    wait_for_warning(observer, "certificate_invalid", "on node-2").await;
+    std::fs::write(&identity.cert, valid).unwrap();
+    wait_for_health_text(&cluster, "unreadable or invalid", false).await;
+
+    FaultyDisk::for_data_dir(&cluster.nodes[2].spec.data_dir).inject_error(DiskOperation::Sync, InjectedErrno::Io);
+    // The claim makes every node sync, whether or not it survives an election.
+    let _ = RawClient::try_connect(observer.mqtt(), &ClientOptions::v5("pump-7")).await;
+    wait_for_warning(observer, "disk_failed", "the last report of node-2").await;
+    cluster.nodes[2].kill();
+    wait_for_warning(&cluster.nodes[0], "disk_failed", "Input/output error").await;
+}
+
+#[apply(simulated!)]
+async fn outage_of_a_group_is_reported_although_most_of_its_devices_are_gone() {
+    let cluster = PROFILE.start(1).await;
+    let node = &cluster.nodes[0];
+    let mut clients = Vec::new();
+    for number in 0..65 {
+        clients
+            .push(RawClient::connect(node.mqtt(), &ClientOptions::v5(format!("north-{number}")).keep_alive(0)).await);
+        clients.truncate(30);
+    }
+    assert!(put(&cluster, "presence-groups/north", json!({"client_id": "north-*"})).await.is_success());
+    // The baseline is learned while the clients stay connected.
+    assert!(!clients[0].is_closed_within(Duration::from_secs(230)).await);
+    assert_eq!(node.api().get("cluster").await.unwrap()["warnings"], json!([]));
+    drop(clients);
+    wait_for_warning(node, "group_offline", "north").await;
+}
+
+#[apply(simulated!)]
+async fn policy_that_trusts_client_ids_needs_attention() {
+    let cluster = PROFILE.start(1).await;
+    let policy = json!({ "priority": 1, "effect": "allow", "actions": ["pub"], "resources": ["plant/${ClientId}/#"] });
+    assert!(put(&cluster, "policies/own-topics", policy).await.is_success());
+    wait_for_warning(&cluster.nodes[0], "client_id_unbound", "own-topics").await;
 }

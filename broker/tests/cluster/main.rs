@@ -60,6 +60,7 @@ mod firmware;
 mod first_node;
 mod gateways;
 mod group_metrics;
+mod handshake_failures;
 mod health;
 mod held_clients;
 mod http;

@@ -102,6 +102,7 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
         ("node", vec!["node-0", "node-1", "node-2"]),
         ("group", vec!["shard-1", "roster", "odd", "jobs"]),
         ("version", vec![version]),
+        ("about", rollcall_admin::WarningKind::ALL.iter().map(|kind| kind.as_str()).collect()),
         ("sink", vec!["news"]),
     ]);
     let sink = json!({ "type": "topic", "topic": "news" });

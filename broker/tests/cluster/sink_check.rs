@@ -76,3 +76,14 @@ async fn redacted_secret_stands_for_the_stored_one() {
     // The failed check has not replaced the stored secret.
     assert_check(&cluster, &bridge("…"), true, "accepted").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn saving_a_sink_prints_its_failed_check_and_succeeds() {
+    let cluster = PROFILE.start(1).await;
+    let mut ports = PortBlock::reserve();
+    let url = format!("postgres://a@127.0.0.1:{}/b", ports.take(1));
+    let saved = cluster.ctl(0, &["sinks", "set", "db", "--postgres", &url, "--table", "c"], "").await;
+    let printed = String::from_utf8_lossy(&saved.stdout);
+    assert!(saved.status.success() && printed.contains("refused"), "{saved:?}");
+    assert!(printed.starts_with("db was created\nwarning: the connection test failed"), "{printed}");
+}

@@ -26,7 +26,7 @@ use crate::PROFILE;
 type WebSocket = WebSocketStream<TcpStream>;
 
 /// A 3.1.1 CONNECT with the client id `ws`.
-const CONNECT_BYTES: &[u8] = &[0x10, 14, 0, 4, b'M', b'Q', b'T', b'T', 4, 2, 0, 0, 0, 2, b'w', b's'];
+pub const CONNECT_BYTES: &[u8] = &[0x10, 14, 0, 4, b'M', b'Q', b'T', b'T', 4, 2, 0, 0, 0, 2, b'w', b's'];
 const CONNACK_BYTES: &[u8] = &[0x20, 2, 0, 0];
 const PINGREQ_BYTES: &[u8] = &[0xC0, 0];
 const PINGRESP_BYTES: &[u8] = &[0xD0, 0];
@@ -38,7 +38,7 @@ pub async fn start_with_listener(settings: &[&str]) -> (TestCluster, SocketAddr)
     (PROFILE.start_with(1, &[settings, &[&bind]].concat()).await, address)
 }
 
-async fn start_with_tls_listener(identity: &IssuedCertificate, settings: &[&str]) -> (TestCluster, SocketAddr) {
+pub async fn start_with_tls_listener(identity: &IssuedCertificate, settings: &[&str]) -> (TestCluster, SocketAddr) {
     let cert = format!("listeners.other.tls.cert={}", identity.cert.display());
     let key = format!("listeners.other.tls.key={}", identity.key.display());
     start_with_listener(&[&["listeners.other.type=tls", &cert, &key], settings].concat()).await

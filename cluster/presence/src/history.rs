@@ -51,6 +51,8 @@ pub struct ClientHistory {
     /// The share of the whole range in which the client was online, from 0 to 1. The time before its first connect does
     /// not count.
     pub uptime: f64,
+    /// From when the uptime counts: the start of the range, or the first connect if that is later.
+    pub counted_since_ms: u64,
 }
 
 /// What the rows of a client have in the range of a request.
@@ -94,12 +96,14 @@ impl PresenceView {
         }
         let since_ms = request.since_ms.or(found.first_connect_ms).unwrap_or(0).max(self.oldest_ms());
         let range = TimeRange { since_ms, until_ms: request.until_ms.unwrap_or(self.now_ms()) };
+        let tracked = found.times.iter().filter(|times| times.tracked_until_ms.max(times.end_ms) >= since_ms);
+        let counted_since_ms = tracked.map(|times| times.start_ms).fold(range.until_ms, u64::min).max(since_ms);
         let mut coverage = Coverage::EMPTY;
         for times in found.times {
             coverage.add(range, times);
         }
         let uptime = coverage.uptime().unwrap_or(f64::from(found.was_online_at_end));
-        Ok(Some(ClientHistory { client_id: record.client_id, intervals, next, range, uptime }))
+        Ok(Some(ClientHistory { client_id: record.client_id, intervals, next, range, uptime, counted_since_ms }))
     }
 
     /// Adds the connections of one row. With `device`, only those that it made under that registered name count.

@@ -8,6 +8,7 @@ use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
 use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
 
+use crate::NodeFailure;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
@@ -59,7 +60,8 @@ impl NodeContext {
             max_feature_level: announced_feature_level(),
             fenced: !self.may_lead(),
             instance_id: self.instance_id,
-            unhealthy_disk: self.disk_health.borrow().is_unhealthy,
+            unhealthy_disk: self.disk_health.borrow().is_unhealthy
+                || matches!(self.config.supervisor.failure(), Some(NodeFailure::Disk(_))),
             log_time_ms: self.replica.clock().now().max(self.downtime_clock.now()).0,
             wall_clock_ms: wall_ms(),
             is_stopping: self.is_stopping.load(Ordering::Acquire),

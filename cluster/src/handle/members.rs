@@ -79,7 +79,7 @@ impl Members {
             let open = roster.nodes().filter(|node| node.state() == NodeState::Up && !node.leaving);
             let nodes: Vec<NodeRecord> = open.cloned().collect();
             let connection_counts: Vec<(NodeId, u64)> =
-                nodes.iter().map(|node| (node.id(), node.connections)).collect();
+                nodes.iter().map(|node| (node.id(), roster.client_connections_on(node))).collect();
             (plan_moves(&connection_counts), nodes)
         };
         let mut last_error = None;

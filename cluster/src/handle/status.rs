@@ -59,7 +59,7 @@ pub struct PeerStatus {
     pub link_stalled_for: Duration,
     /// How far its wall clock is ahead of this node's, or `None` before its first response.
     pub clock_offset_ms: Option<i64>,
-    /// See [`DiskHealth::is_unhealthy`](crate::DiskHealth::is_unhealthy).
+    /// Whether its disk has failed, or is [unhealthy](crate::DiskHealth::is_unhealthy).
     pub has_unhealthy_disk: bool,
     /// Whether its `cluster.peers` names no other node.
     pub lacks_peers: bool,

@@ -9,6 +9,8 @@ pub struct ClusterMetrics {
     pub fences: Counter,
     /// When the certificate for connections between nodes expires, in seconds since the Unix epoch.
     pub certificate_expiry: Gauge,
+    /// 1 while the files of that certificate cannot be reloaded.
+    pub certificate_reload_failing: Gauge,
     /// The messages of local publishers that overflow policies have dropped from inboxes.
     pub inbox_dropped: Counter,
     /// The queued messages that have expired in the shards that this node leads.
@@ -46,6 +48,7 @@ impl Default for ClusterMetrics {
         ClusterMetrics {
             fences: Counter::noop(),
             certificate_expiry: Gauge::noop(),
+            certificate_reload_failing: Gauge::noop(),
             inbox_dropped: Counter::noop(),
             inbox_expired: Counter::noop(),
             group_deleted: Counter::noop(),

@@ -42,7 +42,7 @@ pub enum NodeTlsError {
 pub(crate) struct NodeTlsContext {
     files: NodeTlsConfig,
     current: ArcSwap<RustlsConfigs>,
-    /// The contents that were last read, so that invalid files are reported only once.
+    /// The file contents that are in use.
     last_contents: Mutex<[PemFile; 3]>,
 }
 
@@ -109,18 +109,17 @@ impl NodeTlsContext {
         if *last_contents == contents {
             return Ok(false);
         }
-        let configs = RustlsConfigs::new(&contents);
+        self.current.store(Arc::new(RustlsConfigs::new(&contents)?));
         *last_contents = contents;
-        self.current.store(Arc::new(configs?));
         Ok(true)
     }
 
     /// Reloads the files whenever they change. New connections use the new certificates, and `expiry` shows when these
     /// expire.
-    pub(crate) async fn reload_periodically(self: Arc<Self>, expiry: Gauge) {
+    pub(crate) async fn reload_periodically(self: Arc<Self>, expiry: Gauge, failing: Gauge) {
         let interval = self.files.reload_interval;
         let poll = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.current.load().expires_at };
-        reload_periodically("cluster.tls", interval, expiry, poll).await;
+        reload_periodically("cluster.tls", interval, expiry, failing, poll).await;
     }
 }
 

@@ -292,6 +292,11 @@ impl Roster {
         self.connections - self.internal_connections.count()
     }
 
+    /// Returns the number of a node's connections, without those of internal sessions.
+    pub fn client_connections_on(&self, node: &NodeRecord) -> u64 {
+        node.connections.saturating_sub(self.internal_connections.count_on(node.id(), node.epoch()))
+    }
+
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.nodes.values()
     }

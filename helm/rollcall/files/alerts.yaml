@@ -206,9 +206,13 @@ groups:
           quantile by (namespace, job, group, state)
             (0.5, rollcall_group_clients unless on (namespace, job, instance) rollcall_ready == 0)
           or quantile by (namespace, job, group, state) (0.5, rollcall_group_clients)
+      - record: rollcall:group_disconnects:per_hour
+        expr: sum by (namespace, job, group) (rate(rollcall_group_disconnects_total[5m])) * 3600
       - record: rollcall:group_online:baseline
-        # The mean number of online clients over a day, for groups that are mostly online. It is frozen while the alert fires,
-        # so that a long outage does not become the baseline, and for another hour, which covers a restart of Prometheus.
+        # The mean number of online clients over a day. It is frozen while the alert fires, so that a long outage does not
+        # become the baseline, and for another hour, which covers a restart of Prometheus.
+        # A group that is mostly offline has none if its devices sleep: they wake up together, which makes the median low,
+        # or their connections last less than an hour.
         expr: |
           (
             last_over_time(rollcall:group_online:baseline[60m])
@@ -216,6 +220,11 @@ groups:
           ) or (
             avg_over_time(rollcall:group_clients:median{state="online"}[1d])
               > ignoring (state) avg_over_time(rollcall:group_clients:median{state="offline"}[1d])
+          ) or (
+            avg_over_time(rollcall:group_clients:median{state="online"}[1d])
+              < ignoring (state) 2 * quantile_over_time(0.5, rollcall:group_clients:median{state="online"}[1d])
+            unless quantile_over_time(0.5, rollcall:group_disconnects:per_hour[1d])
+              > ignoring (state) avg_over_time(rollcall:group_clients:median{state="online"}[1d])
           )
       - record: rollcall:group_online:expected
         # The baseline, but at most the size of the group, whose definition may have changed.
@@ -352,3 +361,18 @@ groups:
           description: Groups gave up on messages that no member acknowledged.
           runbook: docs/runbooks.md#rollcallshareddeadletters
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallshareddeadletters
+      - alert: RollcallNeedsAttention
+        # The conditions of docs/health.md that have no alert of their own.
+        expr: |
+          max by (namespace, job, about) (
+            rollcall_health_warnings{about=~"link_stalled|authentication_unavailable|handshakes_failing|sink_lagging|access_file"}
+              or rollcall_health_warnings{about=~"client_dropping|client_id_shared|certificate_invalid|presence_retention|zone_at_risk"}
+              or rollcall_health_warnings{about=~"peers_missing|open_listener|client_id_unbound|too_few_shards"}
+          ) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} needs attention: {{ $labels.about }}"
+          description: "`rollcall ctl health` and the live page name the cause."
+          runbook: docs/runbooks.md#rollcallneedsattention
+          runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallneedsattention

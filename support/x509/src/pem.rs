@@ -191,13 +191,14 @@ pub struct ReloadStatus<E> {
 }
 
 /// Calls `reload` on a blocking thread once per `period`, for ever, and sets `expiry` to when the certificates in use
-/// expire.
+/// expire. `failing` is 1 while `reload` fails.
 ///
 /// `setting` names the configuration section in log messages. Each error is logged once, until it changes.
 pub async fn reload_periodically<E: std::error::Error + Send + 'static>(
     setting: &str,
     period: Duration,
     expiry: Gauge,
+    failing: Gauge,
     reload: impl Fn() -> ReloadStatus<E> + Clone + Send + 'static,
 ) {
     let mut ticks = interval(period);
@@ -214,6 +215,7 @@ pub async fn reload_periodically<E: std::error::Error + Send + 'static>(
             }
         };
         expiry.set(expires_at_secs.map_or(f64::NAN, |at| at as f64));
+        failing.set(f64::from(reloaded.is_err()));
         match reloaded.map_err(|error| error.to_string()) {
             Ok(is_new) => {
                 last_error = None;

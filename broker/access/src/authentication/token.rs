@@ -194,6 +194,7 @@ mod tests {
             username_claim,
             public_key: None,
             jwks: None,
+            ca: None,
             issuer: None,
             audience: None,
             client_id_claim: None,

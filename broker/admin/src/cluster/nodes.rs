@@ -43,7 +43,7 @@ pub struct NodeView {
     silent_since: Option<u64>,
     /// Increases with every start of the node.
     epoch: u64,
-    /// Open connections.
+    /// Connected clients. The sessions of sinks are not counted.
     connections: u64,
     /// Whether the node is being removed from the cluster.
     leaving: bool,
@@ -60,7 +60,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    fn new(cluster: &Cluster, node: &NodeRecord) -> Self {
+    fn new(cluster: &Cluster, roster: &Roster, node: &NodeRecord) -> Self {
         let silence = cluster.status().silence_of(node.id());
         Self {
             name: node.name.clone(),
@@ -69,7 +69,7 @@ impl NodeView {
             since: node.state_since_ms,
             silent_since: silence.map(wall_ms_ago),
             epoch: node.epoch,
-            connections: node.connections,
+            connections: roster.client_connections_on(node),
             leaving: node.leaving,
             zone: Some(node.zone.clone()).filter(|zone| !zone.is_empty()),
             mqtt_address: node.mqtt_address.clone(),
@@ -112,7 +112,7 @@ impl From<NodeState> for NodeStatus {
 pub async fn list_nodes(State(state): State<AdminState>) -> Result<Json<NodeList>, Problem> {
     let cluster = state.cluster()?;
     let roster = cluster.roster();
-    let mut items: Vec<NodeView> = roster.nodes().map(|node| NodeView::new(cluster, node)).collect();
+    let mut items: Vec<NodeView> = roster.nodes().map(|node| NodeView::new(cluster, &roster, node)).collect();
     items.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Json(NodeList { items, next: None, seq: roster.seq().0, stale: !cluster.status().has_current_roster() }))
 }

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -18,9 +18,11 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
 use rollcall_config::HttpTlsSection;
+use rollcall_core::listener::failures::{HANDSHAKE_LOG_INTERVAL, HandshakeFailure};
 use rollcall_core::listener::transport::tls::{self, TlsError};
 use rollcall_util::net::{TcpListener, TcpStream};
 use rollcall_util::open_files::{self, SocketUser};
+use rollcall_util::throttle::LogThrottle;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -196,7 +198,20 @@ async fn handshake_and_serve(
     stream.set_nodelay(true)?;
     match tls {
         None => serve_connection(stream, connection).await,
-        Some(tls) => serve_connection(timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await??, connection).await,
+        Some(tls) => {
+            let accepted = timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await?;
+            let stream = accepted.inspect_err(|error| log_tls_failure(connection.peer, error))?;
+            serve_connection(stream, connection).await
+        }
+    }
+}
+
+/// Logs a failed TLS handshake with a rate limit, unless the peer has only closed the connection, as health checks do.
+fn log_tls_failure(peer: SocketAddr, error: &std::io::Error) {
+    static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
+    let failure = HandshakeFailure::of_tls_error(error);
+    if failure != HandshakeFailure::TlsAborted && LOG_THROTTLE.allows(HANDSHAKE_LOG_INTERVAL) {
+        tracing::warn!(%peer, likely_cause = failure.likely_cause(), %error, "HTTPS handshake failed");
     }
 }
 

@@ -78,7 +78,7 @@ pub struct PresenceGroupView {
 
 /// The number of members of each group, as of one scan of the history.
 #[derive(Clone)]
-pub(super) struct GroupSizes {
+pub(crate) struct GroupSizes {
     groups: Arc<PresenceGroups>,
     /// In the order of `groups`.
     sizes: Arc<[u64]>,
@@ -93,7 +93,7 @@ impl GroupSizes {
     }
 
     /// Returns the sizes of the current groups, and counts them if the last count is too old.
-    pub(super) async fn current(state: &AdminState) -> Result<GroupSizes, Problem> {
+    pub(crate) async fn current(state: &AdminState) -> Result<GroupSizes, Problem> {
         let mut cached = state.presence.group_sizes.clone().lock_owned().await;
         let groups = state.cluster()?.roster().presence_groups().clone();
         if groups.is_empty() {
@@ -123,7 +123,7 @@ impl GroupSizes {
     }
 
     /// Returns how many members of a group are offline, given how many are online.
-    pub(super) fn offline_count(&self, name: &str, online: u64) -> Option<u64> {
+    pub(crate) fn offline_count(&self, name: &str, online: u64) -> Option<u64> {
         let (_, size) = self.groups.iter().zip(&*self.sizes).find(|(group, _)| *group.name == *name)?;
         Some(size.saturating_sub(online))
     }

@@ -53,6 +53,8 @@ pub struct PresenceHistoryPage {
     /// The share of the whole range in which the client was online, from 0 to 1. The time before its first connect does
     /// not count.
     uptime: f64,
+    /// From when `uptime` counts: `since`, or the client's first connect if that is later.
+    counted_since: u64,
     since: u64,
     until: u64,
     /// Whether `since` is later than requested, because the history does not reach back further.
@@ -140,6 +142,7 @@ pub(crate) async fn get_presence_history(
             clientid: history.client_id,
             intervals: history.intervals.into_iter().map(PresenceInterval::from).collect(),
             uptime: history.uptime,
+            counted_since: history.counted_since_ms,
             since: history.range.since_ms,
             until: history.range.until_ms,
             truncated: since_ms.is_some_and(|since_ms| since_ms < history.range.since_ms),

@@ -70,6 +70,16 @@ pub(crate) async fn render_shared_group_metrics(state: &AdminState, headers: &He
     page.into_text()
 }
 
+/// Returns the name of each reported group that has messages, and the age of its oldest in seconds.
+pub(crate) async fn oldest_message_ages(cluster: &Cluster) -> Vec<(String, u64)> {
+    let roster = cluster.roster().clone();
+    let depths = read_depths(cluster, select_reported_groups(&roster), MAX_SHARD_READ_TIMEOUT).await;
+    depths
+        .into_iter()
+        .filter_map(|(group, depth)| Some((group.name().to_owned(), oldest_age_seconds(&depth?)?)))
+        .collect()
+}
+
 /// Returns how long a scrape waits for a shard. It is at most half of the scraper's own timeout, because the other
 /// metrics matter most when a shard is unavailable.
 fn shard_read_timeout(headers: &HeaderMap) -> Duration {

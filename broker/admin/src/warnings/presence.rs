@@ -13,21 +13,21 @@ use super::{ClusterWarning, WarningKind};
 const CUT_WARNING_MS: u64 = 24 * 60 * 60 * 1_000;
 
 pub(super) fn collect_presence_warnings(cluster: &Cluster, roster: &Roster) -> impl Iterator<Item = ClusterWarning> {
-    let now_ms = roster.wall_time_ms_at(cluster.replica().clock().now());
-    let causes = [
-        (roster.presence_cut_at_ms(), "it has reached presence.max_bytes"),
-        (cluster.presence().lost_at_ms(), "this node's file was damaged, and no other node has replaced it"),
-    ];
-    let cut = causes.into_iter().filter_map(move |(at_ms, cause)| {
-        Some(ClusterWarning {
-            about: WarningKind::PresenceCut,
-            since: Some(at_ms.filter(|at_ms| now_ms < at_ms + CUT_WARNING_MS)?),
-            text: format!("presence history was dropped before its retention, because {cause}"),
-            runbook: Some("/docs/runbooks#rollcallpresencecut"),
-            clientid: None,
-        })
-    });
-    cut.chain(retention_warning(roster))
+    let cut = cut_warning(cluster, roster.presence_cut_at_ms(), "it has reached presence.max_bytes");
+    cut.into_iter().chain(retention_warning(roster))
+}
+
+/// Returns a warning if this node has lost history that no other could replace.
+pub(super) fn lost_history_warning(cluster: &Cluster) -> Option<ClusterWarning> {
+    cut_warning(cluster, cluster.presence().lost_at_ms(), "its file was damaged, and no other node has replaced it")
+}
+
+fn cut_warning(cluster: &Cluster, cut_at_ms: Option<u64>, cause: &str) -> Option<ClusterWarning> {
+    let log_time = cluster.replica().clock().now();
+    let now_ms = cluster.roster().wall_time_ms_at(log_time);
+    let since = cut_at_ms.filter(|at_ms| now_ms < at_ms + CUT_WARNING_MS)?;
+    let text = format!("presence history was dropped before its retention, because {cause}");
+    Some(ClusterWarning::new(WarningKind::PresenceCut, text).since(since))
 }
 
 fn retention_warning(roster: &Roster) -> Option<ClusterWarning> {
@@ -38,11 +38,6 @@ fn retention_warning(roster: &Roster) -> Option<ClusterWarning> {
     let describe =
         |(name, retention_ms)| format!("{name} has {}", format_duration(Duration::from_millis(retention_ms)));
     let nodes = retentions().map(describe).collect::<Vec<_>>().join(", ");
-    Some(ClusterWarning {
-        about: WarningKind::PresenceRetention,
-        since: None,
-        text: format!("the nodes differ in presence.retention, so the longest applies: {nodes}"),
-        runbook: Some("/docs/presence#retention-and-limits"),
-        clientid: None,
-    })
+    let text = format!("the nodes differ in presence.retention, so the longest applies: {nodes}");
+    Some(ClusterWarning::new(WarningKind::PresenceRetention, text))
 }

@@ -56,7 +56,7 @@ impl AdminClient<'_> {
                 if *password {
                     bridge["secret"] = json!(prompt_secret("password", &name)?);
                 }
-                return self.set_entry("sinks", &name, &bridge);
+                return self.set_sink(&name, &bridge);
             }
             BridgeCommand::Show { name } => SinkCommand::Show { name: self.check_bridge_name(name)? },
             BridgeCommand::Remove { name } => SinkCommand::Remove { name: self.check_bridge_name(name)? },

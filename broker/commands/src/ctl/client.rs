@@ -205,6 +205,17 @@ impl<'a> AdminClient<'a> {
         self.request_json("GET", path)
     }
 
+    /// Fetches an optional part of a command's output. A failure is a warning that names `part`, and leaves the exit code
+    /// unchanged. A 404 means that there is nothing to show.
+    pub(super) fn get_or_warn(&self, path: &str, part: &str) -> Option<Value> {
+        match self.get(path) {
+            Ok(response) => return Some(response),
+            Err(CtlError::Refused { status: 404, .. }) => {}
+            Err(error) => eprintln!("warning: {part} are not shown: {error}"),
+        }
+        None
+    }
+
     /// Sends a request without a body, and returns the JSON response.
     pub(super) fn request_json(&self, method: &str, path: &str) -> Result<Value, CtlError> {
         self.read_json(path, self.send(method, path, JSON_CONTENT_TYPE)?)

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use rollcall_sinks::progress::LAGGING_AFTER_SECONDS;
 use rollcall_util::percent;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -21,6 +22,7 @@ pub(super) enum SinkCommand {
     Show { name: String },
     /// Create or replace a sink: a webhook, Kafka, PostgreSQL, a bridge, a file or a topic
     ///
+    /// It then tests the connection, as `check` does. A failed test is printed, and the command succeeds nevertheless.
     /// A replaced sink continues at its current position. With `--pull` or `--password`, this prompts for the secret on a terminal, and otherwise reads it from standard
     /// input. An empty input keeps the current secret.
     Set(Box<SinkDefinitionArgs>),
@@ -214,17 +216,21 @@ pub(crate) const PROGRESS_COLUMNS: [&str; 7] =
 
 /// Returns a sink with the fields `status`, `delivered` and `queued`, computed as on the live page.
 pub(crate) fn sink_row(sink: &Value) -> Value {
+    let count = |value: &Value| value.as_u64().unwrap_or_default();
     let status = if sink["enabled"] == false {
         "disabled"
     } else if sink["paused"] == true {
         "paused"
     } else if !sink["position"]["failing_since"].is_null() {
         "failing"
+    } else if count(&sink["lag_seconds"]) >= LAGGING_AFTER_SECONDS {
+        "lagging"
+    } else if count(&sink["dead_letters"]) > 0 {
+        "dead letters"
     } else {
         "running"
     };
     let mut row = sink.clone();
-    let count = |value: &Value| value.as_u64().unwrap_or_default();
     row["status"] = status.into();
     row["delivered"] = (count(&sink["position"]["delivered"]) + count(&sink["position"]["received"])).into();
     row["queued"] = (count(&sink["lag"]) + count(&sink["waiting"])).into();
@@ -242,7 +248,7 @@ impl AdminClient<'_> {
                 Ok(())
             }
             SinkCommand::Show { name } => self.show_entry("sinks", name),
-            SinkCommand::Set(definition) => self.set_entry("sinks", &definition.name, &definition.to_entry()?),
+            SinkCommand::Set(definition) => self.set_sink(&definition.name, &definition.to_entry()?),
             SinkCommand::Check(definition) => self.check_sink(definition),
             SinkCommand::Test { name, topic, payload } => {
                 self.control_sink(name, "test", &json!({ "topic": topic, "payload": payload }), "passed the test")
@@ -265,9 +271,38 @@ impl AdminClient<'_> {
         }
     }
 
+    /// Saves a sink, and prints the result of its connection test. The test cannot fail the command, because a sink may
+    /// be defined before its destination runs.
+    pub(super) fn set_sink(&self, name: &str, entry: &Value) -> Result<(), CtlError> {
+        self.set_entry("sinks", name, entry)?;
+        if self.dry_run || entry["enabled"] == false {
+            return Ok(());
+        }
+        let (has_failed, report) = match self.request_sink_check(name, entry) {
+            Ok(result) => {
+                let detail = format_value(&result["detail"]);
+                match (result["ok"] == true, result["verified"] != false) {
+                    (true, true) => (false, format!("checked: {detail}")),
+                    (true, false) => (false, format!("not verified: {detail}")),
+                    (false, _) => (true, format!("warning: {}", CtlError::SinkCheckFailed(detail))),
+                }
+            }
+            Err(error) => (true, format!("warning: the connection was not tested: {error}")),
+        };
+        if !self.json {
+            println!("{report}");
+        } else if has_failed {
+            eprintln!("{report}");
+        }
+        Ok(())
+    }
+
+    fn request_sink_check(&self, name: &str, entry: &Value) -> Result<Value, CtlError> {
+        self.post(&format!("sinks/{}/check", percent::encode(name)), &entry.to_string())
+    }
+
     fn check_sink(&self, definition: &SinkDefinitionArgs) -> Result<(), CtlError> {
-        let path = format!("sinks/{}/check", percent::encode(&definition.name));
-        let result = self.post(&path, &definition.to_entry()?.to_string())?;
+        let result = self.request_sink_check(&definition.name, &definition.to_entry()?)?;
         let detail = format_value(&result["detail"]);
         let is_ok = result["ok"] == true;
         self.print(&result, |_| {

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl AdminClient<'_> {
     pub(super) fn show_status(&self) -> Result<(), CtlError> {
-        let mut cluster = self.get("cluster")?;
+        let mut cluster = self.get_cluster_status("cluster")?;
         // The status is shown without the totals if the node is too old to have them, or cannot collect them now.
         let stats = self.get("stats");
         cluster["stats"] = stats.as_ref().cloned().unwrap_or_default();
@@ -68,17 +68,36 @@ impl AdminClient<'_> {
         })
     }
 
+    /// Fetches the cluster's status, and warns if it lacks the problems of some nodes.
+    fn get_cluster_status(&self, path: &str) -> Result<Value, CtlError> {
+        let is_incomplete = |cluster: &Value| cluster["missing_nodes"].get(0).is_some();
+        let mut cluster = self.get(path)?;
+        // The node waits only briefly for the others, so a busy one gets a second chance.
+        if is_incomplete(&cluster) {
+            cluster = self.get(path)?;
+        }
+        if is_incomplete(&cluster) {
+            eprintln!("warning: the health is incomplete: no report from {}", format_value(&cluster["missing_nodes"]));
+        }
+        Ok(cluster)
+    }
+
     pub(super) fn show_health(&self) -> Result<(), CtlError> {
         let alive = self.get("/healthz")?;
-        // Print the health before checking readiness, because it explains why the node is not ready. Only this request
-        // needs a token.
-        let cluster = self.get(CLUSTER_PATH);
-        if let (Ok(cluster), false) = (&cluster, self.json) {
-            print_health(cluster);
+        let mut cluster = match self.get_cluster_status(CLUSTER_PATH) {
+            // Probes run this command without a token, which only this request needs.
+            Err(error @ CtlError::Unauthorized { has_token: false, .. }) => {
+                eprintln!("warning: the health of the cluster is unknown, and only this node is checked: {error}");
+                Value::Null
+            }
+            other => other?,
+        };
+        // Print the health before checking readiness, because it explains why the node is not ready.
+        if !self.json {
+            print_health(&cluster);
         }
         let ready = self.get("/readyz")?;
-        let has_printed_condition = cluster.as_ref().is_ok_and(|cluster| condition_summary(cluster).is_some());
-        let mut cluster = cluster.unwrap_or_default();
+        let has_printed_condition = condition_summary(&cluster).is_some();
         let condition = cluster["health"].take();
         let warnings = cluster["warnings"].take();
         let responses = json!({ "healthz": alive, "readyz": ready, "condition": condition, "warnings": warnings });
@@ -143,6 +162,9 @@ impl AdminClient<'_> {
             let mut table = TextTable::new(&columns);
             list["items"].as_array().into_iter().flatten().for_each(|node| table.push_row(activity_row(node)));
             print!("{table}");
+            for node in list["items"].as_array().into_iter().flatten().filter(|node| node["answers"] == false) {
+                eprintln!("warning: no response from {}", format_value(&node["node"]));
+            }
         })
     }
 
@@ -178,6 +200,9 @@ impl AdminClient<'_> {
             .count();
         if up < min_nodes {
             return Ok(Some(format!("{up} of {min_nodes} nodes are up")));
+        }
+        if let Some(warning) = warnings(&cluster).find(|warning| warning["about"] == "shard_without_majority") {
+            return Ok(Some(format_value(&warning["text"])));
         }
         let groups = items(&cluster["groups"]);
         let leaderless = groups.iter().find(|group| group["held"] == true && group["leader"].is_null());

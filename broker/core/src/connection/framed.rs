@@ -13,6 +13,7 @@ use rollcall_telemetry::traffic::{ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_S
 
 use super::recorder::PacketRecorder;
 use super::traffic::UncountedTraffic;
+use crate::listener::failures::HandshakeFailure;
 use crate::listener::transport::{HasSocket as _, Transport, TransportReady, free_if_empty};
 
 /// The size of the first read. It fits most CONNECTs, and is small because all clients may connect at the same time.
@@ -242,6 +243,11 @@ impl FramedTransport {
     /// Returns the protocol version, once a CONNECT has been decoded far enough.
     pub(super) fn version(&self) -> Option<Version> {
         self.decoder.version()
+    }
+
+    /// Recognizes the start of another protocol in place of the CONNECT.
+    pub(super) fn detect_wrong_protocol(&self) -> Option<HandshakeFailure> {
+        if self.version().is_some() { None } else { HandshakeFailure::instead_of_mqtt(&self.input) }
     }
 
     /// Searches the remaining input for a DISCONNECT, and discards all packets before it. Adds the publishes among them

@@ -101,6 +101,8 @@ impl Connection {
         if !self.framed.has_undecoded() || !self.may_read() {
             return None;
         }
+        // Decoding consumes the bytes that identify another protocol.
+        let wrong_protocol = self.framed.detect_wrong_protocol();
         let input = match self.framed.decode() {
             Ok(packet) => {
                 let packet = packet?;
@@ -109,7 +111,12 @@ impl Connection {
                 }
                 ClientInput::Packet(packet)
             }
-            Err(error) => self.skip_or_reject(error)?,
+            Err(error) => {
+                if let Some(failure) = wrong_protocol {
+                    self.client.listener.handshake_failures.report(failure, self.client.peername, &error);
+                }
+                self.skip_or_reject(error)?
+            }
         };
         if input.is_acknowledgement() || (self.backlog.is_empty() && self.may_pass(&input)) {
             return Some(input);

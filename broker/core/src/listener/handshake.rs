@@ -14,6 +14,7 @@ use rollcall_util::net::TcpStream;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
+use crate::listener::failures::HandshakeFailure;
 use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::peeked::PeekedStream;
 use crate::listener::transport::proxy_protocol::ProxyHeaderError;
@@ -77,6 +78,8 @@ pub enum HandshakeError {
     UntrustedProxy,
     #[error(transparent)]
     Proxy(#[from] ProxyHeaderError),
+    #[error("the peer speaks another protocol")]
+    WrongProtocol(HandshakeFailure),
     #[error("TLS: {0}")]
     Tls(io::Error),
     #[error("client certificate {} is {} {}", .0.peer_certificate.sn, .0.status.as_str(), .0.detail)]
@@ -191,25 +194,50 @@ impl ListenerHandshake {
             peername = header.source.unwrap_or(peername);
             proxied_name = header.common_name.filter(|_| self.takes_name_from_proxy);
         }
-        let mut client = TlsClientInfo::default();
-        let negotiated = match (&self.tls, &self.websocket_path) {
-            (None, None) => NegotiatedTransport::Mqtt(Transport::Tcp(stream)),
-            (Some((acceptor, _)), None) => {
-                let encrypted;
-                (encrypted, client) = self.accept_tls(acceptor, stream, peername).await?;
-                NegotiatedTransport::Mqtt(Transport::layered(encrypted))
-            }
-            (None, Some(path)) => self.open_websocket(stream, path, accepts_http, &mut peername).await?,
-            (Some((acceptor, _)), Some(path)) => {
-                let encrypted;
-                (encrypted, client) = self.accept_tls(acceptor, stream, peername).await?;
-                self.open_websocket(encrypted, path, accepts_http, &mut peername).await?
-            }
-        };
+        let wrong_protocol = self.detect_wrong_protocol(&stream).await?;
+        // The handshakes run nevertheless, so that the peer gets their error response.
+        let opened = self.open_layers(stream, accepts_http, &mut peername).await;
+        let (negotiated, mut client) =
+            opened.map_err(|error| wrong_protocol.map_or(error, HandshakeError::WrongProtocol))?;
         if let Some(common_name) = proxied_name {
             client.certificate = Some(Arc::new(PeerCertificate::verified_by_proxy(common_name)));
         }
         Ok((negotiated, peername, client))
+    }
+
+    /// Peeks at the start of the TLS or WebSocket handshake. Fails if the peer closes the connection instead.
+    async fn detect_wrong_protocol(&self, stream: &TcpStream) -> io::Result<Option<HandshakeFailure>> {
+        if self.tls.is_none() && self.websocket_path.is_none() {
+            return Ok(None);
+        }
+        let mut start = [0; 4];
+        match stream.peek(&mut start).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            count if self.tls.is_some() => Ok(HandshakeFailure::instead_of_tls(&start[..count])),
+            count => Ok(HandshakeFailure::instead_of_plain_text(&start[..count])),
+        }
+    }
+
+    /// Performs the TLS and WebSocket handshakes, as far as the listener has these layers.
+    async fn open_layers(
+        &self,
+        stream: TcpStream,
+        accepts_http: bool,
+        peername: &mut SocketAddr,
+    ) -> Result<(NegotiatedTransport, TlsClientInfo), HandshakeError> {
+        let Some((acceptor, _)) = &self.tls else {
+            let negotiated = match &self.websocket_path {
+                None => NegotiatedTransport::Mqtt(Transport::Tcp(stream)),
+                Some(path) => self.open_websocket(stream, path, accepts_http, peername).await?,
+            };
+            return Ok((negotiated, TlsClientInfo::default()));
+        };
+        let (encrypted, client) = self.accept_tls(acceptor, stream, *peername).await?;
+        let negotiated = match &self.websocket_path {
+            None => NegotiatedTransport::Mqtt(Transport::layered(encrypted)),
+            Some(path) => self.open_websocket(encrypted, path, accepts_http, peername).await?,
+        };
+        Ok((negotiated, client))
     }
 
     async fn open_websocket<S>(
@@ -222,14 +250,9 @@ impl ListenerHandshake {
     where
         S: AsyncRead + AsyncWrite + HasSocket + Send + Unpin + 'static,
     {
-        if !accepts_http {
-            let accepted =
-                websocket::accept(stream, path, self.max_packet_bytes, &self.forwarding_proxies, peername).await;
-            return Ok(NegotiatedTransport::Mqtt(Transport::layered(accepted.map_err(HandshakeError::WebSocket)?)));
-        }
-        // A WebSocket upgrade starts with GET, and an HTTP publish with POST.
+        // A WebSocket upgrade starts with GET, an HTTP publish with POST, and a health check sends nothing.
         let (first, stream) = PeekedStream::new(stream).await?;
-        if first == b'P' {
+        if accepts_http && first == b'P' {
             return Ok(NegotiatedTransport::Http(Box::new(stream)));
         }
         let accepted = websocket::accept(stream, path, self.max_packet_bytes, &self.forwarding_proxies, peername).await;

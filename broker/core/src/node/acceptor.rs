@@ -133,7 +133,7 @@ async fn run_handshake(
             Some(Box::new(NewConnection { listener, connection_number, established, handshake_permit }))
         }
         Err(error) => {
-            tracing::debug!(%error, %peername, "handshake failed");
+            settings.context.handshake_failures.report((&error).into(), peername, &error);
             refused.increment(1);
             if let HandshakeError::Certificate(rejected, from) = error {
                 // Boxed, because this is rare and thousands of handshakes may run concurrently.

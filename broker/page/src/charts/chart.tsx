@@ -21,6 +21,8 @@ export interface TimeWindow {
 
 const SERIES_COLOR_COUNT = 6
 const CHART_HEIGHT = 160
+/** The room for one label of the time axis. Half of the last label can lie beyond the axis. */
+const TIME_LABEL_WIDTH = 64
 const FILL_OPACITY = 0.18
 const SHADE_OPACITY = 0.25
 const NO_RANGES: TimeWindow[] = []
@@ -89,7 +91,7 @@ const plotOptions = (names: string[], unit: Unit, latest: LatestProps, width: nu
   return {
     width,
     height: CHART_HEIGHT,
-    padding: [8, 20, 0, 0],
+    padding: [8, TIME_LABEL_WIDTH / 2, 0, 0],
     cursor: { y: false, sync: { key: 'activity' }, drag: { x: false } },
     legend: { markers: { width: 0, fill: (_, index) => String(lines[index - 1]?.stroke ?? 'transparent') } },
     scales: {
@@ -103,7 +105,7 @@ const plotOptions = (names: string[], unit: Unit, latest: LatestProps, width: nu
         ...axis,
         grid: { show: false },
         size: 28,
-        space: 64,
+        space: TIME_LABEL_WIDTH,
         values: (_plot, ticks, _axis, _space, tickSeconds) => ticks.map((tick) => formatTick(tick, tickSeconds)),
       },
       {

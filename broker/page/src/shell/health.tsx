@@ -2,7 +2,7 @@
 import { BookOpen, CircleAlert, CircleCheck, MonitorSmartphone, TriangleAlert } from 'lucide-preact'
 import type { Cluster, Warning } from '../api/types'
 import { Card } from '../ui/card'
-import type { Tone } from '../ui/feedback'
+import { Alert, type Tone } from '../ui/feedback'
 import { capitalize, formatCount } from '../ui/format'
 import { Time } from '../ui/text'
 import { clientLink } from './route'
@@ -12,7 +12,16 @@ const HEALTH_TONES: Record<Cluster['health']['state'], Tone> = {
   impaired: 'warning',
   not_serving: 'bad',
 }
-const CRITICAL_WARNINGS: Warning['about'][] = ['no_majority', 'data_damaged']
+const CRITICAL_WARNINGS: Warning['about'][] = [
+  'no_majority',
+  'shard_without_majority',
+  'no_leader',
+  'disk_failed',
+  'disk_low',
+  'data_damaged',
+]
+const SINK_WARNINGS: Warning['about'][] = ['sink_failing', 'sink_filling', 'sink_lagging', 'dead_letters']
+const ACCESS_WARNINGS: Warning['about'][] = ['open_listener', 'client_id_unbound']
 /** These start with a node's name, whose case must be kept. */
 const NODE_WARNINGS: Warning['about'][] = ['node_silent', 'node_stopped']
 
@@ -37,8 +46,8 @@ const WarningItem = ({ warning }: { warning: Warning }) => {
               {warning.clientid || '(empty)'}
             </a>
           )}
-          {warning.about === 'sink_failing' && <a href="#/sinks">Sinks</a>}
-          {warning.about === 'open_listener' && <a href="#/access">Access control</a>}
+          {SINK_WARNINGS.includes(warning.about) && <a href="#/sinks">Sinks</a>}
+          {ACCESS_WARNINGS.includes(warning.about) && <a href="#/access">Access control</a>}
           {warning.runbook && (
             <a href={warning.runbook} target="_blank" rel="noopener">
               <BookOpen />
@@ -63,8 +72,12 @@ const describeTolerance = ({ tolerated_failures: count }: Cluster['health']) => 
     : `The cluster survives ${formatCount(count, 'node failure')}.`
 }
 
-export const WarningsCard = ({ cluster: { warnings, health } }: { cluster: Cluster }) => {
+export const WarningsCard = ({ cluster: { warnings, health, missing_nodes } }: { cluster: Cluster }) => {
+  // Behind a load balancer, a node of an earlier version may answer without this field.
+  const incomplete = missing_nodes?.length ? `The health is incomplete: no report from ${missing_nodes.join(', ')}.` : ''
   if (warnings.length === 0) {
+    if (health.state !== 'serving') return <Alert tone="bad">{health.text}.</Alert>
+    if (incomplete) return <Alert tone="warning">{incomplete}</Alert>
     return (
       <p class="card all-clear good">
         <CircleCheck />
@@ -77,7 +90,7 @@ export const WarningsCard = ({ cluster: { warnings, health } }: { cluster: Clust
   return (
     <Card
       class="warnings"
-      subtitle={describeTolerance(health)}
+      subtitle={incomplete || describeTolerance(health)}
       title={
         <>
           Needs attention <span class="count-badge warning">{warnings.length}</span>

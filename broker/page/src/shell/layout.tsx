@@ -3,20 +3,26 @@ import { Menu, X } from 'lucide-preact'
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { withQuery } from '../api/client'
+import { useApi } from '../api/polling'
 import { SearchInput } from '../ui/controls'
 import { useCluster } from './context'
 import { HealthIndicator } from './health'
 import { Account } from './sign-in'
 import { VIEW_GROUPS, type View } from './views'
 
-const Navigation = ({ current, onNavigate }: { current: View; onNavigate: () => void }) => (
+const PRODUCTS_POLL_INTERVAL_MS = 60_000
+
+const Navigation = ({ current, onNavigate }: { current: View; onNavigate: () => void }) => {
+  const products = useApi('products', { limit: 1 }, { intervalMs: PRODUCTS_POLL_INTERVAL_MS, version: current.needsProducts })
+  const usesProducts = current.needsProducts || Boolean(products.data?.items.length)
+  return (
   <nav aria-label="Views">
     {VIEW_GROUPS.map((group) => (
       <div key={group.title}>
         <p id={`group-${group.title}`}>{group.title}</p>
         <ul aria-labelledby={`group-${group.title}`}>
           {group.views
-            .filter((view) => view.parent === undefined)
+            .filter((view) => view.parent === undefined && (usesProducts || !view.needsProducts))
             .map(({ path, title, icon: Icon }) => (
               <li key={path}>
                 <a
@@ -33,7 +39,7 @@ const Navigation = ({ current, onNavigate }: { current: View; onNavigate: () => 
       </div>
     ))}
   </nav>
-)
+)}
 
 const ClientSearch = () => {
   const [text, setText] = useState('')

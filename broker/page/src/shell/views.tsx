@@ -54,6 +54,8 @@ export interface View {
   renderItem?: (item: string, route: Route) => ComponentChildren
   /** The role without which the view is replaced by an explanation. */
   role?: 'operator'
+  /** Set for the views of Alibaba Cloud IoT, which are in the sidebar only while they are in use. */
+  needsProducts?: boolean
 }
 
 const OVERVIEW: View = {
@@ -121,8 +123,8 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
         icon: Rss,
         render: ({ parameters, visit }) => <SubscriptionsView key={visit} parameters={parameters} />,
       },
-      { path: 'products', title: 'Products', icon: Boxes, render: () => <ProductsView /> },
-      { path: 'updates', title: 'Firmware updates', icon: CloudDownload, render: () => <CampaignsView /> },
+      { path: 'products', title: 'Products', icon: Boxes, needsProducts: true, render: () => <ProductsView /> },
+      { path: 'updates', title: 'Firmware updates', icon: CloudDownload, needsProducts: true, render: () => <CampaignsView /> },
     ],
   },
   {

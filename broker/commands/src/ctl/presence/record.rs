@@ -26,7 +26,7 @@ impl AdminClient<'_> {
             record["last_refusal"]["detail"] = detail;
         }
         // The explanations are optional, so that the exit code is that of `--json`.
-        let reasons = self.get("reasons").unwrap_or_default();
+        let reasons = self.get_or_warn("reasons", "explanations").unwrap_or_default();
         println!("{}", describe_record(&record, &reasons, at.is_some()).join("\n"));
         Ok(())
     }
@@ -44,7 +44,8 @@ impl AdminClient<'_> {
     fn find_disconnect_detail(&self, client_id: &Value, time: &Value, reason: &Value) -> Value {
         let Some(time) = time.as_u64() else { return Value::Null };
         let filter = query_suffix(&[("clientid", client_id.as_str()), ("reason", reason.as_str())]);
-        let page = self.get(&format!("events?event=client.disconnected&since={time}&until={time}{filter}"));
+        let path = format!("events?event=client.disconnected&since={time}&until={time}{filter}");
+        let page = self.get_or_warn(&path, "details");
         page.map_or(Value::Null, |page| page["items"][0]["detail"].clone())
     }
 }

@@ -18,7 +18,7 @@ impl AdminClient<'_> {
         let path = format!("sessions/{}", percent::encode(client_id));
         let mut session = self.get(&path).map_err(super::explain_missing_session)?;
         if session["online"] == true
-            && let Ok(connection) = self.get(&format!("{path}/connection"))
+            && let Some(connection) = self.get_or_warn(&format!("{path}/connection"), "the connection's counters")
         {
             session["received"] = connection["received"].clone();
             session["sent"] = connection["sent"].clone();
@@ -37,7 +37,7 @@ impl AdminClient<'_> {
         }
         if !self.json
             && matches!(session, Err(CtlError::NoSession { .. }))
-            && let Ok(drops) = self.get(&format!("sessions/{}/drops", percent::encode(client_id)))
+            && let Some(drops) = self.get_or_warn(&format!("sessions/{}/drops", percent::encode(client_id)), "drops")
         {
             print!("{}", describe_drops(&drops));
         }

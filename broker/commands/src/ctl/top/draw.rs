@@ -93,7 +93,9 @@ fn notice(view: &TopScreen, snapshot: &ClusterSnapshot) -> Line<'static> {
         Some((text, _)) => text.red(),
         None => Span::default(),
     };
-    let warning = missing_nodes_warning(&snapshot.stats).map(|warning| format!("; {warning}").yellow());
+    let without_totals = snapshot.stats.is_null().then(|| "warning: some totals are unavailable".to_owned());
+    let warning =
+        missing_nodes_warning(&snapshot.stats).or(without_totals).map(|warning| format!("; {warning}").yellow());
     [health].into_iter().chain(warning).collect()
 }
 

@@ -45,7 +45,7 @@ pub struct TlsIdentity {
     files: TlsFiles,
     certified_key: ArcSwap<CertifiedKey>,
     client_trust: Option<Arc<TrustSource>>,
-    /// The file contents at the last check, so that an invalid file is reported only once.
+    /// The file contents that are in use.
     last_contents: Mutex<TlsFileContents>,
 }
 
@@ -96,9 +96,8 @@ impl TlsIdentity {
         if *last_contents == contents {
             return Ok(false);
         }
-        let loaded = self.files.parse(&contents);
+        let ParsedTlsFiles { certified, verifier } = self.files.parse(&contents)?;
         *last_contents = contents;
-        let ParsedTlsFiles { certified, verifier } = loaded?;
         self.certified_key.store(Arc::new(certified));
         if let (Some(TrustSource::File(current)), Some(verifier)) = (self.client_trust.as_deref(), verifier) {
             current.store(Arc::new(verifier));
@@ -106,12 +105,13 @@ impl TlsIdentity {
         Ok(true)
     }
 
-    /// Reloads the files every `interval` and updates the certificate expiry metric, which is labelled with
+    /// Reloads the files every `interval` and updates the certificate metrics, which are labelled with
     /// `config_key`. Never returns.
     pub async fn reload_periodically(self: Arc<Self>, config_key: String, interval: Duration) {
         let expiry = table::CERT_EXPIRY.gauge(&[&config_key]);
+        let failing = table::CERT_RELOAD_FAILING.gauge(&[&config_key]);
         let check = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.expires_at_secs() };
-        reload_periodically(&config_key, interval, expiry, check).await;
+        reload_periodically(&config_key, interval, expiry, failing, check).await;
     }
 }
 

@@ -50,7 +50,9 @@ export const AccessView = ({ tab }: { tab?: string }) => {
       <PageHeader
         title="Access control"
         description="Which clients may connect, publish and subscribe. Changes also apply to connected clients."
-      />
+      >
+        <a href="#/products">Alibaba Cloud IoT products</a>
+      </PageHeader>
       <AccessSettings />
       <Tabs
         label="Access control"

@@ -1,5 +1,6 @@
 // The fleet view: every known client, now or at an earlier time. Its filters are kept in the URL.
-import { Download, Wifi } from 'lucide-preact'
+import { Download, ListFilter, Wifi } from 'lucide-preact'
+import { useState } from 'preact/hooks'
 import { withQuery } from '../../api/client'
 import { useApi } from '../../api/polling'
 import { useUrlFilters } from '../../shell/route'
@@ -139,6 +140,9 @@ export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
   const list = error?.status === HISTORY_GONE_STATUS ? undefined : data
   const isPast = filters.at !== ''
   const isFiltered = Object.values(filters).some((value) => value !== '')
+  // On a phone, all filters except the search are behind a button.
+  const [areFiltersOpen, setFiltersOpen] = useState(false)
+  const hiddenFilterCount = FILTER_NAMES.filter((name) => name !== 'search' && filters[name] !== '').length
   const empty = (
     <EmptyState icon={Wifi} title="No clients yet">
       Every client that connects or is refused is listed here, also after it has left.
@@ -147,7 +151,7 @@ export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
   return (
     <>
       <PresenceHeader current="fleet" />
-      <Card>
+      <Card class={areFiltersOpen ? undefined : 'filters-closed'}>
         <div class="toolbar">
           <SearchInput
             label="Search"
@@ -155,6 +159,10 @@ export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
             value={filters.search}
             onChange={(search) => update({ search })}
           />
+          <button type="button" class="phone-only" aria-expanded={areFiltersOpen} onClick={() => setFiltersOpen(!areFiltersOpen)}>
+            <ListFilter />
+            {hiddenFilterCount > 0 ? `Filters (${hiddenFilterCount})` : 'Filters'}
+          </button>
           <TimeInput
             label="At time"
             value={isPast ? (parseTime(filters.at) ?? list?.at) : undefined}

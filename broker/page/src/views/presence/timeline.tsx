@@ -26,10 +26,10 @@ interface Period {
   reason?: string | null
 }
 
-/** Splits the range into consecutive periods. */
-const toPeriods = ({ intervals, since, until, next }: PresenceHistory) => {
+/** Splits the range into consecutive periods. The time before the client's first connect has none. */
+const toPeriods = ({ intervals, since, counted_since = since, until, next }: PresenceHistory) => {
   const periods: Period[] = [
-    { state: next ? 'unknown' : 'offline', start: since, end: intervals[0]?.connected_at ?? until },
+    { state: next ? 'unknown' : 'offline', start: counted_since, end: intervals[0]?.connected_at ?? until },
   ]
   // The connections of a registered client can overlap.
   let onlineUntil = since
@@ -64,6 +64,7 @@ const Timeline = ({ history }: { history: PresenceHistory }) => {
     <figure class="timeline">
       <figcaption>
         <span class="key online">Online</span> <span class="key offline">Offline</span>
+        {history.counted_since > history.since && <span class="key unseen">Not seen yet</span>}
         {outages.length > 0 && <span class="key outage">Cluster outage</span>}
         <span class="muted"> {reasons.length === 0 ? 'No disconnects' : `Disconnects: ${reasons.join(', ')}`}</span>
       </figcaption>
@@ -178,7 +179,7 @@ export const ClientUptime = ({
       {history && (
         <>
           <div class="card-body stack">
-            <UptimeSummary {...history} />
+            <UptimeSummary {...history} since={history.counted_since ?? history.since} />
             {history.next && (
               <p class="muted">
                 Only the newest {formatNumber(history.intervals.length)} connections are shown. The uptime and the CSV

@@ -1,0 +1,92 @@
+//! The background task that samples this node, for the warnings that depend on the recent past.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rollcall_cluster::Cluster;
+use rollcall_core::node_query::is_responding;
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::roster::{NodeRecord, NodeState};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use super::group_baseline::GroupBaselines;
+use super::rates::CounterHistory;
+use super::trends::{FreeSpaceHistory, StatusHistory, StatusSample};
+use super::{ClusterWarning, NODE_REPORT_QUERY, NodeReport, WarningKind, node};
+use crate::state::AdminState;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const SAMPLES_PER_MINUTE: usize = 60 / SAMPLE_INTERVAL.as_secs() as usize;
+
+/// The warnings as of the last sample.
+#[derive(Default)]
+pub(crate) struct MonitorFindings {
+    /// These go into the node's report.
+    pub(super) about_node: Vec<ClusterWarning>,
+    /// Every node finds these by itself.
+    pub(super) about_cluster: Vec<ClusterWarning>,
+}
+
+/// Updates `state.monitor_findings` after each sample. Never returns.
+pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
+    let mut counters = CounterHistory::default();
+    let mut statuses = StatusHistory::default();
+    let mut free_space = FreeSpaceHistory::default();
+    let mut baselines = GroupBaselines::default();
+    let mut group_warnings = Vec::new();
+    let mut disk_faults = LastDiskFaults::default();
+    let mut ticks = interval(SAMPLE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for sample_in_minute in (0..SAMPLES_PER_MINUTE).cycle() {
+        ticks.tick().await;
+        if sample_in_minute == 0 {
+            let space = cluster.disk_space();
+            free_space.push(space.usage().free_bytes.saturating_sub(space.min_free_bytes()));
+            // While the presence history cannot be read, the previous result stays.
+            if let Ok(Ok(warnings)) = timeout(SAMPLE_INTERVAL, baselines.observe(&state)).await {
+                group_warnings = warnings;
+            }
+        }
+        statuses.push(StatusSample::take(&cluster).await);
+        let mut about_cluster = disk_faults.update(&cluster).await;
+        about_cluster.extend(statuses.backlog_warnings());
+        about_cluster.extend_from_slice(&group_warnings);
+
+        let metrics = state.metrics.render();
+        let mut about_node = counters.observe(&metrics);
+        about_node.extend(node::certificate_warnings(&state, &metrics));
+        about_node.extend(node::open_files_warning());
+        about_node.extend(statuses.node_warnings());
+        about_node.extend(free_space.filling_warning());
+        state.monitor_findings.store(Arc::new(MonitorFindings { about_node, about_cluster }));
+    }
+}
+
+/// The disk fault that each unhealthy node has last reported. Such a node exits, and can then no longer name the cause.
+#[derive(Default)]
+struct LastDiskFaults(BTreeMap<NodeId, ClusterWarning>);
+
+impl LastDiskFaults {
+    /// Asks the unhealthy nodes for their reports, and returns the faults of those that are down.
+    async fn update(&mut self, cluster: &Cluster) -> Vec<ClusterWarning> {
+        let mut nodes: Vec<NodeRecord> =
+            cluster.roster().nodes().filter(|node| node.id() != cluster.node_id()).cloned().collect();
+        nodes.retain(|node| node.state() == NodeState::Down || !cluster.status().is_responsive(node.id()));
+        self.0.retain(|id, _| nodes.iter().any(|node| node.id() == *id));
+        let requests = nodes.iter().map(|node| NODE_REPORT_QUERY.send_even_if_down::<NodeReport>(cluster, node));
+        let reports = join_all(requests).await;
+        for (node, report) in nodes.iter().zip(reports) {
+            let mut warnings = report.iter().flat_map(NodeReport::known_warnings);
+            if let Some(fault) =
+                warnings.find(|warning| matches!(warning.about, WarningKind::DiskFailed | WarningKind::DiskStalled))
+            {
+                let text = format!("the last report of {} was: {}", node.name, fault.text);
+                self.0.insert(node.id(), ClusterWarning { text, ..fault });
+            }
+        }
+        let down = nodes.iter().filter(|node| !is_responding(cluster, node));
+        down.filter_map(|node| self.0.get(&node.id()).cloned()).collect()
+    }
+}
