@@ -1,23 +1,20 @@
 //! The PostgreSQL sink, which inserts each batch of records into a table in one transaction.
 //!
-//! - `connector`: finds a server and logs in
 //! - `statement`: builds the INSERT for the table's current columns
 //! - `connection`: runs it and classifies its errors
 
 mod connection;
-mod connector;
 mod statement;
 
-use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rollcall_outbound::SecretUrl;
+use rollcall_outbound::postgres::{PostgresConnector, describe_error, parse_url};
+use tokio_postgres::Error;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::{Config, Error};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::definition::Sink;
 use super::outcome::SendOutcome;
@@ -26,14 +23,7 @@ use super::template::RecordTemplateError;
 use super::tls::{self, ServerSettingsError};
 use crate::destination::{BatchLimits, CheckFinding, CheckResult, Destination, SendAttempt, send_async, with_timeout};
 use connection::PostgresConnection;
-use connector::PostgresConnector;
 use statement::TableMapping;
-
-/// The length to which server errors are truncated. They quote the offending value, which may be a whole payload.
-const MAX_ERROR_CHARS: usize = 200;
-/// Values of `sslmode` that the library does not support, with their replacements. Here, `require` also verifies the
-/// certificate.
-const SSL_MODE_ALIASES: [(&str, &str); 3] = [("verify-full", "require"), ("verify-ca", "require"), ("allow", "prefer")];
 
 /// Why the definition of a PostgreSQL sink is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -68,31 +58,22 @@ impl PostgresDestination {
     pub fn new(sink: &Sink) -> Result<Self, PostgresDefinitionError> {
         let url = sink.url.as_ref().map(SecretUrl::expose);
         let url = url.filter(|url| url.starts_with("postgres://") || url.starts_with("postgresql://"));
-        let mut url = url.ok_or(PostgresDefinitionError::InvalidScheme)?.to_owned();
-        for (alias, mode) in SSL_MODE_ALIASES {
-            url = url.replace(&format!("sslmode={alias}"), &format!("sslmode={mode}"));
-        }
-        let mut config: Config = url.parse().map_err(PostgresDefinitionError::InvalidUrl)?;
+        let url = url.ok_or(PostgresDefinitionError::InvalidScheme)?;
+        let mut config = parse_url(url).map_err(PostgresDefinitionError::InvalidUrl)?;
         if config.get_password().is_some() {
             return Err(PostgresDefinitionError::PasswordInUrl);
         }
         if sink.ca.is_some() || sink.cert.is_some() {
             config.ssl_mode(SslMode::Require);
         }
-        config.application_name("rollcall");
         if let Some(username) = &sink.username {
             config.user(username);
         }
         if let Some(password) = &sink.secret {
             config.password(password);
         }
-        let mut tls = tls::client_config(sink)?;
-        if config.get_ssl_mode() == SslMode::Prefer {
-            // As in libpq: an attacker who could forge a certificate could just as well refuse TLS.
-            tls::accept_any_certificate(&mut tls);
-        }
+        let connector = PostgresConnector::new(config, tls::client_config(sink)?, "sinks.timeout");
         let mapping = TableMapping::new(sink)?;
-        let connector = PostgresConnector { config, tls: MakeRustlsConnect::new(tls) };
         Ok(PostgresDestination { connector, mapping, connection: Mutex::default() })
     }
 
@@ -139,13 +120,5 @@ impl Destination for PostgresDestination {
             self.open_connection(timeout).await?.check_insert().await?;
             Ok(CheckFinding::Verified("connected to PostgreSQL, and rows can be inserted into the table".to_owned()))
         }))
-    }
-}
-
-fn describe_error(error: &Error) -> String {
-    match (error.as_db_error(), error.source()) {
-        (Some(error), _) => error.message().chars().take(MAX_ERROR_CHARS).collect(),
-        (None, Some(cause)) => format!("{error}: {cause}"),
-        (None, None) => error.to_string(),
     }
 }

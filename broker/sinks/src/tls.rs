@@ -63,13 +63,6 @@ pub fn client_config(sink: &Sink) -> Result<ClientConfig, ServerSettingsError> {
     Ok(config)
 }
 
-/// Turns off certificate verification, so that the connection is encrypted but the server is not authenticated.
-#[cfg(feature = "postgres")]
-pub fn accept_any_certificate(config: &mut ClientConfig) {
-    let verifier = ServerVerifier { chain: ChainVerifier::default(), check: ServerCheck::Nothing };
-    config.dangerous().set_certificate_verifier(Arc::new(verifier));
-}
-
 /// Parses a sink's URL, such as `kafka://a,b:9093`, into `host:port` addresses, with a TLS configuration if the scheme
 /// ends in an extra `s`. `ports` are the default ports without and with TLS.
 ///

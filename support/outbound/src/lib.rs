@@ -4,6 +4,8 @@
 pub mod aws;
 pub mod dial;
 mod https;
+#[cfg(feature = "postgres")]
+pub mod postgres;
 mod resolver;
 mod reuse;
 mod tcp;

@@ -3,13 +3,16 @@
 //! The library's own `connect` would wait for a silent address until the attempt times out. It is also what applies the
 //! URL's options for hosts and sockets, so that is done here.
 
+use std::error::Error as _;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::SliceRandom as _;
-use rollcall_outbound::dial;
 use rollcall_util::dns;
+use rollcall_x509::{ChainVerifier, ServerCheck, ServerVerifier};
+use rustls::ClientConfig;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -21,14 +24,19 @@ use tokio_postgres::{Client, Config, Error, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tracing::Instrument as _;
 
-use super::describe_error;
+use crate::dial;
 
+/// The length to which server errors are truncated. They quote the offending value, which may be a whole payload.
+const MAX_ERROR_CHARS: usize = 200;
+/// Values of `sslmode` that the library does not support, with their replacements. Here, `require` also verifies the
+/// certificate.
+const SSL_MODE_ALIASES: [(&str, &str); 3] = [("verify-full", "require"), ("verify-ca", "require"), ("allow", "prefer")];
 const DEFAULT_PORT: u16 = 5432;
-/// The fraction of `sinks.timeout` that the hosts share. Connecting must end first, so that its error is reported.
+/// The fraction of the timeout that the hosts share. Connecting must end first, so that its error is reported.
 const CONNECT_TIMEOUT_RATIO: f64 = 0.9;
 
 /// A client, with the task that drives its socket.
-type PostgresSession = (Client, JoinSet<Result<(), Error>>);
+pub type PostgresSession = (Client, JoinSet<Result<(), Error>>);
 
 /// Why a server cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -41,14 +49,16 @@ pub enum PostgresConnectError {
     Login(#[from] Error),
     #[error("the server does not match target_session_attrs")]
     SessionAttributes,
-    #[error("it does not answer in time (sinks.timeout)")]
-    TimedOut,
+    #[error("it does not answer in time ({0})")]
+    TimedOut(&'static str),
 }
 
-/// Opens the connections of one sink.
+/// Opens the connections to one database.
 pub struct PostgresConnector {
-    pub config: Config,
-    pub tls: MakeRustlsConnect,
+    config: Config,
+    tls: MakeRustlsConnect,
+    /// The setting that limits the time for connecting, for errors.
+    timeout_key: &'static str,
 }
 
 struct PostgresHost {
@@ -59,6 +69,17 @@ struct PostgresHost {
 }
 
 impl PostgresConnector {
+    /// Creates a connector. With `sslmode=prefer`, it does not verify the server's certificate.
+    pub fn new(mut config: Config, mut tls: ClientConfig, timeout_key: &'static str) -> Self {
+        config.application_name("rollcall");
+        if config.get_ssl_mode() == SslMode::Prefer {
+            // As in libpq: an attacker who could forge a certificate could just as well refuse TLS.
+            let verifier = ServerVerifier { chain: ChainVerifier::default(), check: ServerCheck::Nothing };
+            tls.dangerous().set_certificate_verifier(Arc::new(verifier));
+        }
+        PostgresConnector { config, tls: MakeRustlsConnect::new(tls), timeout_key }
+    }
+
     /// Logs in at the first host that allows it. Hosts are not raced, because their order is a preference.
     ///
     /// # Errors
@@ -73,7 +94,7 @@ impl PostgresConnector {
             match timeout(share, self.connect_to_host(host, &mut login_error)).await {
                 Ok(Ok(session)) => return Ok(session),
                 Ok(Err(error)) => connect_error = error.into(),
-                Err(_) => connect_error = PostgresConnectError::TimedOut,
+                Err(_) => connect_error = PostgresConnectError::TimedOut(self.timeout_key),
             }
         }
         Err(login_error.unwrap_or(connect_error))
@@ -174,6 +195,27 @@ impl PostgresConnector {
             return Err(PostgresConnectError::SessionAttributes);
         }
         Ok((client, task))
+    }
+}
+
+/// Parses a `postgres://` URL, with any of libpq's values of `sslmode`.
+///
+/// # Errors
+/// Fails if the URL or one of its options is invalid.
+pub fn parse_url(url: &str) -> Result<Config, Error> {
+    let mut url = url.to_owned();
+    for (alias, mode) in SSL_MODE_ALIASES {
+        url = url.replace(&format!("sslmode={alias}"), &format!("sslmode={mode}"));
+    }
+    url.parse()
+}
+
+/// Returns the server's message, or the library's error with its cause.
+pub fn describe_error(error: &Error) -> String {
+    match (error.as_db_error(), error.source()) {
+        (Some(error), _) => error.message().chars().take(MAX_ERROR_CHARS).collect(),
+        (None, Some(cause)) => format!("{error}: {cause}"),
+        (None, None) => error.to_string(),
     }
 }
 
