@@ -98,6 +98,7 @@ class Rendered(unittest.TestCase):
         values = value_sets()["fleet"]
         access, fleet = values["config"]["access"], self.sets["fleet"]
         secrets = {
+            "ROLLCALL__ACCESS__DATABASE__PASSWORD": access["database"]["password"],
             "ROLLCALL__ACCESS__HTTP__TOKEN": access["http"]["token"],
             "ROLLCALL__ACCESS__JWT__SECRET": access["jwt"]["secret"],
             "ROLLCALL__ACCESS__SAS__KEY": access["sas"]["key"],

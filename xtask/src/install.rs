@@ -8,16 +8,18 @@ use crate::error::{Result, WithPath};
 use crate::process::{JobLog, command, require_program, root_command};
 use crate::workspace::remove_dir;
 
-/// Debian packages that start a service of the same name. The tests start their own instances.
+/// Debian packages that start a service of the same name, or `mariadb`. The tests start their own instances.
 const SERVICES: &[&str] = &[
     "docker-registry",
     "haproxy",
+    "mariadb-server",
     "mosquitto",
     "nats-server",
     "postgresql",
     "prometheus",
     "prometheus-alertmanager",
     "rabbitmq-server",
+    "redis-server",
 ];
 
 /// Something that must be installed before a step starts. Directories are relative to the repository.
@@ -85,7 +87,8 @@ pub fn install_debian_packages(root: &Path, log: &JobLog, packages: &[&str]) -> 
     };
     log.run(apt_get().arg("update"))?;
     log.run(apt_get().args(["install", "--yes", "--no-install-recommends"]).args(&missing))?;
-    for service in SERVICES.iter().filter(|service| missing.contains(*service)) {
+    for &package in SERVICES.iter().filter(|package| missing.contains(*package)) {
+        let service = if package == "mariadb-server" { "mariadb" } else { package };
         // This fails in containers, where the service was never started.
         if let Err(error) = log.run(root_command("service", root).args([service, "stop"])) {
             log.write_line(&format!("ignored: {error}"));

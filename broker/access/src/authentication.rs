@@ -1,9 +1,12 @@
 //! Authentication of MQTT clients.
 //!
-//! Each listener has an ordered list of methods (password, JWT, SAS, HTTP). The first method that recognizes the
-//! client's credentials decides. This module also handles MQTT 5 enhanced authentication.
+//! Each listener has an ordered list of methods (password, JWT, SAS, database, HTTP). The first method that recognizes
+//! the client's credentials decides. This module also handles MQTT 5 enhanced authentication.
 
 pub mod account;
+mod breaker;
+mod cache;
+mod database;
 mod password;
 mod rehash;
 pub mod remote;
@@ -24,9 +27,10 @@ use rollcall_util::clock::wall_ms;
 use rollcall_util::text::escape_controls;
 
 use super::{
-    AccessDirectory, AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, ClientPermissions, Login,
-    PeerCertificate, Principal, Proof, Refusal,
+    AccessDirectory, AccessPlugins, AssumedIdentity, Authenticator, Authorizer, ClientAuthorizer, ClientPermissions,
+    Login, PeerCertificate, Principal, Proof, Refusal,
 };
+use database::{DatabaseAuthenticator, DatabaseConfigError, DatabaseLogin};
 use password::PasswordVerifier;
 use rehash::PasswordRehasher;
 use remote::permissions::HttpAuthorizer;
@@ -44,6 +48,8 @@ pub enum AuthenticationSetupError {
     Http(#[from] HttpAuthConfigError),
     #[error(transparent)]
     Ca(#[from] CaFileError),
+    #[error(transparent)]
+    Database(#[from] DatabaseConfigError),
 }
 
 /// A source of keys or decisions whose last request has failed.
@@ -71,6 +77,7 @@ pub struct AuthenticationBackends {
     rehasher: Option<PasswordRehasher>,
     jwt: Option<Arc<JwtVerifier>>,
     sas: Option<SasVerifier>,
+    database: Option<DatabaseAuthenticator>,
     http_authenticator: Option<HttpAuthenticator>,
     http_authorizer: Option<Arc<HttpAuthorizer>>,
 }
@@ -79,7 +86,7 @@ impl AuthenticationBackends {
     /// Sets up every method that `config` enables.
     ///
     /// # Errors
-    /// Fails if a JWT key file, a CA file or an HTTP request template is invalid.
+    /// Fails if a JWT key file, a CA file, a database setting or an HTTP request template is invalid.
     pub fn new(config: &config::AccessSection) -> Result<Arc<Self>, AuthenticationSetupError> {
         if let Some(path) = config.ocsp_ca.as_deref() {
             trust::from_file("access.ocsp_ca", Some(path))?;
@@ -87,6 +94,7 @@ impl AuthenticationBackends {
         let passwords = Arc::new(PasswordVerifier::new(config));
         Ok(Arc::new(AuthenticationBackends {
             rehasher: config.rehash_passwords.then(|| PasswordRehasher::new(passwords.clone())),
+            database: DatabaseAuthenticator::new(&config.database)?,
             passwords,
             jwt: JwtVerifier::new(&config.jwt)?,
             sas: SasVerifier::new(&config.sas),
@@ -105,6 +113,22 @@ impl AuthenticationBackends {
         Ok(())
     }
 
+    /// Validates the URL and the queries of `access.database` without connecting.
+    ///
+    /// # Errors
+    /// Returns [`AuthenticationSetupError::Database`] if one is invalid.
+    pub fn check_database(config: &config::database::DatabaseAuthSection) -> Result<(), AuthenticationSetupError> {
+        DatabaseAuthenticator::new(config)?;
+        Ok(())
+    }
+
+    /// Returns what the database would grant a client with the right password, or `None` if that cannot be known.
+    pub async fn look_up_in_database(&self, identity: AssumedIdentity<'_>) -> Option<Result<Proof, Refusal>> {
+        let AssumedIdentity { client_id, username, address, .. } = identity;
+        let login = DatabaseLogin { client_id, username, password: None, address, certificate: None };
+        self.database.as_ref()?.look_up(login).await
+    }
+
     /// Reloads the JWT keys periodically for as long as the node runs. Returns at once if there is nothing to reload.
     pub async fn refresh_keys_periodically(self: Arc<Self>) {
         if let Some(tokens) = self.jwt.clone() {
@@ -116,6 +140,7 @@ impl AuthenticationBackends {
     pub fn outages(&self) -> Vec<AuthenticationOutage> {
         let sources = [
             self.jwt.as_ref().and_then(|tokens| tokens.keys.outage()),
+            self.database.as_ref().and_then(DatabaseAuthenticator::outage),
             self.http_authenticator.as_ref().and_then(|http| http.server.outage()),
             self.http_authorizer.as_ref().and_then(|http| http.server.outage()),
         ];
@@ -227,11 +252,21 @@ impl ListenerAccessControl {
                 return Ok(proof);
             }
         }
+        let mut unrecognized = Refusal::NotAuthenticated;
         for method in &self.methods {
             let result = match method {
                 AuthenticationMethod::Password => self.authenticate_by_password(request, source).await?,
                 AuthenticationMethod::Jwt => self.authenticate_by_jwt(request).await?,
                 AuthenticationMethod::Sas => self.authenticate_by_sas(request)?,
+                AuthenticationMethod::Database => {
+                    match self.authenticate_by_database(request, certificate, source).await {
+                        Err(Refusal::DatabaseRowMissing) => {
+                            unrecognized = Refusal::DatabaseRowMissing;
+                            None
+                        }
+                        result => result?,
+                    }
+                }
                 AuthenticationMethod::Http => self.authenticate_by_http(request, certificate, source).await?,
             };
             if let Some(proof) = result {
@@ -249,9 +284,10 @@ impl ListenerAccessControl {
         if let Some(password) = &request.password {
             // Hash anyway, so that neither the timing nor the response reveals whether the user exists.
             let username = request.username.as_deref().unwrap_or_default();
-            self.backends.passwords.check(username, None, password, source).await?;
+            let checked = self.backends.passwords.check(username, None, password, source).await;
+            checked.map_err(|refusal| refusal.with_cause(unrecognized))?;
         }
-        Err(Refusal::NotAuthenticated)
+        Err(unrecognized)
     }
 
     /// Returns the name in the client's certificate, if the listener is configured to use it as the username.
@@ -306,6 +342,24 @@ impl ListenerAccessControl {
         let Some(signatures) = &self.backends.sas else { return Ok(None) };
         let signature = signatures.extract_signature(request.password.as_deref());
         signature.map(|signature| signatures.verify(signature, &request.client_id)).transpose()
+    }
+
+    async fn authenticate_by_database(
+        &self,
+        request: &ConnectRequest,
+        certificate: Option<&PeerCertificate>,
+        source: IpAddr,
+    ) -> Result<Option<Proof>, Refusal> {
+        let Some(database) = &self.backends.database else { return Ok(None) };
+        let login = DatabaseLogin {
+            client_id: &request.client_id,
+            username: request.username.as_deref(),
+            password: request.password.as_deref(),
+            address: source,
+            certificate,
+        };
+        // Boxed, so that this large future takes no memory in other logins.
+        Box::pin(database.authenticate(login, &self.backends.passwords)).await
     }
 
     async fn authenticate_by_http(

@@ -29,11 +29,12 @@ use super::certificate::trust::TrustStore;
 use super::client::{ClientEntry, ClientState, client_key};
 use super::files::current::ActiveFiles;
 use super::files::stored::FILES_SECTION;
+use super::policy::origin::PolicyOrigin;
 use super::space::resolve_bindings;
 use super::{
     AccessRequest, Account, BLOCK_RULES_SECTION, BlockRule, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION,
     CLIENTS_SECTION, ClientPermissions, CompiledRules, DEVICE_CERTIFICATES_SECTION, NO_ATTRIBUTES,
-    PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, PeerCertificate, Policy, Principal, Refusal, RuleDecision,
+    PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, PeerCertificate, Policy, Principal, Proof, Refusal, RuleDecision,
     TOPIC_SPACES_SECTION, USERS_SECTION,
 };
 use crate::DeviceRegistry;
@@ -326,10 +327,11 @@ impl AccessDirectory {
     }
 
     /// Evaluates one request for a client that need not be connected, and reports the deciding rule. See
-    /// [`CompiledRules::decide`].
+    /// [`CompiledRules::decide`]. `granted` is what the database adds to the client's login.
     pub fn decide(
         &self,
         identity: AssumedIdentity<'_>,
+        granted: &Proof,
         allows_by_default: bool,
         request: AccessRequest<'_>,
     ) -> RuleDecision {
@@ -349,14 +351,19 @@ impl AccessDirectory {
             client_id,
             username,
             is_proven,
-            is_superuser: self.is_superuser(listener, proven_username),
+            is_superuser: granted.is_superuser || self.is_superuser(listener, proven_username),
             address,
             listener,
             attributes,
             client: client.as_ref(),
-            policies: &[],
+            policies: &granted.policies,
         };
-        self.rules().decide(principal, allows_by_default, wall_ms(), request)
+        let mut decision = self.rules().decide(principal, allows_by_default, wall_ms(), request);
+        // The rules attribute all policies of a login to a token.
+        if decision.decided_by == PolicyOrigin::Token.to_string() {
+            decision.decided_by = "the client's rows in the database".to_owned();
+        }
+        decision
     }
 
     /// Checks that a client may connect, and returns its permissions.

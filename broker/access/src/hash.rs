@@ -1,5 +1,7 @@
 //! Parses and verifies password hashes: Rollcall's own argon2id, and the formats of Mosquitto and EMQX.
 
+mod convert;
+
 use std::ops::RangeInclusive;
 
 use argon2::password_hash::{PasswordVerifier as _, phc::PasswordHash};
@@ -9,6 +11,8 @@ use base64::prelude::BASE64_STANDARD_NO_PAD;
 use pbkdf2::pbkdf2_hmac;
 use sha2::Digest as _;
 use subtle::ConstantTimeEq as _;
+
+pub use convert::{EmqxHashAlgorithm, from_go_auth};
 
 // Anyone who knows a username can make a node compute its hash, so the cost of a hash is limited.
 const MAX_ARGON2_MEMORY_KIB: u32 = 256 << 10;

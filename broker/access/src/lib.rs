@@ -1,6 +1,6 @@
 //! Authentication, authorization and rate limits for MQTT clients.
 //!
-//! - `authentication`: verifies passwords, tokens and signatures, or delegates to the operator's HTTP server
+//! - `authentication`: verifies passwords, tokens and signatures, or asks the operator's HTTP server or database
 //! - `plugin`: the traits through which other crates add an [`Authenticator`], an [`Authorizer`] or a
 //!   [`DeviceRegistry`]
 //! - `certificate`: client certificates and the authorities that issue them

@@ -208,6 +208,10 @@ impl AdminState {
         self.reloader.get().ok_or_else(Problem::starting)
     }
 
+    pub(super) fn authentication_backends(&self) -> Option<&AuthenticationBackends> {
+        self.node.get().map(|node| &*node.authenticators)
+    }
+
     pub(super) fn authentication_outages(&self) -> Vec<AuthenticationOutage> {
         self.node.get().map_or_else(Vec::new, |node| node.authenticators.outages())
     }

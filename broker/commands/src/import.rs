@@ -4,6 +4,7 @@
 //!   with a `report`.
 //! - `output` writes the plan's configuration, and `upload` sends everything else to a running cluster.
 
+mod database;
 mod emqx;
 mod error;
 mod mosquitto;

@@ -40,7 +40,7 @@ pub use sections::{
     JwtSection, LimitsSection, ListenerDialect, ListenerSection, ListenerTlsSection, ListenerType, LowSpaceAction,
     MAX_SHARDS, NodeSection, OcspMode, OidcSection, OversizeAction, PresenceSection, ProxyProtocol, RateLimitAction,
     RateLimits, RetainedSection, SasSection, SecretString, SessionSection, SharedOverflowAction, SharedSection,
-    SharedStrategy, SinksSection, SystemTopicsSection, UnknownUsernameAction, UsernameSource, access,
+    SharedStrategy, SinksSection, SystemTopicsSection, UnknownUsernameAction, UsernameSource, access, database,
 };
 pub use source::{ConfigSources, ValueOrigin, key_from_env_var};
 pub use table::key_name_with_alias;

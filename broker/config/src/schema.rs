@@ -75,6 +75,7 @@ fn value_schema(value_type: ValueType) -> Value {
         ValueType::Path => json!({ "type": "string", "minLength": 1 }),
         ValueType::Secret | ValueType::Password => json!({ "type": "string", "writeOnly": true }),
         ValueType::OptionalText
+        | ValueType::OptionalLines
         | ValueType::OptionalPath
         | ValueType::OptionalAddress
         | ValueType::OptionalBind

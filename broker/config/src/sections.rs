@@ -6,6 +6,7 @@
 pub mod access;
 mod bridges;
 mod cluster;
+pub mod database;
 mod devices;
 mod events;
 mod http;

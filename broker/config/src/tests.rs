@@ -35,7 +35,7 @@ fn sample_value(key: &KeySpec) -> &str {
         ValueType::OptionalBind => "127.0.0.1:8443",
         ValueType::OptionalUrl => "https://example.org",
         ValueType::OptionalPath => "file.pem",
-        ValueType::OptionalName | ValueType::OptionalText | ValueType::Texts => "rack-7",
+        ValueType::OptionalName | ValueType::OptionalText | ValueType::OptionalLines | ValueType::Texts => "rack-7",
         ValueType::Limit { .. } | ValueType::AutoInteger { .. } => "100",
         ValueType::SizeLimit { .. } => "100KiB",
         ValueType::DurationLimit { .. } => "7d",

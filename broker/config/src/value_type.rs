@@ -90,6 +90,8 @@ pub enum ValueType {
     Choices(&'static [&'static str]),
     /// Printable text; empty means not set.
     OptionalText,
+    /// Printable text with line breaks and tabs; empty means not set.
+    OptionalLines,
     /// A list of printable texts.
     Texts,
     /// An HTTP or HTTPS URL; empty means not set.
@@ -185,6 +187,9 @@ impl ValueType {
             ValueType::Choice(words) => string_if(text, |t| words.contains(&t)),
             ValueType::Choices(words) => validate_list(raw, |t| words.contains(&t)).map(Some),
             ValueType::OptionalText => optional_string_if(text, |t| !t.chars().any(char::is_control)),
+            ValueType::OptionalLines => {
+                optional_string_if(text, |t| t.chars().all(|c| !c.is_control() || c.is_ascii_whitespace()))
+            }
             ValueType::Texts => validate_list(raw, |t| !t.is_empty() && !t.chars().any(char::is_control)).map(Some),
             ValueType::OptionalUrl => optional_string_if(text, web::is_url),
             ValueType::OptionalPath => optional_string_if(text, |t| !t.contains('\0')),
@@ -268,6 +273,7 @@ impl ValueType {
             ValueType::Choice(words) => words.join(" or "),
             ValueType::Choices(words) => format!("a list of {} (text: separated by commas)", words.join(", ")),
             ValueType::OptionalText => "printable text; empty: not set".into(),
+            ValueType::OptionalLines => "printable text on one or more lines; empty: not set".into(),
             ValueType::Texts => "a list of printable texts (text: separated by commas)".into(),
             ValueType::OptionalUrl => "a URL that begins with https:// or http://; empty: not set".into(),
             ValueType::OptionalPath => "a path; empty: not set".into(),
@@ -303,7 +309,7 @@ impl ValueType {
             ValueType::SizeLimit { min, .. } => format!("≥{}, `unlimited`", format_size(min)),
             ValueType::Choice(words) => quoted(words),
             ValueType::Choices(words) => format!("list of {}", quoted(words)),
-            ValueType::OptionalText => "text".into(),
+            ValueType::OptionalText | ValueType::OptionalLines => "text".into(),
             ValueType::Texts => "list of text".into(),
             ValueType::OptionalUrl => "URL".into(),
             ValueType::UrlPath => "URL path".into(),
@@ -320,6 +326,7 @@ impl ValueType {
             | ValueType::OptionalName
             | ValueType::OptionalBool
             | ValueType::OptionalText
+            | ValueType::OptionalLines
             | ValueType::OptionalBind
             | ValueType::OptionalAddress
             | ValueType::OptionalUrl

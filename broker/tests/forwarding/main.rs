@@ -1,4 +1,5 @@
 //! Forwarding messages to and from Kafka, PostgreSQL and other brokers, while nodes and servers fail.
+//! Logins against databases are here too, because they need such servers.
 //!
 //! `cargo xtask` also runs long forms of these tests, which it selects with environment variables.
 
@@ -7,6 +8,7 @@
 mod bridges;
 mod bridges_outages;
 mod control;
+mod database_logins;
 mod faults;
 mod kafka;
 mod kafka_faults;

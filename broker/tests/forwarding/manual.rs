@@ -1,10 +1,11 @@
-//! The first example of the manual's pages on Kafka and PostgreSQL, with the address of a test server.
+//! The first example of the manual's pages on Kafka, PostgreSQL and database logins, with the address of a test server.
 
 use std::path::Path;
 
 use rollcall_testkit::binary::read_source;
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::forwarding::{SINK_TIMEOUT, TestKafka, TestPostgres};
+use rollcall_testkit::import::LegacyHost;
 use rollcall_testkit::wait::until;
 
 fn first_block<'a>(page: &'a str, language: &str) -> &'a str {
@@ -40,4 +41,27 @@ async fn postgres_example_inserts_a_row() {
         (rows == ["plant/7/rpm 900"]).then_some(()).ok_or(format!("{rows:?}"))
     })
     .await;
+}
+
+#[tokio::test]
+async fn database_login_example_connects_a_device() {
+    let postgres = TestPostgres::start().await;
+    let page = read_source(Path::new("docs/database-auth.md"));
+    postgres.sql(first_block(&page, "sql")).await;
+    let machine = LegacyHost::new();
+    let config = first_block(&page, "toml").replace("postgres://mqtt@db.example.org/fleet", &postgres.url());
+    machine.write("rollcall.toml", &config.replace("/etc/rollcall", "ROOT"));
+    machine.write("database-password", &format!("{}\n", TestPostgres::PASSWORD));
+    let settings = ["access.database.timeout=1m"];
+    let cluster =
+        TestCluster::start_customized(1, &settings, |spec| spec.file = Some(machine.path("rollcall.toml"))).await;
+    let publish = page.lines().find_map(|line| line.strip_prefix("$ mosquitto_pub ")).expect("the page has no device");
+    machine.run(&format!("mosquitto_pub -h 127.0.0.1 -p {} {publish}", cluster.nodes[0].mqtt().port())).await;
+    let (_, check) = first_block(&page, "console").split_once("$ rollcall ctl access ").expect("the page has no check");
+    let (arguments, expected) = check.split_once('\n').expect("the command has no line end");
+    let arguments: Vec<_> = ["access"].into_iter().chain(arguments.split(' ')).collect();
+    let output = cluster.ctl(0, &arguments, "").await;
+    for line in expected.lines().filter(|line| *line != "…") {
+        assert!(String::from_utf8_lossy(&output.stdout).contains(line), "{line}: {output:?}");
+    }
 }

@@ -11,6 +11,10 @@ config:
     anonymous: false
     jwt: { secret: a-secret-that-nobody-guesses, issuer: https://login.example.com }
     sas: { key: aGlkZGVuIGtleSBvZiBhbGwgZGV2aWNlcw== }
+    database:
+      url: postgres://mqtt@db.example.com/fleet
+      password: a-database-secret
+      password_query: SELECT password_hash FROM mqtt_user WHERE username = ${username}
     http: { url: "https://login.example.com/mqtt", token: another-secret }
 resources: { requests: { cpu: 2, memory: 4Gi }, limits: { memory: 4Gi } }
 serviceAccount: { annotations: { eks.amazonaws.com/role-arn: "arn:aws:iam::123456789012:role/mqtt" } }

@@ -1,4 +1,4 @@
-//! Sinks, sources and bridges against Kafka, PostgreSQL and Mosquitto.
+//! Sinks, sources and bridges against Kafka, PostgreSQL and Mosquitto, and logins against databases.
 
 mod kafka;
 
@@ -12,7 +12,7 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "forwarding",
-    about: "Kafka, PostgreSQL and bridges to other brokers",
+    about: "Kafka, PostgreSQL, bridges to other brokers, and database logins",
     about_long: "1,000,000 messages to Tansu (or KAFKA=HOST:PORT), and a PostgreSQL outage of 5 minutes",
     steps,
 };
@@ -23,7 +23,14 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         steps.push(Step::new("kafka", CpuLoad::Heavy, kafka_with_kills).installs(&KafkaBroker::requirements()));
         steps.push(Step::new("postgres", CpuLoad::Heavy, postgres_outage));
     }
-    let packages = Requirement::Debian(&["kcat", "mosquitto", "postgresql"]);
+    let packages = Requirement::Debian(&[
+        "kcat",
+        "mariadb-server",
+        "mosquitto",
+        "mosquitto-clients",
+        "postgresql",
+        "redis-server",
+    ]);
     let targets = [BuildTarget::Broker(form.build_profile()), BuildTarget::Test("forwarding")];
     steps.into_iter().map(|step| step.installs(&[packages]).builds(&targets)).collect()
 }

@@ -18,7 +18,7 @@ pub const SUITE: Suite = Suite {
 };
 
 const PAGE_DIR: &str = "broker/page";
-const FEATURE_SETS: [&str; 5] = ["", "kafka", "postgres", "s3", "tui"];
+const FEATURE_SETS: [&str; 7] = ["", "kafka", "mysql", "postgres", "redis", "s3", "tui"];
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = vec![

@@ -2,35 +2,30 @@
 //!
 //! The server can speak Rollcall's own format, EMQX's or mosquitto-go-auth's. Its decisions are cached.
 
-mod compat;
+pub(super) mod compat;
 pub mod permissions;
 mod server;
 mod template;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_config::access::{GoAuthResponseMode, HttpFormat, HttpMethod};
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::trust::CaFileError;
-use rollcall_util::cache::{LruCache, lru_cache};
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
-use sha2::{Digest as _, Sha256};
 use ureq::http::Request;
 
+use super::cache::LoginCache;
 use crate::{ClientAttributes, Policy, Proof, Refusal};
 use compat::ClientFieldsError;
 use server::{AuthServerClient, AuthServerError, ResponseError};
 use template::{RequestTemplate, RequestTemplateConfig, RequestTemplateError};
 
 const URL_CONFIG_KEY: &str = "access.http.url";
-/// The capacity of the cache of login results.
-const MAX_CACHED_LOGINS: usize = 1 << 16;
 
 /// The settings under `access.http` are invalid.
 #[derive(Debug, thiserror::Error)]
@@ -141,10 +136,7 @@ impl RequestFormat {
 pub struct HttpAuthenticator {
     pub server: Arc<AuthServerClient>,
     format: RequestFormat,
-    cache_ttl: Duration,
-    /// Keys the cache, which holds hashes instead of passwords. It is random for each run.
-    cache_secret: [u8; 32],
-    cache: Mutex<LruCache<[u8; 32], (Instant, HttpLoginResult)>>,
+    cache: LoginCache<HttpLoginResult>,
 }
 
 impl HttpAuthenticator {
@@ -157,9 +149,7 @@ impl HttpAuthenticator {
         Ok(Some(HttpAuthenticator {
             server: AuthServerClient::new(config, config.format == HttpFormat::Rollcall)?,
             format: RequestFormat::new(config, url)?,
-            cache_ttl: config.cache_ttl,
-            cache_secret: rand::random(),
-            cache: Mutex::new(lru_cache(MAX_CACHED_LOGINS)),
+            cache: LoginCache::new(config.cache_ttl),
         }))
     }
 
@@ -170,10 +160,8 @@ impl HttpAuthenticator {
     /// unavailable.
     pub async fn authenticate(&self, login: HttpLoginRequest) -> HttpLoginResult {
         let key = self.cache_key(&login);
-        if let Some((cached_at, decision)) = self.cache.lock().get(&key)
-            && cached_at.elapsed() < self.cache_ttl
-        {
-            return decision.clone();
+        if let Some(decision) = self.cache.get(&key) {
+            return decision;
         }
         let decision = match &self.format {
             RequestFormat::Native { url, token } => self.request_native(url, token.as_ref(), &login).await,
@@ -185,22 +173,15 @@ impl HttpAuthenticator {
         if matches!(decision, Err(Refusal::Busy)) {
             return decision;
         }
-        self.cache.lock().put(key, (Instant::now(), decision.clone()));
+        self.cache.put(key, decision.clone());
         decision
     }
 
     fn cache_key(&self, login: &HttpLoginRequest) -> [u8; 32] {
-        let mut digest = Sha256::new_with_prefix(self.cache_secret);
         let HttpLoginRequest { client_id, username, password, address, subject, .. } = login;
-        for part in
-            [Some(client_id), username.as_ref(), password.as_ref(), subject.as_ref(), Some(&address.to_string())]
-        {
-            // Prefix each part with its length, so that different requests never hash the same bytes.
-            let length = part.map_or(u64::MAX, |part| part.len() as u64);
-            digest.update(length.to_le_bytes());
-            digest.update(part.map(String::as_bytes).unwrap_or_default());
-        }
-        digest.finalize().into()
+        let address = address.to_string();
+        let parts = [Some(client_id), username.as_ref(), password.as_ref(), subject.as_ref(), Some(&address)];
+        self.cache.key(&parts.map(|part| part.map(String::as_bytes)))
     }
 
     async fn request_native(
@@ -318,6 +299,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
+    use crate::authentication::breaker::MAX_CONSECUTIVE_FAILURES;
 
     /// Starts a server that responds according to the username. Returns its URL and a counter of requests.
     fn start_mock_server() -> (String, Arc<AtomicUsize>) {
@@ -382,7 +364,7 @@ mod tests {
         for _ in 0..10 {
             assert_eq!(remote.authenticate(login_request("broken")).await.err(), Some(Refusal::Busy));
         }
-        assert_eq!(request_count.load(Ordering::SeqCst), 3 + server::MAX_CONSECUTIVE_FAILURES as usize);
+        assert_eq!(request_count.load(Ordering::SeqCst), 3 + MAX_CONSECUTIVE_FAILURES as usize);
         assert_eq!(remote.server.outage().expect("missing outage").cause, "access.http.url answers 500");
         assert!(remote.authenticate(login_request("good")).await.is_ok(), "cached results stay usable");
     }

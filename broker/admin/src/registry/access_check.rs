@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use axum::{Json, extract::State};
-use rollcall_access::{AccessRequest, AssumedIdentity, PolicyAction, RuleDecision};
+use rollcall_access::{AccessRequest, AssumedIdentity, PolicyAction, Proof, Refusal, RuleDecision};
 use rollcall_core::accounting::denials::Denial;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
@@ -95,6 +95,39 @@ pub struct AccessCheckResult {
     identity_from: IdentitySource,
     /// The last publish or subscription of this client id that a node has really denied.
     last_denial: Option<DenialView>,
+    /// What `access.database` has for the client now, and why its last login was refused. Null if it is not asked.
+    database: Option<String>,
+}
+
+/// The part of an access check that comes from `access.database`.
+struct DatabaseFinding {
+    description: String,
+    /// What the database adds to the client's login, or `None` if the client cannot log in.
+    granted: Option<Proof>,
+}
+
+impl DatabaseFinding {
+    /// Returns `None` if the client's login does not depend on the database.
+    async fn look_up(state: &AdminState, identity: AssumedIdentity<'_>) -> Option<Self> {
+        let settings = state.access_settings.load_full();
+        let directory = state.access_directory().ok()?;
+        let has_account = identity.username.is_some_and(|name| directory.account(identity.listener, name).is_some());
+        let listener = settings.listener(identity.listener).filter(|listener| listener.asks_database(has_account))?;
+        let mut finding = match state.authentication_backends()?.look_up_in_database(identity).await? {
+            Ok(proof) => DatabaseFinding { description: "the client has a row".to_owned(), granted: Some(proof) },
+            Err(refusal) => {
+                let may_log_in =
+                    refusal == Refusal::DatabaseRowMissing && (has_account || !listener.requires_password());
+                DatabaseFinding { description: refusal.to_string(), granted: may_log_in.then(Proof::default) }
+            }
+        };
+        // The check has no password, so only a real login shows whether the hash differs.
+        let record = find_client(state, identity.client_id).await.unwrap_or_default();
+        if let Some(detail) = record.last_refusal.and_then(|refusal| refusal.detail) {
+            finding.description = format!("{}; last refusal: {detail}", finding.description);
+        }
+        Some(finding)
+    }
 }
 
 /// Where the username, address and listener come from that the request does not give. With `none`, the client is not known,
@@ -148,7 +181,7 @@ impl LastIdentity {
 ///
 /// The check uses the client's last identity, and returns it. The claims of its token and certificate are not
 /// available, so policies with `${Claim.…}` or `${Certificate.…}` allow nothing. The `access.http` server is not
-/// queried.
+/// queried, but `access.database` is.
 #[utoipa::path(
     get, operation_id = "check", path = "/api/v1/access/check", tag = "access", params(AccessCheckQuery),
     responses(
@@ -182,8 +215,12 @@ pub async fn check_access(
         address: ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
         listener: &listener,
     };
-    let RuleDecision { is_allowed, decided_by, entry } =
-        directory.decide(identity, state.is_access_allowed_by_default(), request);
+    let database = DatabaseFinding::look_up(&state, identity).await;
+    let granted = database.as_ref().map_or_else(|| Some(Proof::default()), |finding| finding.granted.clone());
+    let RuleDecision { is_allowed, decided_by, entry } = match granted {
+        Some(granted) => directory.decide(identity, &granted, state.is_access_allowed_by_default(), request),
+        None => RuleDecision { is_allowed: false, decided_by: "the database".to_owned(), entry: None },
+    };
     Ok(Json(AccessCheckResult {
         allowed: is_allowed,
         decided_by,
@@ -195,5 +232,6 @@ pub async fn check_access(
         listener_guessed: known_listener.is_none(),
         identity_from: last.source,
         last_denial: last_denial.map(Into::into),
+        database: database.map(|finding| finding.description),
     }))
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use axum::{Json, extract::State};
 use rollcall_config::access::DenyAction;
+use rollcall_config::database::DatabaseFormat;
 use rollcall_config::{
     AccessDefault, AccessSection, AuthenticationMethod, ClientAuth, Config, ListenerDialect, ListenerSection,
     ListenerType, UnknownUsernameAction, UsernameSource,
@@ -65,6 +66,10 @@ impl AccessSettings {
         }
     }
 
+    pub(super) fn listener(&self, name: &str) -> Option<&ListenerAccessSettings> {
+        self.listeners.iter().find(|listener| listener.name == name)
+    }
+
     /// Returns the names of the listeners on which a client can choose any client id.
     pub(super) fn listeners_with_unbound_client_ids(&self) -> impl Iterator<Item = &str> {
         self.listeners.iter().filter(|listener| !listener.binds_client_id).map(|listener| listener.name.as_str())
@@ -72,6 +77,23 @@ impl AccessSettings {
 }
 
 impl ListenerAccessSettings {
+    /// Returns whether a login reaches the database. That of a user with an account may be decided earlier.
+    pub(super) fn asks_database(&self, has_account: bool) -> bool {
+        let decides = |method: &&AuthenticationMethod| has_account && **method == AuthenticationMethod::Password;
+        self.authentication
+            .iter()
+            .take_while(|method| !decides(method))
+            .any(|method| *method == AuthenticationMethod::Database)
+    }
+
+    /// Returns whether every client needs an account, or a row in the database.
+    pub(super) fn requires_password(&self) -> bool {
+        let with_password = [AuthenticationMethod::Password, AuthenticationMethod::Database];
+        !self.anonymous
+            && self.client_auth == ClientAuth::None
+            && self.authentication.iter().all(|method| with_password.contains(method))
+    }
+
     fn new(name: &str, listener: &ListenerSection, access: &AccessSection) -> Self {
         let uses_only_policies = listener.dialect == ListenerDialect::Alibaba;
         let uses_http = listener.authentication.contains(&AuthenticationMethod::Http);
@@ -106,12 +128,18 @@ fn binds_client_id(listener: &ListenerSection, access: &AccessSection) -> bool {
         let proves_client_id = |method: AuthenticationMethod| match method {
             AuthenticationMethod::Sas => true,
             AuthenticationMethod::Jwt => access.jwt.client_id_claim.is_some(),
-            AuthenticationMethod::Password | AuthenticationMethod::Http => false,
+            AuthenticationMethod::Password | AuthenticationMethod::Database | AuthenticationMethod::Http => false,
         };
         return needs_credentials && methods.next().is_some_and(proves_client_id) && methods.all(proves_client_id);
     }
     // A token that supplies no username leaves the one in the CONNECT.
     if access.jwt.username_claim.is_none() && methods.any(|method| method == AuthenticationMethod::Jwt) {
+        return false;
+    }
+    // So does a database that finds clients by something else.
+    let ignores_username = access.database.format == DatabaseFormat::Emqx
+        && access.database.password_query.as_ref().is_some_and(|query| !query.contains("${username}"));
+    if ignores_username && listener.authentication.contains(&AuthenticationMethod::Database) {
         return false;
     }
     let needs_credentials_or_certificate =
@@ -123,12 +151,13 @@ fn binds_client_id(listener: &ListenerSection, access: &AccessSection) -> bool {
 
 /// Returns whether an authentication method has the key or the URL that it needs.
 fn is_configured(method: AuthenticationMethod, access: &AccessSection) -> bool {
-    let AccessSection { jwt, sas, http, .. } = access;
+    let AccessSection { jwt, sas, http, database, .. } = access;
     match method {
         AuthenticationMethod::Password => true,
         AuthenticationMethod::Jwt => jwt.secret.is_some() || jwt.public_key.is_some() || jwt.jwks.is_some(),
         AuthenticationMethod::Sas => sas.key.is_some() || sas.secondary_key.is_some(),
         AuthenticationMethod::Http => http.url.is_some(),
+        AuthenticationMethod::Database => database.url.is_some(),
     }
 }
 

@@ -219,6 +219,9 @@ impl AdminClient<'_> {
             let decision = if response["allowed"] == true { "allowed" } else { "denied" };
             println!("{decision} by {}", format_value(&response["decided_by"]));
             println!("{}", describe_identity(response));
+            if let Some(finding) = response["database"].as_str() {
+                println!("database: {finding}");
+            }
             if let Some(denial) = describe_denial(&response["last_denial"]) {
                 println!("last denial: {denial}");
             }

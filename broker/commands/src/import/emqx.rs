@@ -5,6 +5,7 @@
 mod authentication;
 mod authorization;
 mod bridges;
+mod database;
 mod export;
 mod hocon;
 mod http;

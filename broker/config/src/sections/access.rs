@@ -7,6 +7,7 @@ use rollcall_outbound::SecretUrl;
 use serde::{Deserialize, Serialize};
 
 use super::SecretString;
+use super::database::DatabaseAuthSection;
 use crate::key::config_section;
 use crate::units::{HOUR, MINUTE, SECOND};
 use crate::value_type::{ValueType, choice, duration, integer};
@@ -70,6 +71,9 @@ config_section! {
         /// `attributes`, `policies` and `expires_at`.
         #[config(section)]
         pub http: HttpAuthSection,
+        /// Authentication against your own PostgreSQL, MySQL or Redis database, enabled by `url`.
+        #[config(section)]
+        pub database: DatabaseAuthSection,
     }
 }
 

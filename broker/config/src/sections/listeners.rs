@@ -16,7 +16,7 @@ use crate::value_type::{BYTE_RATE, COUNT_RATE, ValueType, choice, duration, inte
 /// the fixed header.
 const MAX_PACKET_BYTES: u64 = 256 * MIB;
 const MAX_KEEP_ALIVE_MS: u64 = 65_535 * SECOND;
-const AUTHENTICATION_METHODS: &[&str] = &["password", "jwt", "sas", "http"];
+const AUTHENTICATION_METHODS: &[&str] = &["password", "jwt", "sas", "database", "http"];
 
 config_section! {
     /// A `[listeners.NAME]` section: one MQTT listener, and the limits of its clients.
@@ -47,9 +47,9 @@ config_section! {
         /// whose `X-Forwarded-For` or `Forwarded` header gives the address of a WebSocket client.
         #[config(ValueType::Networks, change = Reload)]
         pub trusted_proxies: Vec<String>,
-        /// The authentication methods, in order: registry user, JSON Web Token, shared access signature, HTTP server.
-        /// The first that the credentials are meant for decides.
-        #[config(ValueType::Choices(AUTHENTICATION_METHODS), default = "password,jwt,sas,http", change = Reload)]
+        /// The authentication methods, in order: registry user, JSON Web Token, shared access signature, database,
+        /// HTTP server. The first that the credentials are meant for decides.
+        #[config(ValueType::Choices(AUTHENTICATION_METHODS), default = "password,jwt,sas,database,http", change = Reload)]
         pub authentication: Vec<AuthenticationMethod>,
         /// Overrides `access.anonymous`.
         #[config(ValueType::OptionalBool, change = Reload)]
@@ -261,6 +261,7 @@ pub enum AuthenticationMethod {
     Jwt,
     Sas,
     Http,
+    Database,
 }
 
 /// How a listener that allows anonymous clients treats a username that no authentication method knows.

@@ -313,6 +313,9 @@ impl Connection {
 
     /// Returns the `detail` field of the disconnect event. It is empty unless the reason alone is ambiguous.
     fn event_detail(&self, close: &SessionClose) -> String {
+        if let Some(refusal) = self.client.authorization.refusal().filter(|refusal| refusal.is_from_database()) {
+            return refusal.to_string();
+        }
         let is_address_blocked = self.client.authorization.refusal() == Some(Refusal::AddressBlocked);
         let detail = match close.reason {
             DisconnectReason::TcpClosed => close.detail,

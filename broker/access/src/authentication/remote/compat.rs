@@ -80,7 +80,7 @@ struct EmqxClientFields {
 
 /// One rule in the `acl` field of an EMQX response. Unknown fields are ignored, as in EMQX.
 #[derive(Deserialize)]
-struct EmqxAclRule {
+pub struct EmqxAclRule {
     permission: PolicyEffect,
     action: String,
     topic: Option<String>,
@@ -147,7 +147,7 @@ impl EmqxAclRule {
         }
     }
 
-    fn to_policies(&self) -> Result<Vec<Policy>, ClientFieldsError> {
+    pub fn to_policies(&self) -> Result<Vec<Policy>, ClientFieldsError> {
         let actions = match self.action.as_str() {
             "publish" | "pub" => vec![PolicyAction::Publish],
             "subscribe" | "sub" => vec![PolicyAction::Subscribe],

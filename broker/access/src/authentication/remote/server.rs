@@ -1,9 +1,8 @@
 //! The HTTP client for the operator's authentication server, with a concurrency limit and a circuit breaker.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::trust::{self, CaFileError};
@@ -15,15 +14,12 @@ use tokio::time::timeout;
 use ureq::Agent;
 use ureq::http::{HeaderValue, Method, Request};
 
+use crate::authentication::breaker::CircuitBreaker;
 use crate::{AuthenticationOutage, Refusal};
 
-/// The number of consecutive failures that opens the circuit breaker.
-pub const MAX_CONSECUTIVE_FAILURES: u32 = 5;
 /// The size above which a failed request is blamed on the client's input. Servers and proxies commonly refuse request
 /// lines and headers from about this size on.
 const MAX_ORDINARY_REQUEST_BYTES: usize = 4 << 10;
-/// Errors that a client can cause are logged at most this often.
-const CLIENT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The server responded, but not with a decision.
 #[derive(Debug, thiserror::Error)]
@@ -63,19 +59,8 @@ impl AuthServerError {
 pub struct AuthServerClient {
     agent: Agent,
     timeout: Duration,
-    /// How long the circuit breaker stays open.
-    open_duration: Duration,
     request_permits: Arc<Semaphore>,
-    breaker: Mutex<CircuitBreaker>,
-    client_error_logged_at: Mutex<Option<Instant>>,
-}
-
-/// Counts consecutive failures. While it is open, requests fail without being sent.
-#[derive(Default)]
-struct CircuitBreaker {
-    failures: u32,
-    outage: Option<AuthenticationOutage>,
-    open_until: Option<Instant>,
+    breaker: CircuitBreaker,
 }
 
 /// The server's HTTP response.
@@ -95,10 +80,8 @@ impl AuthServerClient {
         Ok(Arc::new(AuthServerClient {
             agent: web::pooling_agent(config.timeout, trusted, max_redirects),
             timeout: config.timeout,
-            open_duration: config.circuit_breaker_timeout,
             request_permits: Arc::new(Semaphore::new(config.max_concurrent_requests)),
-            breaker: Mutex::default(),
-            client_error_logged_at: Mutex::default(),
+            breaker: CircuitBreaker::new(config.circuit_breaker_timeout),
         }))
     }
 
@@ -113,7 +96,7 @@ impl AuthServerClient {
         request: Request<Vec<u8>>,
         parse: impl FnOnce(AuthServerResponse) -> Result<T, ResponseError>,
     ) -> Result<T, Refusal> {
-        if self.breaker.lock().open_until.is_some_and(|until| Instant::now() < until) {
+        if self.breaker.is_open() {
             return Err(Refusal::Busy);
         }
         // The semaphore is never closed.
@@ -136,7 +119,7 @@ impl AuthServerClient {
             return Err(Refusal::Busy);
         }
         let parsed = parse(response).map_err(|error| on_error(AuthServerError::Response(error)))?;
-        *self.breaker.lock() = CircuitBreaker::default();
+        self.breaker.record_success();
         Ok(parsed)
     }
 
@@ -153,30 +136,23 @@ impl AuthServerClient {
 
     /// Returns the outage, if the last request has failed.
     pub fn outage(&self) -> Option<AuthenticationOutage> {
-        self.breaker.lock().outage.clone()
+        self.breaker.outage()
     }
 
     /// Logs an error that concerns only one client. It does not count as a failure of the server.
     pub fn log_client_error(&self, config_key: &str, error: &AuthServerError) {
-        let mut logged_at = self.client_error_logged_at.lock();
-        if logged_at.is_none_or(|at| at.elapsed() >= CLIENT_ERROR_LOG_INTERVAL) {
-            *logged_at = Some(Instant::now());
+        if self.breaker.should_log_client_error() {
             tracing::warn!(key = config_key, %error, "access.http server rejected the request for a client");
         }
     }
 
     /// Logs a failure of the server and counts it towards the circuit breaker. Returns the refusal for the client.
     pub fn record_failure(&self, config_key: &'static str, error: &AuthServerError) -> Refusal {
-        let mut breaker = self.breaker.lock();
-        breaker.failures += 1;
-        AuthenticationOutage::record(&mut breaker.outage, config_key, &error.redacted());
-        if breaker.failures >= MAX_CONSECUTIVE_FAILURES {
-            // The count is not reset, so a single failure after this period opens the breaker again.
-            breaker.open_until = Some(Instant::now() + self.open_duration);
+        if let Some(pause) = self.breaker.record_failure(config_key, &error.redacted()) {
             tracing::warn!(
             key = config_key,
             %error,
-            pause = ?self.open_duration,
+            ?pause,
             "access.http server keeps failing; opening the circuit breaker and refusing clients"
             );
         } else {

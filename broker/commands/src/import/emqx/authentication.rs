@@ -2,25 +2,16 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use sha2::{Digest as _, Sha512};
+use rollcall_access::hash::EmqxHashAlgorithm;
 
 use super::export::EmqxExport;
-use super::http;
 use super::section::{HoconSection, ValueFormat};
 use super::skip::SkipReason;
+use super::{database, http};
 use crate::import::error::ImportError;
 use crate::import::plan::ImportPlan;
 use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::import::source::PathResolver;
-
-/// How the built-in database hashes passwords. It comes from the configuration, because the user records do not store
-/// it.
-struct HashAlgorithm {
-    name: String,
-    salt_position: String,
-    mac: String,
-    iterations: String,
-}
 
 /// Translates the `authentication` chain and the user table, and decides whether anonymous clients may connect.
 pub fn translate(
@@ -97,7 +88,7 @@ fn translate_authenticator(
     kind: &str,
     entry: &mut HoconSection,
     methods: &[&str],
-    hashing: &mut Option<HashAlgorithm>,
+    hashing: &mut Option<EmqxHashAlgorithm>,
     root: &PathResolver,
     plan: &mut ImportPlan,
 ) -> Result<Result<&'static str, SkipReason>, ImportError> {
@@ -105,6 +96,8 @@ fn translate_authenticator(
         "password_based built_in_database" => "password",
         "password_based http" => "http",
         "jwt" => "jwt",
+        "password_based postgresql" | "password_based mysql" | "password_based redis" => "database",
+        "password_based mongodb" | "password_based ldap" => return Ok(Err(SkipReason::UnsupportedDatabase)),
         _ => return Ok(Err(SkipReason::UnsupportedAuthenticator)),
     };
     let translated = match method {
@@ -112,8 +105,12 @@ fn translate_authenticator(
         _ if entry.take_text("precondition").is_some() => Err(SkipReason::Precondition),
         _ if entry.take_equals("user_id_type", "clientid") => Err(SkipReason::ClientIdAsUserId),
         "password" => {
-            *hashing = Some(HashAlgorithm::from_authenticator(entry, plan));
+            *hashing = Some(take_hash_algorithm(entry, plan));
             Ok(())
+        }
+        "database" => {
+            let backend = kind.trim_start_matches("password_based ");
+            database::translate_authenticator(backend, entry, plan).map_err(SkipReason::from)
         }
         "http" => http::translate(entry, "", plan),
         _ => {
@@ -128,7 +125,7 @@ fn translate_authenticator(
 /// imported.
 fn translate_users(
     export: &mut EmqxExport,
-    hashing: Option<&HashAlgorithm>,
+    hashing: Option<&EmqxHashAlgorithm>,
     plan: &mut ImportPlan,
 ) -> Result<usize, ImportError> {
     const USERS_TABLE: &str = "emqx_authn_mnesia";
@@ -154,46 +151,23 @@ fn translate_users(
     Ok(skipped_count)
 }
 
-impl HashAlgorithm {
-    fn from_authenticator(authenticator: &mut HoconSection, plan: &mut ImportPlan) -> Self {
-        let mut algorithm = authenticator.take_section("password_hash_algorithm");
-        let fields = [("name", "sha256"), ("salt_position", "prefix"), ("mac_fun", ""), ("iterations", "")];
-        let fields = fields.map(|(key, default)| algorithm.take_text(key).unwrap_or(default.into()));
-        let [name, salt_position, mac, iterations] =
-            fields.map(|text| if text == "sha" { "sha1".into() } else { text });
-        if name == "plain" {
-            plan.set_with_difference(
-                algorithm,
-                "access.rehash_passwords",
-                true,
-                "passwords are stored as salted SHA-512 until their first use",
-            );
-        } else {
-            plan.note(Unchanged, algorithm, "the hashes stay valid; new passwords get argon2id");
-        }
-        Self { name, salt_position, mac, iterations }
+/// Reads how the built-in database hashes passwords. The user records do not store it.
+fn take_hash_algorithm(authenticator: &mut HoconSection, plan: &mut ImportPlan) -> EmqxHashAlgorithm {
+    let mut algorithm = authenticator.take_section("password_hash_algorithm");
+    let fields = [("name", "sha256"), ("salt_position", "prefix"), ("mac_fun", ""), ("iterations", "")];
+    let fields = fields.map(|(key, default)| algorithm.take_text(key).unwrap_or(default.into()));
+    let [name, salt_position, mac, iterations] = fields.map(|text| if text == "sha" { "sha1".into() } else { text });
+    if name == "plain" {
+        plan.set_with_difference(
+            algorithm,
+            "access.rehash_passwords",
+            true,
+            "passwords are stored as salted SHA-512 until their first use",
+        );
+    } else {
+        plan.note(Unchanged, algorithm, "the hashes stay valid; new passwords get argon2id");
     }
-
-    /// Converts an EMQX password hash to the notation that our API accepts. Returns `None` if it is malformed.
-    fn encode(&self, user: &str, hash: &[u8], salt: &[u8]) -> Option<String> {
-        let (kind, salt, hash) = match (self.name.as_str(), self.salt_position.as_str()) {
-            ("bcrypt", _) => return String::from_utf8(hash.into()).ok(),
-            ("pbkdf2", _) => (format!("pbkdf2-{}${}", self.mac, self.iterations), salt, hex::decode(hash).ok()?),
-            ("plain", position) => {
-                let password = match position {
-                    "prefix" => hash.strip_prefix(salt)?,
-                    "suffix" => hash.strip_suffix(salt)?,
-                    _ => hash,
-                };
-                // The username is the salt, so that every run produces the same hash.
-                let hash = Sha512::new_with_prefix(user).chain_update(password).finalize();
-                ("salted-sha512$prefix".into(), user.as_bytes(), hash.to_vec())
-            }
-            (name, "disable") => (format!("salted-{name}$prefix"), &[][..], hex::decode(hash).ok()?),
-            (name, position) => (format!("salted-{name}${position}"), salt, hex::decode(hash).ok()?),
-        };
-        Some(format!("${kind}${}${}", BASE64_STANDARD.encode(salt), BASE64_STANDARD.encode(hash)))
-    }
+    EmqxHashAlgorithm { name, salt_position, mac, iterations }
 }
 
 /// Translates a JWT authenticator into `access.jwt`, or returns the reason for skipping it.

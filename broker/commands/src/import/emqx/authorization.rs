@@ -6,7 +6,7 @@ use super::export::EmqxExport;
 use super::section::{HoconSection, ValueFormat};
 use super::skip::SkipReason;
 use super::term::ErlangTerm;
-use super::{http, rule};
+use super::{database, http, rule};
 use crate::import::error::ImportError;
 use crate::import::plan::{FALLBACK_PRIORITY, ImportPlan};
 use crate::import::report::ImportOutcome::{MorePermissive, Skipped, Unchanged};
@@ -25,7 +25,7 @@ pub fn translate(
     let deny_action = if authorization.take_equals("deny_action", "disconnect") { "disconnect" } else { "drop" };
     plan.set(authorization.path("deny_action"), "access.deny_action", deny_action);
     let mut allows_unmatched = authorization.take_equals("no_match", "allow");
-    let mut uses_http_source = false;
+    let mut uses_server = false;
     for (_, mut source) in authorization.take_section("sources").into_children() {
         let kind = source.take_text("type").unwrap_or_default();
         let subject = format!("{source} ({kind})");
@@ -35,14 +35,18 @@ pub fn translate(
                 plan.note(Skipped, subject, "it is switched off");
                 continue;
             }
-            _ if uses_http_source => {
+            _ if uses_server => {
                 plan.note(Skipped, subject, "no rules can come after the server: what it ignores is denied");
                 allows_unmatched = false;
                 continue;
             }
             "file" => translate_acl_file(&mut source, root, plan).map(Ok)?,
             "built_in_database" => translate_acl_table(export, plan).map(Ok)?,
-            "http" => http::translate(&mut source, "acl_", plan).map(|()| uses_http_source = true),
+            "http" => http::translate(&mut source, "acl_", plan).map(|()| uses_server = true),
+            "postgresql" | "mysql" | "redis" => database::translate_source(&kind, &mut source, plan)
+                .map(|()| uses_server = true)
+                .map_err(SkipReason::from),
+            "mongodb" | "ldap" => Err(SkipReason::UnsupportedDatabase),
             _ => Err(SkipReason::RulesNotExported),
         };
         if let Err(reason) = translated {
@@ -55,15 +59,15 @@ pub fn translate(
             plan.add_policy(&subject, json!({ "effect": "deny", "actions": ["pub", "sub"] }));
             continue;
         }
-        if !uses_http_source {
+        if !uses_server {
             plan.note(Unchanged, subject, format!("policies: {}", plan.policies.len() - policy_count_before));
         }
         source.report_remaining(plan);
     }
     let subject = authorization.path("no_match");
     let effect = if allows_unmatched { "allow" } else { "deny" };
-    // A catch-all policy would decide before the HTTP server is consulted.
-    if uses_http_source {
+    // A catch-all policy would decide before the HTTP server or the database is consulted.
+    if uses_server {
         plan.set(subject, "access.default", effect);
     } else {
         plan.note(Unchanged, &subject, format!("{effect}, by the policy {}", plan.next_policy_name()));
@@ -72,8 +76,8 @@ pub fn translate(
             json!({ "priority": FALLBACK_PRIORITY, "effect": effect, "actions": ["pub", "sub"] }),
         );
     }
-    plan.defers_connect_policy = !(uses_http_source && allows_unmatched);
-    if uses_http_source {
+    plan.defers_connect_policy = !(uses_server && allows_unmatched);
+    if plan.settings.contains_key("access.http.acl_url") {
         enable_http_method(plan);
     }
     translate_cache(authorization.take_section("cache"), plan);

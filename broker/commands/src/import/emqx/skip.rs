@@ -3,11 +3,17 @@
 use rollcall_access::AuthenticationSetupError;
 use rollcall_config::ConfigErrors;
 
+use crate::import::database::DatabaseSkipReason;
+
 /// Why an authenticator or an authorization source cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum SkipReason {
     #[error("its clients cannot connect: enter them as users, or let a server answer for them (access.http.url)")]
     UnsupportedAuthenticator,
+    #[error("MongoDB and LDAP are not supported (a server at access.http.url can answer for them)")]
+    UnsupportedDatabase,
+    #[error(transparent)]
+    Database(#[from] DatabaseSkipReason),
     #[error("a cluster has one authenticator of each kind")]
     DuplicateAuthenticator,
     #[error("there are no preconditions")]

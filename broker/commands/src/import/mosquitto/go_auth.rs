@@ -1,15 +1,18 @@
-//! Translates the mosquitto-go-auth plugin with its `files` and `http` backends.
+//! Translates the mosquitto-go-auth plugin with its backends for files, HTTP and databases.
 //!
 //! The plugin allows what any of its backends allows, so skipping a backend never grants more access.
 
+mod database;
 mod files;
 
 use super::conf::{ConfLine, ConfLines};
 use super::security::ListenerAccess;
+use crate::import::database::DATABASE_URL_KEY;
 use crate::import::error::ImportError;
 use crate::import::plan::ImportPlan;
 use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::import::source::PathResolver;
+use database::DATABASE_BACKENDS;
 
 /// The plugin's `auth_cache_seconds` and `acl_cache_seconds` if they are not set.
 const DEFAULT_CACHE_SECONDS: u64 = 30;
@@ -59,15 +62,15 @@ fn split_list(value: &str) -> Vec<String> {
     value.split(',').map(|name| name.trim().to_owned()).collect()
 }
 
-/// Returns whether the plugin can be imported: it uses `files` or `http`, without prefixes, and needs no second HTTP
-/// server.
+/// Returns whether the plugin can be imported: it uses files, HTTP or a database, without prefixes, and needs no
+/// second HTTP server.
 pub fn is_supported(lines: &ConfLines, plan: &ImportPlan) -> bool {
     let backends = lines.get("plugin_opt_backends").map(|line| split_list(&line.value)).unwrap_or_default();
     let has = |backend: &str| backends.iter().any(|name| name == backend);
     let is_server_taken = has("http") && plan.settings.contains_key("access.http.format");
     // With prefixes, a username chooses its backend.
     let has_prefixes = lines.get("plugin_opt_check_prefix").is_some_and(|line| line.first_word() == "true");
-    (has("files") || has("http")) && !is_server_taken && !has_prefixes
+    (has("files") || has("http") || DATABASE_BACKENDS.into_iter().any(has)) && !is_server_taken && !has_prefixes
 }
 
 /// Translates the plugin's options, and applies them to the `listeners` that use it.
@@ -81,15 +84,8 @@ pub fn translate(
     let mut options = PluginOptions(lines);
     let line = options.take_line("backends").ok_or_else(|| plugin.error_expecting("auth_opt_backends"))?;
     let backends = split_list(&line.value);
-    plan.note(Unchanged, plugin, "its backends files and http are built in");
-    for backend in &backends {
-        match backend.as_str() {
-            "files" | "http" => plan.note(Unchanged, &line, format!("{backend}: see its options")),
-            other => {
-                plan.note(Skipped, &line, format!("{other}: its users cannot connect, and its rules allow nothing"))
-            }
-        }
-    }
+    plan.note(Unchanged, plugin, "it is built in");
+    let from_database = translate_backend_list(&line, &backends, &mut options, plan);
     let from_files = options.take_checks("files", &backends, plan);
     let from_server = options.take_checks("http", &backends, plan);
     if from_server.user || from_server.acl {
@@ -101,7 +97,11 @@ pub fn translate(
     // Without an ACL file, the backend `files` allows everything if it is the only one.
     let needs_acl = acl_line.is_some() || !(from_server.acl || backends == ["files"]);
     let denies_wildcard_names = options.take_value("deny_special_chars", plan).as_deref() != Some("false");
-    let fallback = files::AclFallback { denies_wildcard_names, uses_http_backend: from_server.acl };
+    let fallback = files::AclFallback {
+        denies_wildcard_names,
+        uses_http_backend: from_server.acl,
+        uses_database: from_database.acl,
+    };
     let acl =
         needs_acl.then(|| files::translate_acl(acl_line.as_ref(), users.as_ref(), fallback, root, plan)).transpose()?;
     if acl.is_none() && denies_wildcard_names {
@@ -119,12 +119,45 @@ pub fn translate(
             plan.note(Unchanged, line, "go-auth refuses anonymous clients all the same");
         }
         listener.anonymous = (false, Some(plugin.clone()));
+        listener.uses_database = from_database.user;
         listener.uses_http_authentication = from_server.user;
         listener.uses_http_authorization = from_server.acl;
         users.iter().for_each(|file| listener.add_users(file, plan));
         acl.iter().for_each(|file| listener.add_acl(file, plan));
     }
     Ok(())
+}
+
+/// Reports each backend, and translates the first database. Returns the checks that this one performs.
+fn translate_backend_list(
+    line: &ConfLine,
+    backends: &[String],
+    options: &mut PluginOptions<'_>,
+    plan: &mut ImportPlan,
+) -> BackendChecks {
+    let has_server = backends.iter().any(|name| name == "http");
+    let mut from_database = BackendChecks::default();
+    for backend in backends {
+        let reason = match backend.as_str() {
+            "files" | "http" => {
+                plan.note(Unchanged, line, format!("{backend}: see its options"));
+                continue;
+            }
+            other if !DATABASE_BACKENDS.contains(&other) => "this backend is not supported".to_owned(),
+            _ if has_server || plan.settings.contains_key(DATABASE_URL_KEY) => {
+                "only one database or HTTP server is imported".to_owned()
+            }
+            _ => match database::translate(backend, line, options, plan) {
+                Ok(checks) => {
+                    from_database = checks;
+                    continue;
+                }
+                Err(reason) => reason.to_string(),
+            },
+        };
+        plan.note(Skipped, line, format!("{backend}: its users cannot connect, and its rules allow nothing: {reason}"));
+    }
+    from_database
 }
 
 /// Translates the `http` backend into `access.http`.

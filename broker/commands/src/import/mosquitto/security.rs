@@ -39,6 +39,8 @@ pub struct ListenerAccess {
     pub uses_http_authentication: bool,
     /// Whether an HTTP server authorizes publishes and subscriptions.
     pub uses_http_authorization: bool,
+    /// Whether a database has passwords.
+    pub uses_database: bool,
 }
 
 impl AccessFile {
@@ -93,9 +95,14 @@ impl ListenerAccess {
         self.users.is_some() || self.has_dynamic_security
     }
 
+    fn uses_server(&self) -> bool {
+        self.uses_database || self.uses_http_authentication || self.uses_http_authorization
+    }
+
     fn auth_methods(&self) -> Vec<&'static str> {
         let methods = [
             (self.has_accounts(), "password"),
+            (self.uses_database, "database"),
             (self.uses_http_authentication || self.uses_http_authorization, "http"),
         ];
         methods.into_iter().filter_map(|(is_used, method)| is_used.then_some(method)).collect()
@@ -130,7 +137,7 @@ pub fn translate(
         listener_access.iter().map(|access| access.users.is_some() || access.acl.is_some()).collect();
     plugins::translate(plugins, &mut listener_access, root, plan)?;
     for (listener, has_files) in listener_access.iter().zip(has_plain_files) {
-        if has_files && (listener.has_dynamic_security || listener.auth_methods().contains(&"http")) {
+        if has_files && (listener.has_dynamic_security || listener.uses_server()) {
             plan.note(
                 MorePermissive,
                 "a plugin together with files",
@@ -215,7 +222,7 @@ fn translate_anonymous(listener_access: &[ListenerAccess], plan: &mut ImportPlan
 /// every listener.
 fn translate_auth_methods(listener_access: &[ListenerAccess], plan: &mut ImportPlan) {
     let has_registry_users = listener_access.iter().any(|listener| listener.has_dynamic_security);
-    let has_server = listener_access.iter().any(|listener| listener.auth_methods().contains(&"http"));
+    let has_server = listener_access.iter().any(ListenerAccess::uses_server);
     if !has_registry_users && !has_server {
         return;
     }

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use rollcall_access::Account;
+use rollcall_access::hash::from_go_auth;
 use rollcall_access::mosquitto::{content_lines, literal_resource, pattern_resource, split_first_word};
 use serde_json::{Value, json};
 
@@ -42,7 +41,7 @@ pub(super) fn translate_users(
             plan.note(Skipped, subject, "this is not username:hash");
             continue;
         };
-        match Account::with_hash(&convert_hash(hash, has_text_salt)) {
+        match Account::with_hash(&from_go_auth(hash, has_text_salt)) {
             Ok(account) => drop(accounts.insert(name.to_owned(), account)),
             Err(error) => plan.note(Skipped, subject, error),
         }
@@ -58,21 +57,6 @@ pub(super) fn translate_users(
     }))
 }
 
-/// Converts a PBKDF2 hash to our notation. bcrypt and argon2id hashes already have it.
-fn convert_hash(hash: &str, has_text_salt: bool) -> String {
-    let fields: Vec<_> = hash.split('$').filter(|field| !field.is_empty()).collect();
-    let (function, iterations, salt, digest) = match fields[..] {
-        ["PBKDF2", function, iterations, salt, digest] => (function, iterations, salt, digest),
-        ["pbkdf2-sha512", parameters, salt, digest] => {
-            let iterations = parameters.split(',').find_map(|parameter| parameter.strip_prefix("i="));
-            ("sha512", iterations.unwrap_or(parameters), salt, digest)
-        }
-        _ => return hash.to_owned(),
-    };
-    let salt = if has_text_salt { BASE64_STANDARD.encode(salt) } else { salt.to_owned() };
-    format!("$pbkdf2-{function}${iterations}${salt}${digest}")
-}
-
 /// Whether names with wildcards are denied, and whether the HTTP server decides when no rule of the ACL file matches.
 #[derive(Clone, Copy)]
 pub(super) struct AclFallback {
@@ -80,6 +64,8 @@ pub(super) struct AclFallback {
     pub denies_wildcard_names: bool,
     /// Whether the HTTP server decides if no rule matches. Otherwise access is denied.
     pub uses_http_backend: bool,
+    /// Whether a database has the rules of its own users, which are evaluated after the file.
+    pub uses_database: bool,
 }
 
 /// Converts the ACL file that `line` names, if any, and the `fallback` into a TOML file of policies.
@@ -90,7 +76,7 @@ pub(super) fn translate_acl(
     root: &PathResolver,
     plan: &mut ImportPlan,
 ) -> Result<AccessFile, ImportError> {
-    let subject = line.map_or("go-auth without usable rules".to_owned(), ConfLine::to_string);
+    let subject = line.map_or("go-auth without an ACL file".to_owned(), ConfLine::to_string);
     let mut policies = match line {
         Some(line) => parse_rules(line, users, root, plan)?,
         None => Vec::new(),
@@ -101,7 +87,13 @@ pub(super) fn translate_acl(
                 merge_objects(&base_policy(DENY_PRIORITY, "deny", ALL_ACTIONS), &json!({ field: names }))
             }));
     }
-    if !fallback.uses_http_backend {
+    if fallback.uses_database {
+        let deny_all = base_policy(DEFAULT_PRIORITY, "deny", ALL_ACTIONS);
+        policies.push(merge_objects(&deny_all, &json!({ "anonymous": true })));
+        for (name, _) in users.iter().flat_map(|file| &file.users) {
+            policies.push(merge_objects(&deny_all, &exact_match("username", name)));
+        }
+    } else if !fallback.uses_http_backend {
         policies.push(base_policy(DEFAULT_PRIORITY, "deny", ALL_ACTIONS));
     }
     let mut named = BTreeMap::new();

@@ -1,0 +1,68 @@
+//! The circuit breaker for an HTTP server or a database on which logins depend.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::AuthenticationOutage;
+
+/// The number of consecutive failures that opens the circuit breaker.
+pub const MAX_CONSECUTIVE_FAILURES: u32 = 5;
+/// Errors that a client can cause are logged at most this often.
+const CLIENT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Counts consecutive failures. While it is open, requests fail without being sent.
+pub struct CircuitBreaker {
+    open_duration: Duration,
+    state: Mutex<BreakerState>,
+    client_error_logged_at: Mutex<Option<Instant>>,
+}
+
+#[derive(Default)]
+struct BreakerState {
+    failures: u32,
+    outage: Option<AuthenticationOutage>,
+    open_until: Option<Instant>,
+}
+
+impl CircuitBreaker {
+    pub fn new(open_duration: Duration) -> Self {
+        CircuitBreaker { open_duration, state: Mutex::default(), client_error_logged_at: Mutex::default() }
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.state.lock().open_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Returns the outage, if the last request has failed.
+    pub fn outage(&self) -> Option<AuthenticationOutage> {
+        self.state.lock().outage.clone()
+    }
+
+    pub fn record_success(&self) {
+        *self.state.lock() = BreakerState::default();
+    }
+
+    /// Counts a failure of the server. If that opens the breaker, returns for how long.
+    pub fn record_failure(&self, config_key: &'static str, cause: &str) -> Option<Duration> {
+        let mut state = self.state.lock();
+        state.failures += 1;
+        AuthenticationOutage::record(&mut state.outage, config_key, cause);
+        if state.failures < MAX_CONSECUTIVE_FAILURES {
+            return None;
+        }
+        // The count is not reset, so a single failure after this period opens the breaker again.
+        state.open_until = Some(Instant::now() + self.open_duration);
+        Some(self.open_duration)
+    }
+
+    /// Limits how often errors are logged that concern only one client, and so do not count as failures.
+    pub fn should_log_client_error(&self) -> bool {
+        let mut logged_at = self.client_error_logged_at.lock();
+        let is_due = logged_at.is_none_or(|at| at.elapsed() >= CLIENT_ERROR_LOG_INTERVAL);
+        if is_due {
+            *logged_at = Some(Instant::now());
+        }
+        is_due
+    }
+}

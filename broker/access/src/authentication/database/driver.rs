@@ -1,0 +1,174 @@
+//! The interface to the clients of PostgreSQL, MySQL and Redis, each of which is behind a Cargo feature.
+
+#![cfg_attr(
+    not(all(feature = "mysql", feature = "postgres", feature = "redis")),
+    allow(dead_code, unused_variables, reason = "each driver uses a part of the interface")
+)]
+
+#[cfg(feature = "mysql")]
+mod mysql;
+#[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(feature = "redis")]
+mod redis;
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use rollcall_config::database::DatabaseAuthSection;
+use rollcall_outbound::trust;
+use rollcall_x509::{ChainVerifier, ServerVerifier};
+use rustls::{ClientConfig, DEFAULT_VERSIONS};
+
+use super::DatabaseConfigError;
+
+/// The maximum number of rows in a result.
+pub const MAX_ROWS: usize = 1_000;
+const CA_CONFIG_KEY: &str = "access.database.ca";
+
+pub type QueryResult = Result<Vec<DatabaseRow>, DatabaseError>;
+type ConnectResult = Result<Box<dyn DatabaseConnection>, DatabaseError>;
+
+/// Opens connections to one database. The caller limits the time.
+pub trait DatabaseConnector: Send + Sync {
+    fn connect(&self) -> BoxFuture<'_, ConnectResult>;
+}
+
+/// A connection that runs one query at a time. Dropping it closes the socket.
+pub trait DatabaseConnection: Send {
+    /// Returns the rows. It may stop once there are more than [`MAX_ROWS`].
+    fn query<'a>(&'a mut self, query: &'a BoundQuery) -> BoxFuture<'a, QueryResult>;
+}
+
+/// The protocol of a database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum DatabaseKind {
+    Postgres,
+    Mysql,
+    Redis,
+}
+
+impl DatabaseKind {
+    pub fn from_url(url: &str) -> Option<Self> {
+        match url.split_once("://")?.0 {
+            "postgres" | "postgresql" => Some(DatabaseKind::Postgres),
+            "mysql" => Some(DatabaseKind::Mysql),
+            "redis" | "rediss" => Some(DatabaseKind::Redis),
+            _ => None,
+        }
+    }
+}
+
+/// A query with the values of one client.
+pub struct BoundQuery {
+    pub config_key: &'static str,
+    /// SQL with parameter markers, or the name of a Redis command. It has no text from a client.
+    pub statement: Arc<str>,
+    pub parameters: Vec<String>,
+    /// The columns that a row must have, each with its alternative names.
+    pub required_columns: &'static [&'static [&'static str]],
+}
+
+/// The names and values of a row's columns. Numbers and booleans are text, and NULL is `None`.
+pub struct DatabaseRow(Vec<(String, Option<Vec<u8>>)>);
+
+impl DatabaseRow {
+    pub fn get(&self, name: &str) -> Option<&[u8]> {
+        self.0[self.position(name)?].1.as_deref()
+    }
+
+    pub fn first(&self) -> Option<&[u8]> {
+        self.0.first()?.1.as_deref()
+    }
+
+    /// # Errors
+    /// Names the first of the `required` columns that the row lacks.
+    pub fn check_columns(&self, required: &[&[&'static str]]) -> Result<(), DatabaseError> {
+        match required.iter().find(|names| names.iter().all(|name| self.position(name).is_none())) {
+            Some(names) => Err(DatabaseError::MissingColumn(names[0])),
+            None => Ok(()),
+        }
+    }
+
+    fn position(&self, name: &str) -> Option<usize> {
+        self.0.iter().position(|(column, _)| column.eq_ignore_ascii_case(name))
+    }
+}
+
+/// Why a query has failed. No message quotes a parameter or a value.
+#[derive(Debug, thiserror::Error)]
+pub enum DatabaseError {
+    /// The connection cannot be opened, or must not be used again.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("no answer in time (access.database.timeout)")]
+    TimedOut,
+    #[error("the query is invalid: {0}")]
+    InvalidQuery(String),
+    #[error("the result has no column {0}")]
+    MissingColumn(&'static str),
+    /// The error with this code can be caused by one client's values.
+    #[error("a value was rejected with the error {0}")]
+    RejectedValue(String),
+}
+
+impl DatabaseError {
+    fn unavailable(error: impl Display) -> Self {
+        DatabaseError::Unavailable(error.to_string())
+    }
+
+    /// Classifies the error of a running statement. Its message is left out, because it can quote a client's password.
+    fn from_sqlstate(code: &str) -> Self {
+        match code.get(..2) {
+            // A subquery with several rows, bad data, a limit, or an exception that a function raises.
+            Some("21" | "22" | "45" | "54" | "P0") => DatabaseError::RejectedValue(code.to_owned()),
+            _ => DatabaseError::Unavailable(format!("the query failed with SQLSTATE {code}")),
+        }
+    }
+}
+
+/// Creates the connector for a URL.
+///
+/// # Errors
+/// Fails if the URL, the password or the CA file is invalid, or this build lacks the client.
+pub fn connector(
+    kind: DatabaseKind,
+    url: &str,
+    config: &DatabaseAuthSection,
+) -> Result<Box<dyn DatabaseConnector>, DatabaseConfigError> {
+    let credentials = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
+    if credentials.is_some_and(|(user, _)| user.contains(':')) || url.contains("password=") {
+        return Err(DatabaseConfigError::PasswordInUrl);
+    }
+    let password = read_password(config)?;
+    match kind {
+        #[cfg(feature = "postgres")]
+        DatabaseKind::Postgres => Ok(Box::new(self::postgres::PostgresDriver::new(url, password.as_deref(), config)?)),
+        #[cfg(not(feature = "postgres"))]
+        DatabaseKind::Postgres => Err(DatabaseConfigError::MissingFeature("postgres")),
+        #[cfg(feature = "mysql")]
+        DatabaseKind::Mysql => Ok(Box::new(self::mysql::MysqlDriver::new(url, password.as_deref(), config)?)),
+        #[cfg(not(feature = "mysql"))]
+        DatabaseKind::Mysql => Err(DatabaseConfigError::MissingFeature("mysql")),
+        #[cfg(feature = "redis")]
+        DatabaseKind::Redis => Ok(Box::new(self::redis::RedisDriver::new(url, password.as_deref(), config)?)),
+        #[cfg(not(feature = "redis"))]
+        DatabaseKind::Redis => Err(DatabaseConfigError::MissingFeature("redis")),
+    }
+}
+
+fn read_password(config: &DatabaseAuthSection) -> Result<Option<String>, DatabaseConfigError> {
+    let Some(path) = &config.password_file else { return Ok(config.password.as_deref().map(str::to_owned)) };
+    if config.password.is_some() {
+        return Err(DatabaseConfigError::TwoPasswords);
+    }
+    let text = std::fs::read_to_string(path).map_err(DatabaseConfigError::PasswordFile)?;
+    Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
+}
+
+fn tls_config(config: &DatabaseAuthSection) -> Result<ClientConfig, DatabaseConfigError> {
+    let trusted = trust::from_file(CA_CONFIG_KEY, config.ca.as_deref())?;
+    let builder = ServerVerifier::new(ChainVerifier::new(trusted)).into_client_config(DEFAULT_VERSIONS)?;
+    Ok(builder.with_no_client_auth())
+}
