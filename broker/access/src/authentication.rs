@@ -28,7 +28,7 @@ use rollcall_util::text::escape_controls;
 
 use super::{
     AccessDirectory, AccessPlugins, AssumedIdentity, Authenticator, Authorizer, ClientAuthorizer, ClientPermissions,
-    Login, PeerCertificate, Principal, Proof, Refusal,
+    Login, LoginError, PeerCertificate, Principal, Proof, Refusal,
 };
 use database::{DatabaseAuthenticator, DatabaseConfigError, DatabaseLogin};
 use password::PasswordVerifier;
@@ -123,7 +123,7 @@ impl AuthenticationBackends {
     }
 
     /// Returns what the database would grant a client with the right password, or `None` if that cannot be known.
-    pub async fn look_up_in_database(&self, identity: AssumedIdentity<'_>) -> Option<Result<Proof, Refusal>> {
+    pub async fn look_up_in_database(&self, identity: AssumedIdentity<'_>) -> Option<Result<Proof, LoginError>> {
         let AssumedIdentity { client_id, username, address, .. } = identity;
         let login = DatabaseLogin { client_id, username, password: None, address, certificate: None };
         self.database.as_ref()?.look_up(login).await
@@ -236,7 +236,7 @@ impl ListenerAccessControl {
         certificate: Option<&PeerCertificate>,
         host: Option<&str>,
         source: IpAddr,
-    ) -> Result<Proof, Refusal> {
+    ) -> Result<Proof, LoginError> {
         let mut request = Cow::Borrowed(request);
         if let Some(name) = self.username_from_certificate(certificate)? {
             if self.certificate_authenticates {
@@ -252,7 +252,7 @@ impl ListenerAccessControl {
                 return Ok(proof);
             }
         }
-        let mut unrecognized = Refusal::NotAuthenticated;
+        let mut unrecognized = LoginError::Refused(Refusal::NotAuthenticated);
         for method in &self.methods {
             let result = match method {
                 AuthenticationMethod::Password => self.authenticate_by_password(request, source).await?,
@@ -260,8 +260,8 @@ impl ListenerAccessControl {
                 AuthenticationMethod::Sas => self.authenticate_by_sas(request)?,
                 AuthenticationMethod::Database => {
                     match self.authenticate_by_database(request, certificate, source).await {
-                        Err(Refusal::DatabaseRowMissing) => {
-                            unrecognized = Refusal::DatabaseRowMissing;
+                        Err(LoginError::RowMissing) => {
+                            unrecognized = LoginError::RowMissing;
                             None
                         }
                         result => result?,
@@ -285,7 +285,7 @@ impl ListenerAccessControl {
             // Hash anyway, so that neither the timing nor the response reveals whether the user exists.
             let username = request.username.as_deref().unwrap_or_default();
             let checked = self.backends.passwords.check(username, None, password, source).await;
-            checked.map_err(|refusal| refusal.with_cause(unrecognized))?;
+            checked.map_err(|refusal| LoginError::of_password_check(refusal, unrecognized))?;
         }
         Err(unrecognized)
     }
@@ -349,7 +349,7 @@ impl ListenerAccessControl {
         request: &ConnectRequest,
         certificate: Option<&PeerCertificate>,
         source: IpAddr,
-    ) -> Result<Option<Proof>, Refusal> {
+    ) -> Result<Option<Proof>, LoginError> {
         let Some(database) = &self.backends.database else { return Ok(None) };
         let login = DatabaseLogin {
             client_id: &request.client_id,

@@ -29,7 +29,6 @@ use super::certificate::trust::TrustStore;
 use super::client::{ClientEntry, ClientState, client_key};
 use super::files::current::ActiveFiles;
 use super::files::stored::FILES_SECTION;
-use super::policy::origin::PolicyOrigin;
 use super::space::resolve_bindings;
 use super::{
     AccessRequest, Account, BLOCK_RULES_SECTION, BlockRule, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION,
@@ -358,12 +357,7 @@ impl AccessDirectory {
             client: client.as_ref(),
             policies: &granted.policies,
         };
-        let mut decision = self.rules().decide(principal, allows_by_default, wall_ms(), request);
-        // The rules attribute all policies of a login to a token.
-        if decision.decided_by == PolicyOrigin::Token.to_string() {
-            decision.decided_by = "the client's rows in the database".to_owned();
-        }
-        decision
+        self.rules().decide(principal, allows_by_default, wall_ms(), request)
     }
 
     /// Checks that a client may connect, and returns its permissions.

@@ -25,6 +25,7 @@ pub mod emqx;
 pub mod files;
 pub mod hash;
 pub mod keys;
+mod login_error;
 pub mod mosquitto;
 mod permissions;
 mod plugin;
@@ -54,6 +55,7 @@ pub use certificate::verification::{
 pub use directory::changes::AccessChanges;
 pub use directory::{AccessDirectory, AssumedIdentity};
 pub use dry_run::{DisconnectEstimate, ProposedChange};
+pub use login_error::LoginError;
 pub use mosquitto::{LineError, LineErrorKind};
 pub use permissions::ClientPermissions;
 pub use plugin::{AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, DeviceIdentity, DeviceRegistry, Login};

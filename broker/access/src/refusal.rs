@@ -52,43 +52,13 @@ pub enum Refusal {
     /// The client may not publish its will.
     #[error("no policy allows the client's will")]
     WillNotAuthorized,
-    #[error("the database has no row for the client (access.database.password_query)")]
-    DatabaseRowMissing,
-    #[error("the password differs from the hash in the database")]
-    DatabaseHashMismatch,
-    #[error("the hash in the database is NULL, too expensive, or not of the kind in access.database.password_hash")]
-    DatabaseHashInvalid,
-    #[error("the client's rules in the database are invalid or too many (access.database.acl_query)")]
-    DatabaseRulesInvalid,
-    #[error("the database query failed or timed out (access.database)")]
-    DatabaseQueryFailed,
 }
 
 impl Refusal {
-    /// Replaces [`Refusal::NotAuthenticated`] with a more specific refusal.
-    pub(crate) fn with_cause(self, cause: Refusal) -> Refusal {
-        if self == Refusal::NotAuthenticated { cause } else { self }
-    }
-
-    /// Returns whether `access.database` has caused the refusal. Its message is then the `detail` of the event.
-    pub fn is_from_database(self) -> bool {
-        matches!(
-            self,
-            Refusal::DatabaseRowMissing
-                | Refusal::DatabaseHashMismatch
-                | Refusal::DatabaseHashInvalid
-                | Refusal::DatabaseRulesInvalid
-                | Refusal::DatabaseQueryFailed
-        )
-    }
-
     /// Returns the reason to report in the disconnect event.
     pub fn disconnect_reason(self) -> DisconnectReason {
         match self {
             Refusal::NotAuthenticated
-            | Refusal::DatabaseRowMissing
-            | Refusal::DatabaseHashMismatch
-            | Refusal::DatabaseHashInvalid
             | Refusal::Disabled
             | Refusal::Removed
             | Refusal::UnsupportedMethod
@@ -100,10 +70,8 @@ impl Refusal {
             | Refusal::TlsRequired => DisconnectReason::NotAuthenticated,
             Refusal::Expired => DisconnectReason::AuthenticationExpired,
             Refusal::ConnectRateExceeded | Refusal::TooManyFailedLogins => DisconnectReason::TooManyConnections,
-            Refusal::Busy | Refusal::DatabaseQueryFailed => DisconnectReason::ServerInternalError,
-            Refusal::Blocked | Refusal::AddressBlocked | Refusal::DatabaseRulesInvalid | Refusal::NotAuthorized => {
-                DisconnectReason::NotAuthorized
-            }
+            Refusal::Busy => DisconnectReason::ServerInternalError,
+            Refusal::Blocked | Refusal::AddressBlocked | Refusal::NotAuthorized => DisconnectReason::NotAuthorized,
             Refusal::WillNotAuthorized => DisconnectReason::BadWillMessage,
         }
     }
@@ -111,14 +79,10 @@ impl Refusal {
     /// Returns the reason code to send in the CONNACK.
     pub fn connack_reason_code(self) -> ReasonCode {
         match self {
-            Refusal::NotAuthenticated
-            | Refusal::Disabled
-            | Refusal::Removed
-            | Refusal::DatabaseRowMissing
-            | Refusal::DatabaseHashMismatch
-            | Refusal::DatabaseHashInvalid
-            | Refusal::MalformedDeviceLogin => ReasonCode::BadUserNameOrPassword,
-            Refusal::Busy | Refusal::DatabaseQueryFailed | Refusal::InvalidDeviceToken => ReasonCode::ServerUnavailable,
+            Refusal::NotAuthenticated | Refusal::Disabled | Refusal::Removed | Refusal::MalformedDeviceLogin => {
+                ReasonCode::BadUserNameOrPassword
+            }
+            Refusal::Busy | Refusal::InvalidDeviceToken => ReasonCode::ServerUnavailable,
             Refusal::UnsupportedMethod => ReasonCode::BadAuthenticationMethod,
             Refusal::ConnectRateExceeded => ReasonCode::ConnectionRateExceeded,
             Refusal::TooManyFailedLogins => ReasonCode::ServerBusy,
@@ -126,7 +90,6 @@ impl Refusal {
             Refusal::Expired
             | Refusal::NotAuthorized
             | Refusal::WillNotAuthorized
-            | Refusal::DatabaseRulesInvalid
             | Refusal::InvalidDeviceCredentials
             | Refusal::DeviceDisabled
             | Refusal::OtherProduct

@@ -4,8 +4,8 @@
 
 mod servers;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use rollcall_access::Account;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode::{BadUserNameOrPassword, NotAuthorized, ServerUnavailable, Success};
@@ -14,6 +14,7 @@ use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::import::{LegacyHost, assert_contains_all, can_connect, free_address};
 use rollcall_testkit::wait::until;
+use tokio::net::TcpListener;
 
 use crate::env_or;
 use servers::Backend::{self, Mariadb, Postgres, Redis};
@@ -61,6 +62,43 @@ async fn mariadb_decides_logins_and_permissions() {
 #[tokio::test]
 async fn redis_decides_logins_and_permissions() {
     run_scenarios(Redis).await;
+}
+
+/// Starts a node whose database accepts connections and never answers.
+async fn start_with_silent_database(timeout: &str) -> (TestCluster, TcpListener) {
+    let database = TcpListener::bind("127.0.0.1:0").await.expect("failed to listen");
+    let settings = [
+        format!("url=postgres://mqtt:{DATABASE_PASSWORD}@{}/fleet", database.local_addr().expect("no address")),
+        format!("password_query={}", password_query(Postgres)),
+        format!("timeout={timeout}"),
+        "max_connections=2".to_owned(),
+    ];
+    let settings = settings.map(|setting| format!("access.database.{setting}"));
+    (TestCluster::start_with(1, &settings.each_ref().map(String::as_str)).await, database)
+}
+
+#[tokio::test]
+async fn silent_database_admits_nobody_and_its_password_stays_secret() {
+    let (cluster, _database) = start_with_silent_database("100ms").await;
+    assert_eq!(connack_reason(&cluster, 0, &user_options("pump")).await, ServerUnavailable);
+    wait_for_text(&cluster, "cluster", "access.database.timeout").await;
+    wait_for_text(&cluster, "nodes/node-0/configuration", "access.database.url").await;
+    assert!(cluster.nodes[0].log_lines(DATABASE_PASSWORD).is_empty());
+}
+
+#[tokio::test]
+async fn waiting_logins_use_a_bounded_pool_and_delay_no_other_client() {
+    let (cluster, database) = start_with_silent_database("1m").await;
+    let devices: Vec<_> = (0..50).map(|number| user_options(&format!("pump-{number}"))).collect();
+    let logins: FuturesUnordered<_> = devices.iter().map(|options| connack_reason(&cluster, 0, options)).collect();
+    let observe = async {
+        let connections = [database.accept().await.unwrap(), database.accept().await.unwrap()];
+        assert_eq!(connack_reason(&cluster, 0, &ClientOptions::v5("anonymous")).await, Success);
+        assert!(database.accept().now_or_never().is_none(), "the node has opened a third connection");
+        drop((database, connections));
+    };
+    let (codes, ()) = tokio::join!(logins.collect::<Vec<_>>(), observe);
+    assert_eq!(codes, vec![ServerUnavailable; devices.len()]);
 }
 
 async fn run_scenarios(backend: Backend) {

@@ -19,7 +19,7 @@ use rollcall_outbound::trust::CaFileError;
 use super::cache::LoginCache;
 use super::password::PasswordVerifier;
 use crate::hash::{self, EmqxHashAlgorithm};
-use crate::{Account, AuthenticationOutage, PeerCertificate, Policy, PolicyAction, Proof, Refusal};
+use crate::{Account, AuthenticationOutage, LoginError, PeerCertificate, Policy, PolicyAction, Proof};
 use driver::{DatabaseKind, DatabaseRow};
 use pool::DatabasePool;
 use query::{QueryPurpose, QueryTemplate, QueryTemplateError};
@@ -29,8 +29,6 @@ use query::{QueryPurpose, QueryTemplate, QueryTemplateError};
 pub enum DatabaseConfigError {
     #[error("access.database.url: write it as postgres://, mysql://, redis:// or rediss://USER@HOST:PORT/DATABASE")]
     InvalidUrl,
-    #[error("access.database.url: give the password as access.database.password or password_file")]
-    PasswordInUrl,
     #[error("access.database.url: this build lacks the Cargo feature {0}")]
     MissingFeature(&'static str),
     #[error("access.database.password_file: {0}")]
@@ -119,23 +117,23 @@ impl DatabaseAuthenticator {
     /// Verifies a client's password and reads its rules. Returns `Ok(None)` if it lacks the username that the query needs.
     ///
     /// # Errors
-    /// [`Refusal::DatabaseRowMissing`] leaves the decision to the next method. Any other refusal is final.
+    /// [`LoginError::RowMissing`] leaves the decision to the next method. Any other refusal is final.
     pub async fn authenticate(
         &self,
         login: DatabaseLogin<'_>,
         passwords: &Arc<PasswordVerifier>,
-    ) -> Result<Option<Proof>, Refusal> {
+    ) -> Result<Option<Proof>, LoginError> {
         let Some(name) = self.account_name(login) else { return Ok(None) };
         let key = self.cache_key(login);
         if let Some(proof) = self.cache.get(&key) {
             return Ok(Some(proof));
         }
         let row = self.read_row(login).await?;
-        let password = login.password.ok_or(Refusal::DatabaseHashMismatch)?;
+        let password = login.password.ok_or(LoginError::HashMismatch)?;
         let account = self.parse_account(name, &row).and_then(|account| serde_json::to_vec(&account).ok());
-        let cause = if account.is_some() { Refusal::DatabaseHashMismatch } else { Refusal::DatabaseHashInvalid };
+        let cause = if account.is_some() { LoginError::HashMismatch } else { LoginError::HashInvalid };
         let checked = passwords.check(name, account.as_deref(), password, login.address).await;
-        checked.map_err(|refusal| refusal.with_cause(cause))?;
+        checked.map_err(|refusal| LoginError::of_password_check(refusal, cause))?;
         let proof = self.read_proof(login, &row).await?;
         self.cache.put(key, proof.clone());
         Ok(Some(proof))
@@ -143,11 +141,11 @@ impl DatabaseAuthenticator {
 
     /// Like [`Self::authenticate`], but assumes that the password is right. Returns `None` if a query needs a value that
     /// only a real login has.
-    pub async fn look_up(&self, login: DatabaseLogin<'_>) -> Option<Result<Proof, Refusal>> {
+    pub async fn look_up(&self, login: DatabaseLogin<'_>) -> Option<Result<Proof, LoginError>> {
         let name = self.account_name(login).filter(|_| !self.needs_credentials())?;
         Some(match self.read_row(login).await {
             Ok(row) if self.parse_account(name, &row).is_some() => self.read_proof(login, &row).await,
-            Ok(_) => Err(Refusal::DatabaseHashInvalid),
+            Ok(_) => Err(LoginError::HashInvalid),
             Err(refusal) => Err(refusal),
         })
     }
@@ -175,9 +173,9 @@ impl DatabaseAuthenticator {
     }
 
     /// Returns the first row of the password query. Both EMQX and go-auth ignore further ones.
-    async fn read_row(&self, login: DatabaseLogin<'_>) -> Result<DatabaseRow, Refusal> {
+    async fn read_row(&self, login: DatabaseLogin<'_>) -> Result<DatabaseRow, LoginError> {
         let rows = self.pool.run(self.password_query.bind(login, "")).await?;
-        rows.into_iter().next().ok_or(Refusal::DatabaseRowMissing)
+        rows.into_iter().next().ok_or(LoginError::RowMissing)
     }
 
     /// Returns `None` if the row has no usable hash.
@@ -195,7 +193,7 @@ impl DatabaseAuthenticator {
         Account::with_hash(&self.algorithm.encode(name, stored, row.get("salt").unwrap_or_default())?).ok()
     }
 
-    async fn read_proof(&self, login: DatabaseLogin<'_>, row: &DatabaseRow) -> Result<Proof, Refusal> {
+    async fn read_proof(&self, login: DatabaseLogin<'_>, row: &DatabaseRow) -> Result<Proof, LoginError> {
         let is_superuser = match &self.superuser_query {
             Some(query) => {
                 let rows = self.pool.run(query.bind(login, "")).await?;

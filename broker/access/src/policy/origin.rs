@@ -34,7 +34,7 @@ impl fmt::Display for PolicyOrigin {
             PolicyOrigin::Policy(name) => write!(f, "the policy {name}"),
             PolicyOrigin::Binding(name) => write!(f, "the permission binding {name}"),
             PolicyOrigin::File(name, file) => write!(f, "the policy {name} of {}", file.id),
-            PolicyOrigin::Token => f.write_str("the client's token"),
+            PolicyOrigin::Token => f.write_str("the client's token or its rows in the database"),
         }
     }
 }

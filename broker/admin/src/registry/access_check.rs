@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use axum::{Json, extract::State};
-use rollcall_access::{AccessRequest, AssumedIdentity, PolicyAction, Proof, Refusal, RuleDecision};
+use rollcall_access::{AccessRequest, AssumedIdentity, LoginError, PolicyAction, Proof, RuleDecision};
 use rollcall_core::accounting::denials::Denial;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
@@ -116,8 +116,7 @@ impl DatabaseFinding {
         let mut finding = match state.authentication_backends()?.look_up_in_database(identity).await? {
             Ok(proof) => DatabaseFinding { description: "the client has a row".to_owned(), granted: Some(proof) },
             Err(refusal) => {
-                let may_log_in =
-                    refusal == Refusal::DatabaseRowMissing && (has_account || !listener.requires_password());
+                let may_log_in = refusal == LoginError::RowMissing && (has_account || !listener.requires_password());
                 DatabaseFinding { description: refusal.to_string(), granted: may_log_in.then(Proof::default) }
             }
         };

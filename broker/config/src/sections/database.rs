@@ -14,11 +14,11 @@ use crate::value_type::{ValueType, choice, duration, integer};
 config_section! {
     /// The `[access.database]` section: authentication against the operator's database.
     pub struct DatabaseAuthSection {
-        /// `postgres://USER@HOST/DATABASE`, `mysql://USER@HOST/DATABASE`, `redis://HOST/NUMBER` or `rediss://HOST/NUMBER`,
-        /// without a password. Unset: disabled.
+        /// `postgres://USER@HOST/DATABASE`, `mysql://USER@HOST/DATABASE`, `redis://HOST/NUMBER` or `rediss://HOST/NUMBER`.
+        /// Unset: disabled.
         #[config(ValueType::OptionalText)]
         pub url: Option<SecretUrl>,
-        /// The password with which the node logs in to the database.
+        /// The password with which the node logs in to the database. It replaces one in `url`.
         #[config(ValueType::Password)]
         pub password: Option<SecretString>,
         /// A file with that password, instead of `password`.

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use rollcall_access::client::ClientEntry;
 use rollcall_access::registry::parse_value;
 use rollcall_access::{
-    AccessRequest, Account, ClientAttributes, ClientPermissions, DeviceIdentity, ListenerAccessControl, NO_ATTRIBUTES,
-    PeerCertificate, Principal, Proof, Refusal, ScramExchange,
+    AccessRequest, Account, ClientAttributes, ClientPermissions, DeviceIdentity, ListenerAccessControl, LoginError,
+    NO_ATTRIBUTES, PeerCertificate, Principal, Proof, Refusal, ScramExchange,
 };
 use rollcall_cluster::Cluster;
 use rollcall_proto::message::Message;
@@ -35,7 +35,7 @@ pub(super) struct ClientAuthorization {
     /// The directory's generation at the time the permissions were resolved.
     directory_generation: u64,
     /// Why this node refused the client or later disconnected it.
-    refusal: Option<Refusal>,
+    refusal: Option<LoginError>,
     /// When the credentials expire.
     expires_at: Option<BootTime>,
 }
@@ -111,12 +111,16 @@ impl ClientAuthorization {
         self.proof.as_ref().and_then(|known| known.username.as_ref()) == proof.username.as_ref()
     }
 
-    pub(super) fn set_refusal(&mut self, refusal: Refusal) {
+    pub(super) fn set_refusal(&mut self, refusal: LoginError) {
         self.refusal = Some(refusal);
     }
 
     pub(super) fn refusal(&self) -> Option<Refusal> {
-        self.refusal
+        self.refusal.map(LoginError::refusal)
+    }
+
+    pub(super) fn refusal_detail(&self) -> Option<String> {
+        self.refusal?.detail()
     }
 
     pub(super) fn expires_at(&self) -> Option<BootTime> {

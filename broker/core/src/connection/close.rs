@@ -313,8 +313,8 @@ impl Connection {
 
     /// Returns the `detail` field of the disconnect event. It is empty unless the reason alone is ambiguous.
     fn event_detail(&self, close: &SessionClose) -> String {
-        if let Some(refusal) = self.client.authorization.refusal().filter(|refusal| refusal.is_from_database()) {
-            return refusal.to_string();
+        if let Some(detail) = self.client.authorization.refusal_detail() {
+            return detail;
         }
         let is_address_blocked = self.client.authorization.refusal() == Some(Refusal::AddressBlocked);
         let detail = match close.reason {

@@ -4,7 +4,7 @@
 
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
-use rollcall_access::{AccessRequest, EnhancedAuthStep, Proof, Refusal};
+use rollcall_access::{AccessRequest, EnhancedAuthStep, LoginError, Proof, Refusal};
 use rollcall_cluster::{ClaimOutcome, ClusterError, InboxReader, NotReadyReason};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet, PacketId, QoS, Will};
@@ -166,28 +166,29 @@ impl Connection {
                     .await;
             let proof = match lease {
                 Ok(()) => listener.access.authenticate(&request, certificate.as_deref(), host.as_deref(), source).await,
-                Err(_) => Err(Refusal::Busy),
+                Err(_) => Err(Refusal::Busy.into()),
             };
             ConnectionResponse::Authenticated(request, proof)
         });
     }
 
-    pub(super) fn on_authenticated(&mut self, mut request: Box<ConnectRequest>, proof: Result<Proof, Refusal>) {
-        let admitted = proof.and_then(|proof| {
-            let access = &self.client.listener.access;
-            let replaces_client_id = access.client_id_from_username || proof.client_id.is_some();
-            let admitted = self.client.authorization.admit(
-                proof,
-                &mut request,
-                &mut self.client.session,
-                access,
-                self.client.peername.ip(),
-            );
-            if replaces_client_id {
-                span::record_client_id(&request.client_id);
-            }
-            admitted
-        });
+    pub(super) fn on_authenticated(&mut self, mut request: Box<ConnectRequest>, proof: Result<Proof, LoginError>) {
+        let proof = match proof {
+            Ok(proof) => proof,
+            Err(error) => return self.refuse(error),
+        };
+        let access = &self.client.listener.access;
+        let replaces_client_id = access.client_id_from_username || proof.client_id.is_some();
+        let admitted = self.client.authorization.admit(
+            proof,
+            &mut request,
+            &mut self.client.session,
+            access,
+            self.client.peername.ip(),
+        );
+        if replaces_client_id {
+            span::record_client_id(&request.client_id);
+        }
         match admitted {
             Ok(()) if self.client.authorization.has_external_authorizer() => self.authorize_will_externally(request),
             Ok(()) => self.claim(*request),
@@ -393,14 +394,16 @@ impl Connection {
     }
 
     /// Refuses the CONNECT for an authentication or authorization failure.
-    pub(super) fn refuse(&mut self, refusal: Refusal) {
+    pub(super) fn refuse(&mut self, error: impl Into<LoginError>) {
         // Without a route lease this node's registry may be outdated, so report "unavailable": another node may admit
         // the client.
         if !self.client.listener.cluster.leases().may_route() {
             return self.refuse_not_ready(NotReadyReason::CatchingUp);
         }
-        tracing::debug!(%refusal, "refused connection");
-        self.client.authorization.set_refusal(refusal);
+        let error = error.into();
+        tracing::debug!(%error, "refused connection");
+        self.client.authorization.set_refusal(error);
+        let refusal = error.refusal();
         self.client.session.refuse_connection(refusal.disconnect_reason(), refusal.connack_reason_code(), None);
     }
 

@@ -45,6 +45,6 @@ pub(super) fn reauthorize(client: &mut ClientState, deliveries: &mut DeliverySta
 fn disconnect_unauthorized(client: &mut ClientState, refusal: Refusal) {
     let client_id = client.session.client_id();
     tracing::info!(%client_id, %refusal, "disconnecting client that is no longer authorized");
-    client.authorization.set_refusal(refusal);
+    client.authorization.set_refusal(refusal.into());
     client.session.disconnect(refusal.disconnect_reason(), None);
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_access::{AccessRequest, PeerCertificate, Refusal};
+use rollcall_access::{AccessRequest, LoginError, PeerCertificate, Refusal};
 use rollcall_cluster::NotReadyReason;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet};
@@ -66,7 +66,11 @@ impl SessionlessClient {
         let lease =
             timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().wait_for_route_lease()).await;
         lease.map_err(|_| AdmissionError::NoLease)?;
-        let proof = listener.access.authenticate(&request, certificate.as_deref(), None, source).await?;
+        let proof = listener
+            .access
+            .authenticate(&request, certificate.as_deref(), None, source)
+            .await
+            .map_err(LoginError::refusal)?;
         let mut authorization = ClientAuthorization::new(certificate);
         authorization.admit(proof, &mut request, &mut session, &listener.access, source)?;
         if authorization.is_expired() {

@@ -137,10 +137,6 @@ pub fn connector(
     url: &str,
     config: &DatabaseAuthSection,
 ) -> Result<Box<dyn DatabaseConnector>, DatabaseConfigError> {
-    let credentials = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
-    if credentials.is_some_and(|(user, _)| user.contains(':')) || url.contains("password=") {
-        return Err(DatabaseConfigError::PasswordInUrl);
-    }
     let password = read_password(config)?;
     match kind {
         #[cfg(feature = "postgres")]
@@ -163,7 +159,7 @@ fn read_password(config: &DatabaseAuthSection) -> Result<Option<String>, Databas
     if config.password.is_some() {
         return Err(DatabaseConfigError::TwoPasswords);
     }
-    let text = std::fs::read_to_string(path).map_err(DatabaseConfigError::PasswordFile)?;
+    let text = rollcall_util::text::read(path).map_err(DatabaseConfigError::PasswordFile)?;
     Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
 }
 

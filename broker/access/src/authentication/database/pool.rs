@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tracing::Instrument as _;
 
 use super::driver::{BoundQuery, DatabaseConnection, DatabaseConnector, DatabaseError, DatabaseRow, QueryResult};
-use crate::Refusal;
+use crate::LoginError;
 use crate::authentication::breaker::CircuitBreaker;
 
 /// The maximum number of queries that run or wait for a connection.
@@ -49,15 +49,15 @@ impl DatabasePool {
     /// Runs a query once a connection is free.
     ///
     /// # Errors
-    /// Returns [`Refusal::DatabaseQueryFailed`] if the database is unavailable or overloaded, or rejects the query.
-    pub async fn run(self: &Arc<Self>, query: BoundQuery) -> Result<Vec<DatabaseRow>, Refusal> {
-        let _pending = self.pending_permits.try_acquire().map_err(|_| Refusal::DatabaseQueryFailed)?;
+    /// Returns [`LoginError::QueryFailed`] if the database is unavailable or overloaded, or rejects the query.
+    pub async fn run(self: &Arc<Self>, query: BoundQuery) -> Result<Vec<DatabaseRow>, LoginError> {
+        let _pending = self.pending_permits.try_acquire().map_err(|_| LoginError::QueryFailed)?;
         let Ok(Ok(permit)) = timeout(self.timeout, self.connection_permits.clone().acquire_owned()).await else {
-            return Err(Refusal::DatabaseQueryFailed);
+            return Err(LoginError::QueryFailed);
         };
         // Checked after the wait, so that the queue empties at once when the breaker opens.
         if self.breaker.is_open() {
-            return Err(Refusal::DatabaseQueryFailed);
+            return Err(LoginError::QueryFailed);
         }
         let pool = self.clone();
         // The caller is cancelled when its client disconnects. That must neither close the connection nor hide a failure.
@@ -67,7 +67,7 @@ impl DatabasePool {
             pool.record(query.config_key, &result);
             result.ok()
         };
-        tokio::spawn(task.in_current_span().boxed()).await.ok().flatten().ok_or(Refusal::DatabaseQueryFailed)
+        tokio::spawn(task.in_current_span().boxed()).await.ok().flatten().ok_or(LoginError::QueryFailed)
     }
 
     async fn execute(&self, query: &BoundQuery) -> QueryResult {

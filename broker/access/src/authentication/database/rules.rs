@@ -13,7 +13,7 @@ use super::query::QueryTemplate;
 use crate::PolicyAction::{Publish, Receive, Subscribe};
 use crate::authentication::remote::compat::EmqxAclRule;
 use crate::mosquitto::pattern_resource;
-use crate::{Policy, PolicyAction, PolicyEffect, Refusal};
+use crate::{LoginError, Policy, PolicyAction, PolicyEffect};
 
 /// The values of `${acc}` in go-auth's SQL queries, each with the actions that its topics allow.
 const SQL_ACCESS: &[(&str, &[PolicyAction])] = &[("1", &[Receive]), ("2", &[Publish]), ("4", &[Subscribe])];
@@ -26,7 +26,7 @@ pub async fn read_emqx(
     pool: &Arc<DatabasePool>,
     query: &QueryTemplate,
     login: DatabaseLogin<'_>,
-) -> Result<Vec<Policy>, Refusal> {
+) -> Result<Vec<Policy>, LoginError> {
     let mut policies = Vec::new();
     for row in read_rows(pool, query, login, "").await? {
         let topic = as_text(row.get("topic"))?;
@@ -35,8 +35,8 @@ pub async fn read_emqx(
         }
         let columns = ["permission", "action", "topic", "qos", "retain"].into_iter();
         let fields: Value = columns.filter_map(|name| Some((name, String::from_utf8_lossy(row.get(name)?)))).collect();
-        let rule: EmqxAclRule = serde_json::from_value(fields).map_err(|_| Refusal::DatabaseRulesInvalid)?;
-        policies.extend(rule.to_policies().map_err(|_| Refusal::DatabaseRulesInvalid)?);
+        let rule: EmqxAclRule = serde_json::from_value(fields).map_err(|_| LoginError::RulesInvalid)?;
+        policies.extend(rule.to_policies().map_err(|_| LoginError::RulesInvalid)?);
     }
     Ok(policies)
 }
@@ -47,7 +47,7 @@ pub async fn read_go_auth(
     query: &QueryTemplate,
     login: DatabaseLogin<'_>,
     kind: DatabaseKind,
-) -> Result<Vec<Policy>, Refusal> {
+) -> Result<Vec<Policy>, LoginError> {
     let accesses = if kind == DatabaseKind::Redis { REDIS_ACCESS } else { SQL_ACCESS };
     let mut policies = Vec::new();
     for &(access, actions) in accesses {
@@ -57,7 +57,7 @@ pub async fn read_go_auth(
                 continue;
             }
             let policy = Policy::allowing(actions, vec![pattern_resource(topic)]);
-            policy.check().map_err(|_| Refusal::DatabaseRulesInvalid)?;
+            policy.check().map_err(|_| LoginError::RulesInvalid)?;
             policies.push(policy);
         }
     }
@@ -70,11 +70,11 @@ async fn read_rows(
     query: &QueryTemplate,
     login: DatabaseLogin<'_>,
     access: &str,
-) -> Result<Vec<DatabaseRow>, Refusal> {
+) -> Result<Vec<DatabaseRow>, LoginError> {
     let rows = pool.run(query.bind(login, access)).await?;
-    if rows.len() > MAX_ROWS { Err(Refusal::DatabaseRulesInvalid) } else { Ok(rows) }
+    if rows.len() > MAX_ROWS { Err(LoginError::RulesInvalid) } else { Ok(rows) }
 }
 
-fn as_text(value: Option<&[u8]>) -> Result<&str, Refusal> {
-    value.and_then(|bytes| std::str::from_utf8(bytes).ok()).ok_or(Refusal::DatabaseRulesInvalid)
+fn as_text(value: Option<&[u8]>) -> Result<&str, LoginError> {
+    value.and_then(|bytes| std::str::from_utf8(bytes).ok()).ok_or(LoginError::RulesInvalid)
 }

@@ -140,6 +140,7 @@ export const AccessCheck = () => {
             {decision.ip ? `from ${decision.ip}` : 'without an address'}.
             {decision.listener_guessed && ` The listener ${decision.listener} is a guess.`}
             {decision.identity_from === 'none' && ' No connection with this client ID is on record.'}
+            {decision.database && ` Database: ${decision.database}.`}
           </small>
         </Alert>
       )}
