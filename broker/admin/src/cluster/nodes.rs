@@ -233,7 +233,7 @@ pub fn comma_separated_node_names(roster: &Roster) -> String {
 fn node_json_or_not_found(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>, Problem> {
     let roster = cluster.roster();
     let node = roster.node(id).ok_or_else(|| Problem::not_found(format!("{name} has just been removed")))?;
-    Ok(Json(NodeView::new(cluster, node)))
+    Ok(Json(NodeView::new(cluster, &roster, node)))
 }
 
 /// Reloads the configuration of the responding node.

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, RedisConnectionInfo, RedisError, Value};
 use rollcall_config::database::DatabaseAuthSection;
-use rollcall_outbound::dial::dial;
+use rollcall_outbound::dial::{OutboundStream, dial};
 use rustls::ClientConfig;
 use serde_json::Value as Json;
 use tokio::task::JoinSet;
