@@ -274,7 +274,10 @@ impl ListenerAccessControl {
             }
         }
         let allows_anonymous = self.allows_anonymous && (certificate.is_some() || !self.takes_name_from_proxy);
-        if allows_anonymous || (certificate.is_some() && self.certificate_authenticates) {
+        // Deleting a device's row must not turn it into an anonymous client, which may have more rights.
+        let has_unknown_login =
+            unrecognized == LoginError::RowMissing && (request.username.is_some() || request.password.is_some());
+        if (allows_anonymous && !has_unknown_login) || (certificate.is_some() && self.certificate_authenticates) {
             match (request.username.as_deref(), self.unknown_username) {
                 (None, _) | (_, UnknownUsernameAction::Anonymous) => return Ok(Proof::default()),
                 (Some(name), UnknownUsernameAction::Trust) => return Ok(Proof::of_user(name)),

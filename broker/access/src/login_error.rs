@@ -16,8 +16,10 @@ pub enum LoginError {
     HashInvalid,
     #[error("the client's rules in the database are invalid or too many (access.database.acl_query)")]
     RulesInvalid,
-    #[error("the database query failed or timed out (access.database)")]
+    #[error("the database query failed or timed out, and rollcall ctl health says why")]
     QueryFailed,
+    #[error("too many logins wait for the database (access.database.max_connections)")]
+    PoolOverloaded,
 }
 
 impl LoginError {
@@ -32,7 +34,7 @@ impl LoginError {
             LoginError::Refused(refusal) => refusal,
             LoginError::RowMissing | LoginError::HashMismatch | LoginError::HashInvalid => Refusal::NotAuthenticated,
             LoginError::RulesInvalid => Refusal::NotAuthorized,
-            LoginError::QueryFailed => Refusal::Busy,
+            LoginError::QueryFailed | LoginError::PoolOverloaded => Refusal::Busy,
         }
     }
 

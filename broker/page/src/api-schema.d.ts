@@ -4537,10 +4537,10 @@ export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
         /**
-         * @description The kind of problem that a cluster warning reports, such as a lost majority, a slow disk or a failing sink.
+         * @description The kind of problem that a cluster warning reports, from the most severe to the least.
          * @enum {string}
          */
-        About: "no_majority" | "shard_without_majority" | "node_silent" | "node_stopped" | "link_stalled" | "disk_slow" | "data_damaged" | "zone_at_risk" | "disk_low" | "certificate_expired" | "sink_failing" | "open_listener" | "access_file" | "authentication_unavailable" | "client_dropping" | "client_id_shared" | "presence_cut" | "presence_retention" | "peers_missing" | "too_few_shards";
+        About: "no_majority" | "shard_without_majority" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -4618,7 +4618,7 @@ export interface components {
          * @description A way to authenticate clients that a listener can enable.
          * @enum {string}
          */
-        AuthenticationMethod: "password" | "jwt" | "sas" | "http";
+        AuthenticationMethod: "password" | "jwt" | "sas" | "http" | "database";
         /** @description A certificate authority that issues device certificates. It is stored in the registry under its serial number. */
         Authority: {
             /** @description Whether a device certificate becomes active as soon as it is first presented. */
@@ -4833,6 +4833,8 @@ export interface components {
              *     otherwise.
              */
             authenticated: boolean;
+            /** @description What `access.database` has for the client now, and why its last login was refused. Null if it is not asked. */
+            database?: string | null;
             /** @description The deciding rule in words, such as `the policy own`. */
             decided_by: string;
             identity_from: components["schemas"]["IdentitySource"];
@@ -5026,6 +5028,11 @@ export interface components {
              * @description The feature level of the cluster. It rises automatically once the versions of all nodes support the next level.
              */
             level: number;
+            /**
+             * @description The running nodes whose own problems are missing from `warnings`, because they did not respond in time or are not
+             *     upgraded.
+             */
+            missing_nodes: string[];
             /** @description The name of the cluster. */
             name: string;
             /** @description The name of the responding node. */
@@ -5775,6 +5782,8 @@ export interface components {
             authentication: components["schemas"]["AuthenticationMethod"][];
             /** @description The configured address and port. */
             bind: string;
+            /** @description Whether every client must prove its client id, so that policies can rely on it. */
+            binds_client_id: boolean;
             /** @description Whether clients are asked for a TLS certificate. */
             client_auth: components["schemas"]["ClientAuth"];
             /** @description The decision if no policy matches. It is always `deny` for the dialect `alibaba`. */
@@ -5903,7 +5912,7 @@ export interface components {
             actions: components["schemas"]["Action"][];
             /** @description If true, matches only clients without an authenticated username. If false, only clients with one. */
             anonymous?: boolean | null;
-            /** @description May contain the wildcards `*` and `?`. */
+            /** @description May contain the wildcards `*` and `?`. Clients choose their own id, unless their listener binds it to the login. */
             client_id?: string | null;
             effect: components["schemas"]["Effect"];
             /** @description An address, a network or a pattern: `10.0.0.0/8`, `10.0.*`. */
@@ -5925,6 +5934,7 @@ export interface components {
              *     `OU` …) from the client's certificate; `${Claim.NAME}` from its token; `${client.attributes.NAME}` from its
              *     entry in the registry; `${Device.ProductKey}` and `${Device.Name}` for devices of products. Filters that begin
              *     with a wildcard do not match `$events/…`. `${$}` is a plain `$`. `$share/GROUP/#` decides who may join that group.
+             *     A claim may be a list, and its name a path such as `realm_access.roles`. Clients choose their own `${ClientId}`.
              */
             resources?: string[];
             /** @description Matches only publishes with this RETAIN flag. */
@@ -6021,7 +6031,7 @@ export interface components {
         NodeView: {
             /**
              * Format: int64
-             * @description Open connections.
+             * @description Connected clients. The sessions of sinks are not counted.
              */
             connections: number;
             /**
@@ -6210,7 +6220,7 @@ export interface components {
             actions: components["schemas"]["Action"][];
             /** @description If true, matches only clients without an authenticated username. If false, only clients with one. */
             anonymous?: boolean | null;
-            /** @description May contain the wildcards `*` and `?`. */
+            /** @description May contain the wildcards `*` and `?`. Clients choose their own id, unless their listener binds it to the login. */
             client_id?: string | null;
             effect: components["schemas"]["Effect"];
             /** @description An address, a network or a pattern: `10.0.0.0/8`, `10.0.*`. */
@@ -6232,6 +6242,7 @@ export interface components {
              *     `OU` …) from the client's certificate; `${Claim.NAME}` from its token; `${client.attributes.NAME}` from its
              *     entry in the registry; `${Device.ProductKey}` and `${Device.Name}` for devices of products. Filters that begin
              *     with a wildcard do not match `$events/…`. `${$}` is a plain `$`. `$share/GROUP/#` decides who may join that group.
+             *     A claim may be a list, and its name a path such as `realm_access.roles`. Clients choose their own `${ClientId}`.
              */
             resources?: string[];
             /** @description Matches only publishes with this RETAIN flag. */
@@ -6415,6 +6426,11 @@ export interface components {
         /** @description The connections of a client within a range of time. All times are in milliseconds since the Unix epoch. */
         PresenceHistoryPage: {
             clientid: string;
+            /**
+             * Format: int64
+             * @description From when `uptime` counts: `since`, or the client's first connect if that is later.
+             */
+            counted_since: number;
             /** @description The connections that overlap the range, oldest first. The first page has the newest ones. */
             intervals: components["schemas"]["PresenceInterval"][];
             /** @description Send it as `cursor`, to the same node, to get older intervals. Null if there are none. */

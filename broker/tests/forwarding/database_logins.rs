@@ -173,7 +173,7 @@ async fn start_node(database: &TestDatabase, machine: Option<&LegacyHost>, mut s
     if machine.is_none() {
         settings.extend([format!("url={}", database.url()), format!("password={DATABASE_PASSWORD}")]);
     }
-    TestCluster::start_customized(1, &["access.anonymous=false"], |spec| {
+    TestCluster::start_customized(1, &[], |spec| {
         spec.file = machine.map(|machine| machine.path("out/rollcall.toml"));
         spec.settings.extend(settings.iter().map(|setting| format!("access.database.{setting}")));
     })
@@ -193,11 +193,14 @@ async fn start_imported_from_emqx(database: &TestDatabase, machine: &LegacyHost)
         database.name()
     );
     let query = password_query(database.backend);
+    // Under another name, the server counts as a second database for the rules.
+    let acl_server =
+        if database.backend == Mariadb { server.replace("127.0.0.1", "localhost") } else { server.clone() };
     let settings = format!(
         r#"listeners.ws.default.enable = false
         authentication = [{{mechanism = password_based, backend = {kind}, {server}, {key} = "{query}"
             password_hash_algorithm {{name = sha256, salt_position = suffix}}}}]
-        authorization {{no_match = deny, sources = [{{type = {kind}, {server}, {key} = "{acl_query}"}}]}}"#
+        authorization {{no_match = deny, sources = [{{type = {kind}, {acl_server}, {key} = "{acl_query}"}}]}}"#
     );
     machine.export_emqx("export", &settings);
     let report = machine.run("rollcall import emqx emqx-export.tar.gz --write out").await;
@@ -224,6 +227,7 @@ async fn each_hash_works_with_and_without_salt(database: &TestDatabase) {
             "pbkdf2_iterations=10".to_owned(),
         ];
         let cluster = start_node(database, None, settings).await;
+        assert_eq!(connack_reason(&cluster, 0, &user_options("deleted")).await, BadUserNameOrPassword);
         for (hash, salt) in [(salted, Some("salt")), (unsalted, None)] {
             let name = format!("{algorithm}'s-{position}-{}", salt.is_some());
             add_user(database, &name, Some(hash), salt).await;

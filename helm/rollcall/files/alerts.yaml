@@ -313,7 +313,7 @@ groups:
           runbook: docs/runbooks.md#rollcallpresencecut
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencecut
       - alert: RollcallSinkFailing
-        expr: max by (namespace, job, sink) (rollcall_sink_failing) == 1
+        expr: max by (namespace, job, sink) (rollcall_sink_failing unless rollcall_sink_paused == 1) == 1
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -21,6 +21,7 @@ pub struct CircuitBreaker {
 #[derive(Default)]
 struct BreakerState {
     failures: u32,
+    doubtful_responses: u32,
     outage: Option<AuthenticationOutage>,
     open_until: Option<Instant>,
 }
@@ -56,6 +57,15 @@ impl CircuitBreaker {
         Some(self.open_duration)
     }
 
+    /// Counts a response that may be about one client. Several in a row are an outage, but never open the breaker.
+    pub fn record_doubtful_response(&self, config_key: &'static str, cause: &str) {
+        let mut state = self.state.lock();
+        state.doubtful_responses = state.doubtful_responses.saturating_add(1);
+        if state.doubtful_responses >= MAX_CONSECUTIVE_FAILURES {
+            AuthenticationOutage::record(&mut state.outage, config_key, cause);
+        }
+    }
+
     /// Limits how often errors are logged that concern only one client, and so do not count as failures.
     pub fn should_log_client_error(&self) -> bool {
         let mut logged_at = self.client_error_logged_at.lock();
@@ -64,5 +74,22 @@ impl CircuitBreaker {
             *logged_at = Some(Instant::now());
         }
         is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn doubtful_responses_in_a_row_are_an_outage_that_keeps_the_breaker_closed() {
+        let breaker = CircuitBreaker::new(Duration::from_secs(60));
+        for _ in 0..MAX_CONSECUTIVE_FAILURES {
+            assert!(breaker.outage().is_none());
+            breaker.record_doubtful_response("access.http.url", "it answers 429");
+        }
+        assert!(breaker.outage().is_some() && !breaker.is_open());
+        breaker.record_success();
+        assert!(breaker.outage().is_none());
     }
 }

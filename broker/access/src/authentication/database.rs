@@ -11,7 +11,7 @@ mod query;
 mod rules;
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use rollcall_config::database::{DatabaseAuthSection, DatabaseFormat, SaltEncoding};
 use rollcall_outbound::trust::CaFileError;
@@ -29,6 +29,10 @@ use query::{QueryPurpose, QueryTemplate, QueryTemplateError};
 pub enum DatabaseConfigError {
     #[error("access.database.url: write it as postgres://, mysql://, redis:// or rediss://USER@HOST:PORT/DATABASE")]
     InvalidUrl,
+    #[error("access.database.url: the option {0} is unknown. To require TLS, write ssl-mode=verify_identity")]
+    UnknownMysqlOption(String),
+    #[error("access.database.acl_url has the same rules as {0}")]
+    AclUrl(Box<DatabaseConfigError>),
     #[error("access.database.url: this build lacks the Cargo feature {0}")]
     MissingFeature(&'static str),
     #[error("access.database.password_file: {0}")]
@@ -60,7 +64,10 @@ pub struct DatabaseLogin<'a> {
 /// Authenticates clients by the password hashes in a database, and reads their rules from it.
 pub struct DatabaseAuthenticator {
     pool: Arc<DatabasePool>,
-    kind: DatabaseKind,
+    /// The same as `pool`, unless there is an `acl_url`.
+    acl_pool: Arc<DatabasePool>,
+    acl_kind: DatabaseKind,
+    unknown_columns_warning: Once,
     format: DatabaseFormat,
     password_query: QueryTemplate,
     superuser_query: Option<QueryTemplate>,
@@ -77,23 +84,31 @@ impl DatabaseAuthenticator {
     /// Fails if the URL, a query or a file is invalid.
     pub fn new(config: &DatabaseAuthSection) -> Result<Option<Self>, DatabaseConfigError> {
         let Some(url) = &config.url else { return Ok(None) };
-        let kind = DatabaseKind::from_url(url.expose()).ok_or(DatabaseConfigError::InvalidUrl)?;
-        let parse = |text: Option<&str>, purpose: QueryPurpose| {
+        let password = driver::read_password(config)?;
+        let (kind, pool) = create_pool(url.expose(), password.as_deref(), config)?;
+        let (acl_kind, acl_pool) = match &config.acl_url {
+            Some(url) => create_pool(url.expose(), config.acl_password.as_deref(), config)
+                .map_err(|error| DatabaseConfigError::AclUrl(Box::new(error)))?,
+            None => (kind, pool.clone()),
+        };
+        let parse = |text: Option<&str>, purpose: QueryPurpose, kind| {
             let parsed = text.map(|text| QueryTemplate::parse(text, purpose, kind, config.format)).transpose();
             parsed.map_err(|source| DatabaseConfigError::Query { config_key: purpose.config_key(), source })
         };
-        let password_query = parse(config.password_query.as_deref(), QueryPurpose::Password)?;
+        let password_query = parse(config.password_query.as_deref(), QueryPurpose::Password, kind)?;
         let password_query = password_query.ok_or(DatabaseConfigError::MissingPasswordQuery)?;
-        let superuser_query = parse(config.superuser_query.as_deref(), QueryPurpose::Superuser)?;
-        let acl_query = parse(config.acl_query.as_deref(), QueryPurpose::Acl)?;
+        let superuser_query = parse(config.superuser_query.as_deref(), QueryPurpose::Superuser, kind)?;
+        let acl_query = parse(config.acl_query.as_deref(), QueryPurpose::Acl, acl_kind)?;
         let relies_on_username = superuser_query.iter().chain(&acl_query).any(|query| query.uses("username"));
         if relies_on_username && !password_query.uses("username") {
             return Err(DatabaseConfigError::UnprovenUsername);
         }
         let function = |name: &str| String::from(if name == "sha" { "sha1" } else { name });
         Ok(Some(DatabaseAuthenticator {
-            pool: DatabasePool::new(driver::connector(kind, url.expose(), config)?, config),
-            kind,
+            pool,
+            acl_pool,
+            acl_kind,
+            unknown_columns_warning: Once::new(),
             format: config.format,
             password_query,
             superuser_query,
@@ -111,7 +126,7 @@ impl DatabaseAuthenticator {
 
     /// Returns the outage, if the last query has failed.
     pub fn outage(&self) -> Option<AuthenticationOutage> {
-        self.pool.breaker.outage()
+        self.pool.outage().or_else(|| self.acl_pool.outage())
     }
 
     /// Verifies a client's password and reads its rules. Returns `Ok(None)` if it lacks the username that the query needs.
@@ -132,7 +147,9 @@ impl DatabaseAuthenticator {
         let password = login.password.ok_or(LoginError::HashMismatch)?;
         let account = self.parse_account(name, &row).and_then(|account| serde_json::to_vec(&account).ok());
         let cause = if account.is_some() { LoginError::HashMismatch } else { LoginError::HashInvalid };
-        let checked = passwords.check(name, account.as_deref(), password, login.address).await;
+        // A database may ignore case and trailing spaces, which must not multiply the allowed guesses.
+        let counted_name = name.trim_end().to_lowercase();
+        let checked = passwords.check(&counted_name, account.as_deref(), password, login.address).await;
         checked.map_err(|refusal| LoginError::of_password_check(refusal, cause))?;
         let proof = self.read_proof(login, &row).await?;
         self.cache.put(key, proof.clone());
@@ -174,8 +191,15 @@ impl DatabaseAuthenticator {
 
     /// Returns the first row of the password query. Both EMQX and go-auth ignore further ones.
     async fn read_row(&self, login: DatabaseLogin<'_>) -> Result<DatabaseRow, LoginError> {
-        let rows = self.pool.run(self.password_query.bind(login, "")).await?;
-        rows.into_iter().next().ok_or(LoginError::RowMissing)
+        let rows = self.pool.run_first(self.password_query.bind(login, "")).await?;
+        let row = rows.into_iter().next().ok_or(LoginError::RowMissing)?;
+        self.unknown_columns_warning.call_once(|| {
+            let columns = row.columns_other_than(&["password_hash", "password", "salt", "is_superuser"]);
+            if self.format == DatabaseFormat::Emqx && !columns.is_empty() {
+                tracing::warn!(?columns, "ignoring unknown columns of access.database.password_query");
+            }
+        });
+        Ok(row)
     }
 
     /// Returns `None` if the row has no usable hash.
@@ -205,14 +229,23 @@ impl DatabaseAuthenticator {
         let mut policies = vec![Policy::allowing(&[PolicyAction::Connect], Vec::new())];
         if !is_superuser && let Some(query) = &self.acl_query {
             let from_rows = match self.format {
-                DatabaseFormat::Emqx => rules::read_emqx(&self.pool, query, login).await?,
-                DatabaseFormat::GoAuth => rules::read_go_auth(&self.pool, query, login, self.kind).await?,
+                DatabaseFormat::Emqx => rules::read_emqx(&self.acl_pool, query, login).await?,
+                DatabaseFormat::GoAuth => rules::read_go_auth(&self.acl_pool, query, login, self.acl_kind).await?,
             };
             policies.extend(from_rows);
         }
         let username = login.username.filter(|_| self.password_query.uses("username")).map(str::to_owned);
         Ok(Proof { username, is_superuser, policies: policies.into(), ..Proof::of_bearer() })
     }
+}
+
+fn create_pool(
+    url: &str,
+    password: Option<&str>,
+    config: &DatabaseAuthSection,
+) -> Result<(DatabaseKind, Arc<DatabasePool>), DatabaseConfigError> {
+    let kind = DatabaseKind::from_url(url).ok_or(DatabaseConfigError::InvalidUrl)?;
+    Ok((kind, DatabasePool::new(driver::connector(kind, url, password, config)?, config)))
 }
 
 fn is_true(value: &[u8]) -> bool {

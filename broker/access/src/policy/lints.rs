@@ -8,7 +8,7 @@ impl Policy {
     pub fn relies_on_client_id(&self) -> bool {
         let is_allow = self.effect == PolicyEffect::Allow;
         // A user who picks among the rights of that same user gains nothing.
-        let is_own = |resource: &str| is_allow && resource.contains("${Username}");
+        let is_own = |resource: &str| is_allow && resource.split('/').any(|level| level == "${Username}");
         let in_resources = self.resources.iter().any(|resource| resource.contains("${ClientId}") && !is_own(resource));
         let in_condition = match self.client_id.as_deref() {
             None | Some("*") => false,

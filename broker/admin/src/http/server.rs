@@ -210,7 +210,9 @@ async fn handshake_and_serve(
 fn log_tls_failure(peer: SocketAddr, error: &std::io::Error) {
     static LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::default);
     let failure = HandshakeFailure::of_tls_error(error);
-    if failure != HandshakeFailure::TlsAborted && LOG_THROTTLE.allows(HANDSHAKE_LOG_INTERVAL) {
+    if !matches!(failure, HandshakeFailure::Closed | HandshakeFailure::TlsAborted)
+        && LOG_THROTTLE.allows(HANDSHAKE_LOG_INTERVAL)
+    {
         tracing::warn!(%peer, likely_cause = failure.likely_cause(), %error, "HTTPS handshake failed");
     }
 }

@@ -86,12 +86,10 @@ impl ListenerAccessSettings {
             .any(|method| *method == AuthenticationMethod::Database)
     }
 
-    /// Returns whether every client needs an account, or a row in the database.
+    /// Returns whether every client with a username needs an account, or a row in the database.
     pub(super) fn requires_password(&self) -> bool {
         let with_password = [AuthenticationMethod::Password, AuthenticationMethod::Database];
-        !self.anonymous
-            && self.client_auth == ClientAuth::None
-            && self.authentication.iter().all(|method| with_password.contains(method))
+        self.client_auth == ClientAuth::None && self.authentication.iter().all(|method| with_password.contains(method))
     }
 
     fn new(name: &str, listener: &ListenerSection, access: &AccessSection) -> Self {
@@ -133,7 +131,7 @@ fn binds_client_id(listener: &ListenerSection, access: &AccessSection) -> bool {
         return needs_credentials && methods.next().is_some_and(proves_client_id) && methods.all(proves_client_id);
     }
     // A token that supplies no username leaves the one in the CONNECT.
-    if access.jwt.username_claim.is_none() && methods.any(|method| method == AuthenticationMethod::Jwt) {
+    if methods.any(|method| method == AuthenticationMethod::Jwt) {
         return false;
     }
     // So does a database that finds clients by something else.

@@ -35,6 +35,7 @@ fn unbound_listener_warning(state: &AdminState, subject: &str, policy: &Policy) 
     let listener = settings.listeners_with_unbound_client_ids().find(|name| policy.applies_on_listener(name))?;
     Some(format!(
         "{subject} relies on the client id, which clients of the listener {listener} can choose freely: use the username \
-         (${{Username}}) instead, or set listeners.{listener}.client_id_from_username = true and refuse unproved usernames"
+         (${{Username}}) instead, or bind the id to a proved login (listeners.{listener}.client_id_from_username, or \
+         for tokens access.jwt.client_id_claim)"
     ))
 }

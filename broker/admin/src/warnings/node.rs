@@ -81,8 +81,7 @@ fn authentication_warning(
     AuthenticationOutage { config_key, since_ms, cause }: AuthenticationOutage,
 ) -> ClusterWarning {
     let text = format!(
-        "the last request to {config_key} has failed ({cause}). Clients that cannot be judged without it are told that \
-         the server is unavailable"
+        "the last request to {config_key} has failed ({cause}). Clients that cannot be judged without it are refused"
     );
     ClusterWarning::new(WarningKind::AuthenticationUnavailable, text).since(since_ms)
 }
@@ -120,8 +119,8 @@ pub(super) fn certificate_warnings(state: &AdminState, metrics: &str) -> Vec<Clu
     let failing = parse_series(metrics, &table::CERT_RELOAD_FAILING).filter(|(_, value)| *value > 0.0);
     let invalid = failing.map(|([label], _)| {
         let text = format!(
-            "the certificate files of {} are unreadable or invalid, and the log says why. The previous certificate \
-             stays in use, but a restart would fail",
+            "the certificate files of {} are unreadable or invalid. The previous certificate stays in use, but a \
+             restart would fail. The log says why: rollcall ctl node log NAME --search certificate",
             certificate_owner(label)
         );
         ClusterWarning::new(WarningKind::CertificateInvalid, text)

@@ -20,10 +20,11 @@ fn warnings_of_sink(name: &str, mut progress: SinkProgress, entry: &SinkEntry) -
     progress.redact(entry.sink.r#type);
     let error = progress.last_error.as_deref().unwrap_or("unknown");
     let mut warnings = Vec::new();
-    if let Some(since) = progress.position.failing_since {
+    let is_running = entry.sink.enabled && !entry.paused;
+    if is_running && let Some(since) = progress.position.failing_since {
         let text = format!("the sink {name} is failing: {error}");
         warnings.push(ClusterWarning::new(WarningKind::SinkFailing, text).since(since));
-    } else if entry.sink.enabled && !entry.paused && progress.lag_seconds >= LAGGING_AFTER_SECONDS {
+    } else if is_running && progress.lag_seconds >= LAGGING_AFTER_SECONDS {
         let text = format!("the sink {name} is {} s behind: rollcall ctl sinks show {name}", progress.lag_seconds);
         warnings.push(ClusterWarning::new(WarningKind::SinkLagging, text));
     }

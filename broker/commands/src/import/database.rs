@@ -21,7 +21,7 @@ pub enum DatabaseSkipReason {
     Incomplete,
     #[error("only a single server over TCP is supported, not Redis Cluster, Sentinel or a Unix socket")]
     UnsupportedTopology,
-    #[error("rules are read only from the database that has the passwords")]
+    #[error("rules are read from a database only for clients whose passwords are in one")]
     RulesWithoutPasswords,
     #[error(transparent)]
     Config(#[from] ConfigErrors),

@@ -41,6 +41,12 @@ config_section! {
         /// `retain`.
         #[config(ValueType::OptionalLines)]
         pub acl_query: Option<String>,
+        /// Another database or user for `acl_query`, written like `url`. Unset: `url`.
+        #[config(ValueType::OptionalText)]
+        pub acl_url: Option<SecretUrl>,
+        /// The password for `acl_url`.
+        #[config(ValueType::Password)]
+        pub acl_password: Option<SecretString>,
         /// The algorithm of hashes that do not name their own. `auto` and `bcrypt` accept only those that do.
         #[config(choice(&["auto", "plain", "md5", "sha", "sha256", "sha512", "bcrypt", "pbkdf2"]), default = "auto")]
         pub password_hash: String,
@@ -56,7 +62,7 @@ config_section! {
         /// For `pbkdf2`: the number of iterations.
         #[config(integer(1, 1_000_000), default = "4096")]
         pub pbkdf2_iterations: u32,
-        /// How long a query may wait for a free connection, and then how long it may take. After that, the client is
+        /// How long a query may take, including connecting. After that, the client is
         /// refused as "server unavailable".
         #[config(duration(10, MINUTE), default = "2s")]
         pub timeout: Duration,

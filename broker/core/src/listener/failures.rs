@@ -78,7 +78,7 @@ impl HandshakeFailure {
     /// Returns the usual cause, for the log and for health warnings.
     pub fn likely_cause(self) -> &'static str {
         match self {
-            Self::Closed => "the peer closed the connection before any handshake, as health checks do",
+            Self::Closed => "the peer reset the connection or sent nothing, as health checks do",
             Self::ProxyUntrusted => {
                 "the load balancer's address is not in the listener's trusted_proxies, or clients bypass the load balancer"
             }
@@ -139,6 +139,8 @@ impl HandshakeFailure {
             }
             Some(rustls::Error::PeerIncompatible(_)) => Self::TlsIncompatible,
             Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => Self::TlsMissing,
+            // HAProxy ends its TLS health checks with a reset, often before the node has finished the handshake.
+            _ if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => Self::Closed,
             _ => Self::TlsAborted,
         }
     }

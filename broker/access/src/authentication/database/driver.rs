@@ -91,6 +91,11 @@ impl DatabaseRow {
         }
     }
 
+    pub fn columns_other_than(&self, known: &[&str]) -> Vec<&str> {
+        let names = self.0.iter().map(|(name, _)| name.as_str());
+        names.filter(|name| !known.iter().any(|known| known.eq_ignore_ascii_case(name))).collect()
+    }
+
     fn position(&self, name: &str) -> Option<usize> {
         self.0.iter().position(|(column, _)| column.eq_ignore_ascii_case(name))
     }
@@ -131,30 +136,31 @@ impl DatabaseError {
 /// Creates the connector for a URL.
 ///
 /// # Errors
-/// Fails if the URL, the password or the CA file is invalid, or this build lacks the client.
+/// Fails if the URL or the CA file is invalid, or this build lacks the client.
 pub fn connector(
     kind: DatabaseKind,
     url: &str,
+    password: Option<&str>,
     config: &DatabaseAuthSection,
 ) -> Result<Box<dyn DatabaseConnector>, DatabaseConfigError> {
-    let password = read_password(config)?;
     match kind {
         #[cfg(feature = "postgres")]
-        DatabaseKind::Postgres => Ok(Box::new(self::postgres::PostgresDriver::new(url, password.as_deref(), config)?)),
+        DatabaseKind::Postgres => Ok(Box::new(self::postgres::PostgresDriver::new(url, password, config)?)),
         #[cfg(not(feature = "postgres"))]
         DatabaseKind::Postgres => Err(DatabaseConfigError::MissingFeature("postgres")),
         #[cfg(feature = "mysql")]
-        DatabaseKind::Mysql => Ok(Box::new(self::mysql::MysqlDriver::new(url, password.as_deref(), config)?)),
+        DatabaseKind::Mysql => Ok(Box::new(self::mysql::MysqlDriver::new(url, password, config)?)),
         #[cfg(not(feature = "mysql"))]
         DatabaseKind::Mysql => Err(DatabaseConfigError::MissingFeature("mysql")),
         #[cfg(feature = "redis")]
-        DatabaseKind::Redis => Ok(Box::new(self::redis::RedisDriver::new(url, password.as_deref(), config)?)),
+        DatabaseKind::Redis => Ok(Box::new(self::redis::RedisDriver::new(url, password, config)?)),
         #[cfg(not(feature = "redis"))]
         DatabaseKind::Redis => Err(DatabaseConfigError::MissingFeature("redis")),
     }
 }
 
-fn read_password(config: &DatabaseAuthSection) -> Result<Option<String>, DatabaseConfigError> {
+/// Returns the password from `password` or `password_file`.
+pub fn read_password(config: &DatabaseAuthSection) -> Result<Option<String>, DatabaseConfigError> {
     let Some(path) = &config.password_file else { return Ok(config.password.as_deref().map(str::to_owned)) };
     if config.password.is_some() {
         return Err(DatabaseConfigError::TwoPasswords);

@@ -1,5 +1,6 @@
 //! Runs queries on a limited number of connections, behind a circuit breaker.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,20 +12,26 @@ use tokio::time::timeout;
 use tracing::Instrument as _;
 
 use super::driver::{BoundQuery, DatabaseConnection, DatabaseConnector, DatabaseError, DatabaseRow, QueryResult};
-use crate::LoginError;
 use crate::authentication::breaker::CircuitBreaker;
+use crate::{AuthenticationOutage, LoginError};
 
-/// The maximum number of queries that run or wait for a connection.
-const MAX_PENDING_QUERIES: usize = 10_000;
+/// The maximum number of logins that wait for their first query.
+const MAX_WAITING_LOGINS: usize = 50_000;
+/// How long a query may wait for its turn. If the database fails, the circuit breaker ends the wait sooner.
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(30);
 /// A connection that was idle for longer is not reused, because a firewall may have dropped it silently.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(60);
 
 /// The connections of one node to the database. They are opened on demand.
 pub struct DatabasePool {
-    pub breaker: CircuitBreaker,
+    breaker: CircuitBreaker,
+    /// The outage of each invalid query, by its setting. The success of another query does not end it.
+    invalid_queries: Mutex<BTreeMap<&'static str, Option<AuthenticationOutage>>>,
     connector: Box<dyn DatabaseConnector>,
     timeout: Duration,
-    pending_permits: Semaphore,
+    waiting_permits: Semaphore,
+    /// New logins queue here, so that the later queries of a login do not wait behind all of them again.
+    admission_permits: Semaphore,
     connection_permits: Arc<Semaphore>,
     idle: Mutex<Vec<IdleConnection>>,
 }
@@ -40,20 +47,41 @@ impl DatabasePool {
             breaker: CircuitBreaker::new(config.circuit_breaker_timeout),
             connector,
             timeout: config.timeout,
-            pending_permits: Semaphore::new(MAX_PENDING_QUERIES),
+            invalid_queries: Mutex::default(),
+            waiting_permits: Semaphore::new(MAX_WAITING_LOGINS),
+            admission_permits: Semaphore::new(config.max_connections),
             connection_permits: Arc::new(Semaphore::new(config.max_connections)),
             idle: Mutex::default(),
         })
     }
 
+    /// Returns the outage, if the last query has failed or one of the queries is invalid.
+    pub fn outage(&self) -> Option<AuthenticationOutage> {
+        self.breaker.outage().or_else(|| self.invalid_queries.lock().values().flatten().next().cloned())
+    }
+
+    /// Like [`Self::run`], for the first query of a login.
+    pub async fn run_first(self: &Arc<Self>, query: BoundQuery) -> Result<Vec<DatabaseRow>, LoginError> {
+        let _waiting = self.waiting_permits.try_acquire().map_err(|_| self.on_overload())?;
+        let _admitted =
+            timeout(MAX_QUEUE_TIME, self.admission_permits.acquire()).await.map_err(|_| self.on_overload())?;
+        self.run(query).await
+    }
+
+    fn on_overload(&self) -> LoginError {
+        if self.breaker.should_log_client_error() {
+            tracing::warn!("refusing clients: {}", LoginError::PoolOverloaded);
+        }
+        LoginError::PoolOverloaded
+    }
+
     /// Runs a query once a connection is free.
     ///
     /// # Errors
-    /// Returns [`LoginError::QueryFailed`] if the database is unavailable or overloaded, or rejects the query.
+    /// Fails if the database is unavailable or overloaded, or rejects the query.
     pub async fn run(self: &Arc<Self>, query: BoundQuery) -> Result<Vec<DatabaseRow>, LoginError> {
-        let _pending = self.pending_permits.try_acquire().map_err(|_| LoginError::QueryFailed)?;
-        let Ok(Ok(permit)) = timeout(self.timeout, self.connection_permits.clone().acquire_owned()).await else {
-            return Err(LoginError::QueryFailed);
+        let Ok(Ok(permit)) = timeout(MAX_QUEUE_TIME, self.connection_permits.clone().acquire_owned()).await else {
+            return Err(self.on_overload());
         };
         // Checked after the wait, so that the queue empties at once when the breaker opens.
         if self.breaker.is_open() {
@@ -102,7 +130,10 @@ impl DatabasePool {
 
     fn record(&self, config_key: &'static str, result: &QueryResult) {
         match result {
-            Ok(_) => self.breaker.record_success(),
+            Ok(_) => {
+                self.breaker.record_success();
+                self.invalid_queries.lock().remove(config_key);
+            }
             // A client must not be able to open the circuit breaker for everyone.
             Err(error @ DatabaseError::RejectedValue(_)) => {
                 if self.breaker.should_log_client_error() {
@@ -112,6 +143,13 @@ impl DatabasePool {
             Err(error) => {
                 if matches!(error, DatabaseError::TimedOut) {
                     self.idle.lock().clear();
+                }
+                if matches!(error, DatabaseError::InvalidQuery(_) | DatabaseError::MissingColumn(_)) {
+                    AuthenticationOutage::record(
+                        self.invalid_queries.lock().entry(config_key).or_default(),
+                        config_key,
+                        &error.to_string(),
+                    );
                 }
                 let pause = self.breaker.record_failure(config_key, &error.to_string());
                 tracing::warn!(key = config_key, %error, circuit_breaker_open = pause.is_some(), "database query failed");

@@ -79,6 +79,8 @@ pub struct QueryTemplate {
     statement: Arc<str>,
     /// The text of each parameter, with placeholders.
     parameters: Vec<String>,
+    /// The placeholders that the SQL uses elsewhere than on the right of an `=`.
+    computed_placeholders: Vec<&'static str>,
 }
 
 impl QueryTemplate {
@@ -103,7 +105,9 @@ impl QueryTemplate {
                 return Err(QueryTemplateError::UnknownPlaceholder { name: name.to_owned(), known });
             }
         }
-        Ok(QueryTemplate { purpose, format, statement: statement.into(), parameters })
+        let is_computed = |name: &&str| kind != DatabaseKind::Redis && is_more_than_compared(text, name);
+        let computed_placeholders = COMMON_PLACEHOLDERS.into_iter().filter(is_computed).collect();
+        Ok(QueryTemplate { purpose, format, statement: statement.into(), parameters, computed_placeholders })
     }
 
     /// Returns whether the value of a placeholder is sent to the database.
@@ -123,12 +127,26 @@ impl QueryTemplate {
         }
     }
 
-    /// Returns whether a wildcard in `topic` may come from the client. A query can build topics from its parameters.
+    /// Returns whether a wildcard or a level of `topic` may come from the client. A query can build topics from its parameters.
     pub fn may_have_injected_wildcard(&self, login: DatabaseLogin<'_>, topic: &str) -> bool {
-        let used = COMMON_PLACEHOLDERS.into_iter().filter(|name| self.uses(name));
-        let mut values = used.map(|name| placeholder_value(login, name));
-        values.any(|value| value.contains(['+', '#']) && topic.to_lowercase().contains(&value.trim().to_lowercase()))
+        COMMON_PLACEHOLDERS.into_iter().filter(|name| self.uses(name)).any(|name| {
+            let value = placeholder_value(login, name).trim().to_lowercase();
+            if self.computed_placeholders.contains(&name) {
+                // Any part of the value may be in the topic.
+                ['+', '#', '/'].into_iter().any(|special| value.contains(special) && topic.contains(special))
+            } else {
+                // The topic may be built from a column that equals the value.
+                value.contains(['+', '#']) && topic.to_lowercase().contains(&value)
+            }
+        })
     }
+}
+
+/// Returns whether a placeholder appears in `sql` without an `=` before it.
+fn is_more_than_compared(sql: &str, name: &str) -> bool {
+    let placeholder = format!("${{{name}}}");
+    sql.match_indices(&placeholder)
+        .any(|(start, _)| !sql[..start].trim_end_matches(['\'', '"']).trim_end().ends_with('='))
 }
 
 /// Returns the client's value for a placeholder, or the empty string if it has none.
@@ -255,6 +273,23 @@ mod tests {
             let query = QueryTemplate::parse(text, QueryPurpose::Acl, kind, format).unwrap().bind(login, "4");
             assert_eq!(&*query.statement, statement);
             assert_eq!(query.parameters, parameters);
+        }
+    }
+
+    #[test]
+    fn topics_that_a_query_builds_take_no_wildcard_or_level_from_the_client() {
+        let built = "SELECT 's/' || split_part(${clientid}, '-', 2) || '/#'";
+        let stored = "SELECT topic FROM acl WHERE id = '${clientid}'";
+        for (text, client_id, topic, is_injected) in [
+            (built, "pump-1", "s/1/#", false),
+            (built, "pump-+", "s/+/#", true),
+            (built, "pump-1/cmd", "s/1/cmd/#", true),
+            (stored, "site/pump+1", "public/+/#", false),
+        ] {
+            let address = [127, 0, 0, 1].into();
+            let login = DatabaseLogin { client_id, username: None, password: None, address, certificate: None };
+            let query = QueryTemplate::parse(text, QueryPurpose::Acl, Postgres, Emqx).unwrap();
+            assert_eq!(query.may_have_injected_wildcard(login, topic), is_injected, "{client_id}");
         }
     }
 

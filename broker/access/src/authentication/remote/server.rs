@@ -1,6 +1,7 @@
 //! The HTTP client for the operator's authentication server, with a concurrency limit and a circuit breaker.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rollcall_config as config;
@@ -58,6 +59,7 @@ impl AuthServerError {
 /// Sends requests to the operator's authentication or authorization server.
 pub struct AuthServerClient {
     agent: Agent,
+    has_found_route: AtomicBool,
     timeout: Duration,
     request_permits: Arc<Semaphore>,
     breaker: CircuitBreaker,
@@ -79,6 +81,7 @@ impl AuthServerClient {
         let max_redirects = if follows_redirects { web::MAX_REDIRECTS } else { 0 };
         Ok(Arc::new(AuthServerClient {
             agent: web::pooling_agent(config.timeout, trusted, max_redirects),
+            has_found_route: AtomicBool::new(false),
             timeout: config.timeout,
             request_permits: Arc::new(Semaphore::new(config.max_concurrent_requests)),
             breaker: CircuitBreaker::new(config.circuit_breaker_timeout),
@@ -114,12 +117,20 @@ impl AuthServerClient {
         });
         let on_error = |error| self.on_error(config_key, &error, has_unusual_input);
         let response = sending.await.map_err(|error| on_error(AuthServerError::Task(error)))??;
-        if response.status == 429 {
+        let status = response.status;
+        if status == 429 {
+            self.breaker.record_doubtful_response(config_key, "it answers 429 to every request");
             self.log_client_error(config_key, &AuthServerError::Response(ResponseError::Status(429)));
             return Err(Refusal::Busy);
         }
         let parsed = parse(response).map_err(|error| on_error(AuthServerError::Response(error)))?;
-        self.breaker.record_success();
+        // Some servers deny with these statuses, but one that never answers otherwise has no such route.
+        if matches!(status, 404 | 405) && !self.has_found_route.load(Ordering::Relaxed) {
+            self.breaker.record_doubtful_response(config_key, &format!("it has only answered {status}: check the URL"));
+        } else {
+            self.has_found_route.store(true, Ordering::Relaxed);
+            self.breaker.record_success();
+        }
         Ok(parsed)
     }
 

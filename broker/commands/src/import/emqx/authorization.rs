@@ -24,7 +24,8 @@ pub fn translate(
 ) -> Result<(), ImportError> {
     let deny_action = if authorization.take_equals("deny_action", "disconnect") { "disconnect" } else { "drop" };
     plan.set(authorization.path("deny_action"), "access.deny_action", deny_action);
-    let mut allows_unmatched = authorization.take_equals("no_match", "allow");
+    let allowed_unmatched_in_emqx = authorization.take_equals("no_match", "allow");
+    let mut allows_unmatched = allowed_unmatched_in_emqx;
     let mut uses_server = false;
     for (_, mut source) in authorization.take_section("sources").into_children() {
         let kind = source.take_text("type").unwrap_or_default();
@@ -67,7 +68,9 @@ pub fn translate(
     let subject = authorization.path("no_match");
     let effect = if allows_unmatched { "allow" } else { "deny" };
     // A catch-all policy would decide before the HTTP server or the database is consulted.
-    if uses_server {
+    if allows_unmatched != allowed_unmatched_in_emqx {
+        plan.set_with_difference(subject, "access.default", effect, "the skipped rules may have denied something");
+    } else if uses_server {
         plan.set(subject, "access.default", effect);
     } else {
         plan.note(Unchanged, &subject, format!("{effect}, by the policy {}", plan.next_policy_name()));

@@ -1,6 +1,6 @@
 //! Translates EMQX's authenticators and authorization sources for PostgreSQL, MySQL and Redis into `access.database`.
 
-use super::section::HoconSection;
+use super::section::{HoconSection, ValueFormat};
 use crate::import::database::{DATABASE_URL_KEY, DatabaseSettings, DatabaseSkipReason, TLS_DIFFERENCE, database_url};
 use crate::import::plan::ImportPlan;
 use crate::import::report::ImportOutcome::{Different, MorePermissive};
@@ -28,27 +28,34 @@ pub fn translate_authenticator(
     if let Some(path) = password_file {
         plan.set_with_difference(entry.path("password"), "access.database.password_file", path, "each node needs it");
     }
+    entry.translate_setting("query_timeout", "access.database.timeout", ValueFormat::Duration, "for all queries", plan);
     if uses_tls {
         plan.note(Different, entry.path("ssl"), TLS_DIFFERENCE);
     }
     Ok(())
 }
 
-/// Translates an authorization source, which must be in the database of the authenticator.
+/// Translates an authorization source, which needs an authenticator with a database.
 pub fn translate_source(
     backend: &str,
     source: &mut HoconSection,
     plan: &mut ImportPlan,
 ) -> Result<(), DatabaseSkipReason> {
     let url = take_url(backend, source)?;
-    if plan.settings.get(DATABASE_URL_KEY).and_then(toml::Value::as_str) != Some(url.as_str()) {
-        return Err(DatabaseSkipReason::RulesWithoutPasswords);
-    }
-    source.take_section("password");
+    let login_url = plan.settings.get(DATABASE_URL_KEY).ok_or(DatabaseSkipReason::RulesWithoutPasswords)?;
+    let password = source.take_text("password");
     let mut settings = DatabaseSettings::default();
+    if login_url.as_str() != Some(url.as_str()) {
+        settings.set("acl_url", Some(url));
+        if password.as_ref().is_some_and(|password| password.starts_with("file://")) {
+            plan.note(Different, source.path("password"), "set access.database.acl_password to the file's content");
+        } else {
+            settings.set("acl_password", password);
+        }
+    }
     settings.set("acl_query", Some(take_query(source)?));
     settings.add_to(plan, source.path("server"))?;
-    let difference = "its rules are read once per login, and only for clients whose password is in that database";
+    let difference = "its rules are read once per login, and only for clients whose password is in the database";
     plan.note(MorePermissive, source, difference);
     Ok(())
 }

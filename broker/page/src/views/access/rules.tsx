@@ -178,7 +178,7 @@ export const UnboundListeners = createContext<string[]>([])
 /** Whether a client could gain rights by choosing its ID, as in the broker's `Policy::relies_on_client_id`. */
 const reliesOnClientId = (policy: ListItem<'policies'>) => {
   const isAllow = policy.effect === 'allow'
-  const isOwn = (filter: string) => isAllow && filter.includes('${Username}')
+  const isOwn = (filter: string) => isAllow && filter.split('/').includes('${Username}')
   if (policy.resources?.some((filter) => filter.includes('${ClientId}') && !isOwn(filter))) return true
   if (!policy.client_id || policy.client_id === '*') return false
   if (!isAllow) return !/[+#]/.test(policy.client_id)

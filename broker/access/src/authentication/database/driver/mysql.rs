@@ -18,6 +18,8 @@ use super::{
 
 /// The numbers of the errors about text that does not fit a column's character set. They have no SQLSTATE of their own.
 const CHARACTER_SET_ERRORS: [u16; 7] = [1267, 1270, 1271, 1300, 1366, 3854, 3988];
+/// The library ignores unknown options, so a misspelled one would silently allow plain text.
+const URL_OPTIONS: [&str; 6] = ["ssl-mode", "sslmode", "ssl-ca", "charset", "collation", "socket"];
 
 /// Opens connections to MySQL or MariaDB.
 pub struct MysqlDriver {
@@ -27,6 +29,11 @@ pub struct MysqlDriver {
 
 impl MysqlDriver {
     pub fn new(url: &str, password: Option<&str>, config: &DatabaseAuthSection) -> Result<Self, DatabaseConfigError> {
+        let query = url.split_once('?').map_or("", |(_, query)| query);
+        let mut names = query.split('&').filter_map(|option| option.split_once('=')).map(|(name, _)| name);
+        if let Some(name) = names.find(|name| !URL_OPTIONS.contains(name)) {
+            return Err(DatabaseConfigError::UnknownMysqlOption(name.to_owned()));
+        }
         let options: MySqlConnectOptions = url.parse().map_err(|_| DatabaseConfigError::InvalidUrl)?;
         // Keep the server's SQL mode and time zone, for which the queries were written.
         let options = options.pipes_as_concat(false).no_engine_substitution(false).timezone(None::<String>);

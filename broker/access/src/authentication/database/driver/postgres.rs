@@ -1,6 +1,8 @@
 //! Runs login queries on PostgreSQL.
 
+use std::collections::HashMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -10,7 +12,7 @@ use rollcall_config::database::DatabaseAuthSection;
 use rollcall_outbound::postgres::{PostgresConnector, PostgresSession, describe_error, parse_url};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{Format, FromSql, IsNull, ToSql, Type, to_sql_checked};
-use tokio_postgres::{Error, Row};
+use tokio_postgres::{Error, Row, Statement};
 
 use super::{
     BoundQuery, ConnectResult, DatabaseConfigError, DatabaseConnection, DatabaseConnector, DatabaseError, DatabaseRow,
@@ -46,17 +48,28 @@ impl DatabaseConnector for PostgresDriver {
             // The server does not notice a closed connection while it waits for a lock, so it needs its own timeout.
             let setting = format!("SET statement_timeout = {}", self.timeout.as_millis());
             client.batch_execute(&setting).await.map_err(classify)?;
-            Ok(Box::new((client, task)) as Box<dyn DatabaseConnection>)
+            Ok(Box::new(PreparedSession { session: (client, task), statements: HashMap::new() })
+                as Box<dyn DatabaseConnection>)
         })
     }
 }
 
-impl DatabaseConnection for PostgresSession {
+/// A connection, and the statements that are prepared on it.
+struct PreparedSession {
+    session: PostgresSession,
+    statements: HashMap<Arc<str>, Statement>,
+}
+
+impl DatabaseConnection for PreparedSession {
     fn query<'a>(&'a mut self, query: &'a BoundQuery) -> BoxFuture<'a, QueryResult> {
         Box::pin(async move {
-            let (client, _) = self;
+            let (client, _) = &self.session;
+            let statement = match self.statements.remove(&query.statement) {
+                Some(prepared) => prepared,
+                None => client.prepare(&query.statement).await.map_err(classify)?,
+            };
             let parameters: Vec<_> = query.parameters.iter().cloned().map(TextParameter).collect();
-            let stream = client.query_raw(&*query.statement, parameters).await.map_err(classify)?;
+            let stream = client.query_raw(&statement, parameters).await.map_err(classify)?;
             let mut stream = pin!(stream);
             let mut rows = Vec::new();
             while rows.len() <= MAX_ROWS
@@ -64,6 +77,8 @@ impl DatabaseConnection for PostgresSession {
             {
                 rows.push(convert_row(&row)?);
             }
+            // After an error it is prepared anew, because the table may have changed.
+            self.statements.insert(query.statement.clone(), statement);
             Ok(rows)
         })
     }

@@ -72,6 +72,11 @@ fn log_in<S: OutboundStream + 'static>(settings: &RedisConnectionInfo, stream: S
 impl DatabaseConnection for RedisSession {
     fn query<'a>(&'a mut self, query: &'a BoundQuery) -> BoxFuture<'a, QueryResult> {
         Box::pin(async move {
+            // A reply for a misspelled field looks like that for a missing key.
+            if matches!(&*query.statement, "HGET" | "HMGET") {
+                let fields = query.parameters.iter().skip(1).map(|field| (field.clone(), None));
+                DatabaseRow(fields.collect()).check_columns(query.required_columns)?;
+            }
             let mut command = redis::cmd(&query.statement);
             for parameter in &query.parameters {
                 command.arg(parameter.as_str());
@@ -85,6 +90,9 @@ impl DatabaseConnection for RedisSession {
 /// Keeps only the code of a server's error, because its message can quote the command.
 fn classify(error: RedisError) -> DatabaseError {
     match error.code() {
+        Some("NOPERM") if error.detail().is_some_and(|detail| detail.contains("permissions to run the")) => {
+            DatabaseError::InvalidQuery("the Redis user may not run this command (NOPERM)".to_owned())
+        }
         // A client can choose a name that leads to some other key.
         Some(code @ ("WRONGTYPE" | "NOPERM")) => DatabaseError::RejectedValue(code.to_owned()),
         Some(code) => DatabaseError::Unavailable(format!("Redis answers {code}")),
