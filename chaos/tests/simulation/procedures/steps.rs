@@ -314,7 +314,8 @@ impl ProcedureRun<'_> {
         sleep_up_to(MAX_DOWNTIME_MS).await;
         self.kill_all().await?;
         self.messages.pause().await;
-        self.messages.excuse(|message| message.acknowledged_at >= requested_at);
+        // In the first procedure, the whole backlog was acknowledged at the instant of the request.
+        self.messages.excuse(|message| message.acknowledged_at > requested_at);
         let first = self.nodes.any_member();
         if has_new_addresses {
             (0..MAX_NODES).for_each(|node| self.nodes.assign_new_address(node));
