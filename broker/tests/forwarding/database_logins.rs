@@ -46,6 +46,7 @@ const HASHES: [[&str; 4]; 7] = [
         "6e810de3c7ddb70c3b0cac9ec5370c5357079471a9e77d492bad9fbfc830e157",
     ],
 ];
+const URL_PASSWORD: &str = "only-in-the-url";
 const SHA256_WITH_SUFFIX: &str = "f84fa2149dbb62ed4e0cf1f550d2949b33a6513d3a7707e08502511c79ccb0ee";
 const GO_AUTH_HASH: &str = "PBKDF2$sha512$10$c2FsdA==$8e8nbMl8TkPmlA3KlrndPb8DwxTpKp4NmFv5nmErH6o=";
 
@@ -68,7 +69,7 @@ async fn redis_decides_logins_and_permissions() {
 async fn start_with_silent_database(timeout: &str) -> (TestCluster, TcpListener) {
     let database = TcpListener::bind("127.0.0.1:0").await.expect("failed to listen");
     let settings = [
-        format!("url=postgres://mqtt:{DATABASE_PASSWORD}@{}/fleet", database.local_addr().expect("no address")),
+        format!("url=postgres://mqtt:{URL_PASSWORD}@{}/fleet", database.local_addr().expect("no address")),
         format!("password_query={}", password_query(Postgres)),
         format!("timeout={timeout}"),
         "max_connections=2".to_owned(),
@@ -83,7 +84,7 @@ async fn silent_database_admits_nobody_and_its_password_stays_secret() {
     assert_eq!(connack_reason(&cluster, 0, &user_options("pump")).await, ServerUnavailable);
     wait_for_text(&cluster, "cluster", "access.database.timeout").await;
     wait_for_text(&cluster, "nodes/node-0/configuration", "access.database.url").await;
-    assert!(cluster.nodes[0].log_lines(DATABASE_PASSWORD).is_empty());
+    assert!(cluster.nodes[0].log_lines(URL_PASSWORD).is_empty());
 }
 
 #[tokio::test]
@@ -92,7 +93,8 @@ async fn waiting_logins_use_a_bounded_pool_and_delay_no_other_client() {
     let devices: Vec<_> = (0..50).map(|number| user_options(&format!("pump-{number}"))).collect();
     let logins: FuturesUnordered<_> = devices.iter().map(|options| connack_reason(&cluster, 0, options)).collect();
     let observe = async {
-        let connections = [database.accept().await.unwrap(), database.accept().await.unwrap()];
+        let accept = async || tokio::time::timeout(HANG_TIMEOUT, database.accept()).await.unwrap().unwrap();
+        let connections = [accept().await, accept().await];
         assert_eq!(connack_reason(&cluster, 0, &ClientOptions::v5("anonymous")).await, Success);
         assert!(database.accept().now_or_never().is_none(), "the node has opened a third connection");
         drop((database, connections));
@@ -211,7 +213,7 @@ async fn start_imported_from_emqx(database: &TestDatabase, machine: &LegacyHost)
 async fn wait_for_text(cluster: &TestCluster, path: &str, part: &str) {
     until(&format!("{path} contains {part:?}"), HANG_TIMEOUT, || async {
         let text = cluster.nodes[0].api().get(path).await.map_err(|error| error.to_string())?.to_string();
-        assert!(!text.contains(DATABASE_PASSWORD), "{text}");
+        assert!(!text.contains(DATABASE_PASSWORD) && !text.contains(URL_PASSWORD), "{text}");
         if text.contains(part) { Ok(()) } else { Err(text) }
     })
     .await;

@@ -134,6 +134,8 @@ async fn sink_that_has_just_started_waits_while_kafka_knows_none_of_its_topics()
 #[tokio::test]
 async fn records_for_a_deleted_topic_become_dead_letters_and_others_are_stored_once() {
     let (mock, kafka) = start_mock_kafka();
+    // In later versions, the mock broker crashes when it names the leader of a partition that has none.
+    mock.apiversion(RDKafkaApiKey::Produce, Some(0), Some(7)).expect("failed to limit the version");
     mock.create_topic("deleted", 1, 1).expect("failed to create topic");
     let cluster = TestCluster::start(1).await;
     let sink = json!({ "type": "kafka", "url": kafka.url(), "topic": "${Topic}", "messages": ["+"], "mode": "raw" });
