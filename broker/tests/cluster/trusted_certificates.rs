@@ -57,7 +57,8 @@ async fn unfit_certificate_in_client_ca_signs_nobody_in_and_the_cause_is_recorde
         let path = format!("presence/{name}");
         let record = until("the refusal is recorded", HANG_TIMEOUT, || api.get(&path)).await;
         assert!(record["last_refusal"]["detail"].to_string().contains(cause), "{record}");
-        assert_eq!(cluster.nodes[0].log_lines(cause).len(), 1, "{cause}");
+        let refusals = cluster.nodes[0].log_lines("refused client certificate");
+        assert_eq!(refusals.iter().filter(|line| line.contains(cause)).count(), 1, "{cause}");
     }
 }
 
