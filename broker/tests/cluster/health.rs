@@ -101,7 +101,12 @@ async fn quorum_loss_is_reported_and_undecided_change_can_be_tracked() {
     assert_eq!(decided["state"], if is_applied { "made" } else { "not_made" }, "{decided}");
     cluster.wait_until_all_ready().await;
     wait_for_health_text(&cluster, "reaches no majority", false).await;
-    assert_eq!(node_state_counts(&cluster).await, [3.0, 0.0]);
+    // The first node learns from its next round of pings that the others respond again.
+    until("all nodes count as up", HANG_TIMEOUT, || async {
+        let counts = node_state_counts(&cluster).await;
+        if counts == [3.0, 0.0] { Ok(()) } else { Err(format!("{counts:?}")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
