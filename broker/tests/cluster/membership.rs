@@ -8,6 +8,7 @@ use std::time::Duration;
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
+use rollcall_testkit::access::delete;
 use rollcall_testkit::binary::rollcall_binary;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
@@ -206,6 +207,22 @@ async fn node_with_wiped_disk_replaces_its_old_member() {
     for name in ["a", "b", "c", "d"] {
         assert_session_has_message(&cluster, name, lost).await;
     }
+}
+
+#[apply(simulated!)]
+async fn removal_completes_although_the_target_of_its_shard_has_lost_its_disk() {
+    let mut cluster = PROFILE.start(3).await;
+    create_session_with_message(&cluster, "pump", 0).await;
+    cluster.join(&[]);
+    cluster.wait_until_ready(3).await;
+    // The fourth node still counts as up when the shard is placed on it.
+    cluster.nodes[3].kill();
+    assert!(delete(&cluster, "nodes/node-2").await.is_success());
+    std::fs::remove_dir_all(&cluster.nodes[3].spec.data_dir).expect("failed to remove data dir");
+    cluster.nodes[3].spawn();
+    wait_for_voters(&cluster, 0, &["node-0", "node-1", "node-3"]).await;
+    cluster.wait_until_ready(3).await;
+    assert_session_has_message(&cluster, "pump", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -263,6 +263,11 @@ impl Roster {
         })
     }
 
+    /// Returns whether a node is a member that has stopped, or was declared down.
+    pub fn is_down(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|record| !self.is_current(node, record.epoch()))
+    }
+
     pub fn cluster_id(&self) -> u64 {
         self.cluster_id
     }

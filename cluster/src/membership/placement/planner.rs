@@ -101,8 +101,10 @@ impl PlacementController {
         if !all_voters_known && self.leader_since.elapsed() < self.context.config.node_timeout {
             return Vec::new();
         }
+        let down: Vec<NodeId> = nodes.iter().copied().filter(|node| roster.is_down(*node)).collect();
         plan_placements_in_zones(
             &nodes,
+            &down,
             &roster.zones(),
             roster.shard_count(),
             roster.replicas_per_shard(),

@@ -92,9 +92,14 @@ impl ShardMembership {
         if !has_applied_own_term || !(voters.iter().all(has_first_entry) || since.elapsed() > FORMATION_TIMEOUT) {
             return;
         }
-        let place = PlaceShards { placements: vec![ShardPlacement { formed: true, ..placement }] };
+        self.propose_placement(ShardPlacement { formed: true, ..placement }).await;
+    }
+
+    /// Proposes a placement of this shard. A failure is only logged, because the next tick retries.
+    async fn propose_placement(&self, placement: ShardPlacement) {
+        let place = PlaceShards { placements: vec![placement] };
         if let Err(error) = self.proposals.propose(roster_command::Kind::PlaceShards(place)).await {
-            tracing::debug!(%error, "failed to report shard as formed");
+            tracing::debug!(%error, "failed to propose shard placement");
         }
     }
 
@@ -109,6 +114,14 @@ impl ShardMembership {
         let wanted: BTreeSet<NodeId> = placement.members().collect();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let known: BTreeSet<NodeId> = membership.nodes().map(|(id, _)| *id).collect();
+        if wanted.difference(&voters).any(|newcomer| self.context.replica.roster().is_down(*newcomer)) {
+            // The node may never return, and an unfinished move holds up all other moves and removals.
+            tracing::info!("canceling move of shard to a node that is down");
+            let kept = placement.members().filter(|member| voters.contains(member));
+            let members = kept.chain(voters.difference(&wanted).copied()).map(|member| member.0).collect();
+            self.propose_placement(ShardPlacement { members, ..placement.clone() }).await;
+            return true;
+        }
         if let Some(newcomer) = wanted.difference(&known).next() {
             let Some(member) = raft_member(&self.context.replica.roster(), *newcomer) else { return true };
             tracing::info!(node = member.name, "adding shard replica");

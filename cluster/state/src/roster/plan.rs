@@ -22,18 +22,21 @@ pub fn plan_placements(
     replicas: u32,
     current: &[ShardPlacement],
 ) -> Vec<ShardPlacement> {
-    plan_placements_in_zones(nodes, &NodeZones::default(), shards, replicas, current)
+    plan_placements_in_zones(nodes, &[], &NodeZones::default(), shards, replicas, current)
 }
 
 /// Like [`plan_placements`], but spreading each shard over the zones takes priority over an even load.
+///
+/// Those of `nodes` that are `down` keep their replicas, but no replica moves to them.
 pub fn plan_placements_in_zones(
     nodes: &[NodeId],
+    down: &[NodeId],
     zones: &NodeZones,
     shards: u32,
     replicas: u32,
     current: &[ShardPlacement],
 ) -> Vec<ShardPlacement> {
-    let mut planner = PlacementPlanner::new(nodes, zones, shards, replicas, current);
+    let mut planner = PlacementPlanner::new(nodes, down, zones, shards, replicas, current);
     if planner.nodes.is_empty() {
         return Vec::new();
     }
@@ -61,6 +64,8 @@ struct PlannedShard {
 struct PlacementPlanner {
     /// The nodes that may hold replicas.
     nodes: BTreeSet<NodeId>,
+    /// The nodes that cannot receive a shard's data now.
+    down: Vec<NodeId>,
     zones: NodeZones,
     /// The number of members that each shard should have.
     target_replicas: usize,
@@ -72,6 +77,7 @@ struct PlacementPlanner {
 impl PlacementPlanner {
     fn new(
         nodes: &[NodeId],
+        down: &[NodeId],
         zones: &NodeZones,
         shards: u32,
         replicas: u32,
@@ -98,6 +104,7 @@ impl PlacementPlanner {
         PlacementPlanner {
             target_replicas: nodes.len().min(replicas.max(1) as usize),
             nodes,
+            down: down.to_vec(),
             zones: zones.clone(),
             shards,
             loads,
@@ -167,11 +174,13 @@ impl PlacementPlanner {
         self.shards[shard_index].members_fixed = true;
     }
 
-    /// Removes a member, unless it is the last one, whose data would be lost.
+    /// Removes a member, unless the others would have no majority that is up.
     fn drop_member(&mut self, shard_index: usize, member_index: usize) {
         let shard = &mut self.shards[shard_index];
         shard.members_fixed = true;
-        if shard.members.len() > 1 {
+        let others = shard.members.iter().filter(|member| **member != shard.members[member_index]);
+        let others_up = others.filter(|member| !self.down.contains(member)).count();
+        if others_up * 2 > shard.members.len() - 1 {
             let old = shard.members.remove(member_index);
             self.loads.entry(old).and_modify(|load| *load -= 1);
         }
@@ -181,7 +190,10 @@ impl PlacementPlanner {
     /// `replaced`.
     fn best_new_member(&self, shard_index: usize, replaced: Option<NodeId>) -> Option<NodeId> {
         let members = &self.shards[shard_index].members;
+        // A new shard has no data to move, and forms without a member that is down.
+        let is_new = self.shards[shard_index].before.members.is_empty();
         let free = self.loads.iter().filter(|(node, _)| !members.contains(node));
+        let free = free.filter(|(node, _)| is_new || !self.down.contains(node));
         let best =
             free.min_by_key(|(node, load)| (self.zones.count_in_same_zone(**node, members, replaced), **load, **node));
         best.map(|(node, _)| *node)
@@ -192,6 +204,7 @@ impl PlacementPlanner {
     fn move_one_replica(&mut self) -> bool {
         let mut idle: Vec<(NodeId, usize)> = self.loads.iter().map(|(node, load)| (*node, *load)).collect();
         let mut busy = idle.clone();
+        idle.retain(|(node, _)| !self.down.contains(node));
         idle.sort_by_key(|(node, load)| (*load, *node));
         busy.sort_by_key(|(node, load)| (Reverse(*load), *node));
         let best_move = idle.iter().find_map(|(to, min_load)| {
