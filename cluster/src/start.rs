@@ -187,8 +187,13 @@ impl Cluster {
         record_missing_end_mark(&groups, had_end_mark, &replica);
         let replayed_seq = replica.roster().seq();
         replica.feed().truncate_after(replayed_seq).map_err(|source| io_error_in(&config, source))?;
-        let leader_service =
-            Arc::new(LeaderService::new(groups.clone(), roster.clone(), replica.clone(), config.route_lease));
+        let leader_service = Arc::new(LeaderService::new(
+            groups.clone(),
+            roster.clone(),
+            replica.clone(),
+            downtime_clock.clone(),
+            config.route_lease,
+        ));
         let leases = Arc::new(NodeLeases::new(config.route_lease, config.node_lease));
         let context = Arc::new(NodeContext {
             config,
@@ -450,12 +455,10 @@ fn build_maintenance_task(
         planner: PlacementController::new(context.clone(), roster.clone(), proposals.clone()),
         upgrade: FeatureLevelUpgrader::new(context.clone(), roster.clone(), proposals.clone()),
         time_sync: TimeSync {
-            replica: replica.clone(),
+            context: context.clone(),
             group: roster.clone(),
             proposals: proposals.clone(),
             peer_monitor: peer_monitor.clone(),
-            downtime_clock: context.downtime_clock.clone(),
-            cluster_clock: leader_service.cluster_clock().clone(),
         },
     }
 }

@@ -24,6 +24,7 @@ use crate::consensus::cluster_clock::ClusterClock;
 use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::lease::LeaseTable;
 use crate::consensus::partition::PartitionDetector;
+use crate::node::downtime::DowntimeClock;
 use crate::replica::RosterReplica;
 
 /// The leader's response to a batch that it has committed and applied.
@@ -52,6 +53,7 @@ pub(crate) struct LeaderService {
     /// Notified when a grant or a progress report may have moved the barrier.
     changed: Notify,
     cluster_clock: Arc<ClusterClock>,
+    downtime_clock: Arc<DowntimeClock>,
 }
 
 impl LeaderService {
@@ -59,6 +61,7 @@ impl LeaderService {
         groups: Arc<RaftGroups>,
         group: Arc<RaftGroup>,
         replica: Arc<RosterReplica>,
+        downtime_clock: Arc<DowntimeClock>,
         route_lease: Duration,
     ) -> Self {
         LeaderService {
@@ -70,6 +73,7 @@ impl LeaderService {
             barrier: watch::Sender::new(LogIndex(0)),
             changed: Notify::new(),
             cluster_clock: Arc::default(),
+            downtime_clock,
         }
     }
 
@@ -78,6 +82,10 @@ impl LeaderService {
         let group = self.groups.get(group_id).ok_or(NotLeader(None))?;
         let Some(term) = group.leader_term() else { return Err(NotLeader(group.leader())) };
         if group_id == GroupId::ROSTER {
+            // Log time is about to jump, which would shorten every delay that this batch starts. The caller retries.
+            if self.downtime_clock.has_undecided_downtime(self.replica.clock()) {
+                return Err(NotLeader(None));
+            }
             let decoded = RosterBatch::decode(batch.clone()).map_err(|error| reject_undecodable(&error))?;
             if !is_presence_heartbeat(&decoded) {
                 group.liveness.mark_active();

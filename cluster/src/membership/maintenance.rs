@@ -68,7 +68,9 @@ impl MaintenanceTask {
     /// Does one round of the roster leader's work. The scan for expired sessions starts at `page`, and the page for the
     /// next round is returned.
     async fn tick_as_leader(&mut self, term: u64, page: usize) -> usize {
-        self.time_sync.tick().await;
+        if !self.time_sync.tick().await {
+            return page;
+        }
         self.leader_service.evaluate_partitions(self.config.node_timeout);
         self.declare_overdue_nodes_down().await;
         self.reap_orphans().await;

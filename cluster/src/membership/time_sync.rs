@@ -1,55 +1,87 @@
 //! Keeps the cluster's two clocks right, on the roster leader.
 //!
 //! After all nodes were stopped, it advances log time by the downtime that a majority of the voters has measured. It
-//! also points the [`ClusterClock`] at the median of the voters' wall clocks.
+//! also points the cluster's wall clock at the median of the voters' wall clocks.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_schema::ids::LogTime;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use rollcall_schema::ids::{LogTime, NodeId};
 use rollcall_schema::roster::{ExpireSessions, roster_command};
 use tokio::time::timeout;
 
-use crate::consensus::cluster_clock::ClusterClock;
+use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::peer_monitor::PeerMonitor;
 use crate::consensus::propose::RosterClient;
-use crate::node::downtime::{DowntimeClock, LOG_TIME_TOLERANCE_MS, median_offset_ms, quorum_time};
+use crate::node::downtime::{LOG_TIME_TOLERANCE_MS, median_offset_ms, quorum_time};
 use crate::replica::RosterReplica;
 
 /// Adjusts log time and the cluster's wall clock from the clocks that the voters report in their pings.
 pub(crate) struct TimeSync {
-    pub replica: Arc<RosterReplica>,
+    pub context: Arc<NodeContext>,
     /// The roster group.
     pub group: Arc<RaftGroup>,
     pub proposals: RosterClient,
     pub peer_monitor: PeerMonitor,
-    pub downtime_clock: Arc<DowntimeClock>,
-    pub cluster_clock: Arc<ClusterClock>,
 }
 
 impl TimeSync {
     /// Adjusts both clocks once. Call it only while this node leads the roster.
-    pub(crate) async fn tick(&self) {
-        let me = self.replica.node_id();
-        let clock = self.replica.clock();
+    ///
+    /// Returns false if the downtime is still undecided. The roster commits nothing until then.
+    pub(crate) async fn tick(&self) -> bool {
+        let NodeContext { replica, downtime_clock, leader_service, .. } = &*self.context;
+        let clock = replica.clock();
         let voters = self.group.voters();
         let others: Vec<_> = voters.iter().filter_map(|voter| self.peer_monitor.clock_offsets(*voter)).collect();
         let wall_offsets = others.iter().map(|clocks| clocks.wall_clock_ms).chain([0]);
-        self.cluster_clock.set_offset_ms(median_offset_ms(wall_offsets.collect()));
-        let local_estimate = voters.contains(&me).then(|| self.downtime_clock.now().max(clock.now()));
-        let estimates = others.iter().map(|clocks| clocks.log_time()).chain(local_estimate);
-        let Some(time) = quorum_time(voters.len(), estimates.collect()) else { return };
-        if time <= clock.now().after(LOG_TIME_TOLERANCE_MS) {
-            return;
+        leader_service.cluster_clock().set_offset_ms(median_offset_ms(wall_offsets.collect()));
+        let time = if downtime_clock.has_undecided_downtime(clock) {
+            let Some(time) = self.request_quorum_time().await else { return false };
+            time
+        } else {
+            let local_estimate = voters.contains(&replica.node_id()).then(|| downtime_clock.now().max(clock.now()));
+            let estimates = others.iter().map(|clocks| clocks.log_time()).chain(local_estimate);
+            quorum_time(voters.len(), estimates.collect()).unwrap_or_default()
+        };
+        let downtime_ms = time.since(clock.now());
+        if downtime_ms <= LOG_TIME_TOLERANCE_MS {
+            downtime_clock.mark_decided();
+            return true;
         }
-        let downtime = Duration::from_secs(time.since(clock.now()) / 1_000);
+        let downtime = Duration::from_secs(downtime_ms / 1_000);
         tracing::info!(?downtime, "advancing log time after cluster downtime");
         clock.observe(time);
+        downtime_clock.mark_decided();
         // Any entry records the new time in the log, so propose an empty command.
         if let Err(error) = self.proposals.propose(roster_command::Kind::Expire(ExpireSessions::default())).await {
             tracing::debug!(%error, "failed to commit advanced log time");
         }
+        true
+    }
+
+    /// Returns the log time that the first majority of voters to respond has reached. The periodic pings cannot
+    /// supply it, because they only go to nodes that the roster lists as up.
+    async fn request_quorum_time(&self) -> Option<LogTime> {
+        let voters = self.group.voters();
+        let mut requests: FuturesUnordered<_> = voters.iter().map(|voter| self.request_estimate(*voter)).collect();
+        let mut estimates = Vec::new();
+        while estimates.len() <= voters.len() / 2 {
+            estimates.extend(requests.next().await?);
+        }
+        quorum_time(voters.len(), estimates)
+    }
+
+    async fn request_estimate(&self, voter: NodeId) -> Option<LogTime> {
+        let NodeContext { replica, downtime_clock, peers, config, .. } = &*self.context;
+        if voter == replica.node_id() {
+            return Some(downtime_clock.now());
+        }
+        let reply = peers.ping(voter, &self.group.address_of(voter)?, config.rpc_timeout).await?;
+        Some(LogTime(reply.log_time_ms))
     }
 }
 

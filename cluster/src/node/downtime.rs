@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rollcall_schema::ids::LogTime;
@@ -86,13 +87,18 @@ impl ClockCheckpoint {
 pub(crate) struct DowntimeClock {
     checkpoint_path: PathBuf,
     estimate: LogClock,
+    /// Whether this node, as the roster's leader, has decided how much of its downtime counts.
+    is_decided: AtomicBool,
 }
 
 impl DowntimeClock {
     /// Reads the last checkpoint and adds the time since then. `is_new` means that the node has never run.
     pub(crate) fn load(data_dir: &Path, is_new: bool) -> DowntimeClock {
-        let clock =
-            DowntimeClock { checkpoint_path: data_dir.join(CHECKPOINT_FILE_NAME), estimate: LogClock::default() };
+        let clock = DowntimeClock {
+            checkpoint_path: data_dir.join(CHECKPOINT_FILE_NAME),
+            estimate: LogClock::default(),
+            is_decided: AtomicBool::new(false),
+        };
         if !is_new {
             let now = ClockCheckpoint::now(0);
             let last =
@@ -107,6 +113,16 @@ impl DowntimeClock {
     /// Returns the estimated log time, or 0 on a node that has never run before.
     pub(crate) fn now(&self) -> LogTime {
         self.estimate.now()
+    }
+
+    /// Returns whether this node has measured downtime that `clock` lacks, and has not compared it with the other
+    /// voters yet.
+    pub(crate) fn has_undecided_downtime(&self, clock: &LogClock) -> bool {
+        !self.is_decided.load(Ordering::Acquire) && clock.now().after(LOG_TIME_TOLERANCE_MS) < self.now()
+    }
+
+    pub(crate) fn mark_decided(&self) {
+        self.is_decided.store(true, Ordering::Release);
     }
 
     /// Writes a checkpoint, and another whenever a clock has drifted or jumped. Never returns.
