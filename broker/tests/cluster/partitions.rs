@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use reqwest::Method;
-use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Unsubscribe};
+use rollcall_chaos::net::LinkCondition;
+use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Subscribe, Unsubscribe};
+use rollcall_proto::reason::ReasonCode;
 use rollcall_simulator::scripted::faults;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::wait::until;
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::PROFILE;
 use crate::ordering::retained_payload;
@@ -181,4 +183,60 @@ async fn mqtt_3_client_gets_no_unsuback_while_its_subscription_stays() {
     // The request fails after `cluster.claim_timeout`, which is before the node fences itself.
     let answer = client.receive(Duration::from_secs(6)).await;
     assert!(matches!(answer, Received::Closed), "{answer:?}");
+}
+
+#[apply(simulated!)]
+async fn revocation_does_not_wait_for_a_subscribe_that_is_being_committed() {
+    let cluster = PROFILE.start(5).await;
+    let leader = &cluster.nodes[cluster.leader().await];
+    let followers = cluster.others(cluster.leader().await);
+    let distant = &cluster.nodes[followers[0]];
+    let mut pump = RawClient::connect(distant.mqtt(), &ClientOptions::v5("pump")).await;
+    // The policy reaches the log before the subscription, whose SUBACK waits for the isolated node's route lease.
+    let delayed = LinkCondition { delay: Duration::from_millis(300), ..LinkCondition::GOOD };
+    faults::set_link(&distant.spec, &leader.spec, delayed);
+    faults::isolate(&cluster.nodes[followers[1]].spec);
+    let api = leader.api();
+    let policy = json!({ "effect": "deny", "actions": ["sub"] });
+    let revoking = api.request(Method::PUT, "/api/v1/policies/none", Some(&policy));
+    let subscribing = async {
+        let subscribe = Subscribe {
+            packet_id: PacketId::new(1).expect("1 is a packet id"),
+            filters: vec![("secret".into(), Default::default())],
+            properties: Default::default(),
+        };
+        pump.send(&Packet::Subscribe(Box::new(subscribe))).await.expect("failed to send SUBSCRIBE");
+        pump.wait_for_close(PROFILE.revocation_deadline()).await
+    };
+    let (revoked, disconnect) = tokio::join!(revoking, subscribing);
+    assert!(revoked.expect("HTTP request failed").status().is_success());
+    assert_eq!(disconnect.expect("closed without DISCONNECT").reason, ReasonCode::NotAuthorized);
+}
+
+#[apply(simulated!)]
+async fn downtime_of_a_majority_does_not_shorten_a_grace_that_starts_after_it() {
+    let mut cluster = PROFILE.start_with(3, &["presence.grace=10s"]).await;
+    let survivor = cluster.follower().await;
+    let majority = cluster.others(survivor);
+    let mut pump = RawClient::connect(cluster.nodes[survivor].mqtt(), &ClientOptions::v5("pump")).await;
+    // The survivor misses an entry, so one of the restarted nodes becomes the leader.
+    faults::isolate(&cluster.nodes[survivor].spec);
+    RawClient::connect(cluster.nodes[majority[0]].mqtt(), &ClientOptions::v5("passer-by")).await.disconnect().await;
+    majority.iter().for_each(|node| cluster.nodes[*node].kill());
+    faults::heal_network();
+    assert!(pump.is_closed_within(HANG_TIMEOUT).await);
+    majority.iter().for_each(|node| cluster.nodes[*node].spawn());
+    let api = cluster.nodes[survivor].api();
+    let wait_for_event = async |name: &str| {
+        until(name, HANG_TIMEOUT, || async {
+            let events = api.get("events?after=0").await?;
+            let mut items = events["items"].as_array().expect("expected a list").iter();
+            let has_event = items.any(|event| event["event"] == name && event["clientid"] == "pump");
+            if has_event { Ok(Instant::now()) } else { Err(events.to_string()) }
+        })
+        .await
+    };
+    let disconnected_at = wait_for_event("client.disconnected").await;
+    let grace = wait_for_event("client.offline").await - disconnected_at;
+    assert!(grace > Duration::from_millis(9_500), "{grace:?}");
 }

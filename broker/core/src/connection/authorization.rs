@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use bytestring::ByteString;
 use rollcall_access::client::ClientEntry;
 use rollcall_access::registry::parse_value;
 use rollcall_access::{
@@ -19,6 +20,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::DEAD_LETTER_PREFIX;
 use rollcall_util::clock::{boottime, wall_ms};
 
+use super::lazy_queue::LazyQueue;
 use super::restrictions::{AccessGrants, AuthorizationState, PendingDeliveries, PermissionCheck};
 
 /// The credentials and permissions of one client. All large parts are boxed, so an anonymous, unrestricted client takes
@@ -38,6 +40,8 @@ pub(super) struct ClientAuthorization {
     refusal: Option<LoginError>,
     /// When the credentials expire.
     expires_at: Option<BootTime>,
+    /// The subscriptions that were proposed and may not be in the roster yet, oldest first. A revocation covers them.
+    pub proposed_subscriptions: LazyQueue<(ByteString, QoS)>,
 }
 
 /// A client's registry entry.
@@ -71,6 +75,7 @@ impl ClientAuthorization {
     pub(super) fn new(certificate: Option<Arc<PeerCertificate>>) -> Self {
         ClientAuthorization {
             certificate,
+            proposed_subscriptions: LazyQueue::default(),
             proof: None,
             registered_client: None,
             restrictions: None,
@@ -254,7 +259,8 @@ impl ClientAuthorization {
         let roster = cluster.roster();
         let Some(session) = roster.session(session.client_id()) else { return Vec::new() };
         let all = session.subscriptions.iter();
-        let all = all.map(|(filter, options)| (filter, QoS::from_bits(options.qos as u8).unwrap_or_default()));
+        let all = all.map(|(filter, options)| (&filter[..], QoS::from_bits(options.qos as u8).unwrap_or_default()));
+        let all = all.chain(self.proposed_subscriptions.iter().map(|(filter, qos)| (&filter[..], *qos)));
         let forbidden = all.filter(|(filter, qos)| !self.rights_allow_subscription(permissions, filter, *qos));
         forbidden.map(|(filter, qos)| (filter.to_string(), qos)).collect()
     }

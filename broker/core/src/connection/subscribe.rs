@@ -25,6 +25,9 @@ use super::system::subscribe_system_topics;
 
 impl DeliveryState {
     pub(super) fn on_subscribed(&mut self, client: &mut ClientState, committed: Vec<CommittedSubscribe>) {
+        for _ in committed.iter().flat_map(|subscribe| subscribe.pending.allowed_filters()) {
+            client.authorization.proposed_subscriptions.pop_front();
+        }
         committed.into_iter().for_each(|subscribe| self.committed_subscribes.push_back(subscribe));
         self.retained.reset_allowance();
         self.acknowledge_subscribes(client);
@@ -90,7 +93,7 @@ impl DeliveryState {
             }
         }
         client.session.acknowledge_subscribe(packet_id, &reasons);
-        // If a permission was revoked during the request, that reauthorization did not see these subscriptions.
+        // A revocation did not see these subscriptions if it came while the external authorizer was asked.
         if allowed_filters(client, &filters)
             .iter()
             .zip(&allowed)
@@ -166,6 +169,9 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     }
     if requests.is_empty() {
         return;
+    }
+    for (filter, options) in requests.iter().flat_map(PendingSubscribe::allowed_filters) {
+        client.authorization.proposed_subscriptions.push_back((filter.clone(), options.qos));
     }
     let cluster = client.listener.cluster.clone();
     let client_id = client.session.client_id().clone();
