@@ -28,6 +28,7 @@ use crate::durable::plan::StreamPlan;
 use crate::history::pipeline::PipelineRound;
 use crate::history::presence::PresenceHistory;
 use crate::history::shared_group::SharedGroupHistory;
+use crate::load::rule::RuleHistory;
 use crate::run::schedule::{CriticalMoment, FaultKind};
 
 /// How many moments can wait for the fault injector. It misses older ones.
@@ -244,6 +245,7 @@ pub struct RunHistory {
     pub findings: Vec<String>,
     /// The `seq` of each event that the file sink has written, if the run has one.
     pub sink_seqs: Option<BTreeSet<u64>>,
+    pub rule: RuleHistory,
     /// The event log of the first node.
     pub events: Vec<LoggedEvent>,
     /// For each node, the `seq` and digest of every event in its log.

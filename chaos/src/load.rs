@@ -27,6 +27,7 @@ pub mod probe;
 pub mod recorded;
 pub mod retained;
 pub mod rivals;
+pub mod rule;
 pub mod shared;
 pub mod sleeper;
 pub mod takeover;

@@ -27,6 +27,8 @@ pub struct Message {
     pub properties: Option<Box<PublishProperties>>,
     /// The publisher's client id, or empty if the broker published the message.
     pub publisher: ByteString,
+    /// The name that the publisher has proved, or empty if it has proved none.
+    pub username: ByteString,
     /// The expiry on this node's clock. It is sent to other nodes as the remaining time.
     pub expires_at: Option<BootTime>,
     /// The index in its shard's log of a committed retained message, or 0 for any other.
@@ -55,6 +57,7 @@ impl Message {
             publisher: ByteString::new(),
             expires_at: None,
             retained_index: 0,
+            username: ByteString::new(),
             recipient: None,
         }
     }
@@ -69,7 +72,18 @@ impl Message {
             p.subscription_ids.clear();
         }
         let properties = properties.filter(|p| **p != PublishProperties::default());
-        Message { topic, payload, qos, retain, properties, publisher, expires_at, retained_index: 0, recipient: None }
+        Message {
+            topic,
+            payload,
+            qos,
+            retain,
+            properties,
+            publisher,
+            expires_at,
+            retained_index: 0,
+            username: ByteString::new(),
+            recipient: None,
+        }
     }
 
     /// Creates the message for a will that is published at `now`, from when its expiry counts [MQTT 5.0 §3.1.3.2.4].
@@ -91,6 +105,7 @@ impl Message {
             publisher,
             expires_at: will.properties.message_expiry.map(|seconds| expiry_deadline(now, seconds)),
             retained_index: 0,
+            username: ByteString::new(),
             recipient: None,
         }
     }
@@ -118,7 +133,7 @@ impl Message {
     pub fn memory_bytes(&self) -> usize {
         let properties = self.properties.as_ref().map_or(0, |_| size_of::<PublishProperties>());
         let recipient = self.recipient.as_ref().map_or(0, |recipient| recipient.username.len());
-        size_of::<Message>() + properties + recipient + self.publisher.len() + self.content_len()
+        size_of::<Message>() + properties + recipient + self.publisher.len() + self.username.len() + self.content_len()
     }
 }
 

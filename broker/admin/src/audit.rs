@@ -33,6 +33,7 @@ use super::{
     extract::ApiQuery,
     paging,
     problem::Problem,
+    registry::sinks::trial::is_trial_path,
     relay,
     state::AdminState,
 };
@@ -145,9 +146,10 @@ impl Drop for AuditRecordGuard {
 }
 
 /// Returns whether an HTTP request belongs in the audit trail: its method is neither GET nor HEAD, or it downloads a
-/// backup.
+/// backup. Trials of rules change nothing, and the live page sends one whenever its user pauses in typing.
 pub(super) fn should_audit_request<B>(request: &Request<B>) -> bool {
-    !is_safe_method(request.method()) || request.uri().path() == BACKUP_PATH
+    let path = request.uri().path();
+    (!is_safe_method(request.method()) && !is_trial_path(path)) || path == BACKUP_PATH
 }
 
 /// Prepares text for an audit entry: escapes control characters and truncates it to [`MAX_AUDIT_TEXT_CHARS`].

@@ -285,6 +285,7 @@ fn sink_routes() -> ApiRoutes {
         .route(Viewer, routes!(sinks::list_dead_letters))
         .route(Admin, routes!(sinks::create_or_update_sink, sinks::remove_sink))
         .route(Admin, routes!(sinks::check_sink_connection))
+        .route(Admin, routes!(sinks::trial::try_sink))
         .route(Admin, routes!(sinks::remove_dead_letters))
         .route(Operator, routes!(sinks::retry_dead_letters))
         .route(Operator, routes!(sinks::control::pause_sink))

@@ -8,6 +8,7 @@ mod dead_letter;
 mod destinations;
 mod direct;
 mod drops;
+pub mod filter;
 mod incoming;
 pub mod internal_session;
 pub mod mailbox;
@@ -17,7 +18,7 @@ mod routed;
 mod shared;
 mod topic_routes;
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytestring::ByteString;
 use dashmap::DashMap;
@@ -35,6 +36,7 @@ use crate::router::mailbox::Mailbox;
 pub use batch::PublishBatch;
 use batch::{BatchLinks, LastMatch};
 use destinations::{ClientDestination, PublishDestinations};
+use filter::{FilterResults, MAX_STEPS_PER_TURN, SessionFilters};
 use rollcall_schema::ids::{Epoch, GroupId};
 use route_cache::RouteCache;
 use routed::PendingConfirmation;
@@ -60,6 +62,7 @@ pub struct Router {
     /// The mailbox of each local connection, by connection number.
     connections: DashMap<u64, Arc<Mailbox>>,
     route_cache: RouteCache,
+    session_filters: OnceLock<Arc<dyn SessionFilters>>,
     meters: Arc<BrokerMeters>,
     accounting: Arc<TrafficAccounting>,
 }
@@ -71,6 +74,7 @@ impl Router {
             cluster,
             connections: DashMap::new(),
             route_cache: RouteCache::default(),
+            session_filters: OnceLock::new(),
             meters,
             accounting,
         })
@@ -134,11 +138,17 @@ impl Router {
         if !self.cluster.leases().may_route() {
             return Err(Backpressure::Lease(self.cluster.clone()));
         }
+        if batch.filter_steps > MAX_STEPS_PER_TURN {
+            batch.filter_steps = 0;
+            return Err(Backpressure::Yield);
+        }
         self.select_routes(batch, &message.topic);
         let Some(routes) = &batch.routes else { return Ok(RoutedPublish::default()) };
-        let destinations = self.resolve_destinations(routes, &mut batch.links, message)?;
+        let filter_results = self.evaluate_filters(routes, message);
+        let destinations = self.resolve_destinations(routes, &filter_results, &mut batch.links, message)?;
         let is_matched = !routes.local_subscribers.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
         let confirmations = self.dispatch(message, destinations, receipt)?;
+        batch.filter_steps += filter_results.count();
         self.accounting.topics.add_to_run(&mut batch.topic_run, &message.topic, message.payload.len() as u64);
         self.add_to_batch(batch, message, ArrivalPath::Client);
         Ok(RoutedPublish::new(is_matched, confirmations))
@@ -152,7 +162,15 @@ impl Router {
         batch.links.flush();
         for subscriber in &routes.local_subscribers {
             let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message));
-            let dropped = subscriber.mailbox.deliver_all(deliveries);
+            let is_internal = !batch.messages.is_empty() && routes.internal_sessions.contains(&subscriber.client_id);
+            let dropped = match is_internal.then(|| self.filter_of(&subscriber.client_id)).flatten() {
+                None => subscriber.mailbox.deliver_all(deliveries),
+                Some(filter) => {
+                    // Collected first, so that the mailbox is not locked during the evaluation.
+                    let is_match = |delivery: &Delivery| filter.evaluate(&delivery.message).is_match();
+                    subscriber.mailbox.deliver_all(deliveries.filter(is_match).collect::<Vec<_>>().into_iter())
+                }
+            };
             if dropped > 0 {
                 self.meters.dropped.mailbox_full.increment(dropped as u64);
             }
@@ -167,7 +185,7 @@ impl Router {
             Backpressure::Link { .. } => &self.meters.held_link,
             Backpressure::Shard(..) => &self.meters.held_shard,
             Backpressure::Disk(..) => &self.meters.held_disk,
-            Backpressure::UnknownBacklog(..) | Backpressure::QueueFull => return,
+            Backpressure::UnknownBacklog(..) | Backpressure::QueueFull | Backpressure::Yield => return,
         };
         counter.increment(1);
     }
@@ -177,14 +195,19 @@ impl Router {
     fn resolve_destinations(
         &self,
         routes: &TopicRoutes,
+        filter_results: &FilterResults<'_>,
         links: &mut BatchLinks,
         message: &Arc<Message>,
     ) -> Result<PublishDestinations, Backpressure> {
-        let nodes = if message.qos == QoS::AtMostOnce { &routes.nodes } else { &routes.live_nodes };
+        // Persistent sessions get only QoS 0 through a link, and not even that if all of them have declined it.
+        let is_declined =
+            routes.has_only_internal_sessions && filter_results.declined_count() == routes.internal_sessions.len();
+        let nodes = if message.qos == QoS::AtMostOnce && !is_declined { &routes.nodes } else { &routes.live_nodes };
         let mut destinations = PublishDestinations {
             inboxes: routes.inbox_targets.for_message(message),
             ..PublishDestinations::default()
         };
+        filter_results.apply(&mut destinations.inboxes);
         for node in nodes {
             if let Some(link) = links.link_to(&self.cluster, *node)
                 && self.check_link(&link, message)?

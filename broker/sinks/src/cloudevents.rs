@@ -102,6 +102,8 @@ pub enum CloudEventData<'a> {
     Client(ClientData<'a>),
     Deleted(DeletedData<'a>),
     Native(EventJson<'a>),
+    /// The result of a sink's transform.
+    Transformed(Value),
 }
 
 /// The `data` of Azure's events about a connected or disconnected session.

@@ -4,15 +4,16 @@ mod check;
 
 use std::collections::BTreeMap;
 
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rollcall_outbound::SecretUrl;
 use rollcall_schema::roster::LifecycleEvent;
-use rollcall_state::roster::level::{BRIDGES, SINK_PLACEMENT};
+use rollcall_state::roster::level::{BRIDGES, RULES, SINK_PLACEMENT};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::cloudevents::{subject_of, type_of};
+use super::expression::VariableScope;
+use super::template::EXPRESSION_START;
 pub use check::SinkDefinitionError;
 
 /// The type of a sink.
@@ -37,13 +38,6 @@ pub enum SinkKind {
     Bridge,
     /// A source rather than a sink: records from Kafka topics are published as MQTT messages.
     KafkaSource,
-}
-
-impl SinkKind {
-    /// Returns whether all records are delivered in order, rather than only those of each client.
-    pub fn keeps_total_order(self) -> bool {
-        matches!(self, SinkKind::Kafka | SinkKind::Postgres | SinkKind::Bridge | SinkKind::KafkaSource)
-    }
 }
 
 /// The SASL mechanism for authenticating to Kafka.
@@ -153,8 +147,8 @@ pub struct Sink {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub url: Option<SecretUrl>,
-    /// For type `topic`: `${ClientId}` is replaced by the client id; characters that a topic level cannot contain
-    /// are percent-encoded. For `kafka`: a template for the Kafka topic. For `kafka_source`: one for the MQTT topic.
+    /// For type `topic`: a template, in whose values the characters that a topic level cannot contain are
+    /// percent-encoded. For `kafka`: a template for the Kafka topic. For `kafka_source`: one for the MQTT topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
     /// For the types `topic` and `kafka_source`: publish with the RETAIN flag.
@@ -186,6 +180,12 @@ pub struct Sink {
     /// unavailable, they are queued on disk (`sinks.max_messages`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<String>,
+    /// A CEL expression, such as `payload.celsius > 80`. Only messages or events for which it is true are sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    /// A CEL expression whose result is sent instead of the message's payload or the event's data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transform: Option<String>,
     /// Additional attributes of these CloudEvents. Names have the characters `a-z 0-9`. In values,
     /// `${mqtt.message.topicName}` and `${client.sessionName}` are replaced by the message's topic and its publisher's
     /// client id.
@@ -304,7 +304,7 @@ fn is_false(flag: &bool) -> bool {
     !flag
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -316,8 +316,43 @@ impl Sink {
         self.messages.is_empty() && !matches!(self.r#type, SinkKind::Bridge | SinkKind::KafkaSource)
     }
 
+    /// Returns whether the sink publishes messages again, on another topic.
+    pub fn republishes(&self) -> bool {
+        self.r#type == SinkKind::Topic && !self.messages.is_empty()
+    }
+
+    /// Returns whether all records are delivered in order, rather than only those of each client.
+    pub fn keeps_total_order(&self) -> bool {
+        self.republishes()
+            || matches!(self.r#type, SinkKind::Kafka | SinkKind::Postgres | SinkKind::Bridge | SinkKind::KafkaSource)
+    }
+
+    /// Returns whether the sink republishes, has an expression, or uses the publisher's proved name.
+    pub fn has_rule(&self) -> bool {
+        // In the topic of a sink that only publishes events, `${Username}` is plain text.
+        let has_username = |text: &str| self.r#type != SinkKind::Topic && text.contains("${Username}");
+        self.condition.is_some()
+            || self.transform.is_some()
+            || self.republishes()
+            || self.templates().any(|(_, text)| text.contains(EXPRESSION_START) || has_username(text))
+    }
+
+    /// Iterates over the sink's templates, each with the name of its field.
+    pub(crate) fn templates(&self) -> impl Iterator<Item = (String, &str)> {
+        let fixed = [("topic", &self.topic), ("key", &self.key)].into_iter();
+        let fixed = fixed.filter_map(|(field, text)| Some((field.to_owned(), text.as_deref()?)));
+        fixed.chain(self.columns.iter().map(|(name, text)| (format!("columns: {name}"), &**text)))
+    }
+
+    pub(crate) fn variable_scope(&self) -> VariableScope {
+        if self.receives_events() { VariableScope::Event } else { VariableScope::Message }
+    }
+
     /// Returns the feature level that nodes need to read and serve this sink, or `None` if all versions can.
     pub fn required_level(&self) -> Option<u32> {
+        if self.has_rule() {
+            return Some(RULES);
+        }
         let has_newer_kafka_fields =
             self.sasl == Some(SaslMechanism::AwsMskIam) || !self.sasl_extensions.is_empty() || self.group.is_some();
         let has_newer_bridge_fields = self.outgoing_retain.is_some()
@@ -392,24 +427,6 @@ impl Sink {
             && passes(&self.subject_begins_with, &|begin| subject.starts_with(begin))
             && passes(&self.subject_ends_with, &|end| subject.ends_with(end))
     }
-}
-
-const CLIENT_ID_VARIABLE: &str = "${ClientId}";
-
-/// Replaces `${ClientId}` in a topic template. The client id always forms one level, because characters with a meaning
-/// in topics are percent-encoded.
-pub fn topic_for_client(template: &str, client_id: &str) -> String {
-    // Unlike in a URL, non-ASCII letters stay as they are, so each character is encoded on its own.
-    const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%');
-    let mut level = String::with_capacity(client_id.len());
-    for character in client_id.chars() {
-        if character.is_ascii() || character.is_control() {
-            level.extend(utf8_percent_encode(character.encode_utf8(&mut [0; 4]), ESCAPED));
-        } else {
-            level.push(character);
-        }
-    }
-    template.replace(CLIENT_ID_VARIABLE, &level)
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use rollcall_cluster::feed::RecordedEvent;
 use rollcall_core::events;
 use rollcall_core::plugin::StatusFormat;
@@ -10,7 +12,7 @@ use rollcall_proto::packet::QoS;
 use rollcall_schema::roster::LifecycleEvent;
 use serde::Serialize;
 
-use super::cloudevents::{CloudEventSource, format_rfc3339};
+use super::cloudevents::{CloudEventData, CloudEventSource, format_rfc3339};
 use super::definition::{Sink, SinkOutputMode};
 use super::eventgrid::EventGridEvent;
 use super::message_event::{MessageEvent, PayloadData};
@@ -18,7 +20,7 @@ use super::record::SinkRecord;
 
 const STRUCTURED_CONTENT_TYPE: &str = "application/cloudevents+json; charset=utf-8";
 pub const EVENT_GRID_CONTENT_TYPE: &str = "application/json; charset=utf-8";
-const JSON_CONTENT_TYPE: &str = "application/json";
+pub(crate) const JSON_CONTENT_TYPE: &str = "application/json";
 
 /// Encodes events and messages according to one sink's definition.
 #[derive(Clone)]
@@ -84,24 +86,32 @@ impl RecordFormatter {
     /// Encodes an event or a message in the sink's output mode.
     pub fn format_record(&self, record: &SinkRecord) -> FormattedRecord {
         let Some(RecordedEvent { event, .. }) = record.event.as_deref() else { return self.format_message(record) };
+        let payload = &record.message.payload;
+        // Only a transform gives the message of an event a content type.
+        let transformed_type =
+            record.message.properties.as_ref().and_then(|properties| properties.content_type.as_deref());
+        let content_type = transformed_type.or(Some(JSON_CONTENT_TYPE));
+        let cloud_event = || {
+            let mut cloud_event = self.source.to_cloud_event(event);
+            if let Some(content_type) = transformed_type {
+                cloud_event.data = CloudEventData::Transformed(to_event_data(payload, content_type));
+            }
+            cloud_event
+        };
         match self.sink.mode {
             SinkOutputMode::Structured | SinkOutputMode::Batch => {
-                FormattedRecord::json(&self.source.to_cloud_event(event), STRUCTURED_CONTENT_TYPE)
+                FormattedRecord::json(&cloud_event(), STRUCTURED_CONTENT_TYPE)
             }
-            SinkOutputMode::EventGrid => FormattedRecord::json(
-                &[EventGridEvent::from(&self.source.to_cloud_event(event))],
-                EVENT_GRID_CONTENT_TYPE,
-            ),
+            SinkOutputMode::EventGrid => {
+                FormattedRecord::json(&[EventGridEvent::from(&cloud_event())], EVENT_GRID_CONTENT_TYPE)
+            }
             SinkOutputMode::Binary => {
-                let attributes =
-                    self.source.to_cloud_event(event).attributes().map(|(name, value)| (name.into(), value.into()));
-                FormattedRecord {
-                    attributes: attributes.into(),
-                    ..FormattedRecord::new(self.source.data_json(event), Some(JSON_CONTENT_TYPE))
-                }
+                let attributes = cloud_event().attributes().map(|(name, value)| (name.into(), value.into()));
+                let body = if transformed_type.is_some() { payload.to_vec() } else { self.source.data_json(event) };
+                FormattedRecord { attributes: attributes.into(), ..FormattedRecord::new(body, content_type) }
             }
             SinkOutputMode::Native | SinkOutputMode::Raw | SinkOutputMode::Json => {
-                FormattedRecord::new(record.message.payload.to_vec(), Some(JSON_CONTENT_TYPE))
+                FormattedRecord::new(payload.to_vec(), content_type)
             }
             SinkOutputMode::Status => {
                 let payload = self.status.as_ref().map(|status| status.payload(event)).unwrap_or_default();
@@ -141,5 +151,14 @@ impl RecordFormatter {
                 FormattedRecord::json(&self.to_message_event(record).to_structured(), STRUCTURED_CONTENT_TYPE)
             }
         }
+    }
+}
+
+/// Converts the result of a transform to the `data` of an event: JSON as it is, text as a string, other bytes in base64.
+fn to_event_data(payload: &[u8], content_type: &str) -> serde_json::Value {
+    match std::str::from_utf8(payload) {
+        Ok(json) if content_type == JSON_CONTENT_TYPE => serde_json::from_str(json).unwrap_or_default(),
+        Ok(text) if content_type.starts_with("text/") => text.into(),
+        Ok(_) | Err(_) => BASE64_STANDARD.encode(payload).into(),
     }
 }

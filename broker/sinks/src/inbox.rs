@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use rollcall_cluster::{Cluster, ClusterError, InboxMessage, InboxReader, OperationError, ShardResponseFuture};
+use rollcall_core::router::filter::FILTERED_SUBSCRIPTION_ID;
 use rollcall_core::router::internal_session::InternalSession;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_schema::ids::Seq;
@@ -18,6 +19,7 @@ use super::journal::{InboxPosition, SinkJournal, StoredContent, StoredItem, pars
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
 use super::worker::SinkBacklog;
+use crate::rule::BacklogFilter;
 
 /// The number of messages that are read or acknowledged at once.
 const PAGE_SIZE: usize = 100;
@@ -86,6 +88,8 @@ struct ReadProgress {
     delivered: InboxPosition,
     /// The publish time of the newest message that was read.
     newest_at_ms: u64,
+    /// The messages that were skipped as loops, and are not counted in the sink's position yet.
+    looped: u64,
 }
 
 impl InboxBacklog {
@@ -175,8 +179,17 @@ impl InboxBacklog {
         SinkRecord { awaits_pubrel, ..SinkRecord::new(id, Some(position), timestamp_ms, message) }
     }
 
+    /// Returns whether a message is to be sent. `has_matched` means that the router has evaluated the condition.
+    async fn is_wanted(&mut self, filter: &BacklogFilter, record: &Arc<SinkRecord>, has_matched: bool) -> bool {
+        if filter.has_looped(&record.message) {
+            self.progress.looped += 1;
+            return false;
+        }
+        has_matched || record.awaits_pubrel || filter.matches(|| record.clone()).await
+    }
+
     /// Enqueues QoS 0 messages until only `reserved` capacity is left.
-    fn enqueue_qos0(&mut self, queue: &mut DeliveryQueue<InboxItem>, reserved: usize) {
+    async fn enqueue_qos0(&mut self, filter: &BacklogFilter, queue: &mut DeliveryQueue<InboxItem>, reserved: usize) {
         while queue.remaining_capacity() > reserved {
             if self.progress.pending_qos0.is_empty() {
                 self.session.mailbox.take(&mut self.progress.pending_qos0);
@@ -185,20 +198,19 @@ impl InboxBacklog {
             // Unique, also across restarts, because it is based on the clock.
             self.progress.last_qos0_number = (wall_ms() * 1_000).max(self.progress.last_qos0_number + 1);
             let name = format!("{:020}-live", self.progress.last_qos0_number);
-            queue.push(
-                InboxItem {
-                    seq: self.next_seq(),
-                    name: Some(name),
-                    record: SinkRecord::without_position(delivery.message).into(),
-                },
-                true,
-            );
+            let record = Arc::new(SinkRecord::without_position(delivery.message));
+            let is_wanted = self.is_wanted(filter, &record, delivery.share.is_none()).await;
+            queue.push(InboxItem { seq: self.next_seq(), name: Some(name), record }, is_wanted);
         }
     }
 
     /// Enqueues messages from the inbox. Returns the names of stored items whose messages have left the inbox without
     /// being delivered.
-    fn enqueue_persisted(&mut self, queue: &mut DeliveryQueue<InboxItem>) -> io::Result<Vec<String>> {
+    async fn enqueue_persisted(
+        &mut self,
+        filter: &BacklogFilter,
+        queue: &mut DeliveryQueue<InboxItem>,
+    ) -> io::Result<Vec<String>> {
         let mut outdated = Vec::new();
         while queue.remaining_capacity() > 0 {
             let read = self.reader.read(queue.remaining_capacity().min(PAGE_SIZE))?;
@@ -225,6 +237,7 @@ impl InboxBacklog {
                     self.progress.finished_positions.insert(position);
                     continue;
                 }
+                let has_matched = inbox_message.subscription_ids.as_slice() == [FILTERED_SUBSCRIPTION_ID];
                 let item = InboxItem {
                     seq: self.next_seq(),
                     name: None,
@@ -232,7 +245,8 @@ impl InboxBacklog {
                 };
                 match stored_item {
                     Some((_, StoredInboxItem::Attempts(stored))) => queue.restore(stored.into_queued_item(item)),
-                    Some(_) | None => queue.push(item, true),
+                    Some(_) | None if self.is_wanted(filter, &item.record, has_matched).await => queue.push(item, true),
+                    Some(_) | None => drop(self.progress.finished_positions.insert(position)),
                 }
             }
         }
@@ -268,6 +282,7 @@ impl SinkBacklog for InboxBacklog {
 
     async fn fill(
         &mut self,
+        filter: &BacklogFilter,
         queue: &mut DeliveryQueue<InboxItem>,
         journal: &mut SinkJournal,
     ) -> Result<(), OperationError> {
@@ -275,15 +290,16 @@ impl SinkBacklog for InboxBacklog {
             return Err(ClusterError::Superseded.into());
         }
         // Reserve half of the capacity, so that a flood of QoS 0 messages does not starve the others.
-        self.enqueue_qos0(queue, queue.remaining_capacity() / 2);
-        match self.enqueue_persisted(queue) {
+        self.enqueue_qos0(filter, queue, queue.remaining_capacity() / 2).await;
+        match self.enqueue_persisted(filter, queue).await {
             Ok(outdated) => journal.remove_items(outdated).await?,
             Err(error) => {
                 tracing::warn!(inbox = self.session.client_id, %error, "failed to read inbox");
                 return Err(ClusterError::MessageUnreadable.into());
             }
         }
-        self.enqueue_qos0(queue, 0);
+        self.enqueue_qos0(filter, queue, 0).await;
+        journal.position.looped += std::mem::take(&mut self.progress.looped);
         // Nothing depends on the response.
         drop(self.acknowledge(PAGE_SIZE));
         Ok(())

@@ -18,6 +18,7 @@ use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::definition::is_default;
 use super::format::RecordFormatter;
 use super::message_event::MessageEvent;
 use super::queue::QueuedItem;
@@ -59,6 +60,9 @@ pub struct SinkPosition {
     /// How many messages a bridge has received.
     #[serde(default)]
     pub received: u64,
+    /// How many messages a sink of type `topic` has skipped, because it or eight other sinks had republished them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub looped: u64,
     /// Only for sinks of messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inbox: Option<InboxPosition>,

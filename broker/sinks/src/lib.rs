@@ -15,6 +15,7 @@
 //!   `record`
 //! - `destination`: the trait of `webhook` (with its `permission`), `topic`, `file`, `kafka`, `postgres` and `bridge`;
 //!   `tls` serves the last three
+//! - `rule`: conditions and transforms, in the language of `expression`
 //! - `pull`: serves consumers that fetch events
 //! - `format`, with `cloudevents`, `eventgrid` and `message_event`: encodes records; `template`: renders topics, keys
 //!   and columns
@@ -27,6 +28,7 @@ pub mod definition;
 pub mod destination;
 mod entry;
 mod eventgrid;
+mod expression;
 mod file;
 pub mod format;
 mod inbox;
@@ -47,6 +49,7 @@ pub mod pull;
 mod queue;
 pub mod record;
 pub mod restore;
+pub mod rule;
 mod secret;
 mod setup;
 pub mod template;

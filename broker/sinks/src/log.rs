@@ -15,6 +15,7 @@ use super::journal::{SinkJournal, StoredContent, StoredItem, event_item_name};
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
 use super::worker::SinkBacklog;
+use crate::rule::BacklogFilter;
 
 /// The number of events that are read from the log at once.
 const PAGE_SIZE: usize = 1_000;
@@ -80,6 +81,7 @@ impl SinkBacklog for EventLogBacklog {
 
     async fn fill(
         &mut self,
+        filter: &BacklogFilter,
         queue: &mut DeliveryQueue<Arc<RecordedEvent>>,
         journal: &mut SinkJournal,
     ) -> Result<(), OperationError> {
@@ -107,7 +109,8 @@ impl SinkBacklog for EventLogBacklog {
             journal.position.missed += missed;
         }
         for record in records {
-            let is_wanted = self.format.accepts_event(&record.event);
+            let is_wanted =
+                self.format.accepts_event(&record.event) && filter.matches(|| self.to_record(record.clone())).await;
             queue.push(record, is_wanted);
         }
         self.after = queue.last_pushed_seq();

@@ -23,7 +23,7 @@ use tracing::Instrument as _;
 use utoipa::ToSchema;
 
 use super::cipher::SecretCipher;
-use super::definition::Sink;
+use super::definition::{Sink, SinkOutputMode};
 use super::entry::{SINKS_SECTION, SinkEntry};
 use super::journal::SinkJournal;
 use super::placement::{self, SinkDuty};
@@ -100,6 +100,7 @@ impl SinkManager {
             factory: SinkFactory::new(config, node, http_base_url(&config.http), status),
             cipher,
         });
+        node.router.set_session_filters(sinks.factory.conditions.clone());
         sinks.supervisor().spawn("sink placement", placement::run(node.cluster.clone()));
         sinks.supervisor().spawn("sinks", sinks.clone().reconcile_tasks());
         sinks.supervisor().spawn("sink metrics", sinks.clone().measure_backlogs());
@@ -154,10 +155,14 @@ impl SinkManager {
     fn validate_update(&self, before: Option<&Bytes>, sink: Sink) -> Result<Sink, InvalidSinkError> {
         // If the stored secrets cannot be decrypted, the operator must supply all of them again.
         let stored = before.and_then(parse_value::<SinkEntry>);
-        let sink = match stored.and_then(|entry| self.cipher.decrypt(entry.sink).ok()) {
+        let mut sink = match stored.and_then(|entry| self.cipher.decrypt(entry.sink).ok()) {
             Some(previous) => sink.with_secrets_from(&previous),
             None => sink,
         };
+        // A republished message is no CloudEvent, so the default mode does not apply.
+        if sink.republishes() && sink.mode == SinkOutputMode::default() {
+            sink.mode = SinkOutputMode::Raw;
+        }
         sink.check()?;
         SinkEntry::check_type_change(before, &sink)?;
         Ok(sink)
@@ -303,11 +308,12 @@ impl SinkManager {
         }
     }
 
-    /// Periodically stores the backlog depth of each sink, including sinks that are not running.
+    /// Periodically stores the backlog depth and the matches of each sink, including sinks that are not running.
     async fn measure_backlogs(self: Arc<Self>) {
         let mut detectors = BTreeMap::<String, StallDetector>::new();
         loop {
             next_tick(MEASURE_INTERVAL).await;
+            self.factory.conditions.store_counts().await;
             let mut earlier = std::mem::take(&mut detectors);
             for (name, definition) in self.definitions() {
                 let Some(entry) = parse_value::<SinkEntry>(&definition) else { continue };

@@ -203,6 +203,7 @@ mod tests {
             expires_at: None,
             retained_index: 0,
             recipient: None,
+            username: "".into(),
         };
         let sink: Sink = toml::from_str(sink).expect("invalid sink definition");
         let source = CloudEventSource::new(None, "ns", 1, EventNodeFormat::Name);

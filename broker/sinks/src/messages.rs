@@ -16,6 +16,8 @@ use rollcall_schema::roster::{Claim, Subscription, SubscriptionOptions};
 use super::bridge::mapping::TopicMapping;
 use super::definition::{Sink, SinkKind};
 
+/// What precedes the name of a sink in its client id.
+pub(crate) const CLIENT_ID_PREFIX: &str = "$sink/";
 /// The session expiry interval that means "never" [MQTT 5.0 §3.1.2.11.2].
 const SESSION_NEVER_EXPIRES: u32 = u32::MAX;
 /// The limit on the retained messages that are read at once.
@@ -25,7 +27,7 @@ type SubscriptionsByFilter = BTreeMap<String, SubscriptionOptions>;
 
 /// Returns the client id of a sink's session.
 pub fn sink_client_id(sink: &str) -> String {
-    format!("$sink/{sink}")
+    format!("{CLIENT_ID_PREFIX}{sink}")
 }
 
 fn desired_subscriptions(sink: &Sink) -> SubscriptionsByFilter {

@@ -1,10 +1,11 @@
 //! The PostgreSQL sink, which inserts each batch of records into a table in one transaction.
 //!
-//! - `statement`: builds the INSERT for the table's current columns
+//! - `statement`: builds the INSERT for the table's current columns; `unix_time`: converts numbers for time columns
 //! - `connection`: runs it and classifies its errors
 
 mod connection;
 mod statement;
+mod unix_time;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,6 +13,7 @@ use super::definition::{Sink, SinkKind};
 use super::journal::{self, BacklogDepth, InboxPosition, SinkJournal, SinkPosition};
 use super::messages::sink_client_id;
 use super::outcome::{redact_stored_outcome, strip_sensitive_details};
+use super::rule::counts::ConditionCounts;
 use super::{SINKS_SECTION, SinkEntry, placement, pull};
 
 /// How long a sink with a backlog may make no progress before it counts as stalled. This exceeds the interval of a
@@ -42,6 +43,9 @@ pub struct SinkProgress {
     pub dead_letters: usize,
     /// The sink's current error, or the last error of its newest waiting item or dead letter. Null if there is none.
     pub last_error: Option<String>,
+    /// Only for a sink with a condition.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub matches: Option<ConditionCounts>,
     /// The used fraction of `sinks.max_messages` or `sinks.max_bytes`, from 0 to 1.
     #[serde(skip)]
     pub used_fraction: f64,
@@ -70,6 +74,7 @@ impl SinkProgress {
             waiting: count.waiting + pull::count_unacknowledged(roster, name),
             dead_letters: count.dead_letters,
             last_error: position.error.clone().or(count.last_error),
+            matches: sink.condition.is_some().then(|| ConditionCounts::read(roster, name)),
             used_fraction: depth.used_fraction,
             position,
         }
@@ -89,6 +94,9 @@ impl SinkProgress {
         let last_error = error.or_else(|| Some(redact_stored_outcome(kind, self.last_error.as_deref()?)));
         self.last_error = last_error.map(str::to_owned);
         self.position.error = error.map(str::to_owned);
+        if let Some(error) = self.matches.as_mut().and_then(|matches| matches.last_error.as_mut()) {
+            error.truncate(strip_sensitive_details(error).len());
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use rollcall_core::system_topics::SystemTopics;
 use rollcall_proto::message::Message;
 use rollcall_schema::ids::Seq;
 
+use super::bridge::path::BridgeHop;
 use super::bridge::{BridgeDefinitionError, BridgeDestination, LocalEndpoint, RemoteBroker};
 use super::cipher::DecryptionError;
 use super::cloudevents::CloudEventSource;
@@ -34,7 +35,8 @@ use super::permission::WebhookValidator;
 use super::postgres::{PostgresDefinitionError, PostgresDestination};
 use super::queue::{BacklogItem, DeliveryQueue, SinkRetryPolicy};
 use super::record::SinkRecord;
-use super::topic::TopicDestination;
+use super::rule::{BacklogFilter, InvalidRuleError, SinkConditions, SinkRule};
+use super::topic::{TopicDestination, TopicTemplate};
 use super::webhook::{ValidationFailure, WebhookDestination};
 use super::worker::{SinkBacklog, SinkWorker, StopSignal, WorkerParts};
 
@@ -46,6 +48,8 @@ const RETRY_JITTER_PERCENT: u64 = 10;
 pub enum InvalidSinkError {
     #[error(transparent)]
     Definition(#[from] SinkDefinitionError),
+    #[error(transparent)]
+    Rule(#[from] InvalidRuleError),
     #[error(transparent)]
     Bridge(#[from] BridgeDefinitionError),
     #[cfg(feature = "kafka")]
@@ -79,6 +83,7 @@ pub enum SinkTestError {
 /// Builds and runs sinks, and holds the configuration and services that they share on this node.
 pub struct SinkFactory {
     pub cluster: Cluster,
+    pub conditions: Arc<SinkConditions>,
     router: Arc<Router>,
     system_topics: Arc<SystemTopics>,
     config: config::SinksSection,
@@ -96,7 +101,13 @@ pub struct SinkFactory {
 }
 
 /// A validated sink that is ready to run. Nothing is connected yet.
-pub enum PreparedSink {
+pub struct PreparedSink {
+    rule: Arc<SinkRule>,
+    endpoint: SinkEndpoint,
+}
+
+/// What a sink sends to or reads from.
+enum SinkEndpoint {
     /// A sink that pushes events or messages to a destination.
     Send(SendTarget),
     Bridge(Box<RemoteBroker>),
@@ -124,6 +135,7 @@ impl SinkFactory {
     pub fn new(config: &Config, node: &BrokerNode, base_url: String, status: Option<Arc<dyn StatusFormat>>) -> Self {
         SinkFactory {
             cluster: node.cluster.clone(),
+            conditions: Arc::new(SinkConditions::new(node.cluster.clone())),
             router: node.router.clone(),
             system_topics: node.system_topics.clone(),
             config: config.sinks.clone(),
@@ -148,8 +160,12 @@ impl SinkFactory {
     /// Validates a sink's type-specific settings and builds its destination, without connecting.
     ///
     /// # Errors
-    /// Fails if its addresses, certificates or templates are invalid, or this build lacks its type.
+    /// Fails if its addresses, certificates, expressions or templates are invalid, or this build lacks its type.
     pub fn prepare(&self, name: &str, sink: &Sink) -> Result<PreparedSink, InvalidSinkError> {
+        Ok(PreparedSink { rule: Arc::new(SinkRule::compile(sink)?), endpoint: self.prepare_endpoint(name, sink)? })
+    }
+
+    fn prepare_endpoint(&self, name: &str, sink: &Sink) -> Result<SinkEndpoint, InvalidSinkError> {
         let format = self.formatter(sink);
         let router = self.router.clone();
         let config = &self.config;
@@ -157,33 +173,39 @@ impl SinkFactory {
             SinkKind::Webhook => {
                 let webhook = Arc::new(WebhookDestination::new(name, format, &self.origin, config.timeout));
                 let validator = WebhookValidator::new(&self.cluster, name, &webhook, &self.base_url);
-                PreparedSink::Send(SendTarget { destination: webhook, validator: Some(validator) })
+                SinkEndpoint::Send(SendTarget { destination: webhook, validator: Some(validator) })
             }
-            SinkKind::Topic => PreparedSink::Send(SendTarget::new(TopicDestination { format, router })),
+            SinkKind::Topic => SinkEndpoint::Send(SendTarget::new(TopicDestination {
+                format,
+                router,
+                topic: TopicTemplate::new(sink)?,
+                client_id: messages::sink_client_id(name).into(),
+                hop: BridgeHop::from_rule(self.cluster_id(), name),
+            })),
             SinkKind::File => {
                 let path = self.directory.join(format!("{name}.ndjson"));
-                PreparedSink::Send(SendTarget::new(FileDestination::new(
+                SinkEndpoint::Send(SendTarget::new(FileDestination::new(
                     path,
                     config.max_file_size,
                     config.max_files,
                     format,
                 )))
             }
-            SinkKind::Bridge => PreparedSink::Bridge(RemoteBroker::new(name, sink, self.cluster_id())?.into()),
-            SinkKind::Pull => PreparedSink::Pull,
+            SinkKind::Bridge => SinkEndpoint::Bridge(RemoteBroker::new(name, sink, self.cluster_id())?.into()),
+            SinkKind::Pull => SinkEndpoint::Pull,
             #[cfg(feature = "kafka")]
-            SinkKind::Kafka => PreparedSink::Send(SendTarget::new(KafkaDestination::new(format)?)),
+            SinkKind::Kafka => SinkEndpoint::Send(SendTarget::new(KafkaDestination::new(format)?)),
             #[cfg(feature = "kafka")]
             SinkKind::KafkaSource => {
                 let publisher =
                     KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
                 let default_group = format!("rollcall-{}-{name}", self.origin);
-                PreparedSink::KafkaSource(Box::new(SourceTopics::new(sink, default_group)?), SendTarget::new(publisher))
+                SinkEndpoint::KafkaSource(Box::new(SourceTopics::new(sink, default_group)?), SendTarget::new(publisher))
             }
             #[cfg(not(feature = "kafka"))]
             SinkKind::Kafka | SinkKind::KafkaSource => return Err(InvalidSinkError::MissingFeature("kafka")),
             #[cfg(feature = "postgres")]
-            SinkKind::Postgres => PreparedSink::Send(SendTarget::new(PostgresDestination::new(sink)?)),
+            SinkKind::Postgres => SinkEndpoint::Send(SendTarget::new(PostgresDestination::new(sink)?)),
             #[cfg(not(feature = "postgres"))]
             SinkKind::Postgres => return Err(InvalidSinkError::MissingFeature("postgres")),
         })
@@ -208,31 +230,36 @@ impl SinkFactory {
         &self,
         name: &str,
         sink: &Sink,
-        prepared: PreparedSink,
+        PreparedSink { rule, endpoint }: PreparedSink,
         journal: SinkJournal,
         stop: StopSignal,
     ) -> Result<(), OperationError> {
         let format = self.formatter(sink);
         let ingress = SharedIngressStatus::default();
         let open = || messages::open_session(&self.cluster, &self.router, self.limits, name, sink);
-        let (session, reader, destination, ingress) = match prepared {
-            PreparedSink::Pull => return Ok(()),
+        let hop = sink.republishes().then(|| BridgeHop::from_rule(self.cluster_id(), name));
+        let filter = BacklogFilter { conditions: self.conditions.clone(), sink: name.to_owned(), hop };
+        let (session, reader, destination, ingress) = match endpoint {
+            SinkEndpoint::Pull => return Ok(()),
             #[cfg(feature = "kafka")]
-            PreparedSink::KafkaSource(topics, destination) => {
+            SinkEndpoint::KafkaSource(topics, destination) => {
                 let mut queue = self.new_queue(sink, Seq(0));
                 let consumer = KafkaBacklog::start(*topics, format, ingress.clone(), &mut queue, &journal);
-                return self.new_worker(consumer, queue, journal, destination, Some(ingress)).run(stop).await;
+                return self
+                    .new_worker(consumer, queue, journal, (filter, rule), destination, Some(ingress))
+                    .run(stop)
+                    .await;
             }
-            PreparedSink::Send(destination) if sink.receives_events() => {
+            SinkEndpoint::Send(destination) if sink.receives_events() => {
                 let mut queue = self.new_queue(sink, Seq(journal.position.after));
                 let log = EventLogBacklog::open(format, self.cluster.clone(), &mut queue, &journal);
-                return self.new_worker(log, queue, journal, destination, None).run(stop).await;
+                return self.new_worker(log, queue, journal, (filter, rule), destination, None).run(stop).await;
             }
-            PreparedSink::Send(destination) => {
+            SinkEndpoint::Send(destination) => {
                 let (session, reader) = open().await?;
                 (session, reader, destination, None)
             }
-            PreparedSink::Bridge(remote) => {
+            SinkEndpoint::Bridge(remote) => {
                 let (session, reader) = open().await?;
                 let local = LocalEndpoint {
                     cluster: &self.cluster,
@@ -250,32 +277,35 @@ impl SinkFactory {
         let mut inbox = InboxBacklog::new(self.cluster.clone(), format, session, reader);
         let mut queue = self.new_queue(sink, Seq(0));
         inbox.restore(&mut queue, &journal).await?;
-        self.new_worker(inbox, queue, journal, destination, ingress).run(stop).await
+        self.new_worker(inbox, queue, journal, (filter, rule), destination, ingress).run(stop).await
     }
 
-    /// Sends one test message from this node, bypassing the queue. For a Kafka source, it only checks that the topics
+    /// Sends one test message from this node, bypassing the condition and the queue. For a Kafka source, it only checks that the topics
     /// are reachable.
     ///
     /// # Errors
     /// Returns why the message was not delivered.
     pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), SinkTestError> {
-        let record = Arc::new(SinkRecord::without_position(message.into()));
+        // A test message must not be retained.
+        let PreparedSink { rule, endpoint } = self.prepare(name, &Sink { retain: false, ..sink.clone() })?;
+        let record = rule.apply(&SinkRecord::without_position(message.into()));
+        let record = record.map(Arc::new).map_err(|error| SinkTestError::NotDelivered(SendOutcome::rejected(error)));
         let limit = self.config.timeout;
-        let outcome = match self.prepare(name, sink)? {
-            PreparedSink::Pull => return Err(SinkTestError::PullSink),
+        let outcome = match endpoint {
+            SinkEndpoint::Pull => return Err(SinkTestError::PullSink),
             #[cfg(feature = "kafka")]
-            PreparedSink::KafkaSource(topics, _) => {
+            SinkEndpoint::KafkaSource(topics, _) => {
                 return with_timeout(limit, topics.check_reachable()).await.map_err(SinkTestError::NotDelivered);
             }
-            PreparedSink::Bridge(remote) => {
-                let testing = BridgeDestination::test(*remote, record);
+            SinkEndpoint::Bridge(remote) => {
+                let testing = BridgeDestination::test(*remote, record?);
                 return with_timeout(limit, testing).await.map_err(SinkTestError::NotDelivered);
             }
-            PreparedSink::Send(SendTarget { destination, validator }) => {
+            SinkEndpoint::Send(SendTarget { destination, validator }) => {
                 if let Some(validator) = validator {
                     validator.request_permission().await??;
                 }
-                destination.send(SendAttempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await
+                destination.send(SendAttempt { records: vec![record?], earlier_attempts: 0, timeout: limit }).await
             }
         };
         if outcome.error().is_some() { Err(SinkTestError::NotDelivered(outcome)) } else { Ok(()) }
@@ -284,15 +314,15 @@ impl SinkFactory {
     /// Connects to the sink's destination from this node, without sending or storing anything.
     pub async fn check_connection(&self, prepared: PreparedSink) -> CheckResult {
         let limit = self.config.timeout;
-        match prepared {
-            PreparedSink::Send(target) => target.destination.check(limit).await,
-            PreparedSink::Bridge(remote) => with_timeout(limit, remote.check_connection()).await,
+        match prepared.endpoint {
+            SinkEndpoint::Send(target) => target.destination.check(limit).await,
+            SinkEndpoint::Bridge(remote) => with_timeout(limit, remote.check_connection()).await,
             #[cfg(feature = "kafka")]
-            PreparedSink::KafkaSource(topics, _) => {
+            SinkEndpoint::KafkaSource(topics, _) => {
                 with_timeout(limit, topics.check_reachable()).await?;
                 Ok(CheckFinding::Verified("connected to Kafka, and found all topics".to_owned()))
             }
-            PreparedSink::Pull => Ok(CheckFinding::Verified(NOTHING_TO_CONNECT_TO.to_owned())),
+            SinkEndpoint::Pull => Ok(CheckFinding::Verified(NOTHING_TO_CONNECT_TO.to_owned())),
         }
     }
 
@@ -320,7 +350,7 @@ impl SinkFactory {
             max_bytes: self.limits.max_bytes,
             keeps_total_order: false,
         };
-        DeliveryQueue::new(if sink.r#type.keeps_total_order() { policy.with_total_order() } else { policy }, after)
+        DeliveryQueue::new(if sink.keeps_total_order() { policy.with_total_order() } else { policy }, after)
     }
 
     fn new_worker<B: SinkBacklog>(
@@ -328,6 +358,7 @@ impl SinkFactory {
         backlog: B,
         queue: DeliveryQueue<B::Item>,
         journal: SinkJournal,
+        (filter, rule): (BacklogFilter, Arc<SinkRule>),
         target: SendTarget,
         ingress: Option<SharedIngressStatus>,
     ) -> SinkWorker<B> {
@@ -340,6 +371,8 @@ impl SinkFactory {
         } = destination.batch_limits(&self.config);
         SinkWorker::new(WorkerParts {
             backlog,
+            filter,
+            rule,
             queue,
             journal,
             destination,

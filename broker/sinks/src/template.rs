@@ -1,18 +1,21 @@
-//! Templates for Kafka topics, keys and table columns, with variables for the parts of a record: `readings.${Topic.2}`,
-//! `${Payload.celsius}`.
+//! Templates for topics, keys and table columns, with variables for the parts of a record: `readings.${Topic.2}`,
+//! `${Payload.celsius}`, `${{ payload.celsius * 2 }}`.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rollcall_util::template::{Segment, segments};
 use serde_json::value::RawValue;
 
 use super::cloudevents::format_rfc3339;
 use super::record::SinkRecord;
 
+pub(crate) const EXPRESSION_START: &str = "${{";
+const EXPRESSION_END: &str = "}}";
 const KNOWN_VARIABLES: &str = "${Id}, ${Position}, ${Time}, ${ClientId}, ${Key}, ${QoS}, ${Retain}, ${Topic}, ${Topic.1}, \
-                         ${Payload}, ${Payload.FIELD} and ${Property.NAME}";
+                         ${Payload}, ${Payload.FIELD}, ${Property.NAME}, ${Username} and ${{ EXPRESSION }}";
 
 /// Why a template for a topic, a key or a column is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +37,7 @@ enum TemplatePart {
     Position,
     Time,
     ClientId,
+    Username,
     QoS,
     Retain,
     Topic,
@@ -43,6 +47,8 @@ enum TemplatePart {
     /// A dot-separated path into a JSON payload.
     PayloadField(String),
     Property(String),
+    /// The source of an expression. The sink's rule evaluates it before the template is rendered.
+    Expression(String),
 }
 
 impl RecordTemplate {
@@ -51,13 +57,41 @@ impl RecordTemplate {
     /// # Errors
     /// Fails if a variable is unknown or not closed.
     pub fn new(text: &str) -> Result<Self, RecordTemplateError> {
-        let parts = segments(text).map(|segment| match segment {
-            Ok(Segment::Literal(literal)) => Ok(TemplatePart::Text(literal.into())),
-            Ok(Segment::Variable(name)) => TemplatePart::from_variable(name)
-                .ok_or_else(|| RecordTemplateError::UnknownVariable { name: name.into() }),
-            Err(_) => Err(RecordTemplateError::UnclosedVariable { template: text.into() }),
-        });
-        parts.collect::<Result<_, _>>().map(RecordTemplate)
+        let unclosed = || RecordTemplateError::UnclosedVariable { template: text.into() };
+        let mut parts = Vec::new();
+        let mut rest = text;
+        loop {
+            let (plain, from_expression) = rest.split_at(rest.find(EXPRESSION_START).unwrap_or(rest.len()));
+            for segment in segments(plain) {
+                parts.push(match segment.map_err(|_| unclosed())? {
+                    Segment::Literal(literal) => TemplatePart::Text(literal.into()),
+                    Segment::Variable(name) => TemplatePart::from_variable(name)
+                        .ok_or_else(|| RecordTemplateError::UnknownVariable { name: name.into() })?,
+                });
+            }
+            let Some(inner) = from_expression.strip_prefix(EXPRESSION_START) else { return Ok(RecordTemplate(parts)) };
+            let (source, after) = split_expression(inner).ok_or_else(unclosed)?;
+            parts.push(TemplatePart::Expression(source.trim().into()));
+            rest = after;
+        }
+    }
+
+    /// Parses a template in which everything but `${ClientId}` is plain text.
+    pub fn with_only_client_id(text: &str) -> Self {
+        let parts =
+            text.split("${ClientId}").flat_map(|text| [TemplatePart::ClientId, TemplatePart::Text(text.into())]);
+        RecordTemplate(parts.skip(1).collect())
+    }
+
+    /// Iterates over the sources of the template's expressions.
+    pub fn expressions(&self) -> impl Iterator<Item = &str> {
+        self.0
+            .iter()
+            .filter_map(|part| if let TemplatePart::Expression(source) = part { Some(&**source) } else { None })
+    }
+
+    pub fn has_username(&self) -> bool {
+        self.0.iter().any(|part| matches!(part, TemplatePart::Username))
     }
 
     pub fn has_variables(&self) -> bool {
@@ -77,6 +111,49 @@ impl RecordTemplate {
         let values: Option<Vec<_>> = self.0.iter().map(|part| part.value(record)).collect();
         Some(values?.concat().into())
     }
+
+    /// Renders an MQTT topic. No value adds a wildcard or a leading `$`, and only `${Topic}` adds levels. Returns `None`
+    /// if a value is missing or is not text.
+    pub fn render_topic(&self, record: &SinkRecord) -> Option<String> {
+        // Unlike in a URL, non-ASCII letters stay as they are, so each character is encoded on its own.
+        const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%');
+        let mut topic = String::new();
+        for part in &self.0 {
+            if let TemplatePart::Text(text) = part {
+                topic.push_str(text);
+                continue;
+            }
+            for character in std::str::from_utf8(&part.value(record)?).ok()?.chars() {
+                if character == '$' && topic.is_empty() {
+                    topic.push_str("%24");
+                } else if (character.is_ascii() || character.is_control()) && !matches!(part, TemplatePart::Topic) {
+                    topic.extend(utf8_percent_encode(character.encode_utf8(&mut [0; 4]), ESCAPED));
+                } else {
+                    topic.push(character);
+                }
+            }
+        }
+        Some(topic)
+    }
+}
+
+/// Splits the text after `${{` at the first `}}` outside of the expression's strings and maps.
+fn split_expression(text: &str) -> Option<(&str, &str)> {
+    let mut open_braces = 0;
+    let mut quote = None;
+    let mut characters = text.char_indices();
+    loop {
+        let (index, character) = characters.next()?;
+        match (quote, character) {
+            (Some(_), '\\') => drop(characters.next()),
+            (Some(open), _) if character == open => quote = None,
+            (None, '"' | '\'') => quote = Some(character),
+            (None, '{') => open_braces += 1,
+            (None, '}') if open_braces > 0 => open_braces -= 1,
+            (None, '}') => return Some((&text[..index], text[index..].strip_prefix(EXPRESSION_END)?)),
+            _ => {}
+        }
+    }
 }
 
 impl TemplatePart {
@@ -89,6 +166,7 @@ impl TemplatePart {
             ("Time", None) => TemplatePart::Time,
             // A record from Kafka has its key where others have their publisher.
             ("ClientId" | "Key", None) => TemplatePart::ClientId,
+            ("Username", None) => TemplatePart::Username,
             ("QoS", None) => TemplatePart::QoS,
             ("Retain", None) => TemplatePart::Retain,
             ("Topic", None) => TemplatePart::Topic,
@@ -108,6 +186,8 @@ impl TemplatePart {
             TemplatePart::Position => record.position?.to_string().into(),
             TemplatePart::Time => format_rfc3339(record.timestamp_ms).into(),
             TemplatePart::ClientId => (&*message.publisher).into(),
+            TemplatePart::Username => Some(&*message.username).filter(|name| !name.is_empty())?.into(),
+            TemplatePart::Expression(source) => return Some(Cow::Borrowed(record.expression_values.get(&**source)?)),
             TemplatePart::QoS => (message.qos as u8).to_string().into(),
             TemplatePart::Retain => message.retain.to_string().into(),
             TemplatePart::Topic => (&*message.topic).into(),
@@ -168,8 +248,24 @@ mod tests {
             let parsed = RecordTemplate::new(template).expect("invalid template");
             assert_eq!(parsed.render(&record).as_deref(), expected.map(str::as_bytes), "{template}");
         }
-        for bad in ["${topic}", "${Topic.0}", "${Payload.}", "${Topic"] {
+        for bad in ["${topic}", "${Topic.0}", "${Payload.}", "${Topic", "${{ qos }", "${{ '}}"] {
             assert!(RecordTemplate::new(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn expression_may_contain_braces() {
+        let template = RecordTemplate::new(r#"a/${{ {"a": {"b": '}}\''}}}}/${QoS}${{qos}}"#).expect("invalid template");
+        assert_eq!(template.expressions().collect::<Vec<_>>(), [r#"{"a": {"b": '}}\''}}"#, "qos"]);
+    }
+
+    #[test]
+    fn text_of_a_client_is_one_topic_level() {
+        let message = Message::from_server("a/5%", "$SYS/\u{e4} \n\u{85}", QoS::AtLeastOnce);
+        let record = SinkRecord::without_position(Message { publisher: "a/b+c#100%".into(), ..message }.into());
+        let topic = RecordTemplate::new("${Payload}/${Topic}").expect("invalid template").render_topic(&record);
+        assert_eq!(topic.as_deref(), Some("%24SYS%2F\u{e4} %0A%C2%85/a/5%"));
+        let topic = RecordTemplate::with_only_client_id("presence/${ClientId}/${Id}").render_topic(&record);
+        assert_eq!(topic.as_deref(), Some("presence/a%2Fb%2Bc%23100%25/${Id}"));
     }
 }

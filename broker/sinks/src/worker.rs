@@ -24,6 +24,7 @@ use super::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
 use super::permission::WebhookValidator;
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
+use super::rule::{BacklogFilter, SinkRule};
 
 /// How often a sink's position is stored. After a crash, anything delivered since then is sent again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,9 +41,10 @@ pub trait SinkBacklog {
     /// Converts an item into the record to send.
     fn to_record(&self, item: Self::Item) -> Arc<SinkRecord>;
 
-    /// Moves new items into the queue, as far as it has capacity.
+    /// Moves the new items that pass `filter` into the queue, as far as it has capacity.
     fn fill(
         &mut self,
+        filter: &BacklogFilter,
         queue: &mut DeliveryQueue<Self::Item>,
         journal: &mut SinkJournal,
     ) -> impl Future<Output = Result<(), OperationError>> + Send;
@@ -107,6 +109,8 @@ struct WorkerMetrics {
 /// The components and limits from which a [`SinkWorker`] is built.
 pub struct WorkerParts<B: SinkBacklog> {
     pub backlog: B,
+    pub filter: BacklogFilter,
+    pub rule: Arc<SinkRule>,
     pub destination: Arc<dyn Destination>,
     /// The status of the inbound connection, for bridges and Kafka sources.
     pub ingress: Option<SharedIngressStatus>,
@@ -171,8 +175,8 @@ impl<B: SinkBacklog> SinkWorker<B> {
         let mut saving = interval(SAVE_INTERVAL);
         saving.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let WorkerParts { backlog, queue, journal, .. } = &mut self.parts;
-            backlog.fill(queue, journal).await?;
+            let WorkerParts { backlog, filter, queue, journal, .. } = &mut self.parts;
+            backlog.fill(filter, queue, journal).await?;
             destination.observe_queue(&mut queue.items().map(BacklogItem::timestamp_ms));
             // Anything published after a change of the definition must not go to the old address.
             let next_wakeup = if stop.has_definition_changed() {
@@ -237,14 +241,14 @@ impl<B: SinkBacklog> SinkWorker<B> {
     /// Sends batches until the queue has none that is due, or the concurrency or rate limit is reached.
     fn start_requests(&mut self) {
         while self.sending.len() < self.parts.max_concurrent_requests && Instant::now() >= self.next_request_at {
-            let WorkerParts { backlog, queue, destination, max_batch_size, timeout, .. } = &mut self.parts;
+            let WorkerParts { backlog, queue, rule, destination, max_batch_size, timeout, .. } = &mut self.parts;
             let items = queue.next_batch(wall_ms(), *max_batch_size);
             let Some(first) = items.first() else { return };
             let attempts = queue.get(first.seq()).map_or(0, |queued| queued.attempts);
             let seqs = items.iter().map(BacklogItem::seq).collect();
             let records = items.into_iter().map(|item| backlog.to_record(item)).collect();
-            let sending =
-                destination.clone().send(SendAttempt { records, earlier_attempts: attempts, timeout: *timeout });
+            let attempt = SendAttempt { records, earlier_attempts: attempts, timeout: *timeout };
+            let sending = rule.clone().send(destination.clone(), attempt);
             self.next_request_at = Instant::now() + self.parts.min_request_interval;
             if self.sending.is_empty() {
                 self.active_at = Instant::now();

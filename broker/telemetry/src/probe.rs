@@ -118,6 +118,7 @@ mod tests {
             expires_at: None,
             retained_index: 0,
             recipient: None,
+            username: "".into(),
         })
     }
 

@@ -241,6 +241,10 @@ table! {
         "1 while the sink is paused or disabled. Identical on every node.";
     SINK_RECEIVED: "rollcall_sink_received_messages_total", Counter, "messages", [SINK_LABEL],
         "Messages received by a bridge on this node.";
+    SINK_MATCHED: "rollcall_sink_matched_total", Counter, "events", [SINK_LABEL],
+        "Messages and events that matched the sink's condition on this node.";
+    SINK_CONDITION_ERRORS: "rollcall_sink_condition_errors_total", Counter, "events", [SINK_LABEL],
+        "Messages and events that this node did not send because the sink's condition could not be evaluated.";
     SINK_WAITING: "rollcall_sink_waiting_events", Gauge, "events", [SINK_LABEL],
         "Events waiting for a retry, and later events blocked by them. Identical on every node.";
     SINK_DEAD: "rollcall_sink_dead_letters", Gauge, "events", [SINK_LABEL],

@@ -102,6 +102,7 @@ mod reload;
 mod resumed_sessions;
 mod retained;
 mod rolling_restart;
+mod rules;
 mod shard_count;
 mod shared;
 mod shared_group_api;

@@ -1,10 +1,10 @@
-//! The first example of the manual's pages on Kafka, PostgreSQL and database logins, with the address of a test server.
+//! The first example of the manual's pages on Kafka, PostgreSQL, rules and database logins, with the address of a test server.
 
 use std::path::Path;
 
 use rollcall_testkit::binary::read_source;
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::forwarding::{SINK_TIMEOUT, TestKafka, TestPostgres};
+use rollcall_testkit::forwarding::{SINK_TIMEOUT, TestKafka, TestPostgres, wait_for_sink};
 use rollcall_testkit::import::LegacyHost;
 use rollcall_testkit::wait::until;
 
@@ -41,6 +41,17 @@ async fn postgres_example_inserts_a_row() {
         (rows == ["plant/7/rpm 900"]).then_some(()).ok_or(format!("{rows:?}"))
     })
     .await;
+}
+
+#[tokio::test]
+async fn rule_example_stores_unix_time() {
+    let (cluster, postgres) = tokio::join!(TestCluster::start(1), TestPostgres::start());
+    let page = read_source(Path::new("docs/rules.md"));
+    let (_, recipe) = page.split_once("## Store Unix time").expect("the page has no such recipe");
+    postgres.sql(first_block(recipe, "sql")).await;
+    follow_example(&cluster, recipe, &postgres.url(), TestPostgres::PASSWORD).await;
+    wait_for_sink(&cluster, "db", |sink| sink["position"]["delivered"] == 1).await;
+    assert_eq!(postgres.sql("SELECT time = '2026-02-16 22:15:01.5Z' AND sender IS NULL FROM readings").await, ["t"]);
 }
 
 #[tokio::test]

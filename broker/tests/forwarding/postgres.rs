@@ -116,3 +116,21 @@ async fn viewer_does_not_see_value_rejected_by_database() {
         assert!(!details.contains("fortune"), "{path}: {details}");
     }
 }
+
+#[tokio::test]
+async fn number_for_a_time_column_is_unix_time_or_a_dead_letter() {
+    let (cluster, postgres) = tokio::join!(TestCluster::start(1), TestPostgres::start());
+    postgres
+        .sql("CREATE DOMAIN moment AS timestamptz; CREATE TABLE times (a moment, b timestamp, c date, d time)")
+        .await;
+    let sink = json!({
+        "type": "postgres", "url": postgres.url(), "secret": TestPostgres::PASSWORD, "table": "times", "messages": ["t"],
+        "columns": { "a": "${Payload}", "b": "${Payload}", "c": "${Payload}", "d": "${Payload}" },
+    });
+    set_sink(&cluster, "times", sink).await;
+    let messages: [(&str, &[u8]); 3] = [("t", b"1771280101"), ("t", b"120101"), ("t", b"1771280101000")];
+    publish(&cluster, &messages).await;
+    wait_for_sink(&cluster, "times", |sink| sink["position"]["delivered"] == 2 && sink["dead_letters"] == 1).await;
+    let is_right = "SELECT a = '2026-02-16 22:15:01Z' AND b = '2026-02-16 22:15:01' AND c + d = b FROM times";
+    assert_eq!(postgres.sql(is_right).await, ["t", "t"]);
+}

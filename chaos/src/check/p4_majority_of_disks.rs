@@ -1,9 +1,12 @@
 //! Checks P4: a message acknowledged at QoS 1 or 2 reaches every subscribed persistent session at least once, at QoS 2
 //! exactly once, and in its publisher's order per topic and QoS.
 
+use std::collections::BTreeMap;
+
 use crate::check::verdict::Verdict;
 use crate::durable::check::DeliveryAudit;
 use crate::history::{DurableHistory, RunHistory};
+use crate::load::rule::RuleHistory;
 
 /// Checks the deliveries to persistent sessions. Findings that belong to neither P6 nor P8 also count as violations of
 /// P4.
@@ -21,6 +24,7 @@ pub fn check(history: &RunHistory) -> Verdict {
             format!("{} messages were never acknowledged", durable.unacknowledged)
         });
     }
+    check_rule(&history.rule, &mut verdict);
     for finding in history
         .findings
         .iter()
@@ -29,6 +33,25 @@ pub fn check(history: &RunHistory) -> Verdict {
         verdict.add_violations(1, || finding.clone());
     }
     verdict
+}
+
+/// Checks that a sink has republished each acknowledged reading that matches, in its sensor's order, and no other.
+fn check_rule(rule: &RuleHistory, verdict: &mut Verdict) {
+    let mut first_arrivals = BTreeMap::new();
+    for (index, alarm) in rule.arrivals.iter().enumerate() {
+        verdict.expect(rule.allowed.contains(alarm), || format!("{alarm} was republished, but does not match"));
+        first_arrivals.entry(alarm).or_insert(index);
+    }
+    let mut latest_by_sensor = BTreeMap::new();
+    for (sensor, alarm) in &rule.owed {
+        let arrival = first_arrivals.get(alarm);
+        let previous = latest_by_sensor.insert(sensor, arrival).flatten();
+        let fault = if arrival.is_some() { "overtook an earlier alarm" } else { "was not republished" };
+        verdict.expect(arrival > previous, || format!("{alarm} {fault}"));
+    }
+    if !rule.owed.is_empty() {
+        verdict.notes.push(format!("a rule owed {} alarms, and {} came", rule.owed.len(), rule.arrivals.len()));
+    }
 }
 
 /// Compares what the persistent sessions received with what was acknowledged to the publishers.
@@ -68,6 +91,18 @@ mod tests {
         assert_eq!(check_counts(&[0, 2]), (3, 1));
         assert_eq!(check_counts(&[0, 1, 1, 2]), (3, 1));
         assert_eq!(check_counts(&[0, 2, 1]), (3, 1));
+    }
+
+    #[test]
+    fn rule_may_repeat_alarms_but_not_lose_reorder_or_invent_them() {
+        for (arrivals, violations) in [("abab", 0), ("acb", 0), ("b", 1), ("ba", 1), ("abx", 1)] {
+            let rule = RuleHistory {
+                allowed: ["a", "b", "c"].map(String::from).into(),
+                owed: vec![(0, "a".into()), (0, "b".into())],
+                arrivals: arrivals.chars().map(String::from).collect(),
+            };
+            assert_eq!(check(&RunHistory { rule, ..RunHistory::default() }).violations, violations, "{arrivals}");
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::cluster::ChaosCluster;
 use crate::durable::workload::DurableWorkload;
 use crate::history::{EventWatch, RunRecorder};
 use crate::load::listener::PersistentSubscriber;
-use crate::load::{LoadContext, event_sink, event_stream, value_observer, will_observer, wills};
+use crate::load::{LoadContext, event_sink, event_stream, rule, value_observer, will_observer, wills};
 use crate::run::clients::{self, ClientKind};
 use crate::run::scenario::Scenario;
 use crate::shared_groups::SharedGroupWorkload;
@@ -111,6 +111,9 @@ impl ClientPool {
         if scenario.clients.contains(&ClientKind::EventSink) {
             event_sink::create(cluster).await?;
         }
+        if scenario.clients.contains(&ClientKind::Rules) {
+            listeners.spawn(rule::create(&context, stop_listeners.subscribe(), SmallRng::from_rng(&mut rng)).await?);
+        }
         let workers = clients::start(&scenario.clients, &context, &mut rng);
         durable.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
         let last_progress = Mutex::default();
@@ -168,6 +171,7 @@ impl ClientPool {
         join_with_timeout(&mut self.workers, STOP_TIMEOUT).await?;
         self.durable.finish(&self.context.recorder).await?;
         wait_for_last_wills(&self.context.recorder).await;
+        rule::wait_for_last_alarms(&self.context.recorder).await;
         if let Some(finishing) = shared_groups {
             finishing.await??;
         }

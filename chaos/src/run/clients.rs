@@ -7,8 +7,8 @@ use tokio::task::JoinSet;
 
 use crate::load::{
     LoadContext, absentee, appliance, barrier, collector, crowd, devices, filler, firmware, held, impatient,
-    limited_group, limits, list, meter, one_shot, operator, presence_reader, probe, retained, rivals, shared, sleeper,
-    takeover, wills,
+    limited_group, limits, list, meter, one_shot, operator, presence_reader, probe, retained, rivals, rule, shared,
+    sleeper, takeover, wills,
 };
 use crate::shared_groups;
 
@@ -65,12 +65,14 @@ pub enum ClientKind {
     Impatient,
     /// Acknowledge, ping and close while a publish is held back.
     Held,
+    /// Publish readings, of which a sink republishes those that match its condition.
+    Rules,
 }
 
 impl ClientKind {
     /// Whether these clients only make sense with a broker that keeps a presence history.
     pub fn needs_presence(self) -> bool {
-        matches!(self, Self::Absentees | Self::LimitedGroup | Self::PresenceReaders | Self::EventSink)
+        matches!(self, Self::Absentees | Self::LimitedGroup | Self::PresenceReaders | Self::EventSink | Self::Rules)
     }
 
     /// Whether these clients rely on the slow authenticator and authorizer, which only the simulator has.
@@ -92,7 +94,7 @@ impl ClientKind {
             Self::Consumers => Some("P16"),
             Self::Firmware => Some("P17"),
             // Every run checks the promises of these, or one fault can excuse all their rounds.
-            Self::Devices | Self::Takeovers | Self::Crowd | Self::EventSink => None,
+            Self::Devices | Self::Takeovers | Self::Crowd | Self::EventSink | Self::Rules => None,
             Self::Shared | Self::Collectors | Self::Limits | Self::Impatient | Self::Held => None,
         }
     }
@@ -111,7 +113,7 @@ impl ClientKind {
             Self::Meters | Self::Rivals | Self::Operators => 4,
             Self::OneShots | Self::Shared | Self::Firmware => 2,
             Self::Collectors | Self::Fillers => 1,
-            Self::Limits => return nodes,
+            Self::Limits | Self::Rules => return nodes,
             Self::Crowd => 50,
             Self::Absentees | Self::Impatient | Self::Held => 9,
             // Fewer would not reach the limit of their group.
@@ -129,7 +131,7 @@ impl ClientKind {
             Self::Devices | Self::Takeovers | Self::Appliances | Self::Meters => 1,
             Self::Collectors | Self::Fillers | Self::LimitedGroup | Self::Firmware => 1,
             Self::Impatient => 1,
-            Self::Held => 2,
+            Self::Held | Self::Rules => 2,
             Self::Shared => 3,
             Self::Consumers => shared_groups::AVERAGE_CONNECTIONS,
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
@@ -172,6 +174,7 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Firmware => start!(count, firmware::run),
             ClientKind::Impatient => start!(count, impatient::run),
             ClientKind::Held => start!(count, held::run),
+            ClientKind::Rules => start!(count, rule::run),
             ClientKind::Shared => start!(count, shared::run),
             ClientKind::Collectors => start!(count, collector::run),
             ClientKind::Fillers => start!(count, filler::run),

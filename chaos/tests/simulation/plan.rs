@@ -27,6 +27,8 @@ const SEEDS_PER_FILLED_DISK: u64 = 24;
 const FILLED_DISK_SEED_OFFSET: u64 = 17;
 /// One in this many seeds also has firmware clients, whichever other kinds it draws.
 const SEEDS_PER_FIRMWARE: u64 = 3;
+/// One in this many seeds has a sink that republishes messages.
+const SEEDS_PER_RULE: u64 = 4;
 /// Every second seed has clients that give up a slow login, whichever other kinds it draws.
 const SEEDS_PER_SLOW_LOGIN: u64 = 2;
 /// In one of this many seeds, an authorizer holds publishes back. So do full disks.
@@ -71,6 +73,7 @@ impl SeedPlan {
         let mut scenario = pick_scenario(fills_disks, rng);
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_FIRMWARE).then_some(ClientKind::Firmware));
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_SLOW_LOGIN).then_some(ClientKind::Impatient));
+        scenario.clients.extend((seed % SEEDS_PER_RULE == 1).then_some(ClientKind::Rules));
         for witness in scenario.faults.iter().flat_map(|fault| witnesses(*fault)) {
             if !scenario.clients.contains(witness) {
                 scenario.clients.push(*witness);
@@ -156,7 +159,9 @@ fn pick<T: Copy>(values: &[T], rng: &mut SmallRng) -> T {
 
 fn pick_scenario(fills_disks: bool, rng: &mut SmallRng) -> Scenario {
     let nodes = pick(&CLUSTER_SIZES, rng);
-    let is_drawn = |kind: &&ClientKind| **kind != ClientKind::Firmware && !kind.needs_slow_access_control();
+    let is_drawn = |kind: &&ClientKind| {
+        ![ClientKind::Firmware, ClientKind::Rules].contains(kind) && !kind.needs_slow_access_control()
+    };
     let kinds: Vec<_> = ClientKind::value_variants().iter().filter(is_drawn).collect();
     let mut clients: Vec<_> = kinds.choose_multiple(rng, CLIENT_KINDS_PER_SEED).map(|kind| **kind).collect();
     clients.retain(|kind| *kind != ClientKind::Fillers);

@@ -88,6 +88,7 @@ impl ReplicaFixture {
             expires_at: None,
             retained_index: 0,
             recipient: None,
+            username: "".into(),
         };
         let will = SessionWill { message: to_body(&message), expires_in_ms, ..SessionWill::default() };
         let claim = Claim { client_id: client_id.into(), will: Some(will), ..Claim::default() };

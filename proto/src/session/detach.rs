@@ -26,14 +26,16 @@ pub(super) fn detach_will(mut will: Will) -> Will {
 /// Copies a message so that it occupies only [`Message::weight`] bytes. The original keeps its read buffer alive, which
 /// may be thousands of times larger.
 pub(super) fn detach_message(message: &Message) -> Message {
-    let mut content = BytesMut::with_capacity(message.topic.len() + message.publisher.len() + message.payload.len());
+    let text_len = message.topic.len() + message.publisher.len() + message.username.len();
+    let mut content = BytesMut::with_capacity(text_len + message.payload.len());
     let mut copy = |bytes: &[u8]| {
         content.extend_from_slice(bytes);
         content.split().freeze()
     };
-    // Both were valid UTF-8 before they were copied.
+    // These were valid UTF-8 before they were copied.
     let topic = ByteString::try_from(copy(message.topic.as_bytes())).unwrap_or_default();
     let publisher = ByteString::try_from(copy(message.publisher.as_bytes())).unwrap_or_default();
+    let username = ByteString::try_from(copy(message.username.as_bytes())).unwrap_or_default();
     let payload = copy(&message.payload);
     let mut properties = message.properties.clone();
     if let Some(p) = &mut properties {
@@ -41,5 +43,5 @@ pub(super) fn detach_message(message: &Message) -> Message {
         p.response_topic = p.response_topic.as_ref().map(detach);
         p.correlation_data = p.correlation_data.as_deref().map(Bytes::copy_from_slice);
     }
-    Message { topic, payload, publisher, properties, recipient: message.recipient.clone(), ..*message }
+    Message { topic, payload, publisher, username, properties, recipient: message.recipient.clone(), ..*message }
 }

@@ -166,6 +166,7 @@ pub fn message(payload: &'static str) -> Message {
         expires_at: None,
         retained_index: 0,
         recipient: None,
+        username: "".into(),
     }
 }
 

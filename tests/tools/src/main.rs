@@ -9,6 +9,7 @@ mod growth;
 mod hostile;
 mod latency;
 mod reconnects;
+mod rule;
 mod shared_queue;
 mod upgrade;
 
@@ -28,6 +29,7 @@ enum Tool {
     Hostile(hostile::HostileArgs),
     Latency(latency::LatencyArgs),
     Reconnects(reconnects::ReconnectsArgs),
+    Rule(rule::RuleCostArgs),
     #[command(subcommand)]
     SharedQueue(shared_queue::SharedQueueCommand),
     Upgrade(upgrade::UpgradeArgs),
@@ -44,6 +46,7 @@ fn main() -> ExitCode {
         Tool::Hostile(arguments) => return hostile::run(arguments),
         Tool::Latency(arguments) => latency::run(arguments),
         Tool::Reconnects(arguments) => return reconnects::run(arguments),
+        Tool::Rule(arguments) => rule::run(arguments),
         Tool::SharedQueue(command) => shared_queue::run(command),
         Tool::Upgrade(arguments) => upgrade::run(arguments),
     }

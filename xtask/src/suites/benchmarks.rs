@@ -44,7 +44,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
             .builds(&[BROKER, BuildTarget::Tools(BuildProfile::Release)]),
     );
     steps.push(forwarding.builds(&[BROKER, BuildTarget::Tools(BuildProfile::Release)]));
-    for tool in ["backlog", "growth", "hostile"] {
+    for tool in ["backlog", "growth", "hostile", "rule"] {
         steps.push(Step::tool(tool, CpuLoad::Full, tool, BuildProfile::Release, &[]));
     }
     for bench in ["codec", "history", "inbox", "reaper", "roster"] {

@@ -1,6 +1,7 @@
 //! Routes for sinks: their definitions, their delivery progress and their dead letters.
 
 pub mod control;
+pub mod trial;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use rollcall_sinks::journal::{DEPTHS_SECTION, POSITIONS_SECTION, StoredContent, 
 use rollcall_sinks::messages::sink_client_id;
 use rollcall_sinks::permission::{WEBHOOK_PERMISSIONS_SECTION, WebhookPermission};
 use rollcall_sinks::progress::SinkProgress;
+use rollcall_sinks::rule::counts::{self, CONDITION_COUNTS_SECTION};
 use rollcall_sinks::{PutSinkError, SINKS_SECTION, SinkCheck, SinkEntry, journal, redact_stored_outcome};
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
@@ -226,6 +228,8 @@ pub async fn remove_sink(
     let letters =
         journal::read_stored_items(&roster, &name).into_iter().map(|(seq, _)| (stored_item_key(&name, &seq), None));
     write_entries(&state, UNDELIVERED_SECTION, letters.collect()).await?;
+    let counts = counts::entry_names(&roster, &name).into_iter().map(|entry| (entry, None));
+    write_entries(&state, CONDITION_COUNTS_SECTION, counts.collect()).await?;
     if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(SINKS_SECTION, &name)) }
 }
 

@@ -138,6 +138,7 @@ impl HttpPublisher {
         drop(self.handshake_permit.lock().take());
         let mut message =
             query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
+        message.username = client.username.clone();
         if !client
             .may_publish(&message)
             .await

@@ -37,6 +37,8 @@ pub enum CtlError {
     NotABridge { name: String, sink_type: String },
     #[error("the connection test failed: {0}")]
     SinkCheckFailed(String),
+    #[error("{verdict}: {reason}")]
+    SinkTrialFailed { verdict: &'static str, reason: String },
     #[error("the cluster is not ready: {0}")]
     ClusterNotReady(String),
     #[error("the stream ended: {0}; `events` can continue with --after and the last seq that you have seen")]

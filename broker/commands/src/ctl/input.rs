@@ -25,8 +25,9 @@ pub fn read_entry(file: &Path) -> Result<Value, CtlError> {
 
 /// Removes the fields that the API returns but does not accept.
 pub fn strip_read_only_fields(mut entry: Value) -> Value {
-    const READ_ONLY_FIELDS: [&str; 10] = [
+    const READ_ONLY_FIELDS: [&str; 11] = [
         "name",
+        "matches",
         "paused",
         "lag_seconds",
         "last_error",

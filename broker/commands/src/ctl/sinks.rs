@@ -1,5 +1,7 @@
 //! The `sinks` commands.
 
+mod trial;
+
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -28,6 +30,10 @@ pub(super) enum SinkCommand {
     Set(Box<SinkDefinitionArgs>),
     /// Test the connection to a sink's destination, and save nothing. It takes the options of `set`
     Check(Box<SinkDefinitionArgs>),
+    /// Show what a sink makes of a sample message or event, and save and send nothing
+    ///
+    /// It takes the options of `set`. Without them, it tries the saved sink. It fails if an expression cannot be evaluated.
+    Try(Box<trial::SinkTrialArgs>),
     /// Remove a sink, with its dead letters
     Remove { name: String },
     /// Send one test message to a sink, and report whether it was delivered
@@ -97,7 +103,7 @@ pub(super) struct SinkArgs {
     #[arg(long, value_name = "URL", group = "kind", conflicts_with = "topic", required_unless_present_any = ["from", "topic", "kind"])]
     #[serde(skip)]
     webhook: Option<String>,
-    /// Publish events to this MQTT topic, where ${ClientId} expands to the client's id. With --kafka: the Kafka topic
+    /// Publish on this MQTT topic, a template such as 'alarms/${ClientId}'. With --kafka: the Kafka topic
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["file", "pull"])]
     topic: Option<String>,
     /// Write events to a file on the node that serves the sink (`sinks.directory`)
@@ -127,6 +133,15 @@ pub(super) struct SinkArgs {
     /// Send the messages on this topic filter instead of events. May be repeated
     #[arg(long, value_name = "FILTER")]
     messages: Vec<String>,
+    /// Send only what matches this CEL expression, such as 'payload.celsius > 80'
+    #[arg(long, value_name = "EXPRESSION", allow_hyphen_values = true)]
+    condition: Option<String>,
+    /// Send the result of this CEL expression instead of the payload
+    #[arg(long, value_name = "EXPRESSION", allow_hyphen_values = true)]
+    transform: Option<String>,
+    /// Publish with the RETAIN flag
+    #[arg(long, requires = "topic", conflicts_with = "kafka")]
+    retain: bool,
     /// A Kafka topic to read, or what to bridge, such as 'sensors/# out 1'. May be repeated
     #[arg(long)]
     topics: Vec<String>,
@@ -195,7 +210,7 @@ impl SinkArgs {
         }
         if let Some(fields) = entry.as_object_mut() {
             // Leave out empty fields, because an older node rejects unknown fields even if they are empty.
-            fields.retain(|_, value| ![json!(null), json!([]), json!({})].contains(value));
+            fields.retain(|_, value| ![json!(null), json!(false), json!([]), json!({})].contains(value));
         }
         Ok(entry)
     }
@@ -234,19 +249,19 @@ pub(crate) fn sink_row(sink: &Value) -> Value {
     row["status"] = status.into();
     row["delivered"] = (count(&sink["position"]["delivered"]) + count(&sink["position"]["received"])).into();
     row["queued"] = (count(&sink["lag"]) + count(&sink["waiting"])).into();
+    if sink["last_error"].is_null()
+        && let Some(error) = sink["matches"]["last_error"].as_str()
+    {
+        row["last_error"] = format!("condition: {error}").into();
+    }
     row
 }
 
 impl AdminClient<'_> {
     pub(super) fn run_sinks(&self, command: &SinkCommand) -> Result<(), CtlError> {
         match command {
-            SinkCommand::List => {
-                let mut table =
-                    TextTable::new(&[&["name", "type", "status", "url", "topic"][..], &PROGRESS_COLUMNS].concat());
-                self.for_each_item("sinks", "", |sink| table.push_json(&sink_row(sink)))?;
-                self.print_table_or_hint(&table, "no sinks yet; `rollcall ctl sinks set --help` shows how to add one");
-                Ok(())
-            }
+            SinkCommand::List => self.list_sinks(),
+            SinkCommand::Try(trial) => self.try_sink(trial),
             SinkCommand::Show { name } => self.show_entry("sinks", name),
             SinkCommand::Set(definition) => self.set_sink(&definition.name, &definition.to_entry()?),
             SinkCommand::Check(definition) => self.check_sink(definition),
@@ -269,6 +284,20 @@ impl AdminClient<'_> {
             }
             SinkCommand::Discard { name, seq } => self.change_dead_letters("DELETE", name, "", *seq, "were deleted"),
         }
+    }
+
+    fn list_sinks(&self) -> Result<(), CtlError> {
+        let mut rows = Vec::new();
+        self.for_each_item("sinks", "", |sink| rows.push(sink_row(sink)))?;
+        let mut columns = vec!["name", "type", "status", "url", "topic"];
+        if rows.iter().any(|row| !row["matches"].is_null()) {
+            columns.extend(["matches.matched", "matches.errors"]);
+        }
+        columns.extend(PROGRESS_COLUMNS);
+        let mut table = TextTable::new(&columns);
+        rows.iter().for_each(|row| table.push_json(row));
+        self.print_table_or_hint(&table, "no sinks yet; `rollcall ctl sinks set --help` shows how to add one");
+        Ok(())
     }
 
     /// Saves a sink, and prints the result of its connection test. The test cannot fail the command, because a sink may

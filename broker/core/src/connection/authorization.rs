@@ -433,6 +433,11 @@ impl ClientAuthorization {
         self.is_registered() || self.has_proven_username()
     }
 
+    /// Returns the session's username if the client has proved it.
+    pub(super) fn proven_username(&self, session: &Session) -> Option<ByteString> {
+        session.username().filter(|_| self.is_proven()).cloned()
+    }
+
     fn has_proven_username(&self) -> bool {
         self.proof.as_ref().is_some_and(|proof| proof.username.is_some())
     }

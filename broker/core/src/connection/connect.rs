@@ -222,7 +222,8 @@ impl Connection {
         self.service_period = Some(self.client.listener.cluster.leases().start_service_period());
         let inherited = inherited_subscriptions(&self.client, &request);
         let automatic = automatic_subscriptions(&self.client, &request);
-        let will = request.will.as_ref().map(|will| to_roster_will(will, request.client_id.clone()));
+        let username = self.client.authorization.proven_username(&self.client.session).unwrap_or_default();
+        let will = request.will.as_ref().map(|will| to_roster_will(will, request.client_id.clone(), username));
         let claim = Claim {
             client_id: request.client_id.to_string(),
             connection: self.client.connection_number,
@@ -440,8 +441,8 @@ impl Connection {
 
 /// Converts a will to its form in the roster. The delay and expiry remain durations, because only the roster knows when
 /// they start.
-fn to_roster_will(will: &Will, client_id: ByteString) -> roster::SessionWill {
-    let message = Message { expires_at: None, ..Message::from_will(will, client_id, BootTime::default()) };
+fn to_roster_will(will: &Will, client_id: ByteString, username: ByteString) -> roster::SessionWill {
+    let message = Message { expires_at: None, username, ..Message::from_will(will, client_id, BootTime::default()) };
     roster::SessionWill {
         message: to_body(&message),
         retain: will.retain,

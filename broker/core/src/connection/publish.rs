@@ -74,6 +74,9 @@ impl PublishState {
         deliveries: &mut DeliveryState,
         mut publish: InboundPublish,
     ) {
+        if let Some(username) = client.authorization.proven_username(&client.session) {
+            Arc::make_mut(&mut publish.message).username = username;
+        }
         let commit = match run_publish_hooks(client, deliveries, &publish.message) {
             PublishAction::Route => None,
             PublishAction::RouteAfter(done) => Some(CommitState::Dialect(done)),

@@ -34,6 +34,8 @@ pub enum AdmissionError {
 /// A client that has passed the same checks as a CONNECT. It claims no session, so it causes no takeover and no events.
 pub struct SessionlessClient {
     client_id: ByteString,
+    /// The name that the client has proved, or empty.
+    pub username: ByteString,
     authorization: ClientAuthorization,
 }
 
@@ -80,7 +82,8 @@ impl SessionlessClient {
         if listener.cluster.roster().is_reserved_for_another(session.client_id(), registered_as) {
             return Err(Refusal::NotAuthorized.into());
         }
-        Ok(SessionlessClient { client_id: session.client_id().clone(), authorization })
+        let username = authorization.proven_username(&session).unwrap_or_default();
+        Ok(SessionlessClient { client_id: session.client_id().clone(), username, authorization })
     }
 
     pub fn client_id(&self) -> &ByteString {

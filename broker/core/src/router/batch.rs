@@ -25,6 +25,8 @@ pub struct PublishBatch {
     pub(super) links: BatchLinks,
     /// The messages on the latest topic that are not in the traffic by topic yet.
     pub(super) topic_run: KeyRun,
+    /// The work of filters since the publisher's task last let others run because of it.
+    pub(super) filter_steps: usize,
 }
 
 /// The topic for which a batch's routes were last looked up.

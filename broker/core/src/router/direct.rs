@@ -12,6 +12,7 @@ use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_state::routes::ShareMember;
 
 use super::destinations::PublishDestinations;
+use super::filter::yield_after_steps;
 use super::shared::DeliveryCandidate;
 use super::{Backpressure, PublishBatch, Qos2Receipt, RoutedPublish, Router};
 
@@ -74,6 +75,7 @@ impl Router {
                     let mut batch = PublishBatch::default();
                     let routed = self.route(&mut batch, &message, receipt);
                     self.flush(&mut batch);
+                    yield_after_steps(batch.filter_steps).await;
                     routed.map(Some)
                 }
             };

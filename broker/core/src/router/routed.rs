@@ -97,6 +97,8 @@ pub enum Backpressure {
     UnknownBacklog(Cluster, GroupId, String),
     /// The queue of a group is full, and rejects publishes. The publish must be refused instead of retried.
     QueueFull,
+    /// Filters have worked so long on this publisher's messages that other tasks must get a turn.
+    Yield,
 }
 
 impl Backpressure {
@@ -111,6 +113,7 @@ impl Backpressure {
                 Box::pin(cluster.shared_queues().estimate_backlog(shard, inbox_id)).await
             }
             Backpressure::QueueFull => {}
+            Backpressure::Yield => tokio::task::yield_now().await,
         }
     }
 }

@@ -9,6 +9,7 @@ use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
 use rollcall_schema::ids::NodeId;
 use rollcall_state::delivery_options::{DeliveryOptions, MatchingSubscriptions};
+use rollcall_state::roster::INTERNAL_USERNAME;
 use rollcall_state::routes::{LocalSubscription, RouteTable};
 use rollcall_state::targets::{DurableTargets, TargetCollector};
 
@@ -36,6 +37,10 @@ pub(super) struct TopicRoutes {
     pub live_nodes: Vec<NodeId>,
     /// The inboxes of the persistent sessions that are subscribed.
     pub inbox_targets: DurableTargets,
+    /// The client ids of the persistent sessions that may have a [filter](super::filter).
+    pub internal_sessions: Vec<Arc<str>>,
+    /// Whether there are such sessions, and no other persistent ones.
+    pub has_only_internal_sessions: bool,
     pub shared_groups: Vec<SharedSubscriptionGroup>,
 }
 
@@ -51,7 +56,16 @@ impl TopicRoutes {
         let mut nodes = BTreeSet::new();
         let mut live_nodes = BTreeSet::new();
         let mut shared_groups = Vec::new();
+        let mut internal_sessions = BTreeSet::new();
+        let mut has_client_sessions = false;
         table.for_each_match(topic, |route| {
+            for client_id in route.durable.keys() {
+                if client_id.starts_with(INTERNAL_USERNAME) {
+                    internal_sessions.insert(client_id.clone());
+                } else {
+                    has_client_sessions = true;
+                }
+            }
             nodes.extend(route.remote.keys().copied());
             live_nodes.extend(route.remote.iter().filter(|(_, remote)| remote.live_only > 0).map(|(node, _)| *node));
             targets_builder.add(route);
@@ -72,6 +86,8 @@ impl TopicRoutes {
             nodes: nodes.into_iter().collect(),
             live_nodes: live_nodes.into_iter().collect(),
             inbox_targets: targets_builder.finish(|client_id| cluster.shard_of(client_id)),
+            has_only_internal_sessions: !internal_sessions.is_empty() && !has_client_sessions,
+            internal_sessions: internal_sessions.into_iter().collect(),
             shared_groups,
         }
     }

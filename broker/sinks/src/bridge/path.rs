@@ -1,8 +1,10 @@
-//! Loop detection for bridges.
+//! Loop detection for bridges and rules.
 //!
 //! A bridged message carries its *bridge path* in a user property: the brokers that it has passed through. It is never
 //! forwarded to one of them again. The property starts with a fingerprint of the message, so it is ignored if a client
 //! copies all user properties into a response.
+//!
+//! The path also lists the sinks that have republished the message, and none does so twice.
 
 use bytestring::ByteString;
 use rollcall_cluster::Cluster;
@@ -18,8 +20,12 @@ const PATH_PROPERTY: &str = "rollcall-trail";
 pub const CLUSTER_PROPERTY: &str = "rollcall-cluster";
 /// A path with more hops than this counts as a loop.
 const MAX_HOPS: usize = 64;
+/// How many sinks may republish a message in a row.
+const MAX_RULE_HOPS: usize = 8;
+/// The first character of a sink's name in a path. The names of brokers are hexadecimal.
+const RULE_PREFIX: char = 'r';
 
-/// The name of one broker in a bridge path.
+/// The name of one broker or sink in a bridge path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BridgeHop(String);
 
@@ -31,6 +37,15 @@ impl BridgeHop {
 
     pub fn from_cluster_id(id: u64) -> Self {
         BridgeHop::from_name(&cluster_name(id))
+    }
+
+    pub fn from_rule(cluster_id: u64, sink: &str) -> Self {
+        let hash = short_hash(&format!("{} {sink}", cluster_name(cluster_id)));
+        BridgeHop(format!("{RULE_PREFIX}{}", &hash[1..]))
+    }
+
+    fn is_rule(&self) -> bool {
+        self.0.starts_with(RULE_PREFIX)
     }
 }
 
@@ -70,6 +85,18 @@ impl BridgePath {
     /// Returns whether forwarding the message to this broker would be a loop.
     pub fn would_loop(&self, hop: &BridgeHop) -> bool {
         self.0.contains(hop) || self.0.len() > MAX_HOPS
+    }
+
+    /// Returns whether this sink must not republish the message.
+    pub fn would_loop_at_rule(&self, hop: &BridgeHop) -> bool {
+        self.0.contains(hop) || self.0.iter().filter(|hop| hop.is_rule()).count() >= MAX_RULE_HOPS
+    }
+
+    /// Returns the path of the message that a sink republishes. That is a new message, which may go to every broker.
+    pub fn after_rule(mut self, hop: BridgeHop) -> Self {
+        self.0.retain(BridgeHop::is_rule);
+        self.add(hop);
+        self
     }
 
     pub fn add(&mut self, hop: BridgeHop) {

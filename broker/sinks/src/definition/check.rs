@@ -5,8 +5,10 @@ use rollcall_proto::topic::{self, TopicError};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::{REDACTED_PLACEHOLDER, Sink, SinkKind, SinkOutputMode, topic_for_client};
+use super::{REDACTED_PLACEHOLDER, Sink, SinkKind, SinkOutputMode};
 use crate::cloudevents::EVENT_TYPES;
+use crate::template::RecordTemplateError;
+use crate::topic::TopicTemplate;
 
 /// Attributes that every CloudEvent has, so that enrichments cannot use their names.
 const RESERVED_ATTRIBUTES: [&str; 9] =
@@ -44,6 +46,12 @@ pub enum SinkDefinitionError {
     ModeRequiresEvents,
     #[error("mode: a file has one JSON object on each line, so it cannot be binary or raw")]
     FileModeNotJson,
+    #[error("mode: a sink of type topic republishes messages as raw or json")]
+    ModeNotRepublishable,
+    #[error("transform: the mode status has a fixed format")]
+    TransformOfStatus,
+    #[error("topic: {0}")]
+    TopicTemplate(RecordTemplateError),
     #[error("origin: it is the name of a host, such as eventgrid.azure.net")]
     InvalidOrigin,
     #[error("types: {0:?} is not one of {types}", types = EVENT_TYPES.join(", "))]
@@ -83,7 +91,7 @@ impl Sink {
         match (self.r#type, &self.url, &self.topic) {
             (SinkKind::Webhook, Some(url), None) if web::is_url(url.expose()) => {}
             (SinkKind::Webhook, ..) => return Err(SinkDefinitionError::InvalidWebhookTarget),
-            (SinkKind::Topic, None, Some(name)) => self.check_topic(name)?,
+            (SinkKind::Topic, None, Some(_)) => drop(TopicTemplate::new(self)?),
             (SinkKind::Topic, ..) => return Err(SinkDefinitionError::InvalidTopicTarget),
             (SinkKind::File, None, None) => {}
             (SinkKind::File, ..) => return Err(SinkDefinitionError::FileWithTarget),
@@ -108,6 +116,12 @@ impl Sink {
         }
         if matches!(self.mode, SinkOutputMode::Binary | SinkOutputMode::Raw) && self.r#type == SinkKind::File {
             return Err(SinkDefinitionError::FileModeNotJson);
+        }
+        if self.republishes() && matches!(self.mode, SinkOutputMode::Binary | SinkOutputMode::Native) {
+            return Err(SinkDefinitionError::ModeNotRepublishable);
+        }
+        if self.transform.is_some() && self.mode == SinkOutputMode::Status {
+            return Err(SinkDefinitionError::TransformOfStatus);
         }
         let is_host = |b: u8| b.is_ascii_alphanumeric() || b"-._:".contains(&b);
         if self.origin.as_ref().is_some_and(|origin| origin.is_empty() || !origin.bytes().all(is_host)) {
@@ -138,12 +152,13 @@ impl Sink {
     fn check_fields(&self) -> Result<(), SinkDefinitionError> {
         use SinkKind::{Bridge, File, Kafka, KafkaSource, Postgres, Pull, Topic, Webhook};
         const CLIENT_KINDS: &[SinkKind] = &[Kafka, KafkaSource, Postgres, Bridge];
-        let fields: [(&[&'static str], &[SinkKind]); 17] = [
+        let fields: [(&[&'static str], &[SinkKind]); 18] = [
             (&["secret"], &[Webhook, Pull, Kafka, KafkaSource, Postgres, Bridge]),
             (&["ca"], &[Webhook, Kafka, KafkaSource, Postgres, Bridge]),
             (&["headers", "origin"], &[Webhook]),
-            (&["messages"], &[Webhook, File, Kafka, Postgres]),
-            (&["keep"], &[Webhook, File, Kafka, Postgres, Bridge]),
+            (&["condition", "transform"], &[Webhook, Topic, File, Kafka, KafkaSource, Postgres, Bridge]),
+            (&["messages"], &[Webhook, Topic, File, Kafka, Postgres]),
+            (&["keep"], &[Webhook, Topic, File, Kafka, Postgres, Bridge]),
             (
                 &["types", "client_id_prefix", "subject_begins_with", "subject_ends_with"],
                 &[Webhook, Topic, File, Pull, Kafka, Postgres],
@@ -206,16 +221,6 @@ impl Sink {
         });
         if let Some((name, _)) = bad {
             return Err(SinkDefinitionError::InvalidHeader { name: name.clone() });
-        }
-        Ok(())
-    }
-
-    fn check_topic(&self, name: &str) -> Result<(), SinkDefinitionError> {
-        let example = topic_for_client(name, "x");
-        topic::validate_name(&example)
-            .map_err(|source| SinkDefinitionError::InvalidTopic { topic: name.to_owned(), source })?;
-        if topic::is_event_topic(&example) {
-            return Err(SinkDefinitionError::ReservedTopic { topic: name.to_owned() });
         }
         Ok(())
     }

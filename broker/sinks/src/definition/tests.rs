@@ -26,6 +26,8 @@ fn invalid_definitions_are_rejected_with_the_field_name() {
         (r#"{"type":"webhook","url":"https://ann:secret@example.org/"}"#, "url"),
         (r#"{"type":"topic","topic":"a/#"}"#, "topic"),
         (r#"{"type":"topic","topic":"$events/x"}"#, "topic"),
+        (r#"{"type":"topic","topic":"$SYS/${Topic}","messages":["a"]}"#, "only the cluster"),
+        (r#"{"type":"pull","secret":"k","condition":"true"}"#, "condition"),
         (r#"{"type":"file","mode":"batch"}"#, "batch"),
         (r#"{"type":"kafka","url":"kafka://a","topic":"t","table":"t"}"#, "table"),
         (r#"{"type":"bridge","url":"mqtt://a","messages":["a"]}"#, "messages"),
@@ -86,7 +88,16 @@ fn filters_match_on_type_client_id_and_subject() {
 }
 
 #[test]
-fn client_id_is_encoded_as_one_topic_level() {
-    assert_eq!(topic_for_client("presence/${ClientId}/now", "a/b+c#100%"), "presence/a%2Fb%2Bc%23100%25/now");
-    assert_eq!(topic_for_client("${ClientId}", "\u{e4} \n\u{85}"), "\u{e4} %0A%C2%85");
+fn every_part_of_a_rule_needs_the_feature_level_of_rules() {
+    let level = |json: &str| parse_and_check(json).expect("invalid sink definition").required_level();
+    for rule in [
+        r#"{"type":"file","condition":"true"}"#,
+        r#"{"type":"file","transform":"1"}"#,
+        r#"{"type":"topic","topic":"b","messages":["a"]}"#,
+        r#"{"type":"topic","topic":"${{ event.node }}"}"#,
+        r#"{"type":"postgres","messages":["a"],"columns":{"sender":"${Username}"}}"#,
+    ] {
+        assert_eq!(level(rule), Some(RULES), "{rule}");
+    }
+    assert_eq!(level(r#"{"type":"topic","topic":"${ClientId}/${Username}"}"#), None);
 }

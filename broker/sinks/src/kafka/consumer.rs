@@ -15,6 +15,7 @@ use crate::journal::{BacklogDepth, PartitionOffsets, SinkJournal, StoredContent,
 use crate::outcome::SharedIngressStatus;
 use crate::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use crate::record::SinkRecord;
+use crate::rule::BacklogFilter;
 use crate::worker::SinkBacklog;
 
 /// The number of fetched batches that may wait for capacity in the queue.
@@ -121,6 +122,7 @@ impl SinkBacklog for KafkaBacklog {
 
     async fn fill(
         &mut self,
+        filter: &BacklogFilter,
         queue: &mut DeliveryQueue<ConsumedItem>,
         _: &mut SinkJournal,
     ) -> Result<(), OperationError> {
@@ -136,7 +138,9 @@ impl SinkBacklog for KafkaBacklog {
             && let Some((partition, record)) = records.pop_front()
         {
             self.last_seq = self.last_seq.next();
-            queue.push(ConsumedItem { seq: self.last_seq, partition: Some(partition), record: Arc::new(record) }, true);
+            let record = Arc::new(record);
+            let is_wanted = filter.matches(|| record.clone()).await;
+            queue.push(ConsumedItem { seq: self.last_seq, partition: Some(partition), record }, is_wanted);
         }
         if records.is_empty() {
             self.cursors.append(cursors);

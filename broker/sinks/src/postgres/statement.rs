@@ -8,6 +8,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
 use super::PostgresDefinitionError;
+use super::unix_time::convert_unix_time;
 use crate::definition::Sink;
 use crate::outcome::SendOutcome;
 use crate::record::SinkRecord;
@@ -26,8 +27,9 @@ const DEFAULT_COLUMNS: [(&str, &str); 8] = [
 ];
 /// Lists a table's columns, with names quoted by the server. Types come without their length, because a cast would
 /// silently truncate a long value.
-const COLUMNS_QUERY: &str = "SELECT attname::text, quote_ident(attname), format_type(atttypid, -1), attrelid::regclass::text \
-     FROM pg_attribute WHERE attrelid = $1::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
+const COLUMNS_QUERY: &str = "SELECT attname::text, quote_ident(attname), format_type(atttypid, -1), attrelid::regclass::text, \
+     typcategory = 'D' FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid \
+     WHERE attrelid = $1::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
 
 /// The values of one column for all rows, and the type of that array.
 pub type ArrayParameter = (Box<dyn ToSql + Send + Sync>, Type);
@@ -47,6 +49,8 @@ pub struct TableColumn {
     quoted_name: String,
     type_name: String,
     quoted_table: String,
+    /// Whether it has a date or time type, or a domain of one.
+    is_time: bool,
 }
 
 /// The SQL for inserting a batch into a table with a given schema.
@@ -63,7 +67,8 @@ pub struct InsertStatement {
 struct MappedColumn {
     name: String,
     template: RecordTemplate,
-    is_binary: bool,
+    type_name: String,
+    is_time: bool,
 }
 
 impl TableMapping {
@@ -93,6 +98,7 @@ impl TableMapping {
                 quoted_name: row.try_get(1)?,
                 type_name: row.try_get(2)?,
                 quoted_table: row.try_get(3)?,
+                is_time: row.try_get(4)?,
             })
         });
         columns.collect()
@@ -128,7 +134,8 @@ impl TableMapping {
         let columns = mapped.iter().map(|(column, template)| MappedColumn {
             name: column.name.clone(),
             template: RecordTemplate::clone(template),
-            is_binary: column.type_name == "bytea",
+            type_name: column.type_name.clone(),
+            is_time: column.is_time,
         });
         let columns = columns.collect();
         Ok(InsertStatement { schema, insert_sql, cast_sql, columns })
@@ -139,7 +146,8 @@ impl InsertStatement {
     /// Renders one array of values for each column.
     ///
     /// # Errors
-    /// Returns [`SendOutcome::Rejected`] if a value is not UTF-8 and its column is not `bytea`.
+    /// Returns [`SendOutcome::Rejected`] if a value is not UTF-8 and its column is not `bytea`, or if a number for a
+    /// time column is no Unix time.
     pub fn parameters(&self, records: &[Arc<SinkRecord>]) -> Result<Vec<ArrayParameter>, SendOutcome> {
         self.columns.iter().map(|column| column.parameter(records)).collect()
     }
@@ -149,14 +157,20 @@ impl MappedColumn {
     /// Renders this column for all records. A variable without a value yields NULL.
     fn parameter(&self, records: &[Arc<SinkRecord>]) -> Result<ArrayParameter, SendOutcome> {
         let values = records.iter().map(|record| self.template.render(record).map(Cow::into_owned));
-        if self.is_binary {
+        if self.type_name == "bytea" {
             return Ok((Box::new(values.collect::<Vec<_>>()), Type::BYTEA_ARRAY));
         }
-        match values.map(|value| value.map(String::from_utf8).transpose()).collect::<Result<Vec<_>, _>>() {
-            Ok(texts) => Ok((Box::new(texts), Type::TEXT_ARRAY)),
-            Err(_) => {
-                Err(SendOutcome::Rejected(format!("the value for {} is not text, and needs a bytea column", self.name)))
-            }
+        let texts = values.map(|value| value.map(|value| self.to_text(value)).transpose());
+        Ok((Box::new(texts.collect::<Result<Vec<_>, _>>()?), Type::TEXT_ARRAY))
+    }
+
+    fn to_text(&self, value: Vec<u8>) -> Result<String, SendOutcome> {
+        let reject = |problem: &str| SendOutcome::Rejected(format!("the value for {} {problem}", self.name));
+        let text = String::from_utf8(value).map_err(|_| reject("is not text, and needs a bytea column"))?;
+        if !self.is_time {
+            return Ok(text);
         }
+        convert_unix_time(text, &self.type_name)
+            .ok_or_else(|| reject("is a number, but neither Unix seconds (10 digits) nor milliseconds (13)"))
     }
 }

@@ -118,6 +118,7 @@ fn retained_message(topic: &str) -> Message {
         expires_at: None,
         retained_index: 0,
         recipient: None,
+        username: "".into(),
     }
 }
 

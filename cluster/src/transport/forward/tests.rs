@@ -42,6 +42,7 @@ fn message(topic: &str) -> Arc<Message> {
         expires_at: None,
         retained_index: 0,
         recipient: None,
+        username: "".into(),
     })
 }
 

@@ -67,8 +67,10 @@ pub const PEER_CALLS: u32 = 13;
 pub const ORDERED_CONNECTS: u32 = 14;
 /// The feature level from which periodic pings use the peer stream.
 pub const PEER_PINGS: u32 = ORDERED_CONNECTS;
+/// The feature level from which sinks may have conditions, transforms and expressions, and may republish messages.
+pub const RULES: u32 = 15;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
-pub const MAX_SUPPORTED_LEVEL: u32 = ORDERED_CONNECTS;
+pub const MAX_SUPPORTED_LEVEL: u32 = RULES;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";

@@ -1,0 +1,170 @@
+//! Prepares a parsed expression for evaluation: checks its names, replaces its arithmetic, and inserts the calls that
+//! charge its budget.
+//!
+//! The work of an operator or function is linear in the size of its arguments. So it is enough to charge for each value
+//! that is read from a variable or returned by a function, and for the body of a loop once per element.
+
+use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SourceInfo, operators};
+
+use super::budget::{BYTES_PER_STEP, bytes_of};
+use super::functions::{ARITHMETIC, CHARGE, ENVIRONMENT, compile_regex, is_function};
+use super::{CompileError, Expression, MAX_DEPTH, VariableScope};
+
+pub(super) fn check_and_rewrite(
+    mut tree: IdedExpr,
+    source_info: &SourceInfo,
+    scope: VariableScope,
+) -> Result<Expression, CompileError> {
+    let mut rewriter =
+        Rewriter { source_info, scope, loop_variables: Vec::new(), variables: Vec::new(), steps: 0, depth: 0 };
+    rewriter.visit_operand(&mut tree)?;
+    rewriter.variables.sort_unstable();
+    rewriter.variables.dedup();
+    Ok(Expression { tree, variables: rewriter.variables, base_steps: rewriter.steps })
+}
+
+struct Rewriter<'a> {
+    source_info: &'a SourceInfo,
+    scope: VariableScope,
+    /// The variables of the loops around the current node.
+    loop_variables: Vec<String>,
+    /// The variables of the scope that were used so far.
+    variables: Vec<&'static str>,
+    /// The steps of the nodes that were visited so far.
+    steps: usize,
+    depth: u16,
+}
+
+impl Rewriter<'_> {
+    /// Visits a node whose whole value is used.
+    fn visit_operand(&mut self, node: &mut IdedExpr) -> Result<(), CompileError> {
+        self.visit(node)?;
+        let is_read = match &node.expr {
+            Expr::Ident(_) => !is_accumulator(node),
+            Expr::Select(_) => true,
+            Expr::Call(call) => call.func_name == operators::INDEX,
+            _ => false,
+        };
+        if is_read {
+            wrap_in_charge(node, None);
+        }
+        Ok(())
+    }
+
+    fn visit(&mut self, node: &mut IdedExpr) -> Result<(), CompileError> {
+        self.steps += 1;
+        self.depth += 1;
+        if self.depth > MAX_DEPTH {
+            return Err(self.error_at(node.id, format!("it is nested more than {MAX_DEPTH} levels deep")));
+        }
+        match &mut node.expr {
+            Expr::Literal(literal) => {
+                self.steps += bytes_of(&*literal.to_val()).map_or(0, <[u8]>::len) / BYTES_PER_STEP
+            }
+            Expr::Ident(name) => self.check_variable(node.id, name)?,
+            Expr::Select(select) => self.visit(&mut select.operand)?,
+            Expr::List(list) => list.elements.iter_mut().try_for_each(|element| self.visit_operand(element))?,
+            Expr::Map(map) => {
+                for entry in &mut map.entries {
+                    if let EntryExpr::MapEntry(entry) = &mut entry.expr {
+                        self.visit_operand(&mut entry.key)?;
+                        self.visit_operand(&mut entry.value)?;
+                    }
+                }
+            }
+            Expr::Call(call) if is_operator(&call.func_name) => self.visit_operator(call)?,
+            Expr::Call(call) => {
+                self.visit_function(node.id, call)?;
+                wrap_in_charge(node, None);
+            }
+            Expr::Comprehension(comprehension) => self.visit_loop(comprehension)?,
+            Expr::Struct(_) | Expr::Unspecified => {
+                return Err(self.error_at(node.id, r#"write an object as {"name": value}"#.into()));
+            }
+        }
+        self.depth -= 1;
+        Ok(())
+    }
+
+    fn check_variable(&mut self, id: u64, name: &String) -> Result<(), CompileError> {
+        if self.loop_variables.contains(name) || ENVIRONMENT.types().find_type(name).is_some() {
+            return Ok(());
+        }
+        let names = self.scope.names();
+        let unknown = || self.error_at(id, format!("unknown variable {name}; this sink has {}", names.join(", ")));
+        let variable = names.iter().find(|known| *known == name).ok_or_else(unknown)?;
+        self.variables.push(variable);
+        Ok(())
+    }
+
+    fn visit_operator(&mut self, call: &mut CallExpr) -> Result<(), CompileError> {
+        if let (operators::INDEX, [container, index]) = (&*call.func_name, &mut call.args[..]) {
+            self.visit(container)?;
+            return self.visit_operand(index);
+        }
+        // The library appends to a loop's result in place only if it finds its own operator there.
+        if let Some((_, function)) = ARITHMETIC.iter().find(|(operator, _)| *operator == call.func_name)
+            && !call.args.iter().any(is_accumulator)
+        {
+            call.func_name = (*function).to_owned();
+        }
+        call.args.iter_mut().try_for_each(|argument| self.visit_operand(argument))
+    }
+
+    fn visit_function(&mut self, id: u64, call: &mut CallExpr) -> Result<(), CompileError> {
+        // The parser takes `hex.encode(x)` for a method of the variable `hex`.
+        if let Some(IdedExpr { expr: Expr::Ident(namespace), .. }) = call.target.as_deref() {
+            let qualified = format!("{namespace}.{}", call.func_name);
+            if is_function(&qualified) {
+                call.func_name = qualified;
+                call.target = None;
+            }
+        }
+        if !is_function(&call.func_name) {
+            return Err(self.error_at(id, format!("unknown function {}", call.func_name)));
+        }
+        if call.func_name == "matches"
+            && let Some(IdedExpr { id, expr: Expr::Literal(LiteralValue::String(pattern)) }) = call.args.last()
+        {
+            compile_regex(pattern.inner()).map_err(|error| self.error_at(*id, error.to_string()))?;
+        }
+        let mut arguments = call.target.as_deref_mut().into_iter().chain(&mut call.args);
+        arguments.try_for_each(|argument| self.visit_operand(argument))
+    }
+
+    fn visit_loop(&mut self, comprehension: &mut ComprehensionExpr) -> Result<(), CompileError> {
+        self.visit(&mut comprehension.iter_range)?;
+        let outer_variables = self.loop_variables.len();
+        let outer_steps = self.steps;
+        self.loop_variables.extend([comprehension.iter_var.clone(), comprehension.accu_var.clone()]);
+        // The other parts come from the macro, and have nothing of the source.
+        self.visit(&mut comprehension.loop_step)?;
+        self.loop_variables.truncate(outer_variables);
+        wrap_in_charge(&mut comprehension.iter_range, Some(self.steps - outer_steps));
+        Ok(())
+    }
+
+    fn error_at(&self, id: u64, reason: String) -> CompileError {
+        let offset = self.source_info.offset_for(id).map_or(0, |(start, _)| start as usize);
+        let source = &self.source_info.source;
+        let lines_before = source[..source.floor_char_boundary(offset)].rsplit('\n');
+        let column = lines_before.clone().next().map_or(0, |line| line.chars().count()) + 1;
+        CompileError::Invalid { line: lines_before.count(), column, reason }
+    }
+}
+
+/// Returns whether the parser has generated this name of a function, such as `_+_` or `@in`.
+fn is_operator(name: &str) -> bool {
+    name.contains(|character: char| !character.is_ascii_alphanumeric() && !"_.".contains(character))
+}
+
+/// Returns whether the node is the variable in which a macro such as `map` collects its result.
+fn is_accumulator(node: &IdedExpr) -> bool {
+    matches!(&node.expr, Expr::Ident(name) if name.starts_with('@'))
+}
+
+fn wrap_in_charge(node: &mut IdedExpr, steps_per_element: Option<usize>) {
+    let literal = |steps| IdedExpr { id: 0, expr: Expr::Literal(LiteralValue::Int((steps as i64).into())) };
+    let args = std::iter::once(std::mem::take(node)).chain(steps_per_element.map(literal)).collect();
+    node.expr = Expr::Call(CallExpr { func_name: CHARGE.to_owned(), target: None, args });
+}

@@ -1,0 +1,163 @@
+//! Applies a sink's rule to a sample, without saving or sending anything.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::properties::PublishProperties;
+use rollcall_proto::topic::{self, TopicError};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::{InvalidRuleError, SinkRule, parse_template};
+use crate::definition::{Sink, SinkDefinitionError, SinkKind};
+use crate::record::SinkRecord;
+use crate::topic::TopicTemplate;
+
+/// A sample message, or for a sink of events a sample event.
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SinkSample {
+    /// Default: the sink's first filter, with `sample` for each wildcard.
+    topic: Option<String>,
+    payload: Option<String>,
+    /// Default: `sample`.
+    client_id: Option<String>,
+    /// The publisher's proved name.
+    username: Option<String>,
+    /// Default: 1.
+    #[schema(maximum = 2)]
+    qos: Option<u8>,
+    retain: Option<bool>,
+    /// The user properties.
+    properties: Option<BTreeMap<String, String>>,
+    /// An event, as it is published on `$events/…`.
+    #[schema(value_type = Option<Object>)]
+    event: Option<Value>,
+}
+
+/// What a sink would make of a sample.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub struct SinkTrial {
+    /// Whether the sample passes `messages` and `condition`.
+    matched: bool,
+    /// Why the condition could not be evaluated or, if the sample has matched, why it would become a dead letter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
+    /// The payload after the transform, before `mode` wraps it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<String>,
+    /// Instead of `payload`, if that is not text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    /// The text for each of `columns`, before it is converted to the column's type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    columns: Option<BTreeMap<String, Option<String>>>,
+}
+
+/// Why a rule cannot be tried.
+#[derive(Debug, thiserror::Error)]
+pub enum SinkTrialError {
+    #[error(transparent)]
+    Rule(#[from] InvalidRuleError),
+    #[error(transparent)]
+    Definition(#[from] SinkDefinitionError),
+    #[error("sample: a sink with messages takes a payload, and a sink without takes an event")]
+    WrongKindOfSample,
+    #[error("sample: topic: {0}")]
+    InvalidTopic(#[from] TopicError),
+    #[error("sample: qos is 0, 1 or 2")]
+    InvalidQos,
+    #[error("sample: a property has at most 65535 bytes")]
+    PropertyTooLong,
+}
+
+impl SinkSample {
+    fn into_message(self, sink: &Sink) -> Result<Message, SinkTrialError> {
+        if self.event.is_some() != sink.receives_events() {
+            return Err(SinkTrialError::WrongKindOfSample);
+        }
+        if let Some(event) = self.event {
+            let text = |field: &str| event[field].as_str().unwrap_or_default();
+            let topic = format!("$events/{}", text("event").replace('.', "_"));
+            let message = Message::from_server(topic, event.to_string(), QoS::AtLeastOnce);
+            return Ok(Message { publisher: text("clientid").into(), ..message });
+        }
+        let filter = sink.messages.first().map_or("#", String::as_str);
+        let topic = self.topic.unwrap_or_else(|| filter.replace(['+', '#'], "sample"));
+        topic::validate_name(&topic)?;
+        let qos = QoS::from_bits(self.qos.unwrap_or(1)).ok_or(SinkTrialError::InvalidQos)?;
+        let properties = self.properties.unwrap_or_default();
+        if properties.iter().any(|(name, value)| name.len().max(value.len()) > usize::from(u16::MAX)) {
+            return Err(SinkTrialError::PropertyTooLong);
+        }
+        Ok(Message {
+            publisher: self.client_id.as_deref().unwrap_or("sample").into(),
+            username: self.username.unwrap_or_default().into(),
+            retain: self.retain.unwrap_or_default(),
+            properties: Some(Box::new(PublishProperties {
+                user: properties.into_iter().collect(),
+                ..Default::default()
+            })),
+            ..Message::from_server(topic, self.payload.unwrap_or_default(), qos)
+        })
+    }
+}
+
+impl SinkTrial {
+    /// Applies the rule of a definition, which may lack its address, to a sample.
+    ///
+    /// # Errors
+    /// Fails if the rule or the sample is invalid. A failed evaluation is a result, not an error.
+    pub fn run(sink: &Sink, sample: SinkSample) -> Result<Self, SinkTrialError> {
+        let record = SinkRecord::without_position(sample.into_message(sink)?.into());
+        let rule = SinkRule::compile(sink)?;
+        let has_mqtt_topic = sink.r#type == SinkKind::Topic && sink.topic.is_some();
+        let mqtt_topic = has_mqtt_topic.then(|| TopicTemplate::new(sink)).transpose()?;
+        let is_subscribed = sink.messages.iter().any(|filter| topic::matches(filter, &record.message.topic));
+        if !is_subscribed && !sink.messages.is_empty() {
+            return Ok(Self::failed(false, "the topic matches no filter in messages"));
+        }
+        match rule.condition.as_ref().map(|condition| condition.matches(&record.message, record.timestamp_ms).0) {
+            None | Some(Ok(true)) => {}
+            Some(Ok(false)) => return Ok(Self::default()),
+            Some(Err(error)) => return Ok(Self::failed(false, format!("condition: {error}"))),
+        }
+        match rule.apply(&record) {
+            Ok(record) => Ok(Self::render(sink, mqtt_topic, &record)?),
+            Err(error) => Ok(Self::failed(true, error)),
+        }
+    }
+
+    fn render(sink: &Sink, mqtt_topic: Option<TopicTemplate>, record: &SinkRecord) -> Result<Self, InvalidRuleError> {
+        let render = |field: &str, text: Option<&String>| -> Result<Option<String>, InvalidRuleError> {
+            let Some(text) = text else { return Ok(None) };
+            Ok(parse_template(field, text)?.render(record).map(|value| String::from_utf8_lossy(&value).into_owned()))
+        };
+        let mut trial = SinkTrial { matched: true, key: render("key", sink.key.as_ref())?, ..Self::default() };
+        trial.topic = match mqtt_topic.map(|template| template.render(record)) {
+            Some(Ok(topic)) => Some(topic),
+            Some(Err(error)) => return Ok(Self::failed(true, error)),
+            None => render("topic", sink.topic.as_ref())?,
+        };
+        for (name, text) in &sink.columns {
+            trial.columns.get_or_insert_default().insert(name.clone(), render("columns", Some(text))?);
+        }
+        match std::str::from_utf8(&record.message.payload) {
+            Ok(text) => trial.payload = Some(text.to_owned()),
+            Err(_) => trial.payload_base64 = Some(BASE64_STANDARD.encode(&record.message.payload)),
+        }
+        Ok(trial)
+    }
+
+    fn failed(matched: bool, error: impl ToString) -> Self {
+        SinkTrial { matched, error: Some(error.to_string()), ..Self::default() }
+    }
+}
