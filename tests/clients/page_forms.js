@@ -249,6 +249,72 @@ const operatePostgresSink = async () => {
   await see('the remaining sink', row('backend'))
 }
 
+const trialResult = (text) => dialog.getByRole('status', { name: 'Result' }).filter({ hasText: text })
+
+const tryRuleOnEvents = async () => {
+  await openSinkForm('Webhook', 'departures')
+  await textBox('URL').fill('http://127.0.0.1:1/?code=confidential')
+  await textBox('Signing secret').fill('confidential')
+  const trialRequest = page.waitForRequest('**/sinks/departures/try')
+  await textBox('Condition').fill('event.reason == "normal"')
+  assert.doesNotMatch((await trialRequest).postData(), /confidential/)
+  await see('that the sample event matches', trialResult('The sample matches'))
+  await audit('rule form with an event')
+  await textBox('Sample event').fill('{')
+  await see('that the sample is invalid', trialResult('must be a JSON object'))
+  await button('Cancel').click()
+}
+
+const CONDITION = 'payload.celsius > 80'
+const TRANSFORM = '{"pump": levels[1], "rpm": payload.rpm}'
+
+const createRule = async () => {
+  await openSinkForm('MQTT topic', 'hot')
+  await textBox('Topic').fill('alarms/${{ levels[1] }}')
+  await textBox('Message topics 1').fill('pumps/+/temperature')
+  await textBox('Condition').fill('paylod.celsius > 80')
+  await see('the position of the mistake', trialResult(/Condition: line 1, column \d+: unknown variable/))
+  await textBox('Condition').fill(CONDITION)
+  await textBox('Transform').fill(TRANSFORM)
+  await see('that the transform fails', trialResult(/would become a dead letter.*rpm/))
+  await textBox('Sample payload').fill('{}')
+  await see('why the condition fails', trialResult(/does not match.*celsius/))
+  await textBox('Sample payload').fill('{"celsius": 20}')
+  await see('that the condition is false', trialResult(/does not match\.\s*$/))
+  await textBox('Sample payload').fill('{"celsius": 90, "rpm": 900}')
+  await dialog.getByText('Sample topic, client and properties').click()
+  await textBox('Sample topic').fill('pumps/7/temperature')
+  await see('the new topic and payload', trialResult(/alarms\/7.*"rpm":900/))
+  await audit('rule form with a message')
+  await button('Edit as JSON').click()
+  await button('Edit as form').click()
+  await see('that the sample is kept', trialResult('alarms/7'))
+  assert.equal((await fetchApi('sinks/hot')).status, 404, 'a trial saves nothing')
+  await save()
+}
+
+const watchAndEditRule = async () => {
+  await link('hot').click()
+  await see('the condition', page.getByText(CONDITION))
+  await see('the transform', page.getByText(TRANSFORM))
+  for (const data of [{ celsius: 90, rpm: 900 }, { celsius: 20 }, {}]) {
+    const message = { topic: 'pumps/7/temperature', payload: JSON.stringify(data), qos: 1 }
+    await page.request.post(`${url}/api/v1/publish`, { data: message, failOnStatusCode: true })
+  }
+  await see('the matched message', page.getByText('Matched 1', { exact: true }))
+  await see('the failed evaluation', page.getByText('Condition errors 1', { exact: true }))
+  await see('its error', page.getByText(/Last condition error.*celsius/))
+  await audit('sink with a rule')
+  await openView('Sinks and bridges')
+  await see('the matches in the list', row('1 matched'))
+  await button('Edit hot').click()
+  await dialog.getByLabel('Publish as retained messages').check()
+  const saveRequest = page.waitForRequest((request) => request.method() === 'PUT')
+  await save()
+  const { condition, transform, matches } = (await saveRequest).postDataJSON()
+  assert.deepEqual([condition, transform, matches], [CONDITION, TRANSFORM, undefined])
+}
+
 const auditOtherSinkForms = async () => {
   await button('New sink').click()
   await audit('sink kinds')
@@ -306,6 +372,9 @@ await run(async () => {
   await testWebhookBeforeSaving()
   await editPullQueue()
   await operatePostgresSink()
+  await tryRuleOnEvents()
+  await createRule()
+  await watchAndEditRule()
   await auditOtherSinkForms()
   await editProduct()
   await auditEmptyViews()

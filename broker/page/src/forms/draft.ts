@@ -1,4 +1,5 @@
 // The state of an entry while it is edited, as a form or as JSON.
+import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import {
   allFields,
@@ -31,6 +32,8 @@ export interface EditableResource {
   save?: (name: string, body: FormValues) => Promise<unknown>
   /** Whether `POST PATH/NAME/check` tests an entry without saving it. */
   canTestConnection?: boolean
+  /** Shows what the unsaved entry would do. */
+  renderPreview?: (name: string, body: FormValues) => ComponentChildren
 }
 
 const TIMESTAMP_FIELDS = ['created_at', 'updated_at']
@@ -51,7 +54,7 @@ const editableValues = ({ nameField = 'name', sections, readOnlyFields = [] }: E
   return toRequestBody(sections, values, values)
 }
 
-const parseObject = (text: string) => {
+export const parseObject = (text: string) => {
   try {
     const value: unknown = JSON.parse(text)
     return isObject(value) ? value : undefined

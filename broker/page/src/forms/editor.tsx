@@ -1,6 +1,6 @@
 // The dialog that creates or edits an entry.
 import { PlugZap } from 'lucide-preact'
-import type { ComponentChildren } from 'preact'
+import { type ComponentChildren, Fragment } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { ApiError, ignoreNotFound, request } from '../api/client'
 import { useMutation } from '../api/mutation'
@@ -80,15 +80,17 @@ const DraftFields = ({ resource, draft }: { resource: EditableResource; draft: D
   return (
     <>
       {draft.visible.map((section) => (
-        <Section
-          key={section.title}
-          section={section}
-          values={draft.values}
-          saved={draft.saved}
-          onChange={draft.update}
-          matchesAll={draft.matchAll.includes(section.title)}
-          onMatchAll={(matchesAll) => draft.setMatchesAll(section.title, matchesAll)}
-        />
+        <Fragment key={section.title}>
+          <Section
+            section={section}
+            values={draft.values}
+            saved={draft.saved}
+            onChange={draft.update}
+            matchesAll={draft.matchAll.includes(section.title)}
+            onMatchAll={(matchesAll) => draft.setMatchesAll(section.title, matchesAll)}
+          />
+          {section.hasPreview && resource.renderPreview?.(draft.name, draft.body ?? {})}
+        </Fragment>
       ))}
       {unlisted.length > 0 && <p class="muted">Only editable as JSON: {unlisted.join(', ')}.</p>}
     </>

@@ -27,10 +27,11 @@ const TextInput = ({ field, value, onChange, attributes }: FieldInputProps) => (
   />
 )
 
-const TextAreaInput = ({ value, onChange, attributes }: FieldInputProps) => (
+const TextAreaInput = ({ field, value, onChange, attributes }: FieldInputProps) => (
   <textarea
     {...attributes}
     {...VERBATIM_INPUT}
+    class={field.kind === 'code' ? 'code' : undefined}
     rows={4}
     value={asText(value)}
     onInput={(event) => onChange(event.currentTarget.value)}
@@ -329,6 +330,7 @@ const PasswordInput = ({ value, onChange, attributes }: FieldInputProps) => {
 export const FIELD_INPUTS: Record<Exclude<FieldKind, 'hidden'>, FunctionComponent<FieldInputProps>> = {
   text: TextInput,
   textarea: TextAreaInput,
+  code: TextAreaInput,
   number: NumberInput,
   checkbox: CheckboxInput,
   datetime: DateTimeInput,

@@ -6,6 +6,8 @@ type Condition = (values: FormValues) => boolean
 export type FieldKind =
   | 'text'
   | 'textarea'
+  /** An expression or a payload, which may have several lines. */
+  | 'code'
   | 'number'
   | 'checkbox'
   | 'datetime'
@@ -61,6 +63,8 @@ export interface FormSection {
   /** Whether exactly one of the fields must be set. */
   isExclusive?: boolean
   isCollapsed?: boolean
+  /** Whether the resource's preview follows this section. */
+  hasPreview?: boolean
 }
 
 /** The API's placeholder for a stored secret. */

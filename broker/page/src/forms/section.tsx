@@ -33,7 +33,7 @@ const Hint = ({ text, onReplace }: { text: string; onReplace: () => void }) => {
   )
 }
 
-const Field = ({ field, values, onChange }: ValueProps & { field: FormField }) => {
+export const Field = ({ field, values, onChange }: ValueProps & { field: FormField }) => {
   const id = useId()
   if (field.kind === 'hidden') return null
   const Input = FIELD_INPUTS[field.kind]

@@ -3,13 +3,24 @@ import { Plus } from 'lucide-preact'
 import { useState } from 'preact/hooks'
 import type { Sink } from '../../api/types'
 import type { EditableResource } from '../../forms/draft'
-import { Editor } from '../../forms/editor'
-import { type FormField, findField } from '../../forms/model'
+import { Editor, type EditTarget } from '../../forms/editor'
+import { type FormField, type FormValues, findField } from '../../forms/model'
 import { useHasRole } from '../../shell/context'
 import { Dialog } from '../../ui/dialog'
 import { SINK_KINDS } from './kinds'
+import { DEFAULT_SAMPLE, SinkTrial } from './trial'
 
-const PROGRESS_FIELDS = ['paused', 'node', 'position', 'lag', 'lag_seconds', 'waiting', 'dead_letters', 'last_error']
+const PROGRESS_FIELDS = [
+  'paused',
+  'node',
+  'position',
+  'lag',
+  'lag_seconds',
+  'waiting',
+  'dead_letters',
+  'last_error',
+  'matches',
+]
 /** Responses have these fields even for kinds that do not use them. */
 const ALWAYS_RETURNED_FIELDS = ['mode', 'validation']
 const TYPE_FIELD: FormField = { name: 'type', label: 'Type', kind: 'hidden' }
@@ -24,6 +35,22 @@ const sinkResource = (type: Sink['type']): EditableResource => {
     readOnlyFields: [...PROGRESS_FIELDS, ...ALWAYS_RETURNED_FIELDS.filter((name) => !findField(sections, name))],
     canTestConnection: true,
   }
+}
+
+interface SinkEditorProps extends EditTarget {
+  type: Sink['type']
+  onClose: () => void
+  onSaved: () => void
+}
+
+const SinkEditor = ({ type, ...props }: SinkEditorProps) => {
+  // The sample is kept here, so that it survives a switch to JSON and back.
+  const [sample, setSample] = useState(DEFAULT_SAMPLE)
+  const updateSample = (change: FormValues) => setSample((current) => ({ ...current, ...change }))
+  const renderPreview = (name: string, body: FormValues) => (
+    <SinkTrial name={name} definition={body} sample={sample} onChange={updateSample} />
+  )
+  return <Editor {...props} resource={{ ...sinkResource(type), renderPreview }} />
 }
 
 const KindPicker = ({ onSelect, onClose }: { onSelect: (type: Sink['type']) => void; onClose: () => void }) => (
@@ -60,7 +87,7 @@ export const NewSinkButton = ({ onSaved }: { onSaved: () => void }) => {
       </button>
       {step === 'picker' && <KindPicker onSelect={setStep} onClose={close} />}
       {step !== 'picker' && step !== 'closed' && (
-        <Editor resource={sinkResource(step)} entry={{ type: step }} isNew onClose={close} onSaved={onSaved} />
+        <SinkEditor type={step} entry={{ type: step }} isNew onClose={close} onSaved={onSaved} />
       )}
     </>
   )
@@ -75,13 +102,7 @@ export const EditSinkButton = ({ sink, onSaved }: { sink: Sink; onSaved: () => v
         Edit
       </button>
       {isOpen && (
-        <Editor
-          resource={sinkResource(sink.type)}
-          entry={sink}
-          isNew={false}
-          onClose={() => setOpen(false)}
-          onSaved={onSaved}
-        />
+        <SinkEditor type={sink.type} entry={sink} isNew={false} onClose={() => setOpen(false)} onSaved={onSaved} />
       )}
     </>
   )

@@ -54,12 +54,12 @@ const FORMAT_LABELS: Record<NonNullable<Sink['mode']>, string> = {
   status: 'Alibaba device status',
 }
 
-const formatField = (modes: (keyof typeof FORMAT_LABELS)[]): FormField => ({
+const formatField = (modes: (keyof typeof FORMAT_LABELS)[], labels: Partial<typeof FORMAT_LABELS> = {}): FormField => ({
   name: 'mode',
   label: 'Format',
   kind: 'select',
   defaultValue: 'structured',
-  options: modes.map((mode) => [mode, FORMAT_LABELS[mode]]),
+  options: modes.map((mode) => [mode, labels[mode] ?? FORMAT_LABELS[mode]]),
 })
 
 const urlField = (label: string, placeholder: string, help: string): FormField => ({
@@ -118,6 +118,29 @@ const FILTER_SECTION: FormSection = {
     ...EVENT_FILTERS,
   ],
 }
+
+const MESSAGE_VARIABLES =
+  '`payload`, `payload_bytes`, `topic`, `levels`, `client_id`, `username`, `qos`, `retain`, `time` and `properties`'
+
+const ruleSection = (variablesHelp: string): FormSection => ({
+  title: 'Rule',
+  hasPreview: true,
+  fields: [
+    {
+      name: 'condition',
+      label: 'Condition',
+      kind: 'code',
+      help: `A CEL expression that selects what is forwarded, such as \`payload.celsius > 80\`. ${variablesHelp}`,
+    },
+    {
+      name: 'transform',
+      label: 'Transform',
+      kind: 'code',
+      help: 'A CEL expression for the new payload, such as `{"pump": levels[1], "celsius": payload.celsius}`.',
+    },
+  ],
+})
+const RULE_SECTION = ruleSection(`Messages have ${MESSAGE_VARIABLES}. Events have \`event\`.`)
 
 const EVENT_OPTIONS: FormField[] = [
   { name: 'subject_begins_with', label: 'Subject prefix', kind: 'text', when: forwardsEvents },
@@ -224,6 +247,7 @@ export const SINK_KINDS: Record<Sink['type'], SinkKind> = {
         ],
       },
       FILTER_SECTION,
+      RULE_SECTION,
       advancedSection(
         { name: 'headers', label: 'Headers', kind: 'secret-map', help: 'Their values are not shown again.' },
         CA_CERTIFICATE,
@@ -263,13 +287,14 @@ export const SINK_KINDS: Record<Sink['type'], SinkKind> = {
             label: 'Kafka topic',
             kind: 'text',
             required: true,
-            help: 'May contain `${ClientId}`, and `${Topic.1}` for the first level of the MQTT topic.',
+            help: 'May contain `${ClientId}`, `${{ EXPRESSION }}`, and `${Topic.1}` for the first level of the MQTT topic.',
           },
           formatField(['structured', 'binary', 'json', 'raw', 'native', 'status']),
         ],
       },
       KAFKA_AUTHENTICATION,
       FILTER_SECTION,
+      RULE_SECTION,
       advancedSection(
         { name: 'key', label: 'Record key', kind: 'text', placeholder: '${ClientId}' },
         {
@@ -307,11 +332,12 @@ export const SINK_KINDS: Record<Sink['type'], SinkKind> = {
             name: 'columns',
             label: 'Columns',
             kind: 'map',
-            help: 'Such as `celsius` and `${Payload.temperature}`. By default: `message_id`, `time`, `topic`, `client_id` and `payload`.',
+            help: 'Such as `celsius` and `${Payload.temperature}`. Values may contain `${Username}` and `${{ EXPRESSION }}`. By default: `message_id`, `time`, `topic`, `client_id` and `payload`.',
           },
         ],
       },
       FILTER_SECTION,
+      RULE_SECTION,
       advancedSection(...TLS_FIELDS, ...EVENT_OPTIONS, ...MESSAGE_OPTIONS),
     ],
   },
@@ -342,6 +368,7 @@ export const SINK_KINDS: Record<Sink['type'], SinkKind> = {
           },
         ],
       },
+      ruleSection(`The rule applies to outgoing messages, which have ${MESSAGE_VARIABLES}.`),
       advancedSection(
         {
           name: 'version',
@@ -429,6 +456,7 @@ export const SINK_KINDS: Record<Sink['type'], SinkKind> = {
         ],
       },
       KAFKA_AUTHENTICATION,
+      ruleSection(`Messages have ${MESSAGE_VARIABLES}.`),
       advancedSection(
         {
           name: 'group',
@@ -444,7 +472,7 @@ export const SINK_KINDS: Record<Sink['type'], SinkKind> = {
   topic: {
     title: 'MQTT topic',
     noun: 'topic sink',
-    description: 'Publish events to a topic in this cluster.',
+    description: 'Publish events or republish messages in this cluster.',
     icon: Hash,
     sections: [
       {
@@ -456,14 +484,20 @@ export const SINK_KINDS: Record<Sink['type'], SinkKind> = {
             kind: 'text',
             required: true,
             placeholder: 'presence/${ClientId}',
-            help: 'May contain `${ClientId}`.',
+            help: 'May contain `${ClientId}` and `${{ EXPRESSION }}`, and for messages `${Username}` and `${Topic.1}`, the first level.',
           },
           RETAIN,
-          formatField(['structured', 'binary', 'json', 'raw', 'native', 'status']),
+          {
+            ...formatField(['structured', 'binary', 'json', 'raw', 'native', 'status'], {
+              structured: 'CloudEvents for events, raw for messages',
+            }),
+            help: 'Messages can only be republished raw or as JSON.',
+          },
         ],
       },
-      EVENT_FILTER_SECTION,
-      advancedSection(...EVENT_OPTIONS),
+      FILTER_SECTION,
+      RULE_SECTION,
+      advancedSection(...EVENT_OPTIONS, { ...REPLAY_BUFFER, when: forwardsMessages }),
     ],
   },
   file: {
@@ -474,6 +508,7 @@ export const SINK_KINDS: Record<Sink['type'], SinkKind> = {
     sections: [
       { title: 'Output', fields: [formatField(['structured', 'json', 'native', 'status'])] },
       FILTER_SECTION,
+      RULE_SECTION,
       advancedSection(...EVENT_OPTIONS, ...MESSAGE_OPTIONS),
     ],
   },

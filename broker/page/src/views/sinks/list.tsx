@@ -47,7 +47,17 @@ const COLUMNS: Column<Sink>[] = [
       </>
     ),
   },
-  { header: 'Delivered', alignRight: true, desktopOnly: true, cell: (sink) => formatNumber(deliveredCount(sink)) },
+  {
+    header: 'Delivered',
+    alignRight: true,
+    desktopOnly: true,
+    cell: (sink) => (
+      <>
+        {formatNumber(deliveredCount(sink))}
+        {sink.matches && <small class="nowrap">{formatNumber(sink.matches.matched)} matched</small>}
+      </>
+    ),
+  },
   { header: 'Queued', alignRight: true, cell: (sink) => formatNumber(queuedCount(sink)) },
   { header: 'Dead letters', alignRight: true, desktopOnly: true, cell: (sink) => formatNumber(sink.dead_letters) },
 ]

@@ -90,6 +90,7 @@ const SinkActions = ({ sink, onDone }: SinkActionProps) => (
 const formatSetting = ({ kind, options }: FormField, value: unknown) => {
   const label = (item: unknown) => options?.find(([option]) => option === item)?.[1] ?? String(item)
   if (kind === 'secret' || kind === 'textarea') return 'Set'
+  if (kind === 'code') return <pre>{String(value)}</pre>
   if (kind === 'checkbox') return value ? 'Yes' : 'No'
   if (kind === 'checkboxes') return asList(value).map(label).join(', ')
   if (kind === 'list') return <CodeList values={asList(value).map(String)} />
@@ -178,6 +179,16 @@ const DeadLetters = ({ sink, onDone }: SinkActionProps) => {
 
 const SinkFigures = ({ sink }: { sink: Sink }) => (
   <div class="card stat-strip">
+    {sink.matches && (
+      <>
+        <Stat label="Matched" value={formatNumber(sink.matches.matched)} />
+        <Stat
+          label="Condition errors"
+          value={formatNumber(sink.matches.errors)}
+          tone={sink.matches.errors > 0 ? 'warning' : undefined}
+        />
+      </>
+    )}
     <Stat label="Delivered" value={formatNumber(deliveredCount(sink))} />
     <Stat label="Queued" value={formatNumber(queuedCount(sink))} />
     <Stat label="Lag" value={sink.lag_seconds === 0 ? NO_VALUE : formatDuration(sink.lag_seconds * 1000)} />
@@ -191,6 +202,9 @@ const SinkFigures = ({ sink }: { sink: Sink }) => (
       value={formatNumber(sink.position.missed ?? 0)}
       tone={sink.position.missed ? 'bad' : undefined}
     />
+    {sink.position.looped ? (
+      <Stat label="Loops skipped" value={formatNumber(sink.position.looped)} tone="warning" />
+    ) : null}
   </div>
 )
 
@@ -239,6 +253,15 @@ export const SinkView = ({ name }: { name: string }) => {
             :
           </strong>{' '}
           {sink.last_error}
+        </Alert>
+      )}
+      {sink?.matches?.last_error && (
+        <Alert tone="warning">
+          <strong>
+            Last condition error (<Time at={sink.matches.last_error_at} />
+            ):
+          </strong>{' '}
+          {sink.matches.last_error}
         </Alert>
       )}
       {sink && (
