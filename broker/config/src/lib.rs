@@ -29,7 +29,7 @@ mod version;
 pub use error::{ConfigError, ConfigErrors};
 pub use keep_alive::KeepAliveGrace;
 pub use listing::SettingView;
-pub use reference::markdown_reference;
+pub use reference::{markdown_reference, renamed_keys_reference};
 pub use reload::ConfigChanges;
 pub use resolve::{EffectiveConfig, ResolvedSetting};
 pub use schema::json_schema;

@@ -351,14 +351,22 @@ fn invalid_secret_is_redacted_in_error() {
 
 #[test]
 fn configuration_reference_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
-    if std::env::var_os("UPDATE").is_some() {
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, markdown_reference()).unwrap();
+    let pages =
+        [("configuration.md", markdown_reference()), ("reference/renamed-settings.md", renamed_keys_reference())];
+    for (name, expected) in pages {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
+        if std::env::var_os("UPDATE").is_some() {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, &expected).unwrap();
+        }
+        let written = fs::read_to_string(&path).unwrap_or_default();
+        assert!(written == expected, "docs/{name} is stale: run UPDATE=1 cargo test -p rollcall-config");
     }
-    let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        written == markdown_reference(),
-        "docs/configuration.md is stale: run UPDATE=1 cargo test -p rollcall-config"
-    );
+}
+
+#[test]
+fn common_keys_have_current_names() {
+    for (name, _) in reference::COMMON_KEYS {
+        assert!(table::keys().any(|key| key.name == name), "there is no key {name}");
+    }
 }
