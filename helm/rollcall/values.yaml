@@ -1,4 +1,4 @@
-# Each comment below is the description of the key that follows it in README.md.
+# Each comment below is the description of the key that follows it in docs/reference/chart-values.md.
 
 # The number of nodes. Three or more survive the loss of one. To survive the loss of two, install five with `config.cluster.replicas: 5`. If you plan to raise it, install with `config.cluster.shards` set to the number of nodes that you expect. On a scale-down, the surplus nodes leave the cluster first.
 replicaCount: 3
@@ -30,11 +30,11 @@ clusterDomain: cluster.local
 # The address that all ports bind to; `[::]` for IPv6-only pods.
 bindAddress: 0.0.0.0
 
-# The broker's configuration: any key in `docs/configuration.md`, under its current or former name, except those that the chart sets itself. Pods are only restarted for keys that need it; running pods apply the others within two minutes. Secrets go into a Secret, everything else into a ConfigMap.
+# The broker's configuration: any key in `docs/configuration.md`, except those that the chart sets itself. Pods are only restarted for keys that need it; running pods apply the others within two minutes. Secrets go into a Secret, everything else into a ConfigMap.
 config:
   node:
-    # How often a pod checks its configuration for changes. Setting the key's current name, `reload_interval`, overrides this default.
-    reload: 10s
+    # How often a pod checks its configuration for changes.
+    reload_interval: 10s
 
 accessFiles:
   users:
@@ -154,7 +154,7 @@ persistence:
   accessModes: [ReadWriteOnce]
   annotations: {}
 
-# CPU and memory: see [sizing](#sizing). With a limit of memory, `config.inbox.max_memory` is a quarter of it, and at most 256 MiB, if you do not set it.
+# CPU and memory: see [sizing](../../helm/rollcall/README.md#sizing). With a limit of memory, `config.inbox.max_memory` is a quarter of it, and at most 256 MiB, if you do not set it.
 resources:
   requests: { cpu: 50m, memory: 128Mi }
 
@@ -175,7 +175,7 @@ probes:
 podDisruptionBudget:
   # Whether a PodDisruptionBudget preserves a majority of every Raft group. With two pods it allows no eviction, and a single pod has none.
   enabled: true
-  # Maximum pods evicted at the same time, as a number or a percentage. It is lowered to what [the groups survive](#failures-and-evictions). Empty: that many, but an upgrade does not raise it above 1.
+  # Maximum pods evicted at the same time, as a number or a percentage. It is lowered to what [the groups survive](chart-lifecycle.md#failures-and-evictions). Empty: that many, but an upgrade does not raise it above 1.
   maxUnavailable: null
 
 # Pod spreading: `ScheduleAnyway` (preferred), `DoNotSchedule` (required), or empty (off).

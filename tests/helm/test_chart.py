@@ -38,6 +38,7 @@ REFUSED = [
     ({"config": {"cluster": {"replicas": 4}}}, ["/config/cluster/replicas", "1, 3, 5, 7"]),
     ({"replicas": 3}, ["'replicas' not allowed"]),
     ({"config": {"sinks": {"at_once": 1, "max_concurrent_requests": 2}}}, ["sinks.at_once is the former name"]),
+    ({"config": {"node": {"reload": "1s", "reload_interval": "2s"}}}, ["node.reload is the former name"]),
     ({"config": {"cluster": {"lesae": "7s"}}}, ["/config/cluster", "'lesae' not allowed"]),
     ({"config": {"cluster": {"peers": ["a:1"]}}}, ["/config/cluster", "'peers' not allowed"]),
     ({"config": {"cluster": {"lease": 7}}}, ["/config/cluster/lease", "got number, want string"]),
@@ -236,12 +237,20 @@ class Values(unittest.TestCase):
                     self.assertIn(text, str(refusal.exception))
 
     def test_what_the_documents_show_is_taken(self):
-        shown = [text for path in (CHART / "README.md", *ROOT.glob("docs/*.md")) for text in re.findall(r"^```yaml\n(.*?)^```", path.read_text(), re.M | re.S)]
+        shown = [text for path in (CHART / "README.md", *ROOT.glob("docs/**/*.md")) for text in re.findall(r"^```yaml\n(.*?)^```", path.read_text(), re.M | re.S)]
         # A Kubernetes manifest is not a file of values.
         shown = [text for text in shown if not text.startswith("apiVersion:")]
         self.assertTrue(shown)
         for text in shown:
             self.assertNotEqual(canonical(render(yaml.safe_load(text)).all), canonical(render().all), text)
+
+    def test_former_key_name_overrides_the_default_of_the_chart(self):
+        expected = canonical(render({"config": {"node": {"reload_interval": "3s"}}}).all)
+        self.assertNotEqual(expected, canonical(render().all))
+        for node in [{"reload": "3s"}, {"reload": "3s", "reload_interval": "3s"}, {"reload": "10s", "reload_interval": "3s"}]:
+            self.assertEqual(canonical(render({"config": {"node": node}}).all), expected, node)
+        self.assertEqual(canonical(render({"config": {"node": {"reload": None, "reload_interval": "3s"}}}).all), expected)
+        self.assertNotIn("node.reload", render({"config": {"node": {"reload": None}}}).toml())
 
     def test_pods_are_restarted_only_where_a_key_needs_it(self):
         before = render()

@@ -5,7 +5,7 @@ listeners:
   tls:
     proxy_protocol: v2
     trusted_proxies: [10.0.0.0/8]
-    max_packet: 64KiB
+    max_packet_size: 64KiB
 services:
   devices:
     type: LoadBalancer

@@ -5,7 +5,7 @@ preStopSeconds: 1
 probes:
   readiness: { periodSeconds: 1, failureThreshold: 1 }
 config:
-  node: { reload: 1s }
+  node: { reload_interval: 1s }
   drain: { timeout: 10s }
   cluster: { shards: 2 }
   inbox: { max_messages: 100000 }

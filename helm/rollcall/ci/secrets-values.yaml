@@ -5,7 +5,7 @@ image: { repository: registry.example.com/mqtt/rollcall, tag: 1.2.3, pullPolicy:
 imagePullSecrets: [{ name: pull }]
 config:
   cluster: { name: fleet, replicas: 5, lease: 8s }
-  inbox: { max_messages: 1000000, memory: 1GiB }
+  inbox: { max_messages: 1000000, max_memory: 1GiB }
   limits: { max_connections: 500000 }
   access: { anonymous: false }
   drain: { timeout: 2m }

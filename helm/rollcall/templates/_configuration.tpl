@@ -48,7 +48,6 @@ images, and renaming a key in the values restarts no pod. `.prefix` is the map's
 {{- $own := dict "bind" $bind "tls" (merge $tls (default dict $listener.tls)) }}
 {{- $_ := set $listeners $name (merge $own (omit $listener "enabled" "port" "hostPort" "tls")) }}
 {{- end }}
-{{- include "rollcall.useFormerNames" (dict "prefix" "listeners." "values" $listeners "formerNames" $formerNames) }}
 {{- $cluster := dict "rpc_bind" (printf "%s:7400" .Values.bindAddress) }}
 {{- if eq .Values.tls.nodes.source "off" }}
 {{- $_ := set $cluster "plaintext" true }}
@@ -58,7 +57,7 @@ images, and renaming a key in the values restarts no pod. `.prefix` is the map's
 {{- $_ := set $cluster "tls" $files }}
 {{- end }}
 {{- $http := dict "bind" (printf "%s:%d" .Values.bindAddress (int .Values.http.port)) }}
-{{- if not .Values.http.token.enabled }}{{ $_ := set $http "open" true }}{{ end }}
+{{- if not .Values.http.token.enabled }}{{ $_ := set $http "allow_unauthenticated" true }}{{ end }}
 {{- $devices := dict }}
 {{- if .Values.deviceHttp.enabled }}
 {{- $files := dict "cert" "/etc/rollcall/listeners/tls.crt" "key" "/etc/rollcall/listeners/tls.key" }}
@@ -75,9 +74,15 @@ images, and renaming a key in the values restarts no pod. `.prefix` is the map's
   "http" $http
   "cluster" $cluster
   "listeners" $listeners }}
+{{- include "rollcall.useFormerNames" (dict "prefix" "" "values" $own "formerNames" $formerNames) }}
 {{- $config := deepCopy .Values.config }}
-{{- /* The default in values.yaml has the former name, and must not conflict with a value under the current one. */}}
-{{- if and (dig "node" "reload_interval" "" $config) (eq (dig "node" "reload" "" $config) "10s") }}{{ $_ := unset $config.node "reload" }}{{ end }}
+{{- /* If both names are set, the one with the default yields. It comes from values.yaml, or from that of an earlier chart. */}}
+{{- $node := default dict $config.node }}
+{{- if and (hasKey $node "reload") (hasKey $node "reload_interval") }}
+{{- if eq (toString $node.reload_interval) "10s" }}{{ $_ := unset $node "reload_interval" }}
+{{- else if eq (default "10s" $node.reload) "10s" }}{{ $_ := unset $node "reload" }}
+{{- end }}
+{{- end }}
 {{- include "rollcall.useFormerNames" (dict "prefix" "" "values" $config "formerNames" $formerNames) }}
 {{- $_ := set $config "drain" (merge (default dict $config.drain) (dict "timeout" (printf "%ds" (include "rollcall.drainSeconds" . | int)))) }}
 {{- /* `auto` is the default. Without its line, a change of `replicaCount` leaves the pods' checksum as it is. */}}
@@ -86,7 +91,9 @@ images, and renaming a key in the values restarts no pod. `.prefix` is the map's
 {{- $_ := set $config "cluster" (merge (dict "shards" (int .)) (default dict $config.cluster)) }}
 {{- end }}
 {{- with include "rollcall.messageMemory" . }}
-{{- $_ := set $config "inbox" (merge (default dict $config.inbox) (dict "memory" .)) }}
+{{- $inbox := dict "max_memory" . }}
+{{- include "rollcall.useFormerNames" (dict "prefix" "inbox." "values" $inbox "formerNames" $formerNames) }}
+{{- $_ := set $config "inbox" (merge (default dict $config.inbox) $inbox) }}
 {{- end }}
 {{- if eq (include "rollcall.isClosed" .) "true" }}
 {{- $_ := set $config "access" (merge (dict "anonymous" false) (default dict $config.access)) }}

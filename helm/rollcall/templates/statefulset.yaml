@@ -97,6 +97,7 @@ spec:
             - { name: POD_INDEX, valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } } }
             - { name: ROLLCALL__NODE__NAME, value: $(POD_NAME) }
             # With it a node that was removed knows that it is wanted again.
+            {{- /* This is `node.host_id`, under the name that every image accepts: see rollcall.useFormerNames. */}}
             - { name: ROLLCALL__NODE__PLACE, valueFrom: { fieldRef: { fieldPath: metadata.uid } } }
             {{- if not (dig "node" "zone" "" .Values.config) }}
             # Kubernetes copies this label from the pod's node, by default from 1.35 on. Without it, the value is empty.
