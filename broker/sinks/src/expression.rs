@@ -24,6 +24,8 @@ pub use variables::VariableScope;
 const MAX_EXPRESSION_BYTES: usize = 4_096;
 /// How deeply operators, calls and brackets may be nested. Parsing and evaluation are recursive.
 const MAX_DEPTH: u16 = 24;
+/// The stack of the parser. Without optimization, it needs about 200 KiB for each level.
+const PARSER_STACK_BYTES: usize = 32 << 20;
 /// The size limit of a payload that an expression reads, and of a result.
 const MAX_VALUE_BYTES: usize = 256 << 10;
 /// The library's errors quote values, which can be as large as a payload.
@@ -100,7 +102,8 @@ impl Expression {
             return Err(CompileError::TooLong);
         }
         let parser = ENVIRONMENT.parser().max_recursion_depth(MAX_DEPTH);
-        let (tree, source_info) = parser.parse_with_source_info(source).map_err(|errors| {
+        let parsed = stacker::grow(PARSER_STACK_BYTES, || parser.parse_with_source_info(source));
+        let (tree, source_info) = parsed.map_err(|errors| {
             let first = errors.errors.into_iter().next();
             let ((line, column), reason) = first.map(|error| (error.pos, error.msg)).unwrap_or_default();
             CompileError::Invalid { line: line.max(1) as usize, column: column.max(1) as usize, reason }

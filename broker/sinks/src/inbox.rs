@@ -14,6 +14,7 @@ use rollcall_schema::ids::Seq;
 use rollcall_schema::shard::Acknowledge;
 use rollcall_util::clock::wall_ms;
 
+use super::definition::SinkKind;
 use super::format::RecordFormatter;
 use super::journal::{InboxPosition, SinkJournal, StoredContent, StoredItem, parse_name_number};
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
@@ -181,7 +182,7 @@ impl InboxBacklog {
 
     /// Returns whether a message is to be sent. `has_matched` means that the router has evaluated the condition.
     async fn is_wanted(&mut self, filter: &BacklogFilter, record: &Arc<SinkRecord>, has_matched: bool) -> bool {
-        if filter.has_looped(&record.message) {
+        if filter.skips_as_loop(&record.message) {
             self.progress.looped += 1;
             return false;
         }
@@ -333,6 +334,12 @@ impl SinkBacklog for InboxBacklog {
         journal.store_dead_letter(name, stored).await?;
         self.progress.finished_positions.extend(queued.item.record.position);
         Ok(())
+    }
+
+    fn may_skip_failed_items(&self) -> bool {
+        // Replays and a bridge's packet ids rely on positions without gaps.
+        let sink = &self.format.sink;
+        sink.has_rule() && sink.keep == 0 && sink.r#type != SinkKind::Bridge
     }
 
     async fn save(

@@ -26,6 +26,7 @@ use super::cipher::SecretCipher;
 use super::definition::{Sink, SinkOutputMode};
 use super::entry::{SINKS_SECTION, SinkEntry};
 use super::journal::SinkJournal;
+use super::messages::sink_client_id;
 use super::placement::{self, SinkDuty};
 use super::progress::{self, StallDetector};
 use super::setup::{InvalidSinkError, SinkFactory, SinkTestError};
@@ -38,6 +39,8 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before a sink that has stopped is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// How long saving a rule waits for its worker.
+const WORKER_START_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a changed or paused sink may take to finish its requests and store its position.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
@@ -129,7 +132,16 @@ impl SinkManager {
             return Ok(true);
         };
         self.factory.subscribe(name, &entry.sink).await.map_err(OperationError::from)?;
-        self.store_entry(name, before, &entry).await.map_err(PutSinkError::from)
+        let client_id = sink_client_id(name);
+        let session_epoch = || cluster.roster().session(&client_id).map(|session| session.epoch);
+        let epoch_before = session_epoch();
+        let existed = self.store_entry(name, before, &entry).await?;
+        if entry.has_worker() && entry.sink.has_rule() && !entry.sink.messages.is_empty() {
+            // QoS 0 messages are not queued, so they reach the rule only once its new worker has claimed the session.
+            let mut applied = cluster.replica().applied();
+            drop(timeout(WORKER_START_TIMEOUT, applied.wait_for(|_| session_epoch() > epoch_before)).await);
+        }
+        Ok(existed)
     }
 
     /// Connects to the destination of a definition that [`Self::put`] would accept, and stores nothing.

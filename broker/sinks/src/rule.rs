@@ -11,12 +11,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use rollcall_proto::message::Message;
 use rollcall_util::blocking::spawn_blocking;
 
 use crate::bridge::path::BridgePath;
-use crate::definition::Sink;
+use crate::definition::{Sink, SinkKind};
 use crate::destination::{Destination, SendAttempt};
 use crate::expression::{CompileError, EvaluationError, Expression, ExpressionOutput};
 use crate::format::JSON_CONTENT_TYPE;
@@ -44,12 +43,20 @@ pub(crate) struct RuleError {
     source: EvaluationError,
 }
 
+/// The outcome for the first records of a batch. The others were not sent.
+pub(crate) struct PartialOutcome {
+    pub records: usize,
+    pub outcome: SendOutcome,
+}
+
 /// The compiled expressions of a sink.
 pub(crate) struct SinkRule {
     condition: Option<Expression>,
     transform: Option<Expression>,
     /// The expressions in all templates by their source, each with the field that has it.
     template_expressions: BTreeMap<Arc<str>, (String, Expression)>,
+    /// Whether the output is retained, so that the deletion of a retained message must be passed on unchanged.
+    retains: bool,
 }
 
 impl SinkRule {
@@ -70,31 +77,30 @@ impl SinkRule {
                 template_expressions.insert(source.into(), (field.clone(), compile(&field, source)?));
             }
         }
-        Ok(SinkRule { condition, transform, template_expressions })
+        let retains = sink.retain || sink.r#type == SinkKind::Bridge;
+        Ok(SinkRule { condition, transform, template_expressions, retains })
     }
 
-    /// Applies the rule to a batch and sends it. The queue keeps the original records, so a dead letter can be retried
-    /// with a corrected rule.
-    pub fn send(
-        self: Arc<Self>,
-        destination: Arc<dyn Destination>,
-        attempt: SendAttempt,
-    ) -> BoxFuture<'static, SendOutcome> {
-        if self.transform.is_none() && self.template_expressions.is_empty() {
-            return destination.send(attempt);
-        }
-        Box::pin(async move {
+    /// Applies the rule to a batch, and sends it up to the first record for which the rule fails. The queue keeps the
+    /// original records, so a dead letter can be retried with a corrected rule.
+    pub async fn send(self: Arc<Self>, destination: Arc<dyn Destination>, mut attempt: SendAttempt) -> PartialOutcome {
+        if self.transform.is_some() || !self.template_expressions.is_empty() {
             let records = attempt.records;
             // A whole batch may take too long for a thread that also serves clients.
-            let applying = spawn_blocking(move || -> Result<Vec<_>, RuleError> {
-                records.iter().map(|record| self.apply(record).map(Arc::new)).collect()
-            });
-            match applying.await {
-                Ok(Ok(records)) => destination.send(SendAttempt { records, ..attempt }).await,
-                Ok(Err(error)) => SendOutcome::rejected(error),
-                Err(error) => SendOutcome::retry_later(error),
-            }
-        })
+            attempt.records = match spawn_blocking(move || self.apply_until_failure(&records)).await {
+                Ok(Ok(records)) => records,
+                Ok(Err(error)) => return PartialOutcome { records: 1, outcome: SendOutcome::rejected(error) },
+                Err(error) => return PartialOutcome { records: 1, outcome: SendOutcome::retry_later(error) },
+            };
+        }
+        PartialOutcome { records: attempt.records.len(), outcome: destination.send(attempt).await }
+    }
+
+    /// Returns the results before the first failure, or the error if the first record fails.
+    fn apply_until_failure(&self, records: &[Arc<SinkRecord>]) -> Result<Vec<Arc<SinkRecord>>, RuleError> {
+        let mut results = records.iter().map(|record| self.apply(record));
+        let first = results.next().transpose()?;
+        Ok(first.into_iter().chain(results.map_while(Result::ok)).map(Arc::new).collect())
     }
 
     /// Returns the record with its transformed payload and the values for its templates. All expressions read the
@@ -105,7 +111,8 @@ impl SinkRule {
             rendered.map_err(|source| RuleError { field: field.to_owned(), source })
         };
         let mut result = record.clone();
-        if let Some(transform) = self.transform.as_ref().filter(|_| !record.awaits_pubrel) {
+        let is_deletion = self.retains && record.message.retain && record.message.payload.is_empty();
+        if let Some(transform) = self.transform.as_ref().filter(|_| !is_deletion && !record.awaits_pubrel) {
             result.message = Arc::new(with_payload(&record.message, render("transform", transform)?));
         }
         for (source, (field, expression)) in &self.template_expressions {

@@ -181,6 +181,7 @@ impl SinkFactory {
                 topic: TopicTemplate::new(sink)?,
                 client_id: messages::sink_client_id(name).into(),
                 hop: BridgeHop::from_rule(self.cluster_id(), name),
+                published: Default::default(),
             })),
             SinkKind::File => {
                 let path = self.directory.join(format!("{name}.ndjson"));

@@ -1,10 +1,12 @@
 //! The topic sink, which publishes events, or republishes messages, on an MQTT topic in this cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
@@ -21,6 +23,8 @@ use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
 
 /// The maximum number of events that are published at once.
 const MAX_TOPIC_BATCH: usize = 64;
+/// Where rules cannot publish, besides the topics of events.
+const RESERVED_FOR_RULES: [&str; 3] = ["$SYS/#", "$dead-letter/#", "$share/#"];
 
 /// Why a record has no topic on which it may be published.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +33,7 @@ pub enum UnusableTopic {
     MissingValue,
     #[error("topic: {0}")]
     Invalid(#[from] TopicError),
-    #[error("topic: only the cluster itself publishes below $SYS and $events")]
+    #[error("topic: only the cluster itself publishes there")]
     Reserved,
 }
 
@@ -66,7 +70,8 @@ impl TopicTemplate {
     }
 
     fn is_reserved(&self, name: &str) -> bool {
-        topic::is_event_topic(name) || (self.has_rule && topic::matches("$SYS/#", name))
+        topic::is_event_topic(name)
+            || (self.has_rule && RESERVED_FOR_RULES.iter().any(|filter| topic::matches(filter, name)))
     }
 }
 
@@ -79,19 +84,46 @@ pub struct TopicDestination {
     pub client_id: ByteString,
     /// The sink's name in the path of republished messages.
     pub hop: BridgeHop,
+    /// Whether each republished record was accepted, by id, until the worker has learned that. It splits a batch with a
+    /// refused record, and the parts must not be published again.
+    pub published: Mutex<BTreeMap<String, bool>>,
 }
 
 impl TopicDestination {
-    async fn send_batch(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
-        let republishes = self.format.sink.republishes();
+    async fn publish_events(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
         let mut messages = Vec::with_capacity(records.len());
         for record in records {
             let topic = self.topic.render(record).map_err(SendOutcome::rejected)?;
-            let message = if republishes { self.republished(topic, record) } else { self.event_message(topic, record) };
-            messages.push((Message { retain: self.format.sink.retain, ..message }, None));
+            messages.push((self.event_message(topic, record), None));
         }
-        let to_outcome = if republishes { SendOutcome::unavailable } else { SendOutcome::retry_later };
-        self.router.publish_all(messages).await.map_err(to_outcome)
+        self.router.publish_all(messages).await.map_err(SendOutcome::retry_later)
+    }
+
+    async fn republish(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
+        let new: Vec<_> = records.iter().filter(|record| !self.published.lock().contains_key(&record.id)).collect();
+        let mut messages = Vec::with_capacity(new.len());
+        for record in &new {
+            // A dead letter has no position, so an operator can retry it.
+            if record.position.is_some() && BridgePath::has_looped_at_rule(&record.message, &self.hop) {
+                return Err(SendOutcome::rejected("it has passed through this sink, or too many others, before"));
+            }
+            let topic = self.topic.render(record).map_err(SendOutcome::rejected)?;
+            messages.push((self.republished(topic, record), None));
+        }
+        let is_accepted = self.router.publish_each(messages).await.map_err(SendOutcome::unavailable)?;
+        let mut published = self.published.lock();
+        published.extend(new.iter().map(|record| record.id.clone()).zip(is_accepted));
+        let is_refused = records.iter().any(|record| published.get(&record.id) == Some(&false));
+        if !is_refused || records.len() == 1 {
+            for record in records {
+                published.remove(&record.id);
+            }
+        }
+        if is_refused {
+            Err(SendOutcome::rejected("the full queue of a shared subscription refuses it"))
+        } else {
+            Ok(())
+        }
     }
 
     fn event_message(&self, topic: String, record: &SinkRecord) -> Message {
@@ -100,7 +132,7 @@ impl TopicDestination {
             let user = attributes.into_iter().collect();
             Box::new(PublishProperties { user, content_type: content_type.map(Into::into), ..Default::default() })
         });
-        Message { properties, ..Message::from_server(topic, body, QoS::AtLeastOnce) }
+        Message { properties, retain: self.format.sink.retain, ..Message::from_server(topic, body, QoS::AtLeastOnce) }
     }
 
     fn republished(&self, topic: String, record: &SinkRecord) -> Message {
@@ -109,6 +141,7 @@ impl TopicDestination {
             properties: original.properties.clone(),
             publisher: self.client_id.clone(),
             username: original.username.clone(),
+            retain: self.format.sink.retain,
             expires_at: original.expires_at,
             ..Message::from_server(topic, original.payload.clone(), QoS::AtLeastOnce)
         };
@@ -136,6 +169,13 @@ impl Destination for TopicDestination {
     }
 
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
-        send_async(async move { self.send_batch(&attempt.records).await })
+        send_async(async move {
+            let records = &attempt.records;
+            if self.format.sink.republishes() {
+                self.republish(records).await
+            } else {
+                self.publish_events(records).await
+            }
+        })
     }
 }

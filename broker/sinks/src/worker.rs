@@ -24,7 +24,7 @@ use super::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
 use super::permission::WebhookValidator;
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
-use super::rule::{BacklogFilter, SinkRule};
+use super::rule::{BacklogFilter, PartialOutcome, SinkRule};
 
 /// How often a sink's position is stored. After a crash, anything delivered since then is sent again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,6 +66,12 @@ pub trait SinkBacklog {
         journal: &SinkJournal,
     ) -> impl Future<Output = Result<(), OperationError>> + Send;
 
+    /// Returns whether later items may pass one for which the dead letters have no room. If that has a position, the
+    /// backlog must then offer it again to the next worker.
+    fn may_skip_failed_items(&self) -> bool {
+        false
+    }
+
     /// Stores the sink's position and the items that await a retry.
     fn save(
         &mut self,
@@ -75,7 +81,7 @@ pub trait SinkBacklog {
 }
 
 /// The items of a finished attempt, and its outcome.
-type CompletedAttempt = (Vec<Seq>, SendOutcome);
+type CompletedAttempt = (Vec<Seq>, PartialOutcome);
 
 /// Signals a sink's worker to stop, because the sink was changed, paused, moved or removed.
 #[derive(Clone)]
@@ -143,6 +149,8 @@ pub struct SinkWorker<B: SinkBacklog> {
     send_error: Option<String>,
     /// When the last attempt ended, or the first one after an idle period began.
     active_at: Instant,
+    /// Whether an item was skipped because the dead letters are full. Retrying or discarding them restarts the worker.
+    has_skipped_items: bool,
 }
 
 impl<B: SinkBacklog> SinkWorker<B> {
@@ -162,6 +170,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
             failure_logged_at: None,
             send_error: None,
             active_at: Instant::now(),
+            has_skipped_items: false,
         }
     }
 
@@ -289,7 +298,8 @@ impl<B: SinkBacklog> SinkWorker<B> {
         let is_stalled = !self.sending.is_empty() && self.active_at.elapsed() > *timeout;
         let ingress_error = ingress.as_ref().and_then(|ingress| ingress.lock().error.clone());
         let stall = is_stalled.then(|| "it does not answer in time (sinks.timeout)".to_owned());
-        match ingress_error.or_else(|| self.send_error.clone()).or(stall) {
+        let skipping = self.has_skipped_items.then(|| DEAD_LETTERS_FULL_ERROR.to_owned());
+        match ingress_error.or_else(|| self.send_error.clone()).or(stall).or(skipping) {
             Some(reason) => self.record_failure(&reason),
             // Keep an error that a previous worker stored while items still await an attempt.
             None if queue.items().len() > 0 && ingress.is_none() => {}
@@ -297,7 +307,13 @@ impl<B: SinkBacklog> SinkWorker<B> {
         }
     }
 
-    async fn handle_outcome(&mut self, seqs: &[Seq], outcome: SendOutcome) -> Result<(), OperationError> {
+    async fn handle_outcome(
+        &mut self,
+        seqs: &[Seq],
+        PartialOutcome { records, outcome }: PartialOutcome,
+    ) -> Result<(), OperationError> {
+        let (seqs, unsent) = seqs.split_at(records);
+        self.parts.queue.requeue(unsent);
         self.active_at = Instant::now();
         self.delay_next_request(&outcome);
         let WorkerParts { backlog, queue, journal, .. } = &mut self.parts;
@@ -334,13 +350,20 @@ impl<B: SinkBacklog> SinkWorker<B> {
         }
     }
 
-    /// Stores an item as a dead letter and removes it from the queue. If the dead letters are full, it is retried later
-    /// instead.
+    /// Stores an item as a dead letter and removes it from the queue. If the dead letters are full, it is skipped or
+    /// retried later instead.
     async fn dead_letter(&mut self, seq: Seq) -> Result<(), OperationError> {
         let WorkerParts { backlog, queue, journal, max_dead_letters, .. } = &mut self.parts;
         let Some(queued) = queue.get(seq) else { return Ok(()) };
-        if !journal.has_room_for_dead_letter(*max_dead_letters) {
-            queue.postpone(seq, wall_ms());
+        if self.has_skipped_items || !journal.has_room_for_dead_letter(*max_dead_letters) {
+            if backlog.may_skip_failed_items() {
+                let is_lost = !queued.is_stored() && backlog.to_record(queued.item.clone()).position.is_none();
+                journal.position.missed += u64::from(is_lost);
+                queue.remove(&[seq]);
+                self.has_skipped_items = true;
+            } else {
+                queue.postpone(seq, wall_ms());
+            }
             self.send_error = Some(DEAD_LETTERS_FULL_ERROR.to_owned());
             self.record_failure(DEAD_LETTERS_FULL_ERROR);
             return Ok(());

@@ -16,5 +16,5 @@ async fn forms_show_missing_fields_and_preview_disconnects() {
         client.subscribe("plant/7/#", QoS::AtMostOnce).await;
         clients.push(client);
     }
-    BrowserScript::start("page_forms.js", &cluster, &[cluster.nodes[0].api().base()]).finish(32).await;
+    BrowserScript::start("page_forms.js", &cluster, &[cluster.nodes[0].api().base()]).finish(47).await;
 }

@@ -1,7 +1,8 @@
 //! Sinks with conditions and transforms, and topic sinks that republish messages.
 
 use reqwest::{Method, StatusCode};
-use rollcall_proto::packet::QoS;
+use rollcall_proto::packet::{Ack, Packet, QoS};
+use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::put;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
@@ -51,7 +52,7 @@ async fn only_matching_messages_are_queued_and_republished_from_any_node() {
     let mut alarms = subscribe(&cluster, "alarms/#").await;
     for node in 0..3 {
         let mut pump = connect(&cluster, node, "pump").await;
-        for qos in [QoS::AtLeastOnce, QoS::AtMostOnce] {
+        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
             report(&mut pump, 80.0, qos).await;
             pump.publish("plant/7/temperature", b"unplugged", qos).await;
             report(&mut pump, 80.5, qos).await;
@@ -114,6 +115,54 @@ async fn failed_transform_makes_a_dead_letter_that_a_corrected_rule_delivers() {
 }
 
 #[apply(simulated!)]
+async fn full_dead_letters_neither_stop_a_rule_nor_lose_a_message() {
+    let cluster = PROFILE.start_with(1, &["sinks.max_dead_letters=1"]).await;
+    let rule = |transform| json!({ "type": "topic", "messages": ["in"], "transform": transform, "topic": "out" });
+    set_sink(&cluster, "double", rule("payload * 2")).await;
+    let mut client = subscribe(&cluster, "out").await;
+    for payload in [r#""1""#, r#""2""#, "3"] {
+        client.publish("in", payload.as_bytes(), QoS::AtLeastOnce).await;
+    }
+    assert_eq!(next_line(&mut client).await, "out 6");
+    wait_for_sink(&cluster, "double", |sink| sink["last_error"].to_string().contains("no more dead letters")).await;
+    set_sink(&cluster, "double", rule("int(payload) * 2")).await;
+    assert_eq!(next_line(&mut client).await, "out 4");
+}
+
+#[apply(simulated!)]
+async fn message_that_a_full_group_refuses_is_a_dead_letter_and_repeats_no_other() {
+    let cluster = PROFILE.start(1).await;
+    let group = json!({ "filter": "out/jobs", "max_messages": 1, "overflow": "reject" });
+    assert!(put(&cluster, "shared-groups/workers", group).await.is_success());
+    set_sink(&cluster, "move", json!({ "type": "topic", "messages": ["in/+"], "topic": "out/${Topic.2}" })).await;
+    control(&cluster, "move/pause").await;
+    let mut client = subscribe(&cluster, "out/door").await;
+    for (topic, payload) in [("in/jobs", "1"), ("in/door", "open"), ("in/jobs", "2"), ("in/door", "close")] {
+        client.publish(topic, payload.as_bytes(), QoS::AtLeastOnce).await;
+    }
+    control(&cluster, "move/resume").await;
+    wait_for_sink(&cluster, "move", |sink| sink["position"]["delivered"] == 3 && sink["dead_letters"] == 1).await;
+    client.publish("in/door", b"end", QoS::AtLeastOnce).await;
+    assert_eq!(client.messages_before(b"end").await.len(), 2);
+}
+
+#[apply(simulated!)]
+async fn job_that_fails_again_after_a_rule_has_requeued_it_is_a_dead_letter_of_the_sink() {
+    let cluster = PROFILE.start(1).await;
+    assert!(
+        put(&cluster, "shared-groups/workers", json!({ "filter": "jobs", "max_deliveries": 1 })).await.is_success()
+    );
+    set_sink(&cluster, "again", json!({ "type": "topic", "messages": ["$dead-letter/#"], "topic": "jobs" })).await;
+    let mut worker = subscribe(&cluster, "$share/workers/jobs").await;
+    worker.publish("jobs", b"poison", QoS::AtLeastOnce).await;
+    for _ in 0..2 {
+        let id = worker.next_message_without_ack().await.packet_id.expect("no packet id");
+        worker.send(&Packet::PubAck(Ack::new(id, ReasonCode::UnspecifiedError))).await.expect("failed to send PUBACK");
+    }
+    wait_for_sink(&cluster, "again", |sink| sink["dead_letters"] == 1).await;
+}
+
+#[apply(simulated!)]
 async fn rules_that_feed_each_other_republish_a_message_once_each() {
     let cluster = PROFILE.start(3).await;
     for (from, to) in [("a", "b"), ("b", "a")] {
@@ -124,7 +173,10 @@ async fn rules_that_feed_each_other_republish_a_message_once_each() {
     client.publish("a", b"0", QoS::AtLeastOnce).await;
     wait_for_sink(&cluster, "a", |sink| sink["position"]["looped"] == 1).await;
     client.publish("c", b"end", QoS::AtLeastOnce).await;
-    let payloads: Vec<_> = client.messages_before(b"end").await.into_iter().map(|message| message.payload).collect();
+    let mut payloads: Vec<_> =
+        client.messages_before(b"end").await.into_iter().map(|message| message.payload).collect();
+    // They have different publishers, so they may arrive in any order.
+    payloads.sort();
     assert_eq!(payloads, ["0", "1", "2"]);
 }
 

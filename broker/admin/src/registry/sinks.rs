@@ -335,10 +335,14 @@ pub async fn remove_dead_letters(
     ApiPath(name): ApiPath<String>,
     ApiQuery(query): ApiQuery<DeadLetterSeqFilter>,
 ) -> Result<Json<AffectedDeadLetterCount>, Problem> {
-    find_entry(&state, SINKS_SECTION, &name)?;
+    let SinkEntry { sink, .. } = decode_entry(&name, &find_entry(&state, SINKS_SECTION, &name)?)?;
     let dead = find_dead_letters(&state, &name, query.seq)?;
     let count = dead.len();
     write_entries(&state, UNDELIVERED_SECTION, dead.into_iter().map(|(letter, _)| (letter, None)).collect()).await?;
+    if sink.has_rule() {
+        // After a restart, it reads the messages again that it has skipped while its dead letters were full.
+        control::update_sink_entry(&state, &name, |entry| entry.revision += 1).await?;
+    }
     Ok(Json(AffectedDeadLetterCount { events: count }))
 }
 

@@ -35,20 +35,34 @@ impl Router {
     /// # Errors
     /// Returns an error if one of the messages could not be stored.
     pub async fn publish_all(&self, messages: Vec<(Message, Option<Qos2Receipt>)>) -> Result<(), ClusterError> {
-        let mut all = Vec::with_capacity(messages.len());
-        for (message, receipt) in messages {
+        let is_accepted = self.publish_each(messages).await?;
+        if is_accepted.contains(&false) { Err(ClusterError::QueueFull) } else { Ok(()) }
+    }
+
+    /// Like [`Self::publish_all`], but returns false for each message that the full queue of a group has refused. Its
+    /// other subscribers have received it.
+    ///
+    /// # Errors
+    /// Returns an error if one of the messages could not be stored for another reason.
+    pub async fn publish_each(&self, messages: Vec<(Message, Option<Qos2Receipt>)>) -> Result<Vec<bool>, ClusterError> {
+        let mut is_accepted = Vec::with_capacity(messages.len());
+        let mut unconfirmed = Vec::new();
+        let mut messages = messages.into_iter().peekable();
+        while let Some((message, receipt)) = messages.next() {
             let message = Arc::new(message);
-            let mut routed = self.publish_with(None, &message, receipt).await?.unwrap_or_default();
-            if message.retain {
-                // Wait now, because its ordering permit blocks the next retained message on the same topic.
-                routed.wait_for_confirmation().await?;
+            unconfirmed.push(self.publish_with(None, &message, receipt).await?.unwrap_or_default());
+            // The ordering permit of a retained message blocks the next one on its topic, so wait now.
+            if message.retain || messages.peek().is_none() {
+                for mut routed in unconfirmed.drain(..) {
+                    match routed.wait_for_confirmation().await {
+                        Ok(()) => is_accepted.push(true),
+                        Err(ClusterError::QueueFull) => is_accepted.push(false),
+                        Err(error) => return Err(error),
+                    }
+                }
             }
-            all.push(routed);
         }
-        for mut routed in all {
-            routed.wait_for_confirmation().await?;
-        }
-        Ok(())
+        Ok(is_accepted)
     }
 
     async fn publish_with(

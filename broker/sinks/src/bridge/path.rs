@@ -61,10 +61,12 @@ fn short_hash(text: &str) -> String {
 }
 
 /// Hashes a message's payload and last topic level. The other levels are left out, because bridges change topic
-/// prefixes.
-fn fingerprint(message: &Message) -> String {
+/// prefixes. After a rule, only the payload counts, because a loop through a rule may rename every level.
+fn fingerprint(message: &Message, path: &BridgePath) -> String {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(message.topic.rsplit('/').next().unwrap_or_default().as_bytes());
+    if !path.0.iter().any(BridgeHop::is_rule) {
+        hasher.update(message.topic.rsplit('/').next().unwrap_or_default().as_bytes());
+    }
     hasher.update(&message.payload);
     format!("{:08x}", hasher.finalize())
 }
@@ -78,8 +80,9 @@ impl BridgePath {
     pub fn from_message(message: &Message) -> Option<Self> {
         let value = message.properties.as_ref()?.user.get(PATH_PROPERTY)?;
         let mut words = value.split(' ');
-        let matches_fingerprint = words.next()? == fingerprint(message);
-        matches_fingerprint.then(|| BridgePath(words.take(MAX_HOPS + 1).map(|hop| BridgeHop(hop.into())).collect()))
+        let written = words.next()?;
+        let path = BridgePath(words.take(MAX_HOPS + 1).map(|hop| BridgeHop(hop.into())).collect());
+        (written == fingerprint(message, &path)).then_some(path)
     }
 
     /// Returns whether forwarding the message to this broker would be a loop.
@@ -87,9 +90,10 @@ impl BridgePath {
         self.0.contains(hop) || self.0.len() > MAX_HOPS
     }
 
-    /// Returns whether this sink must not republish the message.
-    pub fn would_loop_at_rule(&self, hop: &BridgeHop) -> bool {
-        self.0.contains(hop) || self.0.iter().filter(|hop| hop.is_rule()).count() >= MAX_RULE_HOPS
+    /// Returns whether the sink `hop` must not republish the message.
+    pub fn has_looped_at_rule(message: &Message, hop: &BridgeHop) -> bool {
+        let BridgePath(hops) = BridgePath::from_message(message).unwrap_or_default();
+        hops.contains(hop) || hops.iter().filter(|hop| hop.is_rule()).count() >= MAX_RULE_HOPS
     }
 
     /// Returns the path of the message that a sink republishes. That is a new message, which may go to every broker.
@@ -114,7 +118,7 @@ impl BridgePath {
 
     /// Stores this path in a message's user properties, replacing any other.
     pub fn write_to(&self, message: &mut Message) {
-        let value = self.0.iter().fold(fingerprint(message), |value, hop| format!("{value} {:.12}", hop.0));
+        let value = self.0.iter().fold(fingerprint(message, self), |value, hop| format!("{value} {:.12}", hop.0));
         BridgePath::remove_from(message);
         message.properties.get_or_insert_default().user.push(PATH_PROPERTY, &value);
     }
@@ -156,5 +160,15 @@ mod tests {
         assert!(path.would_loop(&BridgeHop::from_cluster_id(1)) && !path.would_loop(&BridgeHop::from_cluster_id(2)));
         assert!(BridgePath::from_message(&Message { topic: "lamp/state".into(), ..message.clone() }).is_none());
         assert!(BridgePath::from_message(&Message { payload: "OFF".into(), ..message }).is_none());
+    }
+
+    #[test]
+    fn rule_recognizes_its_output_on_any_topic() {
+        let rule = BridgeHop::from_rule(1, "hot");
+        let mut message = Message::from_server("out/x", "1", rollcall_proto::packet::QoS::AtLeastOnce);
+        BridgePath::default().after_rule(rule.clone()).write_to(&mut message);
+        message.topic = "in/y".into();
+        assert!(BridgePath::has_looped_at_rule(&message, &rule));
+        assert!(!BridgePath::has_looped_at_rule(&message, &BridgeHop::from_rule(2, "hot")));
     }
 }

@@ -66,6 +66,8 @@ pub enum SinkDefinitionError {
     InvalidMessageFilter { filter: String, source: TopicError },
     #[error("messages: {filter:?}: to receive events, omit messages")]
     MessageFilterMatchesEvents { filter: String },
+    #[error("messages: {filter:?}: sinks do not get the broker's statistics; use the metrics, or events")]
+    MessageFilterMatchesStatistics { filter: String },
     #[error("enrichments: {name:?}: a name has only a-z and 0-9, and is not one of {}", RESERVED_ATTRIBUTES.join(", "))]
     InvalidEnrichment { name: String },
     #[error("headers: {name:?} is not a valid header, or is set by the broker")]
@@ -195,6 +197,9 @@ impl Sink {
         for filter in &self.messages {
             topic::validate_filter(filter)
                 .map_err(|source| SinkDefinitionError::InvalidMessageFilter { filter: filter.clone(), source })?;
+            if self.has_rule() && filter.starts_with("$SYS/") && topic::is_reserved(filter) {
+                return Err(SinkDefinitionError::MessageFilterMatchesStatistics { filter: filter.clone() });
+            }
             if topic::overlap(filter, "$events/#") {
                 return Err(SinkDefinitionError::MessageFilterMatchesEvents { filter: filter.clone() });
             }

@@ -28,6 +28,7 @@ fn invalid_definitions_are_rejected_with_the_field_name() {
         (r#"{"type":"topic","topic":"$events/x"}"#, "topic"),
         (r#"{"type":"topic","topic":"$SYS/${Topic}","messages":["a"]}"#, "only the cluster"),
         (r#"{"type":"pull","secret":"k","condition":"true"}"#, "condition"),
+        (r#"{"type":"topic","topic":"a","messages":["$SYS/broker/uptime"]}"#, "statistics"),
         (r#"{"type":"file","mode":"batch"}"#, "batch"),
         (r#"{"type":"kafka","url":"kafka://a","topic":"t","table":"t"}"#, "table"),
         (r#"{"type":"bridge","url":"mqtt://a","messages":["a"]}"#, "messages"),

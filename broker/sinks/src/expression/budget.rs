@@ -29,9 +29,14 @@ pub(super) fn charge(steps: usize) -> Result<(), ExecutionError> {
     if STEPS.get() > MAX_STEPS { Err(ExecutionError::Interrupted) } else { Ok(()) }
 }
 
+/// Charges for reading a value without its elements.
+pub(super) fn charge_text(value: &dyn Val) -> Result<(), ExecutionError> {
+    charge(1 + bytes_of(value).map_or(0, <[u8]>::len) / BYTES_PER_STEP)
+}
+
 /// Charges for reading or copying a value with all its parts.
 pub(super) fn charge_value(value: &dyn Val) -> Result<(), ExecutionError> {
-    charge(1 + bytes_of(value).map_or(0, <[u8]>::len) / BYTES_PER_STEP)?;
+    charge_text(value)?;
     if let Some(list) = value.downcast_ref::<CelList<'_>>() {
         list.inner().iter().try_for_each(|element| charge_value(&**element))
     } else if let Some(map) = value.downcast_ref::<CelMap<'_>>() {

@@ -14,10 +14,12 @@ use cel::{DeclarationError, Env, ExecutionError, extensions};
 use chrono::{DateTime, Datelike as _};
 use regex_lite::{Regex, RegexBuilder};
 
-use super::budget::{bytes_of, charge, charge_value};
+use super::budget::{bytes_of, charge, charge_text, charge_value};
 
 /// Returns its first argument, and charges for its size. With a second, it charges that many steps for each element too.
 pub(super) const CHARGE: &str = "@charge";
+/// Like [`CHARGE`], but the elements of a list or map cost nothing.
+pub(super) const CHARGE_TEXT: &str = "@chargeText";
 /// Each arithmetic operator, and the function that replaces it.
 pub(super) const ARITHMETIC: [(&str, &str); 5] = [
     (operators::ADD, "@add"),
@@ -55,6 +57,7 @@ fn build_environment() -> Result<Env, DeclarationError> {
     let two = || vec![DYN_TYPE, DYN_TYPE];
     add(CHARGE, one(), charge_argument)?;
     add(CHARGE, two(), charge_argument)?;
+    add(CHARGE_TEXT, one(), |mut args| charge_text(&*args[0]).map(|()| args.swap_remove(0)))?;
     add("@add", two(), |args| match (args[0].as_adder(), as_float(&*args[0])) {
         (Some(left), None) => Ok(left.add(&*args[1])?.into_owned().into()),
         _ => calculate(&args, i64::checked_add, |left, right| left + right),

@@ -7,7 +7,7 @@
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SourceInfo, operators};
 
 use super::budget::{BYTES_PER_STEP, bytes_of};
-use super::functions::{ARITHMETIC, CHARGE, ENVIRONMENT, compile_regex, is_function};
+use super::functions::{ARITHMETIC, CHARGE, CHARGE_TEXT, ENVIRONMENT, compile_regex, is_function};
 use super::{CompileError, Expression, MAX_DEPTH, VariableScope};
 
 pub(super) fn check_and_rewrite(
@@ -46,7 +46,7 @@ impl Rewriter<'_> {
             _ => false,
         };
         if is_read {
-            wrap_in_charge(node, None);
+            wrap_in_call(node, CHARGE, None);
         }
         Ok(())
     }
@@ -72,10 +72,15 @@ impl Rewriter<'_> {
                     }
                 }
             }
+            // These copy the field that they select.
+            Expr::Call(call) if [operators::OPT_SELECT, operators::OPT_INDEX].contains(&&*call.func_name) => {
+                self.visit_operator(call)?;
+                wrap_in_call(node, CHARGE, None);
+            }
             Expr::Call(call) if is_operator(&call.func_name) => self.visit_operator(call)?,
             Expr::Call(call) => {
                 self.visit_function(node.id, call)?;
-                wrap_in_charge(node, None);
+                wrap_in_call(node, CHARGE, None);
             }
             Expr::Comprehension(comprehension) => self.visit_loop(comprehension)?,
             Expr::Struct(_) | Expr::Unspecified => {
@@ -87,7 +92,9 @@ impl Rewriter<'_> {
     }
 
     fn check_variable(&mut self, id: u64, name: &String) -> Result<(), CompileError> {
-        if self.loop_variables.contains(name) || ENVIRONMENT.types().find_type(name).is_some() {
+        // Without a call of `type`, a name such as `type` or `list` is a field that lacks its `payload.`.
+        let is_type = self.source_info.source.contains("type(") && ENVIRONMENT.types().find_type(name).is_some();
+        if is_type || self.loop_variables.contains(name) {
             return Ok(());
         }
         let names = self.scope.names();
@@ -98,7 +105,9 @@ impl Rewriter<'_> {
     }
 
     fn visit_operator(&mut self, call: &mut CallExpr) -> Result<(), CompileError> {
-        if let (operators::INDEX, [container, index]) = (&*call.func_name, &mut call.args[..]) {
+        if let (operators::INDEX | operators::OPT_INDEX | operators::OPT_SELECT, [container, index]) =
+            (&*call.func_name, &mut call.args[..])
+        {
             self.visit(container)?;
             return self.visit_operand(index);
         }
@@ -129,6 +138,12 @@ impl Rewriter<'_> {
             compile_regex(pattern.inner()).map_err(|error| self.error_at(*id, error.to_string()))?;
         }
         let mut arguments = call.target.as_deref_mut().into_iter().chain(&mut call.args);
+        if call.func_name == "size"
+            && let Some(argument) = arguments.next()
+        {
+            self.visit(argument)?;
+            wrap_in_call(argument, CHARGE_TEXT, None);
+        }
         arguments.try_for_each(|argument| self.visit_operand(argument))
     }
 
@@ -140,7 +155,7 @@ impl Rewriter<'_> {
         // The other parts come from the macro, and have nothing of the source.
         self.visit(&mut comprehension.loop_step)?;
         self.loop_variables.truncate(outer_variables);
-        wrap_in_charge(&mut comprehension.iter_range, Some(self.steps - outer_steps));
+        wrap_in_call(&mut comprehension.iter_range, CHARGE, Some(self.steps - outer_steps));
         Ok(())
     }
 
@@ -163,8 +178,8 @@ fn is_accumulator(node: &IdedExpr) -> bool {
     matches!(&node.expr, Expr::Ident(name) if name.starts_with('@'))
 }
 
-fn wrap_in_charge(node: &mut IdedExpr, steps_per_element: Option<usize>) {
+fn wrap_in_call(node: &mut IdedExpr, function: &str, steps_per_element: Option<usize>) {
     let literal = |steps| IdedExpr { id: 0, expr: Expr::Literal(LiteralValue::Int((steps as i64).into())) };
     let args = std::iter::once(std::mem::take(node)).chain(steps_per_element.map(literal)).collect();
-    node.expr = Expr::Call(CallExpr { func_name: CHARGE.to_owned(), target: None, args });
+    node.expr = Expr::Call(CallExpr { func_name: function.to_owned(), target: None, args });
 }

@@ -47,6 +47,7 @@ fn expressions_have_the_expected_results() {
 #[test]
 fn payload_is_json_text_or_bytes() {
     assert_eq!(render("payload.a", "\u{feff}{\"a\": 1}\r\n\0").unwrap(), "1");
+    assert_eq!(render("payload == 95.19999694824219", "95.19999694824219").unwrap(), "true");
     assert_eq!(render("payload == 'ON'", "ON").unwrap(), "true");
     assert_eq!(render("hex.encode(payload)", [0xff, 0]).unwrap(), "ff00");
     assert!(matches!(render("payload.a", "ON"), Err(EvaluationError::PayloadNotJson(_))));
@@ -66,6 +67,7 @@ fn invalid_expression_is_refused_with_its_position() {
         ("payload.a >", "line 1, column 12: "),
         ("qos > 0 &&\n 'ä' == paylod.a", "line 2, column 9: unknown variable paylod"),
         ("levels.all(l, l != '') && l == ''", "column 27: unknown variable l"),
+        ("type == 'alarm'", "unknown variable type"),
         ("event.reason", "unknown variable event"),
         ("rond(1.5)", "unknown function rond"),
         ("topic.replace('', topic)", "unknown function replace"),
@@ -79,9 +81,16 @@ fn invalid_expression_is_refused_with_its_position() {
 
 #[test]
 fn nesting_is_refused_before_it_exhausts_the_stack() {
-    for (open, close) in
-        [("(", ")"), ("[", "]"), ("abs(", ")"), ("", "+1"), ("", ".a"), ("levels.map(l,", ")"), ("retain?1:", "")]
-    {
+    for (open, close) in [
+        ("(", ")"),
+        ("[", "]"),
+        ("{1:", "}"),
+        ("abs(", ")"),
+        ("", "+1"),
+        ("", ".a"),
+        ("levels.map(l,", ")"),
+        ("retain?1:", ""),
+    ] {
         let nested = |depth| format!("{}qos{}", open.repeat(depth), close.repeat(depth));
         let compiles = |depth: &usize| Expression::compile(&nested(*depth), VariableScope::Message).is_ok();
         assert!(!compiles(&(4_000 / (open.len() + close.len()))), "{open}{close}");
@@ -95,6 +104,9 @@ fn nesting_is_refused_before_it_exhausts_the_stack() {
 fn work_and_sizes_are_limited() {
     let numbers = serde_json::json!((0..2_000).collect::<Vec<_>>()).to_string();
     assert_eq!(render("payload.exists(n, n > 1998)", &numbers).unwrap(), "true");
+    let object = format!(r#"{{"a": {numbers}}}"#);
+    assert_eq!(render("payload.a.exists(n, n > payload.?max.orValue(1998))", &object).unwrap(), "true");
+    assert_eq!(render("payload.a.all(n, n < size(payload.a))", &object).unwrap(), "true");
     let doubling = format!("[payload]{}", ".map(p, p + p)".repeat(12));
     for source in [
         "payload.exists(a, payload.exists(b, false)) || true",

@@ -28,7 +28,7 @@ const DEFAULT_COLUMNS: [(&str, &str); 8] = [
 /// Lists a table's columns, with names quoted by the server. Types come without their length, because a cast would
 /// silently truncate a long value.
 const COLUMNS_QUERY: &str = "SELECT attname::text, quote_ident(attname), format_type(atttypid, -1), attrelid::regclass::text, \
-     typcategory = 'D' FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid \
+     EXISTS (SELECT FROM pg_type WHERE atttypid IN (oid, typarray) AND typcategory = 'D') FROM pg_attribute \
      WHERE attrelid = $1::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
 
 /// The values of one column for all rows, and the type of that array.
@@ -49,7 +49,7 @@ pub struct TableColumn {
     quoted_name: String,
     type_name: String,
     quoted_table: String,
-    /// Whether it has a date or time type, or a domain of one.
+    /// Whether it has a date or time type, or a domain or array of one.
     is_time: bool,
 }
 

@@ -153,8 +153,8 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         self.schedule(probe.suspect);
     }
 
-    /// Requeues items without counting the attempt, because the sink was unavailable.
-    fn requeue(&mut self, seqs: &[Seq]) {
+    /// Requeues items without counting the attempt, because they were not sent or the sink was unavailable.
+    pub fn requeue(&mut self, seqs: &[Seq]) {
         for seq in seqs {
             if !self.is_first_in_lane(*seq) {
                 continue;

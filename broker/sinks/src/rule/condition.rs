@@ -12,6 +12,7 @@ use rollcall_access::registry::parse_value;
 use rollcall_cluster::Cluster;
 use rollcall_core::router::filter::{FilterResult, MessageFilter, SessionFilters, yield_after_steps};
 use rollcall_proto::message::Message;
+use rollcall_proto::topic::DEAD_LETTER_PREFIX;
 use rollcall_util::clock::wall_ms;
 
 use super::counts::ConditionCounter;
@@ -121,9 +122,10 @@ impl BacklogFilter {
         is_match
     }
 
-    /// Returns whether this sink, or too many others, have republished the message before.
-    pub fn has_looped(&self, message: &Message) -> bool {
-        let has_passed = |hop| BridgePath::from_message(message).is_some_and(|path| path.would_loop_at_rule(hop));
-        self.hop.as_ref().is_some_and(has_passed)
+    /// Returns whether a message is skipped because this sink, or too many others, have republished it before.
+    pub fn skips_as_loop(&self, message: &Message) -> bool {
+        // A group keeps no copy of a dead letter that a sink has stored, so that must become the sink's dead letter.
+        !message.topic.starts_with(DEAD_LETTER_PREFIX)
+            && self.hop.as_ref().is_some_and(|hop| BridgePath::has_looped_at_rule(message, hop))
     }
 }

@@ -42,7 +42,7 @@ pub struct SinkSample {
 /// What a sink would make of a sample.
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub struct SinkTrial {
-    /// Whether the sample passes `messages` and `condition`.
+    /// Whether the sample passes `messages` and `condition`. `types` and the other filters of events are not applied.
     matched: bool,
     /// Why the condition could not be evaluated or, if the sample has matched, why it would become a dead letter.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,7 +90,7 @@ impl SinkSample {
             let message = Message::from_server(topic, event.to_string(), QoS::AtLeastOnce);
             return Ok(Message { publisher: text("clientid").into(), ..message });
         }
-        let filter = sink.messages.first().map_or("#", String::as_str);
+        let filter = filters_of(sink).next().unwrap_or("#");
         let topic = self.topic.unwrap_or_else(|| filter.replace(['+', '#'], "sample"));
         topic::validate_name(&topic)?;
         let qos = QoS::from_bits(self.qos.unwrap_or(1)).ok_or(SinkTrialError::InvalidQos)?;
@@ -121,7 +121,7 @@ impl SinkTrial {
         let rule = SinkRule::compile(sink)?;
         let has_mqtt_topic = sink.r#type == SinkKind::Topic && sink.topic.is_some();
         let mqtt_topic = has_mqtt_topic.then(|| TopicTemplate::new(sink)).transpose()?;
-        let is_subscribed = sink.messages.iter().any(|filter| topic::matches(filter, &record.message.topic));
+        let is_subscribed = filters_of(sink).any(|filter| topic::matches(filter, &record.message.topic));
         if !is_subscribed && !sink.messages.is_empty() {
             return Ok(Self::failed(false, "the topic matches no filter in messages"));
         }
@@ -160,4 +160,9 @@ impl SinkTrial {
     fn failed(matched: bool, error: impl ToString) -> Self {
         SinkTrial { matched, error: Some(error.to_string()), ..Self::default() }
     }
+}
+
+/// Iterates over the sink's valid topic filters, without the prefix of a shared subscription.
+fn filters_of(sink: &Sink) -> impl Iterator<Item = &str> {
+    sink.messages.iter().filter_map(|text| Some(topic::TopicFilter::parse(text).ok()?.filter))
 }
