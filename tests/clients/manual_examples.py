@@ -4,12 +4,13 @@ manual_examples.py PROGRAM DOCUMENT LANGUAGE...
 
 The languages name the kinds of blocks to run:
   console  Commands after `$ `, each followed by its output. Spacing, times and other long numbers may differ, and `…`
-           stands for any text. A command that ends in `&` runs until the page is done.
+           stands for any text. A command that ends in `&` runs until the page is done. One that begins with `cd`
+           or `.` sets the directory and the environment of those that follow.
   sh       A script that must succeed.
   http     A request that the server on port 9000 must get.
 
 A block that begins with `# Needs` depends on something outside, and is skipped.
-The examples run against `rollcall dev`, unless the first block starts a broker itself.
+The examples run against `rollcall dev`, unless the first block starts a broker itself or copies the files for one.
 """
 
 import os
@@ -24,14 +25,15 @@ from pathlib import Path
 
 from documented_output import is_as_documented
 
-TIMEOUT_SECS = 45
+TIMEOUT_SECS = 90
 PROGRAM = Path(sys.argv[1]).resolve()
 PAGE = Path(sys.argv[2]).read_text()
 LANGUAGES = sys.argv[3:]
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+REPOSITORY = Path(__file__).resolve().parents[2]
 VARYING = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{4}-\d\d-\d\d[T ][\d:.]+Z?|\d{4,}"
 # Commands that continue over several lines do so with a backslash or a here-document.
 COMMAND = r"[^\n]*<<'END'\n.*?\nEND\n|.*?(?<!\\)\n"
+LOCAL_HOSTS = "localhost,127.0.0.1,127.0.0.11,127.0.0.12,127.0.0.13"
 requests = []
 
 
@@ -63,11 +65,21 @@ def start(command):
     subprocess.Popen(["bash", "-c", command], stdout=subprocess.DEVNULL)
 
 
+def update_environment(command):
+    """Runs a silent command, and keeps the directory and the variables that it leaves."""
+    ran = run(f"{command}env -0")
+    assert ran.returncode == 0, f"the manual has:\n{command}\nbut it fails:\n{ran.stdout}"
+    os.environ.update(variable.split("=", 1) for variable in ran.stdout.split("\0")[:-1])
+    os.chdir(os.environ["PWD"])
+
+
 def check_command(example):
     """Repeats the command until it prints what it should, because the previous one may take effect later."""
     command = re.match(COMMAND, example, re.DOTALL)[0]
     if command.endswith("&\n"):
         start(command)
+    elif re.fullmatch(r"(cd|\.) \S+\n", example):
+        update_environment(command)
     else:
         output = example.removeprefix(command)
         wait_for(example, lambda: run(command).stdout, lambda actual: matches(output, actual))
@@ -92,7 +104,7 @@ def follow_page():
     blocks = [(language, re.sub(f"(?m)^{indent}", "", block)) for indent, language, block in blocks]
     assert blocks, "the page has no examples"
     blocks = [(language, block) for language, block in blocks if not block.startswith("# Needs ")]
-    if blocks and not re.search(r"rollcall (serve|import)", blocks[0][1]):
+    if blocks and not re.search(r"rollcall (serve|import)|examples/production", blocks[0][1]):
         start("rollcall dev")
         check_command("rollcall ctl wait --nodes 3 --replicas 3\nthe cluster is ready")
     for language, block in blocks:
@@ -111,10 +123,11 @@ def main():
         threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", 9000), Webhook).serve_forever, daemon=True).start()
     with tempfile.TemporaryDirectory(prefix="rollcall-manual-", ignore_cleanup_errors=True) as directory:
         os.chdir(directory)
-        Path("docs").symlink_to(DOCS)
+        for name in ("docs", "examples"):
+            Path(name).symlink_to(REPOSITORY / name)
         Path("bin").mkdir()
         Path("bin/rollcall").symlink_to(PROGRAM)
-        os.environ.update(PATH=f"{directory}/bin:{os.environ['PATH']}:/usr/sbin", no_proxy="127.0.0.1", TZ="UTC")
+        os.environ.update(PATH=f"{directory}/bin:{os.environ['PATH']}:/usr/sbin", no_proxy=LOCAL_HOSTS, TZ="UTC")
         follow_page()
 
 

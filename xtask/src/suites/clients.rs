@@ -8,7 +8,7 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "clients",
-    about: "Mosquitto's clients, Paho, MQTT.js, device SDKs, HAProxy, S3, and every command in a terminal",
+    about: "Mosquitto's clients, Paho, MQTT.js, device SDKs, HAProxy, Prometheus, S3, and every command in a terminal",
     about_long: "against a release build",
     steps,
 };
@@ -16,7 +16,16 @@ pub const SUITE: Suite = Suite {
 pub const NPM: Requirement = Requirement::Npm("tests/clients");
 
 const REQUIREMENTS: &[Requirement] = &[
-    Requirement::Debian(&["chromium", "curl", "haproxy", "iproute2", "mosquitto", "mosquitto-clients", "openssl"]),
+    Requirement::Debian(&[
+        "chromium",
+        "curl",
+        "haproxy",
+        "iproute2",
+        "mosquitto",
+        "mosquitto-clients",
+        "openssl",
+        "prometheus",
+    ]),
     Requirement::Pip("tests/clients"),
     NPM,
     Requirement::Pip("tests/devices"),

@@ -1,0 +1,1 @@
+../../helm/rollcall/files/alerts.yaml
