@@ -151,6 +151,13 @@ async fn username_can_replace_client_id() {
     let _newer = RawClient::connect(address, &ClientOptions::v311("two").username("ann")).await;
     older.wait_for_close(HANG_TIMEOUT).await;
     assert!(!can_connect(address, &ClientOptions::v5("three")).await);
+    // Unlike an id that the server has assigned, the username has a presence history.
+    RawClient::connect(address, &ClientOptions::v5("").username("bob")).await.disconnect().await;
+    until("bob has a record", HANG_TIMEOUT, || async {
+        let record = cluster.nodes[0].api().get("presence/bob").await?;
+        if record["reason"] == "normal" { Ok(()) } else { Err(record.to_string()) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -291,10 +291,12 @@ impl ClientAuthorization {
         if access.client_id_from_username {
             let username = session.username().filter(|name| !name.is_empty());
             request.client_id = username.ok_or(Refusal::NotAuthorized)?.clone();
+            request.client_id_assigned = false;
             session.set_client_id(request.client_id.clone());
         }
         if let Some(client_id) = &proof.client_id {
             request.client_id = client_id.as_str().into();
+            request.client_id_assigned = false;
             session.set_client_id(request.client_id.clone());
         }
         if proof.initial_message.is_some() && proof.device.is_none() {
