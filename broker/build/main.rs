@@ -3,6 +3,7 @@
 //! The UI needs Node.js and npm. Without them the build still succeeds, with a placeholder page that says what is
 //! missing.
 
+mod commit;
 mod manual;
 mod page;
 
@@ -13,6 +14,7 @@ const HTML_CONTENT_TYPE: &str = "text/html; charset=utf-8";
 
 fn main() -> io::Result<()> {
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
+    commit::export();
     page::build(&out_dir)?;
     let mut files = vec![
         static_file_source("/", HTML_CONTENT_TYPE, "page/index.html"),

@@ -10,7 +10,7 @@ mod restore;
 mod serve;
 mod syntax;
 
-use std::{ffi::OsString, fmt::Display, fs, num::NonZeroU32, path::PathBuf, process::ExitCode};
+use std::{ffi::OsString, fmt::Display, fs, num::NonZeroU32, path::PathBuf, process::ExitCode, sync::LazyLock};
 
 use clap::error::ErrorKind;
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -22,8 +22,17 @@ use crate::server::ServerOptions;
 
 const ABOUT: &str = "A clustered MQTT broker that always knows who is connected.";
 
+/// The output of `--version`. Only this crate knows Git's commit, so that a new one does not rebuild the others.
+static VERSION_AND_COMMIT: LazyLock<String> = LazyLock::new(|| {
+    let version = rollcall_config::version();
+    match option_env!("ROLLCALL_GIT_COMMIT") {
+        Some(commit) if version == env!("CARGO_PKG_VERSION") => format!("{version} ({commit})"),
+        Some(_) | None => version.to_owned(),
+    }
+});
+
 #[derive(Debug, Parser)]
-#[command(name = "rollcall", version = rollcall_config::version(), about = ABOUT, long_about = None, arg_required_else_help = true)]
+#[command(name = "rollcall", version = VERSION_AND_COMMIT.as_str(), about = ABOUT, long_about = None, arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
     command: CliCommand,
