@@ -1,4 +1,5 @@
-//! Renders the runbooks, and the documents that they link to, as HTML. Every node serves them, and alerts link to them.
+//! Renders the runbooks, the documents that they link to, and the reference pages of those, as HTML. Every node serves
+//! them, and alerts link to them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,21 +8,30 @@ use std::{fs, io};
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd, html};
 
 const DOCS_DIR: &str = "../docs";
+const REFERENCE_DIR: &str = "reference/";
 const RUNBOOKS_NAME: &str = "runbooks";
 
 /// Writes each document to `dir` as `NAME.html`, and returns their names.
 pub fn build(dir: &Path) -> io::Result<BTreeSet<String>> {
-    fs::create_dir_all(dir)?;
-    let runbooks = read_document(RUNBOOKS_NAME)?;
-    let linked = parse_markdown(&runbooks).filter_map(|event| match event {
-        Event::Start(Tag::Link { dest_url, .. }) => parse_document_link(&dest_url).map(|(name, _)| name.to_owned()),
-        _ => None,
-    });
-    let names: BTreeSet<String> = linked.chain([RUNBOOKS_NAME.to_owned()]).collect();
+    fs::create_dir_all(dir.join(REFERENCE_DIR))?;
+    let mut names = linked_documents(RUNBOOKS_NAME)?;
+    for guide in names.clone() {
+        names.extend(linked_documents(&guide)?.into_iter().filter(|name| name.starts_with(REFERENCE_DIR)));
+    }
+    names.insert(RUNBOOKS_NAME.to_owned());
     for name in &names {
-        fs::write(dir.join(format!("{name}.html")), render_page(&read_document(name)?, &names))?;
+        fs::write(dir.join(format!("{name}.html")), render_page(name, &read_document(name)?, &names))?;
     }
     Ok(names)
+}
+
+fn linked_documents(page: &str) -> io::Result<BTreeSet<String>> {
+    let text = read_document(page)?;
+    let linked = parse_markdown(&text).filter_map(|event| match event {
+        Event::Start(Tag::Link { dest_url, .. }) => link_target(page, &dest_url),
+        _ => None,
+    });
+    Ok(linked.collect())
 }
 
 fn read_document(name: &str) -> io::Result<String> {
@@ -34,25 +44,28 @@ fn parse_markdown(text: &str) -> impl Iterator<Item = Event<'_>> {
     Parser::new_ext(text, Options::ENABLE_TABLES)
 }
 
-/// Splits a link to a sibling Markdown document into its name and its anchor, including the `#`. Returns `None` for
-/// other links.
-fn parse_document_link(link: &str) -> Option<(&str, &str)> {
-    let (path, anchor) = link.split_at(link.find('#').unwrap_or(link.len()));
-    path.strip_suffix(".md").filter(|name| !name.contains('/')).map(|name| (name, anchor))
+/// Returns the name of the guide or reference page to which a link on `page` leads, or `None` for other links.
+fn link_target(page: &str, link: &str) -> Option<String> {
+    let path = link.split('#').next()?.strip_suffix(".md")?;
+    let name = match (page.starts_with(REFERENCE_DIR), path.strip_prefix("../")) {
+        (true, Some(outside)) => outside.to_owned(),
+        (true, None) => format!("{REFERENCE_DIR}{path}"),
+        (false, _) => path.to_owned(),
+    };
+    (!name.trim_start_matches(REFERENCE_DIR).contains('/')).then_some(name)
 }
 
 /// Returns the target that a link has on a node, or `None` if the target only exists in the repository.
-fn rewrite_link(link: &str, names: &BTreeSet<String>) -> Option<String> {
+fn rewrite_link(page: &str, link: &str, names: &BTreeSet<String>) -> Option<String> {
     if link.starts_with('#') || link.contains("://") {
         return Some(link.to_owned());
     }
-    let (name, anchor) = parse_document_link(link).filter(|(name, _)| names.contains(*name))?;
-    Some(format!("{name}{anchor}"))
+    names.contains(&link_target(page, link)?).then(|| link.replacen(".md", "", 1))
 }
 
 /// Renders a Markdown document as an HTML page. Images, and links to documents outside `names`, are reduced to their
 /// text.
-fn render_page(text: &str, names: &BTreeSet<String>) -> String {
+fn render_page(name: &str, text: &str, names: &BTreeSet<String>) -> String {
     let mut events: Vec<Event<'_>> = parse_markdown(text).collect();
     let mut is_kept = true;
     for index in 0..events.len() {
@@ -63,7 +76,7 @@ fn render_page(text: &str, names: &BTreeSet<String>) -> String {
         match &mut events[index] {
             Event::Start(Tag::Heading { id, .. }) => *id = Some(title.into()),
             Event::Start(Tag::Link { dest_url, .. }) => {
-                let target = rewrite_link(dest_url, names);
+                let target = rewrite_link(name, dest_url, names);
                 is_kept = target.is_some();
                 *dest_url = target.unwrap_or_default().into();
             }

@@ -1,7 +1,7 @@
 //! Certificates for every TLS connection except those to Kafka: PEM files, and the verification of chains.
 //!
 //! rustls runs TLS, but OpenSSL verifies chains and signatures, because devices and their authorities were set up for brokers
-//! that use it. This crate adds the policy of `docs/authentication.md`: where a chain may end (`trusted`), and which
+//! that use it. This crate adds the policy of `docs/reference/certificates.md`: where a chain may end (`trusted`), and which
 //! revocation lists apply (`revocation`).
 
 mod certificate;

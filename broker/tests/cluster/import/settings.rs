@@ -63,8 +63,8 @@ async fn go_auth_http_backend_is_imported() {
 
 #[tokio::test]
 async fn every_documented_directive_has_a_report_row() {
-    let guide =
-        std::fs::read_to_string(workspace_root().join("docs/migration.md")).expect("failed to read migration guide");
+    let path = workspace_root().join("docs/reference/import.md");
+    let guide = std::fs::read_to_string(path).expect("failed to read the import reference");
     let table =
         guide.split("### Directives").nth(1).and_then(|rest| rest.split("\n#").next()).expect("section not found");
     let first_cells = table.lines().filter_map(|row| row.strip_prefix("| `")?.split(" | ").next());
