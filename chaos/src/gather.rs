@@ -54,7 +54,7 @@ impl EventLogs {
         let event = LoggedEvent::from_json(item)?;
         self.digests[node].push((event.seq, event_digest(item)));
         if node == 0 {
-            self.presence_events.extend(PresenceEvent::from_json(&event, item)?);
+            self.presence_events.extend(PresenceEvent::from_json(&event, item)?.filter(|_| !event.is_of_sink()));
             self.events.push(event);
         }
         Ok(())

@@ -150,7 +150,9 @@ async fn message_that_a_full_group_refuses_is_a_dead_letter_and_repeats_no_other
 async fn job_that_fails_again_after_a_rule_has_requeued_it_is_a_dead_letter_of_the_sink() {
     let cluster = PROFILE.start(1).await;
     assert!(
-        put(&cluster, "shared-groups/workers", json!({ "filter": "jobs", "max_deliveries": 1 })).await.is_success()
+        put(&cluster, "shared-groups/workers", json!({ "filter": "jobs", "on_error_ack": "dead_letter" }))
+            .await
+            .is_success()
     );
     set_sink(&cluster, "again", json!({ "type": "topic", "messages": ["$dead-letter/#"], "topic": "jobs" })).await;
     let mut worker = subscribe(&cluster, "$share/workers/jobs").await;

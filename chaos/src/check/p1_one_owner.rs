@@ -77,6 +77,9 @@ fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
             }
         }
     }
+    for event in events.iter().filter(|event| event.is_of_sink()) {
+        open.remove(event.client.as_str());
+    }
     verdict.add_violations(open.len() as u64, || format!("connect without a disconnect: {open:?}"));
 }
 

@@ -11,7 +11,7 @@ use crate::run::schedule::FaultKind;
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P2 exact limits");
     let mut online = BTreeSet::new();
-    for event in &history.events {
+    for event in history.events.iter().filter(|event| !event.is_of_sink()) {
         match event.kind {
             LoggedEventKind::Connected => {
                 online.insert((&event.client, event.epoch));

@@ -37,7 +37,7 @@ type OnlineIntervals<'a> = HashMap<&'a str, Vec<(u64, u64, u64)>>;
 
 fn online_intervals(history: &RunHistory) -> OnlineIntervals<'_> {
     let mut intervals = OnlineIntervals::new();
-    for event in &history.events {
+    for event in history.events.iter().filter(|event| !event.is_of_sink()) {
         let client_intervals = intervals.entry(&event.client).or_default();
         match event.kind {
             LoggedEventKind::Connected => client_intervals.push((event.seq, u64::MAX, event.epoch)),

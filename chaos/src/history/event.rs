@@ -43,6 +43,12 @@ pub enum InvalidEvent {
 }
 
 impl LoggedEvent {
+    /// Returns whether it is about the session of a sink. That has events, but is no client: it is not listed, has no
+    /// history, counts towards no limit, and outlasts the run.
+    pub fn is_of_sink(&self) -> bool {
+        self.client.starts_with("$sink/")
+    }
+
     /// Parses an event of the HTTP API.
     ///
     /// # Errors
