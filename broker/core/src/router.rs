@@ -162,8 +162,9 @@ impl Router {
         batch.links.flush();
         for subscriber in &routes.local_subscribers {
             let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message));
-            let is_internal = !batch.messages.is_empty() && routes.internal_sessions.contains(&subscriber.client_id);
-            let dropped = match is_internal.then(|| self.filter_of(&subscriber.client_id)).flatten() {
+            let may_filter = routes.internal_sessions.contains(&subscriber.client_id)
+                && batch.messages.iter().any(|message| subscriber.receives_live(message));
+            let dropped = match may_filter.then(|| self.filter_of(&subscriber.client_id)).flatten() {
                 None => subscriber.mailbox.deliver_all(deliveries),
                 Some(filter) => {
                     // Collected first, so that the mailbox is not locked during the evaluation.

@@ -10,6 +10,7 @@ mod json;
 mod rewrite;
 mod variables;
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
@@ -84,12 +85,15 @@ impl ExpressionOutput {
     }
 }
 
+/// Variables by name, each with the sorted fields that are read, or `None` if it is used as a whole.
+type UsedVariables = BTreeMap<&'static str, Option<Vec<String>>>;
+
 /// A compiled expression.
 #[derive(Debug)]
 pub struct Expression {
     tree: IdedExpr,
     /// The variables that it reads. No others are computed.
-    variables: Vec<&'static str>,
+    variables: UsedVariables,
     /// The steps of its operators and literals, which every evaluation is charged.
     base_steps: usize,
 }
@@ -151,8 +155,9 @@ impl Expression {
         budget::charge(self.base_steps)?;
         let mut context = Context::with_env(ENVIRONMENT.clone());
         let mut is_json = true;
-        for name in &self.variables {
-            context.add_variable_as_val(*name, variables::value_of(name, message, time_ms, &mut is_json)?);
+        for (name, fields) in &self.variables {
+            let value = variables::value_of(name, fields.as_deref(), message, time_ms, &mut is_json)?;
+            context.add_variable_as_val(*name, value);
         }
         let to_error = if is_json { EvaluationError::Execution } else { EvaluationError::PayloadNotJson };
         context.resolve(&self.tree).map_err(to_error)

@@ -87,7 +87,12 @@ impl SinkRule {
         if self.transform.is_some() || !self.template_expressions.is_empty() {
             let records = attempt.records;
             // A whole batch may take too long for a thread that also serves clients.
-            attempt.records = match spawn_blocking(move || self.apply_until_failure(&records)).await {
+            let applied = if records.len() == 1 {
+                Ok(self.apply_until_failure(&records))
+            } else {
+                spawn_blocking(move || self.apply_until_failure(&records)).await
+            };
+            attempt.records = match applied {
                 Ok(Ok(records)) => records,
                 Ok(Err(error)) => return PartialOutcome { records: 1, outcome: SendOutcome::rejected(error) },
                 Err(error) => return PartialOutcome { records: 1, outcome: SendOutcome::retry_later(error) },

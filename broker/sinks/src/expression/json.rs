@@ -3,6 +3,7 @@
 //! The library's own conversion copies a payload three times, makes positive integers unsigned, and writes the keys of
 //! a map in random order.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt;
 
@@ -13,7 +14,7 @@ use cel::common::types::{CelBool, CelDouble, CelInt, CelList, CelMap, CelMapKey,
 use cel::common::value::Val;
 use cel::objects::OptionalValue;
 use chrono::SecondsFormat;
-use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use super::budget::charge;
 
@@ -21,11 +22,15 @@ use super::budget::charge;
 const MAX_EXACT_FLOAT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
 /// Parses a payload, and charges a step for each value. Returns `None` if it is not JSON, or exhausts the budget.
-pub(super) fn parse(payload: &[u8]) -> Option<Box<dyn Val + '_>> {
+///
+/// With `fields`, the other fields of the outermost object are left out.
+pub(super) fn parse<'a>(payload: &'a [u8], fields: Option<&[String]>) -> Option<Box<dyn Val + 'a>> {
     let payload = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload);
     // Firmware in C often sends the terminator of its string too.
     let payload = payload.strip_suffix(b"\0").unwrap_or(payload);
-    serde_json::from_slice(payload).ok().map(|ParsedValue(value)| value)
+    let mut deserializer = serde_json::Deserializer::from_slice(payload);
+    let value = deserializer.deserialize_any(ValueVisitor { fields }).ok()?;
+    deserializer.end().ok().map(|()| value)
 }
 
 /// Converts a result. Returns `None` if JSON cannot express it.
@@ -60,13 +65,19 @@ struct ParsedValue<'a>(Box<dyn Val + 'a>);
 impl<'de> Deserialize<'de> for ParsedValue<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         charge(1).map_err(D::Error::custom)?;
-        deserializer.deserialize_any(ValueVisitor).map(ParsedValue)
+        deserializer.deserialize_any(ValueVisitor { fields: None }).map(ParsedValue)
     }
 }
 
-struct ValueVisitor;
+#[derive(serde::Deserialize)]
+struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
 
-impl<'de> Visitor<'de> for ValueVisitor {
+struct ValueVisitor<'a> {
+    /// The fields to keep if the value is an object, or `None` for all.
+    fields: Option<&'a [String]>,
+}
+
+impl<'de> Visitor<'de> for ValueVisitor<'_> {
     type Value = Box<dyn Val + 'de>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -114,8 +125,12 @@ impl<'de> Visitor<'de> for ValueVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Self::Value, A::Error> {
         let mut entries = HashMap::new();
-        while let Some((key, ParsedValue(value))) = access.next_entry::<String, _>()? {
-            entries.insert(CelMapKey::from(key), value);
+        while let Some(FieldName(name)) = access.next_key()? {
+            if self.fields.is_none_or(|fields| fields.binary_search_by(|field| field.as_str().cmp(&name)).is_ok()) {
+                entries.insert(CelMapKey::String(name.into()), access.next_value::<ParsedValue<'de>>()?.0);
+            } else {
+                access.next_value::<IgnoredAny>()?;
+            }
         }
         Ok(Box::new(CelMap::from(entries)))
     }

@@ -8,18 +8,23 @@ use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, L
 
 use super::budget::{BYTES_PER_STEP, bytes_of};
 use super::functions::{ARITHMETIC, CHARGE, CHARGE_TEXT, ENVIRONMENT, compile_regex, is_function};
-use super::{CompileError, Expression, MAX_DEPTH, VariableScope};
+use super::{CompileError, Expression, MAX_DEPTH, UsedVariables, VariableScope};
 
 pub(super) fn check_and_rewrite(
     mut tree: IdedExpr,
     source_info: &SourceInfo,
     scope: VariableScope,
 ) -> Result<Expression, CompileError> {
-    let mut rewriter =
-        Rewriter { source_info, scope, loop_variables: Vec::new(), variables: Vec::new(), steps: 0, depth: 0 };
+    let mut rewriter = Rewriter {
+        source_info,
+        scope,
+        loop_variables: Vec::new(),
+        variables: UsedVariables::new(),
+        steps: 0,
+        depth: 0,
+    };
     rewriter.visit_operand(&mut tree)?;
-    rewriter.variables.sort_unstable();
-    rewriter.variables.dedup();
+    rewriter.variables.values_mut().flatten().for_each(|fields| fields.sort_unstable());
     Ok(Expression { tree, variables: rewriter.variables, base_steps: rewriter.steps })
 }
 
@@ -29,7 +34,7 @@ struct Rewriter<'a> {
     /// The variables of the loops around the current node.
     loop_variables: Vec<String>,
     /// The variables of the scope that were used so far.
-    variables: Vec<&'static str>,
+    variables: UsedVariables,
     /// The steps of the nodes that were visited so far.
     steps: usize,
     depth: u16,
@@ -61,8 +66,11 @@ impl Rewriter<'_> {
             Expr::Literal(literal) => {
                 self.steps += bytes_of(&*literal.to_val()).map_or(0, <[u8]>::len) / BYTES_PER_STEP
             }
-            Expr::Ident(name) => self.check_variable(node.id, name)?,
-            Expr::Select(select) => self.visit(&mut select.operand)?,
+            Expr::Ident(name) => self.check_variable(node.id, name, None)?,
+            Expr::Select(select) => match &select.operand.expr {
+                Expr::Ident(name) => self.check_variable(select.operand.id, name, Some(&select.field))?,
+                _ => self.visit(&mut select.operand)?,
+            },
             Expr::List(list) => list.elements.iter_mut().try_for_each(|element| self.visit_operand(element))?,
             Expr::Map(map) => {
                 for entry in &mut map.entries {
@@ -91,7 +99,8 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    fn check_variable(&mut self, id: u64, name: &String) -> Result<(), CompileError> {
+    /// Checks that a variable exists, and records that it is used, as a whole or for one `field`.
+    fn check_variable(&mut self, id: u64, name: &String, field: Option<&String>) -> Result<(), CompileError> {
         // Without a call of `type`, a name such as `type` or `list` is a field that lacks its `payload.`.
         let is_type = self.source_info.source.contains("type(") && ENVIRONMENT.types().find_type(name).is_some();
         if is_type || self.loop_variables.contains(name) {
@@ -100,7 +109,10 @@ impl Rewriter<'_> {
         let names = self.scope.names();
         let unknown = || self.error_at(id, format!("unknown variable {name}; this sink has {}", names.join(", ")));
         let variable = names.iter().find(|known| *known == name).ok_or_else(unknown)?;
-        self.variables.push(variable);
+        match (self.variables.entry(variable).or_insert(Some(Vec::new())), field) {
+            (Some(fields), Some(field)) => fields.push(field.clone()),
+            (fields, _) => *fields = None,
+        }
         Ok(())
     }
 

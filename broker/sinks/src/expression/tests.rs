@@ -29,6 +29,7 @@ fn expressions_have_the_expected_results() {
         ("payload.whole > 20.5 && payload.half > 21 && payload.whole == 21.0 && 1.0 in payload.list", "true"),
         ("[payload.whole + 0.5, payload.half - 1, payload.half * 2, payload.half % 2]", "[21.5,20.5,43,1.5]"),
         ("payload.whole * 9 / 5 + 32", "69.8"),
+        ("[payload.whole, size(payload), payload.half, payload['ts']]", "[21,5,21.5,1771280100]"),
         ("payload.id + 2", "9007199254740995"),
         ("[round(payload.half), round(2.345, 1), floor(-0.5), ceil(1), abs(-2)]", "[22,2.3,-1,1,2]"),
         ("fromUnixSeconds(payload.ts) + duration('1m')", "2026-02-16T22:16:00Z"),

@@ -38,9 +38,10 @@ impl VariableScope {
     }
 }
 
-/// Computes a variable. Clears `is_json` if that needs the payload as JSON, and it is not.
+/// Computes a variable, or at least its `fields`. Clears `is_json` if that needs the payload as JSON, and it is not.
 pub(super) fn value_of<'a>(
     name: &str,
+    fields: Option<&[String]>,
     message: &'a Message,
     time_ms: u64,
     is_json: &mut bool,
@@ -48,7 +49,7 @@ pub(super) fn value_of<'a>(
     Ok(match name {
         "payload" | "event" => {
             let payload = read_payload(message)?;
-            json::parse(payload).unwrap_or_else(|| {
+            json::parse(payload, fields).unwrap_or_else(|| {
                 *is_json = false;
                 std::str::from_utf8(payload).map_or_else(|_| Box::new(CelBytes::from(payload)) as _, text)
             })
