@@ -3984,6 +3984,47 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/sinks/{name}/try": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path: {
+                    name: string;
+                };
+                cookie?: never;
+            };
+            requestBody: {
+                content: {
+                    "application/json": components["schemas"]["SinkTrialRequest"];
+                };
+            };
+            responses: {
+                /** @description What the sink would send */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["SinkTrial"];
+                    };
+                };
+            };
+        };
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/sinks/{name}/validate": {
         parameters: {
             query?: never;
@@ -5083,6 +5124,25 @@ export interface components {
             text: string;
             /** @description How many more nodes may fail, whichever they are, without stopping any client. Null without a majority. */
             tolerated_failures?: number | null;
+        };
+        /** @description The results of a sink's condition on all nodes, up to 2 s ago. */
+        ConditionCounts: {
+            /**
+             * Format: int64
+             * @description For how many the condition could not be evaluated. They were not sent.
+             */
+            errors: number;
+            last_error?: string | null;
+            /**
+             * Format: int64
+             * @description The time of that error, in milliseconds since 1970.
+             */
+            last_error_at?: number | null;
+            /**
+             * Format: int64
+             * @description How many messages or events have matched.
+             */
+            matched: number;
         };
         /**
          * @description Whether clients are being served: `serving`, `impaired` or `not_serving`.
@@ -6275,6 +6335,11 @@ export interface components {
             inbox?: null | components["schemas"]["InboxPosition"];
             /**
              * Format: int64
+             * @description How many messages a sink of type `topic` has skipped, because it or eight other sinks had republished them.
+             */
+            looped?: number;
+            /**
+             * Format: int64
              * @description The number of events that were removed from the log before they were sent (`events.max_stored`), plus messages
              *     that were dropped because too many were queued (`sinks.max_messages`) or that could not be received.
              */
@@ -6645,6 +6710,7 @@ export interface components {
             lag_seconds: number;
             /** @description The sink's current error, or the last error of its newest waiting item or dead letter. Null if there is none. */
             last_error?: string | null;
+            matches?: null | components["schemas"]["ConditionCounts"];
             /**
              * @description The node that serves the sink. Omitted for type `pull`, and while a node runs an older version, in which case
              *     the leader serves all sinks.
@@ -7309,6 +7375,8 @@ export interface components {
                 [key: string]: string;
             };
             compression?: null | components["schemas"]["Compression"];
+            /** @description A CEL expression, such as `payload.celsius > 80`. Only messages or events for which it is true are sent. */
+            condition?: string | null;
             /** @description While this is false, nothing is delivered, and events stay in the log. */
             enabled?: boolean;
             /**
@@ -7388,12 +7456,14 @@ export interface components {
              */
             token_url?: string | null;
             /**
-             * @description For type `topic`: `${ClientId}` is replaced by the client id; characters that a topic level cannot contain
-             *     are percent-encoded. For `kafka`: a template for the Kafka topic. For `kafka_source`: one for the MQTT topic.
+             * @description For type `topic`: a template, in whose values the characters that a topic level cannot contain are
+             *     percent-encoded. For `kafka`: a template for the Kafka topic. For `kafka_source`: one for the MQTT topic.
              */
             topic?: string | null;
             /** @description For a bridge: lines of `PATTERN in|out|both QOS LOCAL_PREFIX REMOTE_PREFIX`. For a Kafka source: the topics to read. */
             topics?: string[];
+            /** @description A CEL expression whose result is sent instead of the message's payload or the event's data. */
+            transform?: string | null;
             type: components["schemas"]["Kind"];
             /** @description Only events of these CloudEvents types. */
             types?: string[];
@@ -7418,6 +7488,50 @@ export interface components {
             /** @description Whether it has also shown that a delivery would be accepted. */
             verified: boolean;
         };
+        /** @description A sample message, or for a sink of events a sample event. */
+        SinkSample: {
+            /** @description Default: `sample`. */
+            client_id?: string | null;
+            /** @description An event, as it is published on `$events/…`. */
+            event?: Record<string, never> | null;
+            payload?: string | null;
+            /** @description The user properties. */
+            properties?: {
+                [key: string]: string;
+            } | null;
+            /**
+             * Format: int32
+             * @description Default: 1.
+             */
+            qos?: number | null;
+            retain?: boolean | null;
+            /** @description Default: the sink's first filter, with `sample` for each wildcard. */
+            topic?: string | null;
+            /** @description The publisher's proved name. */
+            username?: string | null;
+        };
+        /** @description What a sink would make of a sample. */
+        SinkTrial: {
+            /** @description The text for each of `columns`, before it is converted to the column's type. */
+            columns?: {
+                [key: string]: string | null;
+            } | null;
+            /** @description Why the condition could not be evaluated or, if the sample has matched, why it would become a dead letter. */
+            error?: string | null;
+            key?: string | null;
+            /** @description Whether the sample passes `messages` and `condition`. `types` and the other filters of events are not applied. */
+            matched: boolean;
+            /** @description The payload after the transform, before `mode` wraps it. */
+            payload?: string | null;
+            /** @description Instead of `payload`, if that is not text. */
+            payload_base64?: string | null;
+            topic?: string | null;
+        };
+        /** @description A sample, and the definition to try it on. */
+        SinkTrialRequest: {
+            sample: components["schemas"]["SinkSample"];
+            sink?: null | components["schemas"]["Sink"];
+        };
         /** @description A sink and its delivery progress. Secrets are shown as `…`. Sending `…` back leaves the secret unchanged. */
         SinkView: {
             name: string;
@@ -7438,6 +7552,7 @@ export interface components {
             lag_seconds: number;
             /** @description The sink's current error, or the last error of its newest waiting item or dead letter. Null if there is none. */
             last_error?: string | null;
+            matches?: null | components["schemas"]["ConditionCounts"];
             /**
              * @description The node that serves the sink. Omitted for type `pull`, and while a node runs an older version, in which case
              *     the leader serves all sinks.
@@ -7471,6 +7586,8 @@ export interface components {
                 [key: string]: string;
             };
             compression?: null | components["schemas"]["Compression"];
+            /** @description A CEL expression, such as `payload.celsius > 80`. Only messages or events for which it is true are sent. */
+            condition?: string | null;
             /** @description While this is false, nothing is delivered, and events stay in the log. */
             enabled?: boolean;
             /**
@@ -7550,12 +7667,14 @@ export interface components {
              */
             token_url?: string | null;
             /**
-             * @description For type `topic`: `${ClientId}` is replaced by the client id; characters that a topic level cannot contain
-             *     are percent-encoded. For `kafka`: a template for the Kafka topic. For `kafka_source`: one for the MQTT topic.
+             * @description For type `topic`: a template, in whose values the characters that a topic level cannot contain are
+             *     percent-encoded. For `kafka`: a template for the Kafka topic. For `kafka_source`: one for the MQTT topic.
              */
             topic?: string | null;
             /** @description For a bridge: lines of `PATTERN in|out|both QOS LOCAL_PREFIX REMOTE_PREFIX`. For a Kafka source: the topics to read. */
             topics?: string[];
+            /** @description A CEL expression whose result is sent instead of the message's payload or the event's data. */
+            transform?: string | null;
             type: components["schemas"]["Kind"];
             /** @description Only events of these CloudEvents types. */
             types?: string[];
