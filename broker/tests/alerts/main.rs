@@ -99,15 +99,21 @@ async fn cause_disk_alerts(prometheus: &Prometheus, disk: &SmallDisk, fault: &Fa
     wait_for_alerts(prometheus, &["RollcallDiskFailed", "RollcallNotReady", "RollcallReplicaBehind"]).await;
 }
 
+/// Returns how often Prometheus has found `RollcallNoLeader` firing so far.
+async fn no_leader_evaluations(prometheus: &Prometheus) -> u64 {
+    let query = r#"sum(count_over_time(ALERTS{alertname="RollcallNoLeader",alertstate="firing"}[1h])) or vector(0)"#;
+    let samples = prometheus.query(query).await.expect("HTTP request failed");
+    samples[0]["value"][1].as_str().and_then(|count| count.parse().ok()).expect("the count is no number")
+}
+
 /// Removes a scrape target, corrupts the log of the node whose disk failed, and then kills a majority of the nodes.
 async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Prometheus, leader: usize, faulty: usize) {
+    // The alert waits only a second here, so it may have fired during the earlier faults, when a shard lost its leader.
+    let no_leader_before = no_leader_evaluations(prometheus).await;
     prometheus.set_targets(&cluster.nodes[..2]);
     wait_for_alerts(prometheus, &["RollcallNodeMissing"]).await;
     prometheus.set_targets(&cluster.nodes);
-    assert!(
-        !prometheus.fired_alerts().await.expect("HTTP request failed").contains("RollcallNoLeader"),
-        "only a target was missing"
-    );
+    assert_eq!(no_leader_evaluations(prometheus).await, no_leader_before, "only a target was missing");
     cluster.nodes[faulty].kill();
     FaultyDisk::for_data_dir(&cluster.nodes[faulty].spec.data_dir).heal();
     damage::truncate_log(&cluster.nodes[faulty].spec.data_dir).expect("failed to modify log files");
@@ -115,7 +121,11 @@ async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Promethe
     wait_for_alerts(prometheus, &["RollcallDataDamaged"]).await;
     cluster.nodes[faulty].kill();
     cluster.nodes[leader].kill();
-    wait_for_alerts(prometheus, &["RollcallDown", "RollcallNoLeader", "RollcallNoService"]).await;
+    wait_for_alerts(prometheus, &["RollcallDown", "RollcallNoService"]).await;
+    until("RollcallNoLeader fires", FIRING_TIMEOUT, || async {
+        if no_leader_evaluations(prometheus).await > no_leader_before { Ok(()) } else { Err("not firing".to_owned()) }
+    })
+    .await;
     prometheus.set_targets(&[]);
     wait_for_alerts(prometheus, &["RollcallNoTargets"]).await;
 }
