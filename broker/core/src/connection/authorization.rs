@@ -38,8 +38,8 @@ pub(super) struct ClientAuthorization {
     directory_generation: u64,
     /// Why this node refused the client or later disconnected it.
     refusal: Option<LoginError>,
-    /// When the credentials expire.
-    expires_at: Option<BootTime>,
+    /// When the credentials expire. Boxed, because most never do.
+    expires_at: Option<Box<BootTime>>,
     /// The subscriptions that were proposed and may not be in the roster yet, oldest first. A revocation covers them.
     pub proposed_subscriptions: LazyQueue<(ByteString, QoS)>,
 }
@@ -129,11 +129,11 @@ impl ClientAuthorization {
     }
 
     pub(super) fn expires_at(&self) -> Option<BootTime> {
-        self.expires_at
+        self.expires_at.as_deref().copied()
     }
 
     pub(super) fn is_expired(&self) -> bool {
-        self.expires_at.is_some_and(|at| at <= boottime())
+        self.expires_at().is_some_and(|at| at <= boottime())
     }
 
     /// Returns whether the policies allow the client to publish the message.
@@ -480,7 +480,8 @@ impl ClientAuthorization {
         let certificate = certificate.map(|presented| presented.expires_at_ms);
         let expires_at = proof.expires_at_ms.into_iter().chain(certificate).min();
         // The wall clock and the boot clock have different origins, so convert through the remaining time.
-        self.expires_at = expires_at.map(|at| boottime() + Duration::from_millis(at.saturating_sub(wall_ms())));
+        let remaining = expires_at.map(|at| Duration::from_millis(at.saturating_sub(wall_ms())));
+        self.expires_at = remaining.map(|remaining| Box::new(boottime() + remaining));
         let is_needed = proof.account.is_some() || proof.is_bearer;
         self.proof = is_needed.then(|| Box::new(proof));
     }
