@@ -144,6 +144,7 @@ SECTIONS = [
         ctl("sinks dead-letters backend"), ctl("sinks retry backend"), ctl("sinks discard backend"),
         ctl("sinks pause backend"), ctl("sinks resume backend"), ctl("sinks remove backend"),
         ctl("sinks check audit --file"), ctl("sinks set audit --file"), ctl("sinks test audit"), ctl("sinks replay audit --after 0"), ctl("sinks remove audit"),
+        ctl("sinks try hot --condition 'payload > 80' --transform 'payload + 273.15' --topic alarms --payload 85"),
     ]),
     ("Bridges", [
         ctl("bridges set cloud --remote mqtt://127.0.0.1:9 --topics 'sensors/# out 1'"), ctl("bridges pause cloud"),

@@ -325,9 +325,10 @@ impl SinkManager {
         let mut detectors = BTreeMap::<String, StallDetector>::new();
         loop {
             next_tick(MEASURE_INTERVAL).await;
-            self.factory.conditions.store_counts().await;
+            let definitions = self.definitions();
+            self.factory.conditions.store_counts(&definitions).await;
             let mut earlier = std::mem::take(&mut detectors);
-            for (name, definition) in self.definitions() {
+            for (name, definition) in definitions {
                 let Some(entry) = parse_value::<SinkEntry>(&definition) else { continue };
                 let after = entry.sink.after.unwrap_or_default();
                 let journal = SinkJournal::open(self.factory.cluster.clone(), name.clone(), after);

@@ -105,7 +105,7 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
         ("about", rollcall_admin::WarningKind::ALL.iter().map(|kind| kind.as_str()).collect()),
         ("sink", vec!["news"]),
     ]);
-    let sink = json!({ "type": "topic", "topic": "news" });
+    let sink = json!({ "type": "topic", "topic": "news", "condition": "true" });
     assert_eq!(put(&cluster, "sinks/news", sink).await, StatusCode::CREATED);
     assert_eq!(put(&cluster, "presence-groups/odd", json!({"client_id": "odd*"})).await, StatusCode::NO_CONTENT);
     assert_eq!(put(&cluster, "shared-groups/jobs", json!({"filter": "jobs/#"})).await, StatusCode::NO_CONTENT);
@@ -115,9 +115,10 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
         let missing: Vec<&str> =
             all_metrics().map(|metric| metric.name).filter(|name| !exported.contains(name)).collect();
         // A node omits a backlog that it cannot read in time, which must not look like a new series later.
-        let has_backlog =
-            |samples: &Vec<MetricSample>| samples.iter().any(|sample| sample.name == "rollcall_shared_group_queued");
-        if missing.is_empty() && samples.iter().all(has_backlog) {
+        // Neither must the counters of a condition, which each node compiles on its own tick.
+        let is_on_all_nodes = |name: &str| samples.iter().all(|node| node.iter().any(|sample| sample.name == name));
+        let late = ["rollcall_shared_group_queued", "rollcall_sink_condition_errors_total"];
+        if missing.is_empty() && late.into_iter().all(is_on_all_nodes) {
             Ok(samples)
         } else {
             Err(format!("missing: {missing:?}"))

@@ -175,9 +175,10 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     let concrete = concrete.replace("access/check", "access/check?clientid=documented&action=connect");
     let concrete = concrete.replace("access/dry-run", "access/dry-run?section=users&name=documented");
     let concrete = concrete.replace("{sn}", "1b").replace("{switch}", "activate").replace("{change}", "activate");
-    let has_body =
-        ["/publish", "/replay", "/test", "/rrpc", "/v1/import", "}/check"].iter().any(|end| path.ends_with(end))
-            || (method, path) == ("post", "/api/v1/sessions");
+    let has_body = ["/publish", "/replay", "/test", "/rrpc", "/v1/import", "}/check", "}/try"]
+        .iter()
+        .any(|end| path.ends_with(end))
+        || (method, path) == ("post", "/api/v1/sessions");
     let body = (method == "put" || has_body).then(|| request_body_for(path));
     let verb = Method::from_bytes(method.to_uppercase().as_bytes()).expect("invalid HTTP method");
     let response = cluster.nodes[0].api().request(verb, &concrete, body.as_ref()).await.expect("HTTP request failed");

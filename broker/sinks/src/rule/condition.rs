@@ -66,14 +66,13 @@ impl SinkConditions {
         cached.condition.clone()
     }
 
-    /// Adds what this node has counted to the registry, and forgets the sinks that were removed.
-    pub async fn store_counts(&self) {
-        let sinks: Vec<String> = self.by_sink.read().keys().cloned().collect();
-        for sink in sinks {
-            if let Some(condition) = self.get(&sink) {
-                condition.counter.store(&self.cluster, &sink).await;
-            } else {
-                self.by_sink.write().remove(&sink);
+    /// Adds what this node has counted to the registry, and forgets the sinks that are not in `definitions`. It also
+    /// compiles new conditions, so that their metrics start at 0.
+    pub async fn store_counts(&self, definitions: &BTreeMap<String, Bytes>) {
+        self.by_sink.write().retain(|sink, _| definitions.contains_key(sink));
+        for sink in definitions.keys() {
+            if let Some(condition) = self.get(sink) {
+                condition.counter.store(&self.cluster, sink).await;
             }
         }
     }
