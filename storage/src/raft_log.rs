@@ -8,10 +8,10 @@
 //! restart reads them. A record that cannot be read back fails the log too: a replica that has lost what it
 //! acknowledged must not vote or lead.
 
-mod end_mark;
 mod error;
 mod group;
 mod ledger;
+mod mark;
 mod options;
 mod record;
 mod replay;
@@ -41,8 +41,8 @@ pub use shared::RaftLogStats;
 
 use crate::disk::{create_dir, numbered_files};
 use crate::failure::{LogFailure, invalid_input};
-use end_mark::{EndMark, WalPosition};
 use group::{EntrySource, GroupLog};
+use mark::{END_MARK, SIZE_MARK, WalMark, WalPosition};
 use record::RECORD_HEADER_BYTES;
 use replay::WalReplay;
 use segment::{SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, WalSegment};
@@ -92,9 +92,9 @@ impl RaftLog {
         Ok(dir.try_exists()? && !numbered_files(dir, SEGMENT_SUFFIX)?.is_empty())
     }
 
-    /// Returns whether the log in `dir` has an intact end mark. Without one, opening it cannot detect a truncation.
+    /// Returns whether the log in `dir` has an intact end mark. Without one, opening it may miss lost records.
     pub fn has_end_mark(dir: &Path) -> bool {
-        EndMark::read(dir).is_some()
+        WalMark::read(dir, END_MARK).is_some()
     }
 
     /// Returns the index from which on the log has a group's entries, or `None` if it has never had one.
@@ -119,7 +119,9 @@ impl RaftLog {
         let (replay, tail) = WalReplay::run(dir, options)?;
         if !options.allow_shortened {
             let end = WalPosition { segment: tail.segment.number, offset: tail.end };
-            EndMark::create_if_missing(dir, end).map_err(io_error)?;
+            let size = WalPosition { offset: tail.allocated_bytes, ..end };
+            WalMark::create_if_missing(dir, END_MARK, end).map_err(io_error)?;
+            WalMark::create_if_missing(dir, SIZE_MARK, size).map_err(io_error)?;
         }
         let state = WalState::new(replay.groups, replay.segments);
         let shared = Arc::new(SharedWal::new(state));
@@ -130,7 +132,8 @@ impl RaftLog {
             ledger: replay.ledger,
             active: tail.segment,
             end: tail.end,
-            end_mark: EndMark::open(dir).map_err(io_error)?,
+            end_mark: WalMark::open(dir, END_MARK).map_err(io_error)?,
+            size_mark: WalMark::open(dir, SIZE_MARK).map_err(io_error)?,
             capacity: tail.capacity,
             allocated_bytes: tail.allocated_bytes,
             sealed_sizes: replay.sealed_sizes,

@@ -34,11 +34,11 @@ async fn node_with_truncated_log_waits_for_only_complete_replica() {
 }
 
 #[apply(simulated!)]
-async fn node_with_truncated_log_and_no_end_mark_waits_for_only_complete_replica() {
+async fn node_with_truncated_log_and_no_marks_waits_for_only_complete_replica() {
     check_truncated_log_loses_nothing(false, "raft-log/end is missing").await;
 }
 
-async fn check_truncated_log_loses_nothing(keeps_end_mark: bool, expected_log: &str) {
+async fn check_truncated_log_loses_nothing(keeps_marks: bool, expected_log: &str) {
     let mut cluster = PROFILE.start(3).await;
     create_offline_session(&cluster).await;
     cluster.nodes[2].kill();
@@ -46,8 +46,10 @@ async fn check_truncated_log_loses_nothing(keeps_end_mark: bool, expected_log: &
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
     damage::truncate_log(&cluster.nodes[1].spec.data_dir).expect("failed to modify log files");
-    if !keeps_end_mark {
-        std::fs::remove_file(cluster.nodes[1].spec.data_dir.join("raft-log/end")).expect("failed to remove end mark");
+    if !keeps_marks {
+        for mark in ["raft-log/end", "raft-log/size"] {
+            std::fs::remove_file(cluster.nodes[1].spec.data_dir.join(mark)).expect("failed to remove mark");
+        }
     }
     cluster.nodes[2].spawn();
     cluster.nodes[1].spawn();

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::end_mark::{EndMark, WalPosition};
 use super::error::RaftLogError;
 use super::group::GroupLog;
 use super::ledger::SegmentLedger;
+use super::mark::{END_MARK, SIZE_MARK, WalMark, WalPosition};
 use super::options::RaftLogOptions;
 use super::record::{DecodedRecord, RecordKind};
 use super::segment::{SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, WalSegment, was_durable};
@@ -95,11 +95,11 @@ impl WalReplay {
         }
         let to_log_error = io_error(segment.file.path());
         let end = valid as u64;
-        check_end_mark(dir, WalPosition { segment: segment.number, offset: end }, options)?;
+        check_marks(dir, WalPosition { segment: segment.number, offset: end }, bytes.len() as u64, options)?;
         let capacity = options.segment_size_bytes.max(end);
-        if bytes[valid..].iter().any(|&byte| byte != 0) {
+        if let Some(last_torn) = bytes[valid..].iter().rposition(|&byte| byte != 0) {
             tracing::warn!(path = %segment.file.path().display(), offset = valid, "truncating torn write in write-ahead log");
-            segment.zero_from(end).map_err(to_log_error)?;
+            segment.erase(end, last_torn + 1).map_err(to_log_error)?;
         } else {
             // A killed process may have left records in the page cache that were never synced.
             segment.file.sync_all().map_err(to_log_error)?;
@@ -170,19 +170,22 @@ impl WalReplay {
     }
 }
 
-/// Fails if the log ends before the position that the end mark records as synced.
-fn check_end_mark(dir: &Path, end: WalPosition, options: &RaftLogOptions) -> Result<(), RaftLogError> {
-    match EndMark::read(dir) {
-        Some(mark) if end < mark && !options.allow_shortened => {
-            Err(RaftLogError::Shortened { path: WalSegment::path_of(dir, mark.segment) })
-        }
-        Some(_) | None => Ok(()),
+/// Fails if the log's last record, or its last file of `file_bytes`, ends before the position that a mark records.
+fn check_marks(dir: &Path, end: WalPosition, file_bytes: u64, options: &RaftLogOptions) -> Result<(), RaftLogError> {
+    if options.allow_shortened {
+        return Ok(());
     }
+    for (name, found) in [(END_MARK, end), (SIZE_MARK, WalPosition { offset: file_bytes, ..end })] {
+        if let Some(mark) = WalMark::read(dir, name).filter(|mark| found < *mark) {
+            return Err(RaftLogError::Shortened { path: WalSegment::path_of(dir, mark.segment) });
+        }
+    }
+    Ok(())
 }
 
 /// Creates segment 1 of a new log.
 fn create_first_segment(dir: &Path, options: &RaftLogOptions) -> Result<ActiveSegment, RaftLogError> {
-    check_end_mark(dir, WalPosition::default(), options)?;
+    check_marks(dir, WalPosition::default(), 0, options)?;
     let capacity = options.segment_size_bytes;
     let to_log_error = io_error(dir);
     let segment = Arc::new(WalSegment::create(dir, 1, 0, capacity, options).map_err(&to_log_error)?);

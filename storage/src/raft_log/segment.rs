@@ -137,12 +137,10 @@ impl WalSegment {
         Ok(())
     }
 
-    /// Durably replaces everything from `end` on with zeros, so that the remains of a torn write can never become valid
-    /// records.
-    pub(crate) fn zero_from(&self, end: u64) -> std::io::Result<()> {
-        let allocated_bytes = self.file.len()?;
-        self.file.set_len(end)?;
-        self.file.preallocate(allocated_bytes)?;
+    /// Durably overwrites a torn write with zeros, so that its remains can never become valid records. The file keeps
+    /// its size, because a shorter one counts as damaged.
+    pub(crate) fn erase(&self, offset: u64, length: usize) -> std::io::Result<()> {
+        self.file.write_all_at(&vec![0; length], offset)?;
         self.file.sync_all()
     }
 

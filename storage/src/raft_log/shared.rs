@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::end_mark::WalPosition;
 use super::group::GroupLog;
 use super::ledger::SegmentPin;
+use super::mark::WalPosition;
 use super::record::RECORD_HEADER_BYTES;
 use super::segment::WalSegment;
 use crate::failure::LogFailure;

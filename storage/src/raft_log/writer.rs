@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::end_mark::{EndMark, WalPosition};
 use super::ledger::SegmentLedger;
+use super::mark::{WalMark, WalPosition};
 use super::options::RaftLogOptions;
 use super::record::{RecordKind, WalRecord};
 use super::segment::{SEGMENT_HEADER_BYTES, WalSegment};
@@ -34,7 +34,8 @@ pub(crate) struct WalWriter {
     pub(crate) active: Arc<WalSegment>,
     /// The offset after the active segment's last synced record.
     pub(crate) end: u64,
-    pub(crate) end_mark: EndMark,
+    pub(crate) end_mark: WalMark,
+    pub(crate) size_mark: WalMark,
     /// The size to which the active segment may grow.
     pub(crate) capacity: u64,
     /// The current file size of the active segment.
@@ -142,7 +143,7 @@ impl WalWriter {
         Ok((self.active.number, offset))
     }
 
-    /// Writes the buffer to the active segment, syncs it, and updates the end mark.
+    /// Writes the buffer to the active segment, syncs it, and updates the marks.
     fn flush(&mut self) -> io::Result<()> {
         if self.buf.is_empty() {
             return Ok(());
@@ -161,6 +162,7 @@ impl WalWriter {
         self.written_bytes += self.buf.len() as u64;
         self.end = end;
         self.end_mark.write(WalPosition { segment: self.active.number, offset: end });
+        self.size_mark.write_durably(WalPosition { segment: self.active.number, offset: self.allocated_bytes })?;
         self.buf.clear();
         self.buf.shrink_to(MAX_RETAINED_BUFFER_BYTES);
         Ok(())

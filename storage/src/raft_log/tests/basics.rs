@@ -193,6 +193,30 @@ fn log_that_has_lost_durable_records_is_refused() {
 }
 
 #[test]
+fn truncated_or_missing_segment_is_refused_although_a_power_cut_has_left_an_old_end_mark() {
+    // The log stays in its first allocation, grows, or continues in further segments.
+    for (segment_size_bytes, entry_bytes) in [(8 << 20, 100), (8 << 20, 100_000), (4096, 300)] {
+        let tmp = tempfile::tempdir().unwrap();
+        let open = || RaftLog::open(tmp.path(), RaftLogOptions { segment_size_bytes, ..RaftLogOptions::default() });
+        let log = open().unwrap();
+        let old_mark = fs::read(tmp.path().join(END_MARK)).unwrap();
+        append(&log, 1, entries(0..30, entry_bytes)).unwrap();
+        drop(log);
+        fs::write(tmp.path().join(END_MARK), old_mark).unwrap();
+        assert_eq!(read_all(&open().unwrap(), 1).len(), 30);
+
+        let last = segment_files(tmp.path()).pop().unwrap();
+        let last_record = record_offsets(&last).into_iter().nth_back(1).unwrap() as u64;
+        for length in [last_record + 50, last_record] {
+            fs::File::options().write(true).open(&last).unwrap().set_len(length).unwrap();
+            assert!(matches!(open(), Err(RaftLogError::Shortened { .. })));
+        }
+        fs::remove_file(last).unwrap();
+        assert!(matches!(open(), Err(RaftLogError::Shortened { .. })));
+    }
+}
+
+#[test]
 fn damaged_segment_is_detected_and_deleted_after_purge() {
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), RaftLogOptions::default()).unwrap();
