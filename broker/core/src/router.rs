@@ -204,11 +204,11 @@ impl Router {
         let is_declined =
             routes.has_only_internal_sessions && filter_results.declined_count() == routes.internal_sessions.len();
         let nodes = if message.qos == QoS::AtMostOnce && !is_declined { &routes.nodes } else { &routes.live_nodes };
-        let mut destinations = PublishDestinations {
-            inboxes: routes.inbox_targets.for_message(message),
-            ..PublishDestinations::default()
-        };
-        filter_results.apply(&mut destinations.inboxes);
+        let mut destinations = PublishDestinations::default();
+        if !is_declined {
+            destinations.inboxes = routes.inbox_targets.for_message(message);
+            filter_results.apply(&mut destinations.inboxes);
+        }
         for node in nodes {
             if let Some(link) = links.link_to(&self.cluster, *node)
                 && self.check_link(&link, message)?

@@ -17,11 +17,11 @@ use regex_lite::{Regex, RegexBuilder};
 use super::budget::{bytes_of, charge, charge_text, charge_value};
 
 /// Returns its first argument, and charges for its size. With a second, it charges that many steps for each element too.
-pub(super) const CHARGE: &str = "@charge";
-/// Like [`CHARGE`], but the elements of a list or map cost nothing.
-pub(super) const CHARGE_TEXT: &str = "@chargeText";
+pub(super) const CHARGE_FUNCTION: &str = "@charge";
+/// Like [`CHARGE_FUNCTION`], but the elements of a list or map cost nothing.
+pub(super) const CHARGE_TEXT_FUNCTION: &str = "@chargeText";
 /// Each arithmetic operator, and the function that replaces it.
-pub(super) const ARITHMETIC: [(&str, &str); 5] = [
+pub(super) const ARITHMETIC_FUNCTIONS: [(&str, &str); 5] = [
     (operators::ADD, "@add"),
     (operators::SUBSTRACT, "@subtract"),
     (operators::MULTIPLY, "@multiply"),
@@ -45,6 +45,12 @@ pub(super) fn is_function(name: &str) -> bool {
     ENVIRONMENT.function(name).is_some() && !UNBOUNDED_FUNCTIONS.contains(&name)
 }
 
+/// Returns whether a function has an overload with `count` arguments, including the receiver of a method.
+pub(super) fn accepts_argument_count(name: &str, count: usize) -> bool {
+    let mut overloads = ENVIRONMENT.function(name).into_iter().flat_map(|function| function.overloads());
+    overloads.any(|overload| overload.arg_types().len() == count)
+}
+
 fn build_environment() -> Result<Env, DeclarationError> {
     let mut env = Env::stdlib();
     env.add_extension(extensions::strings)?;
@@ -55,9 +61,9 @@ fn build_environment() -> Result<Env, DeclarationError> {
     };
     let one = || vec![DYN_TYPE];
     let two = || vec![DYN_TYPE, DYN_TYPE];
-    add(CHARGE, one(), charge_argument)?;
-    add(CHARGE, two(), charge_argument)?;
-    add(CHARGE_TEXT, one(), |mut args| charge_text(&*args[0]).map(|()| args.swap_remove(0)))?;
+    add(CHARGE_FUNCTION, one(), charge_argument)?;
+    add(CHARGE_FUNCTION, two(), charge_argument)?;
+    add(CHARGE_TEXT_FUNCTION, one(), |mut args| charge_text(&*args[0]).map(|()| args.swap_remove(0)))?;
     add("@add", two(), |args| match (args[0].as_adder(), as_float(&*args[0])) {
         (Some(left), None) => Ok(left.add(&*args[1])?.into_owned().into()),
         _ => calculate(&args, i64::checked_add, |left, right| left + right),

@@ -4,11 +4,25 @@
 //! The work of an operator or function is linear in the size of its arguments. So it is enough to charge for each value
 //! that is read from a variable or returned by a function, and for the body of a loop once per element.
 
-use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SourceInfo, operators};
+use cel::common::ast::{
+    CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SelectExpr, SourceInfo, operators,
+};
 
 use super::budget::{BYTES_PER_STEP, bytes_of};
-use super::functions::{ARITHMETIC, CHARGE, CHARGE_TEXT, ENVIRONMENT, compile_regex, is_function};
+use super::functions::{
+    ARITHMETIC_FUNCTIONS, CHARGE_FUNCTION, CHARGE_TEXT_FUNCTION, ENVIRONMENT, accepts_argument_count, compile_regex,
+    is_function,
+};
 use super::{CompileError, Expression, MAX_DEPTH, UsedVariables, VariableScope};
+
+const COMPARISON_OPERATORS: [&str; 6] = [
+    operators::EQUALS,
+    operators::NOT_EQUALS,
+    operators::LESS,
+    operators::LESS_EQUALS,
+    operators::GREATER,
+    operators::GREATER_EQUALS,
+];
 
 pub(super) fn check_and_rewrite(
     mut tree: IdedExpr,
@@ -51,7 +65,7 @@ impl Rewriter<'_> {
             _ => false,
         };
         if is_read {
-            wrap_in_call(node, CHARGE, None);
+            wrap_in_call(node, CHARGE_FUNCTION, None);
         }
         Ok(())
     }
@@ -68,7 +82,12 @@ impl Rewriter<'_> {
             }
             Expr::Ident(name) => self.check_variable(node.id, name, None)?,
             Expr::Select(select) => match &select.operand.expr {
-                Expr::Ident(name) => self.check_variable(select.operand.id, name, Some(&select.field))?,
+                Expr::Ident(name) => {
+                    self.check_variable(select.operand.id, name, Some(&select.field))?;
+                    if !select.test {
+                        node.expr = to_index_call(select);
+                    }
+                }
                 _ => self.visit(&mut select.operand)?,
             },
             Expr::List(list) => list.elements.iter_mut().try_for_each(|element| self.visit_operand(element))?,
@@ -83,12 +102,12 @@ impl Rewriter<'_> {
             // These copy the field that they select.
             Expr::Call(call) if [operators::OPT_SELECT, operators::OPT_INDEX].contains(&&*call.func_name) => {
                 self.visit_operator(call)?;
-                wrap_in_call(node, CHARGE, None);
+                wrap_in_call(node, CHARGE_FUNCTION, None);
             }
             Expr::Call(call) if is_operator(&call.func_name) => self.visit_operator(call)?,
             Expr::Call(call) => {
                 self.visit_function(node.id, call)?;
-                wrap_in_call(node, CHARGE, None);
+                wrap_in_call(node, CHARGE_FUNCTION, None);
             }
             Expr::Comprehension(comprehension) => self.visit_loop(comprehension)?,
             Expr::Struct(_) | Expr::Unspecified => {
@@ -123,8 +142,15 @@ impl Rewriter<'_> {
             self.visit(container)?;
             return self.visit_operand(index);
         }
+        // Comparing with a literal reads no more than the literal's size, which is charged already.
+        if COMPARISON_OPERATORS.contains(&&*call.func_name)
+            && self.loop_variables.is_empty()
+            && call.args.iter().any(|argument| matches!(argument.expr, Expr::Literal(_)))
+        {
+            return call.args.iter_mut().try_for_each(|argument| self.visit(argument));
+        }
         // The library appends to a loop's result in place only if it finds its own operator there.
-        if let Some((_, function)) = ARITHMETIC.iter().find(|(operator, _)| *operator == call.func_name)
+        if let Some((_, function)) = ARITHMETIC_FUNCTIONS.iter().find(|(operator, _)| *operator == call.func_name)
             && !call.args.iter().any(is_accumulator)
         {
             call.func_name = (*function).to_owned();
@@ -144,6 +170,9 @@ impl Rewriter<'_> {
         if !is_function(&call.func_name) {
             return Err(self.error_at(id, format!("unknown function {}", call.func_name)));
         }
+        if !accepts_argument_count(&call.func_name, call.args.len() + usize::from(call.target.is_some())) {
+            return Err(self.error_at(id, format!("wrong number of arguments for {}", call.func_name)));
+        }
         if call.func_name == "matches"
             && let Some(IdedExpr { id, expr: Expr::Literal(LiteralValue::String(pattern)) }) = call.args.last()
         {
@@ -154,7 +183,7 @@ impl Rewriter<'_> {
             && let Some(argument) = arguments.next()
         {
             self.visit(argument)?;
-            wrap_in_call(argument, CHARGE_TEXT, None);
+            wrap_in_call(argument, CHARGE_TEXT_FUNCTION, None);
         }
         arguments.try_for_each(|argument| self.visit_operand(argument))
     }
@@ -167,7 +196,7 @@ impl Rewriter<'_> {
         // The other parts come from the macro, and have nothing of the source.
         self.visit(&mut comprehension.loop_step)?;
         self.loop_variables.truncate(outer_variables);
-        wrap_in_call(&mut comprehension.iter_range, CHARGE, Some(self.steps - outer_steps));
+        wrap_in_call(&mut comprehension.iter_range, CHARGE_FUNCTION, Some(self.steps - outer_steps));
         Ok(())
     }
 
@@ -188,6 +217,13 @@ fn is_operator(name: &str) -> bool {
 /// Returns whether the node is the variable in which a macro such as `map` collects its result.
 fn is_accumulator(node: &IdedExpr) -> bool {
     matches!(&node.expr, Expr::Ident(name) if name.starts_with('@'))
+}
+
+/// Turns `a.b` into `a["b"]`, for which the library does not first search for a variable or type named `a.b`.
+fn to_index_call(select: &mut SelectExpr) -> Expr {
+    let key = IdedExpr { id: 0, expr: Expr::Literal(LiteralValue::String(select.field.clone().into())) };
+    let args = vec![std::mem::take(&mut *select.operand), key];
+    Expr::Call(CallExpr { func_name: operators::INDEX.to_owned(), target: None, args })
 }
 
 fn wrap_in_call(node: &mut IdedExpr, function: &str, steps_per_element: Option<usize>) {

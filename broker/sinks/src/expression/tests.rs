@@ -70,6 +70,8 @@ fn invalid_expression_is_refused_with_its_position() {
         ("levels.all(l, l != '') && l == ''", "column 27: unknown variable l"),
         ("type == 'alarm'", "unknown variable type"),
         ("event.reason", "unknown variable event"),
+        ("round()", "wrong number of arguments for round"),
+        ("topic.startsWith('a', 'b')", "wrong number of arguments for startsWith"),
         ("rond(1.5)", "unknown function rond"),
         ("topic.replace('', topic)", "unknown function replace"),
         ("topic.matches('(')", "column 15"),

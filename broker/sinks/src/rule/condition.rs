@@ -47,10 +47,15 @@ impl SinkConditions {
 
     /// Returns the condition that the sink has in the registry now, so a change is in force once it is acknowledged.
     fn get(&self, sink: &str) -> Option<Arc<SinkCondition>> {
-        let definition = self.cluster.roster().registry_entry(SINKS_SECTION, sink)?.clone();
-        if let Some(cached) = self.by_sink.read().get(sink).filter(|cached| cached.definition == definition) {
+        let roster = self.cluster.roster();
+        let definition = roster.registry_entry(SINKS_SECTION, sink)?;
+        // The cache keeps its buffer alive, so the same address means the same content.
+        let is_current = |cached: &&CachedCondition| std::ptr::eq(&*cached.definition, &**definition);
+        if let Some(cached) = self.by_sink.read().get(sink).filter(is_current) {
             return cached.condition.clone();
         }
+        let definition = definition.clone();
+        drop(roster);
         // A sink whose condition does not compile cannot start, so its messages wait unfiltered.
         let compile =
             |SinkEntry { sink, .. }| Expression::compile(sink.condition.as_ref()?, sink.variable_scope()).ok();

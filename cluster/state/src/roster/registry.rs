@@ -16,10 +16,10 @@ use super::{Roster, level};
 use crate::sorted_map::SortedMap;
 
 /// Separates the section from the name in a key. Section names cannot contain it.
-const KEY_SEPARATOR: char = '/';
+const KEY_SEPARATOR: &str = "/";
 
 fn registry_key(section: &str, name: &str) -> String {
-    format!("{section}{KEY_SEPARATOR}{name}")
+    [section, KEY_SEPARATOR, name].concat()
 }
 
 impl Roster {
