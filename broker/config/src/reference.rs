@@ -44,7 +44,7 @@ pub fn markdown_reference() -> String {
             let _ = writeln!(out, "| `{name}` | {} | {purpose} |", default_cell(key));
         }
     }
-    out += NOTATION;
+    out += VALUE_NOTATION_TEXT;
     for section in sections() {
         let _ = write!(out, "\n## `{}`\n\n{}\n\n{KEY_TABLE_HEADER}", section.name, section.description);
         out.extend(section.keys.iter().map(key_row));
@@ -130,7 +130,7 @@ The [full list](#node) follows, by section.
 |---|---|---|
 ";
 
-const NOTATION: &str = "
+const VALUE_NOTATION_TEXT: &str = "
 ## When changes apply
 
 The *Change* column says when a new value takes effect:

@@ -22,7 +22,7 @@ use servers::{DATABASE_PASSWORD, TestDatabase};
 
 /// `password_hash`, `salt_position`, and the hashes of [`PASSWORD`] with the salt `salt` and without one. Like the other
 /// hashes, they were made with Python's `hashlib`.
-const HASHES: [[&str; 4]; 7] = [
+const PASSWORD_HASH_CASES: [[&str; 4]; 7] = [
     ["plain", "suffix", "secretsalt", "secret"],
     ["md5", "prefix", "d42a0f742ffc1be4e1cc0845c2429c97", "5ebe2294ecd0e0f08eab7690d2a6ee69"],
     ["sha", "suffix", "8152bc582f58c854f580cb101d3182813dec4afe", "e5e9fa1ba31ecd1ae84f75caaa474f3a663f05f4"],
@@ -221,7 +221,7 @@ async fn wait_for_text(cluster: &TestCluster, path: &str, part: &str) {
 
 async fn each_hash_works_with_and_without_salt(database: &TestDatabase) {
     let query = password_query(database.backend).replace("${username} LIMIT 1", "'${username}'");
-    for [algorithm, position, salted, unsalted] in HASHES {
+    for [algorithm, position, salted, unsalted] in PASSWORD_HASH_CASES {
         let settings = vec![
             format!("password_query={query}"),
             format!("password_hash={algorithm}"),

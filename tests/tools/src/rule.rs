@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-const SENSORS: u32 = 1_000;
+const SENSOR_COUNT: u32 = 1_000;
 const READINGS_PER_SENSOR: u32 = 100;
 const READING_INTERVAL: Duration = Duration::from_millis(100);
 const READINGS_PER_ALARM: u32 = 100;
@@ -37,7 +37,7 @@ async fn connect(cluster: &TestCluster, node: u32, client_id: &str) -> RawClient
 async fn publish_readings(mut client: RawClient, sensor: u32, qos: QoS, started: Instant) -> RawClient {
     let topic = format!("plant/{sensor}/temperature");
     for number in 0..READINGS_PER_SENSOR {
-        sleep_until(started + READING_INTERVAL * number + READING_INTERVAL * sensor / SENSORS).await;
+        sleep_until(started + READING_INTERVAL * number + READING_INTERVAL * sensor / SENSOR_COUNT).await;
         // The alarms are spread evenly, so that no two share a commit.
         let celsius = if (sensor + number).is_multiple_of(READINGS_PER_ALARM) { 85.5 } else { 21.5 };
         let sent_ms = started.elapsed().as_secs_f64() * 1e3;
@@ -77,7 +77,7 @@ async fn measure(arguments: &RuleCostArgs, has_rule: bool) -> f64 {
     let mut on_call = connect(&cluster, 0, "on-call").await;
     on_call.subscribe("alarms/#", qos).await;
     let mut pairs = Vec::new();
-    for sensor in 0..SENSORS {
+    for sensor in 0..SENSOR_COUNT {
         let mut subscriber = connect(&cluster, sensor + 1, &format!("display-{sensor}")).await;
         subscriber.subscribe(&format!("plant/{sensor}/temperature"), qos).await;
         pairs.push((sensor, connect(&cluster, sensor, &format!("sensor-{sensor}")).await, subscriber));
@@ -96,7 +96,7 @@ async fn measure(arguments: &RuleCostArgs, has_rule: bool) -> f64 {
     sleep_until(started).await;
     let cpu = || cluster.nodes.iter().map(|node| footprint::cpu_time(node.pid())).sum::<Duration>();
     let before = cpu();
-    let readings = SENSORS * READINGS_PER_SENSOR;
+    let readings = SENSOR_COUNT * READINGS_PER_SENSOR;
     let mut alarms_ms = receive(&mut on_call, if has_rule { readings / READINGS_PER_ALARM } else { 0 }, started).await;
     let finished = tasks.join_all().await;
     let cpu_micros = (cpu() - before).as_secs_f64() * 1e6 / f64::from(readings);

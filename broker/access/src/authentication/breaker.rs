@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rollcall_util::throttle::LogThrottle;
 
 use super::AuthenticationOutage;
 
@@ -15,7 +16,7 @@ const CLIENT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub struct CircuitBreaker {
     open_duration: Duration,
     state: Mutex<BreakerState>,
-    client_error_logged_at: Mutex<Option<Instant>>,
+    client_error_throttle: LogThrottle,
 }
 
 #[derive(Default)]
@@ -28,7 +29,7 @@ struct BreakerState {
 
 impl CircuitBreaker {
     pub fn new(open_duration: Duration) -> Self {
-        CircuitBreaker { open_duration, state: Mutex::default(), client_error_logged_at: Mutex::default() }
+        CircuitBreaker { open_duration, state: Mutex::default(), client_error_throttle: LogThrottle::default() }
     }
 
     pub fn is_open(&self) -> bool {
@@ -68,12 +69,7 @@ impl CircuitBreaker {
 
     /// Limits how often errors are logged that concern only one client, and so do not count as failures.
     pub fn should_log_client_error(&self) -> bool {
-        let mut logged_at = self.client_error_logged_at.lock();
-        let is_due = logged_at.is_none_or(|at| at.elapsed() >= CLIENT_ERROR_LOG_INTERVAL);
-        if is_due {
-            *logged_at = Some(Instant::now());
-        }
-        is_due
+        self.client_error_throttle.allows(CLIENT_ERROR_LOG_INTERVAL)
     }
 }
 

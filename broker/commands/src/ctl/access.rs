@@ -234,23 +234,10 @@ impl AdminClient<'_> {
         match command {
             PolicyCommand::List => self.print_list("policies", "", &columns),
             PolicyCommand::Show { name } => self.show_entry("policies", name),
-            PolicyCommand::Set { name, from: Some(file), .. } => self.set_policy(name, &read_entry(file)?),
-            PolicyCommand::Set { name, from: None, policy } => self.set_policy(name, &json!(policy)),
+            PolicyCommand::Set { name, from: Some(file), .. } => self.set_entry("policies", name, &read_entry(file)?),
+            PolicyCommand::Set { name, from: None, policy } => self.set_entry("policies", name, &json!(policy)),
             PolicyCommand::Remove { name } => self.remove_entry("policies", name),
         }
-    }
-
-    /// Saves a policy, and prints the node's warnings about it on standard error.
-    fn set_policy(&self, name: &str, policy: &Value) -> Result<(), CtlError> {
-        if self.dry_run {
-            return self.dry_run_entry("policies", name, Some(policy));
-        }
-        let response = self.send_json("PUT", &format!("policies/{}", percent::encode(name)), policy)?;
-        self.print_confirmation(name, if response.status() == 201 { "was created" } else { "was changed" });
-        for warning in response.headers().get_all("rollcall-warning").iter().filter_map(|value| value.to_str().ok()) {
-            eprintln!("warning: {warning}");
-        }
-        Ok(())
     }
 
     pub(super) fn run_block_rules(&self, command: &BlockRuleCommand) -> Result<(), CtlError> {

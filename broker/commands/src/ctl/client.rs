@@ -312,6 +312,9 @@ impl<'a> AdminClient<'a> {
         }
         let response = self.send_json("PUT", &format!("{section}/{}", percent::encode(name)), entry)?;
         self.print_confirmation(name, if response.status() == 201 { "was created" } else { "was changed" });
+        for warning in response.headers().get_all("rollcall-warning").iter().filter_map(|value| value.to_str().ok()) {
+            eprintln!("warning: {warning}");
+        }
         Ok(())
     }
 
