@@ -37,10 +37,11 @@ async fn error_names_missing_or_wrong_flag() {
     assert!(output.contains("give the node's http.token with --token"), "{output}");
     let output = failure_stderr(&run_rollcall(&["ctl", "--url", &url, "--token", "wrong", "status"]).await);
     assert!(output.contains("is this the node's http.token"), "{output}");
-    let output = failure_stderr(
-        &run_rollcall(&["ctl", "--url", "https://127.0.0.1:1", "--ca-file", "no-such-file", "status"]).await,
-    );
-    assert!(output.contains("--ca-file no-such-file"), "{output}");
+    for command in [&["status"][..], &["wait", "--timeout", "1h"]] {
+        let options = ["ctl", "--url", "https://127.0.0.1:1", "--ca-file", "no-such-file"];
+        let output = failure_stderr(&run_rollcall(&[&options, command].concat()).await);
+        assert!(output.contains("--ca-file no-such-file (or ROLLCALL_CA_FILE)"), "{output}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

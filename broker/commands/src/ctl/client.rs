@@ -171,9 +171,10 @@ impl<'a> AdminClient<'a> {
         response: Result<Response<Body>, ureq::Error>,
     ) -> Result<Response<Body>, CtlError> {
         let mut response = response.map_err(|cause| {
-            let unreadable = self.connect_args.ca_file.as_ref().and_then(|file| Some((file, File::open(file).err()?)));
+            let ca_file = self.connect_args.ca_file.as_ref().filter(|_| self.url.starts_with("https:"));
+            let unreadable = ca_file.and_then(|file| Some((file, File::open(file).err()?)));
             if let Some((file, cause)) = unreadable {
-                return CtlError::Io { name: format!("--ca-file {}", file.display()), cause };
+                return CtlError::Io { name: format!("--ca-file {} (or ROLLCALL_CA_FILE)", file.display()), cause };
             }
             let url = self.url_for(path);
             let cause = Box::new(cause);

@@ -176,7 +176,7 @@ impl AdminClient<'_> {
             match self.not_ready_reason(nodes, replicas) {
                 Ok(None) => break,
                 Ok(Some(reason)) if started_at.elapsed() >= timeout => return Err(CtlError::ClusterNotReady(reason)),
-                Err(error @ CtlError::Unauthorized { .. }) => return Err(error),
+                Err(error @ (CtlError::Unauthorized { .. } | CtlError::Io { .. })) => return Err(error),
                 Err(error) if started_at.elapsed() >= timeout => return Err(error),
                 Ok(Some(_)) | Err(_) => sleep(POLL_INTERVAL),
             }
