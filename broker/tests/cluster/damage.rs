@@ -96,6 +96,23 @@ async fn single_node_refuses_to_start_on_corrupt_log_and_names_file() {
     assert!(node.log_tail(10).contains(".wal is damaged"), "{}", node.log_tail(10));
 }
 
+#[apply(simulated!)]
+async fn single_node_refuses_truncated_log_although_its_end_mark_is_old() {
+    let mut cluster = PROFILE.start(1).await;
+    create_offline_session(&cluster).await;
+    let end_mark = cluster.nodes[0].spec.data_dir.join("raft-log/end");
+    let old_content = std::fs::read(&end_mark).expect("failed to read end mark");
+    publish_numbers(&cluster, 0, 0..200).await;
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    // A power cut undoes the writes to this file, which are not synced.
+    std::fs::write(end_mark, old_content).expect("failed to write end mark");
+    damage::truncate_log(&node.spec.data_dir).expect("failed to modify log files");
+    node.spawn();
+    assert!(!node.wait_for_exit(HANG_TIMEOUT).await.success());
+    assert!(node.log_tail(10).contains("is shorter than it was"), "{}", node.log_tail(10));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn running_leader_repairs_corrupt_files_and_new_node_gets_its_data() {
     let settings = ["cluster.snapshot_after=64KiB", "events.memory=100"];
