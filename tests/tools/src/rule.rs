@@ -13,11 +13,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 const SENSOR_COUNT: u32 = 1_000;
-const READINGS_PER_SENSOR: u32 = 100;
-const READING_INTERVAL: Duration = Duration::from_millis(100);
+const MEASURED_SECONDS: u32 = 10;
 const READINGS_PER_ALARM: u32 = 100;
 
-/// CPU time and latency at 10,000 messages a second, with and without a rule.
+/// CPU time and latency of 1,000 sensors, with and without a rule.
 #[derive(Debug, Args)]
 pub struct RuleCostArgs {
     #[arg(long, default_value_t = 3)]
@@ -27,6 +26,12 @@ pub struct RuleCostArgs {
     /// Publish at QoS 0 instead of 1.
     #[arg(long)]
     qos0: bool,
+    /// Readings per second of each sensor.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+    /// Use a condition that no reading meets, to measure its cost alone.
+    #[arg(long)]
+    no_matches: bool,
 }
 
 async fn connect(cluster: &TestCluster, node: u32, client_id: &str) -> RawClient {
@@ -34,10 +39,11 @@ async fn connect(cluster: &TestCluster, node: u32, client_id: &str) -> RawClient
     RawClient::connect(node.mqtt(), &ClientOptions::v5(client_id)).await
 }
 
-async fn publish_readings(mut client: RawClient, sensor: u32, qos: QoS, started: Instant) -> RawClient {
+async fn publish_readings(mut client: RawClient, sensor: u32, rate: u32, qos: QoS, started: Instant) -> RawClient {
     let topic = format!("plant/{sensor}/temperature");
-    for number in 0..READINGS_PER_SENSOR {
-        sleep_until(started + READING_INTERVAL * number + READING_INTERVAL * sensor / SENSOR_COUNT).await;
+    let interval = Duration::from_secs(1) / rate;
+    for number in 0..rate * MEASURED_SECONDS {
+        sleep_until(started + interval * number + interval * sensor / SENSOR_COUNT).await;
         // The alarms are spread evenly, so that no two share a commit.
         let celsius = if (sensor + number).is_multiple_of(READINGS_PER_ALARM) { 85.5 } else { 21.5 };
         let sent_ms = started.elapsed().as_secs_f64() * 1e3;
@@ -65,11 +71,12 @@ fn percentile(values: &mut [f64], percent: usize) -> f64 {
 /// Gives each sensor a subscriber on the next node. Prints the latencies, and returns the nodes' CPU µs per reading.
 async fn measure(arguments: &RuleCostArgs, has_rule: bool) -> f64 {
     let qos = if arguments.qos0 { QoS::AtMostOnce } else { QoS::AtLeastOnce };
+    let rate = arguments.rate;
     let cluster = TestCluster::start(arguments.nodes).await;
     if has_rule {
         let rule = json!({
             "type": "topic", "messages": ["plant/+/temperature"], "topic": "alarms/${Topic.2}",
-            "condition": "payload.celsius > 80",
+            "condition": if arguments.no_matches { "payload.celsius > 90" } else { "payload.celsius > 80" },
             "transform": "{'pump': levels[1], 'celsius': payload.celsius, 'sent_ms': payload.sent_ms}",
         });
         set_sink(&cluster, "hot", rule).await;
@@ -87,8 +94,9 @@ async fn measure(arguments: &RuleCostArgs, has_rule: bool) -> f64 {
     let mut tasks = JoinSet::new();
     for (sensor, publisher, mut subscriber) in pairs {
         tasks.spawn(async move {
-            let receiving = receive(&mut subscriber, READINGS_PER_SENSOR, started);
-            let (publisher, latencies_ms) = tokio::join!(publish_readings(publisher, sensor, qos, started), receiving);
+            let receiving = receive(&mut subscriber, rate * MEASURED_SECONDS, started);
+            let (publisher, latencies_ms) =
+                tokio::join!(publish_readings(publisher, sensor, rate, qos, started), receiving);
             // The clients stay connected until the CPU time has been read.
             (latencies_ms, [publisher, subscriber])
         });
@@ -96,8 +104,9 @@ async fn measure(arguments: &RuleCostArgs, has_rule: bool) -> f64 {
     sleep_until(started).await;
     let cpu = || cluster.nodes.iter().map(|node| footprint::cpu_time(node.pid())).sum::<Duration>();
     let before = cpu();
-    let readings = SENSOR_COUNT * READINGS_PER_SENSOR;
-    let mut alarms_ms = receive(&mut on_call, if has_rule { readings / READINGS_PER_ALARM } else { 0 }, started).await;
+    let readings = SENSOR_COUNT * rate * MEASURED_SECONDS;
+    let alarms = if has_rule && !arguments.no_matches { readings / READINGS_PER_ALARM } else { 0 };
+    let mut alarms_ms = receive(&mut on_call, alarms, started).await;
     let finished = tasks.join_all().await;
     let cpu_micros = (cpu() - before).as_secs_f64() * 1e6 / f64::from(readings);
     let mut readings_ms: Vec<f64> = finished.into_iter().flat_map(|(latencies_ms, _)| latencies_ms).collect();
