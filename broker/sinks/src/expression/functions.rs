@@ -45,10 +45,11 @@ pub(super) fn is_function(name: &str) -> bool {
     ENVIRONMENT.function(name).is_some() && !UNBOUNDED_FUNCTIONS.contains(&name)
 }
 
-/// Returns whether a function has an overload with `count` arguments, including the receiver of a method.
-pub(super) fn accepts_argument_count(name: &str, count: usize) -> bool {
+/// Returns whether there is a function or method with this many arguments, not counting a method's receiver.
+pub(super) fn has_overload(name: &str, is_method: bool, argument_count: usize) -> bool {
+    let count = argument_count + usize::from(is_method);
     let mut overloads = ENVIRONMENT.function(name).into_iter().flat_map(|function| function.overloads());
-    overloads.any(|overload| overload.arg_types().len() == count)
+    overloads.any(|overload| overload.is_member_function() == is_method && overload.arg_types().len() == count)
 }
 
 fn build_environment() -> Result<Env, DeclarationError> {

@@ -10,11 +10,12 @@ use cel::common::ast::{
 
 use super::budget::{BYTES_PER_STEP, bytes_of};
 use super::functions::{
-    ARITHMETIC_FUNCTIONS, CHARGE_FUNCTION, CHARGE_TEXT_FUNCTION, ENVIRONMENT, accepts_argument_count, compile_regex,
-    is_function,
+    ARITHMETIC_FUNCTIONS, CHARGE_FUNCTION, CHARGE_TEXT_FUNCTION, ENVIRONMENT, compile_regex, has_overload, is_function,
 };
 use super::{CompileError, Expression, MAX_DEPTH, UsedVariables, VariableScope};
 
+/// The variable in which a macro such as `map` collects its result.
+const LOOP_ACCUMULATOR: &str = "@result";
 const COMPARISON_OPERATORS: [&str; 6] = [
     operators::EQUALS,
     operators::NOT_EQUALS,
@@ -109,7 +110,13 @@ impl Rewriter<'_> {
                 self.visit_function(node.id, call)?;
                 wrap_in_call(node, CHARGE_FUNCTION, None);
             }
-            Expr::Comprehension(comprehension) => self.visit_loop(comprehension)?,
+            Expr::Comprehension(comprehension) if comprehension.accu_var == LOOP_ACCUMULATOR => {
+                self.visit_loop(comprehension)?
+            }
+            // These macros put source into parts of the node that `visit_loop` neither checks nor charges.
+            Expr::Comprehension(_) => {
+                return Err(self.error_at(node.id, "optMap and optFlatMap are not supported; use orValue".into()));
+            }
             Expr::Struct(_) | Expr::Unspecified => {
                 return Err(self.error_at(node.id, r#"write an object as {"name": value}"#.into()));
             }
@@ -170,8 +177,9 @@ impl Rewriter<'_> {
         if !is_function(&call.func_name) {
             return Err(self.error_at(id, format!("unknown function {}", call.func_name)));
         }
-        if !accepts_argument_count(&call.func_name, call.args.len() + usize::from(call.target.is_some())) {
-            return Err(self.error_at(id, format!("wrong number of arguments for {}", call.func_name)));
+        if !has_overload(&call.func_name, call.target.is_some(), call.args.len()) {
+            let kind = if call.target.is_some() { "method" } else { "function" };
+            return Err(self.error_at(id, format!("no {kind} {} takes this number of arguments", call.func_name)));
         }
         if call.func_name == "matches"
             && let Some(IdedExpr { id, expr: Expr::Literal(LiteralValue::String(pattern)) }) = call.args.last()
@@ -214,9 +222,8 @@ fn is_operator(name: &str) -> bool {
     name.contains(|character: char| !character.is_ascii_alphanumeric() && !"_.".contains(character))
 }
 
-/// Returns whether the node is the variable in which a macro such as `map` collects its result.
 fn is_accumulator(node: &IdedExpr) -> bool {
-    matches!(&node.expr, Expr::Ident(name) if name.starts_with('@'))
+    matches!(&node.expr, Expr::Ident(name) if name == LOOP_ACCUMULATOR)
 }
 
 /// Turns `a.b` into `a["b"]`, for which the library does not first search for a variable or type named `a.b`.
