@@ -14,6 +14,8 @@
 //!   `retained`
 //!
 //! `client_handle`, `sessionless` and `reader` are interfaces for other crates.
+//!
+//! [`Session`]: rollcall_proto::session::Session
 
 mod accounting;
 mod attempt;
