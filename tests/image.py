@@ -78,7 +78,7 @@ def check_bill(bill, version):
     assert bill["metadata"]["component"]["version"] == version
     packages = {entry["name"] for entry in bill["components"]}
     assert {"rollcall-proto", "tokio", "ring", "preact"} <= packages, packages
-    assert not packages & {"rollcall-testkit", "criterion", "serde_derive", "tonic-prost-build", "esbuild"}, packages
+    assert not packages & {"rollcall-testkit", "divan", "serde_derive", "tonic-prost-build", "esbuild"}, packages
     listed = {entry["ref"] for entry in bill["dependencies"]}
     assert listed == {entry["bom-ref"] for entry in bill["components"]} | {bill["metadata"]["component"]["bom-ref"]}
 

@@ -2,14 +2,15 @@
 
 use super::Suite;
 use crate::cargo::BuildTarget;
-use crate::context::RunAs;
+use crate::context::{RunAs, StepContext};
+use crate::error::Result;
 use crate::install::Requirement;
 use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "interop",
     about: "Imports from Mosquitto and EMQX, their password files, scripts compared with Mosquitto, OpenSSL, and full disks",
-    about_long: "against a release build",
+    about_long: "against a release build, and the certificate tests with the vendored OpenSSL too",
     steps,
 };
 
@@ -30,5 +31,22 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         context.run_main(python.args(["--count", form.pick("200", "1000")]))
     });
     let differential = differential.installs(&[Requirement::Debian(&["mosquitto"])]);
-    vec![step.builds(&[broker, BuildTarget::Test("interop")]), differential.builds(&[broker])]
+    let mut steps = vec![step.builds(&[broker, BuildTarget::Test("interop")]), differential.builds(&[broker])];
+    if form == SuiteForm::Long {
+        let vendored = Step::new("vendored", CpuLoad::Full, test_vendored_openssl);
+        steps.push(vendored.installs(&[Requirement::Debian(PACKAGES), Requirement::Debian(&["perl"])]));
+    }
+    steps
+}
+
+/// Runs the tests of certificates with the OpenSSL of the package and the image. All other steps use the system's.
+fn test_vendored_openssl(context: &StepContext<'_>) -> Result {
+    let test = |arguments: &[&str]| {
+        let mut cargo = context.command("cargo");
+        // Other steps must not find this build in the place of theirs.
+        cargo.env("CARGO_TARGET_DIR", context.output_path("vendored"));
+        context.run(cargo.args(["test", "--locked", "--features=vendored"]).args(arguments))
+    };
+    test(&["--package=rollcall-x509"])?;
+    test(&["--package=rollcall", "--test=interop", "--", "chains::", "certificates::"])
 }
