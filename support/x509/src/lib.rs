@@ -1,4 +1,4 @@
-//! Certificates for every TLS connection except those to Kafka: PEM files, and the verification of chains.
+//! Certificates: PEM files, and the verification of chains for every TLS connection except those that librdkafka makes.
 //!
 //! rustls runs TLS, but OpenSSL verifies chains and signatures, because devices and their authorities were set up for brokers
 //! that use it. This crate adds the policy of `docs/reference/certificates.md`: where a chain may end (`trusted`), and which
@@ -10,6 +10,7 @@ mod error;
 mod handshake;
 mod known_path;
 mod names;
+mod partial_chains;
 mod peer;
 pub mod pem;
 mod revocation;
@@ -22,6 +23,7 @@ mod verification;
 pub use chain::{CertificateProfile, ChainVerifier, CheckedChain};
 pub use error::ChainError;
 pub use names::{attribute_text, distinguished_name, ip_address, short_name};
+pub use partial_chains::with_partial_chains;
 pub use peer::{ClientTrust, ClientVerifier, ServerCheck, ServerVerifier};
 pub use revocation::{IssuedSerial, RevocationError, RevocationLists};
 pub use signature::{is_ocsp_response_authorized, is_signed_by};

@@ -1,6 +1,7 @@
 //! Tests the policy on top of OpenSSL. The suite `interop` compares generated chains with `openssl verify`.
 
 mod builder;
+mod partial_chains;
 
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::{CertificateDer, UnixTime};

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use rdkafka::client::DefaultClientContext;
-use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
@@ -18,6 +18,7 @@ use rollcall_outbound::trust::SYSTEM_ROOT_CERTIFICATES;
 use rollcall_outbound::{dial, web};
 use rollcall_util::dns;
 use rollcall_x509::pem::{PemError, PemFile};
+use rollcall_x509::with_partial_chains;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::Notify;
 
@@ -151,7 +152,6 @@ fn set_certificates(config: &mut ClientConfig, sink: &Sink) -> Result<(), PemErr
         Some(ca) => PemFile::new("ca", ca).certificates()?,
         None => SYSTEM_ROOT_CERTIFICATES.clone(),
     };
-    ffi::trust_intermediate_certificates();
     config.set("ssl.ca.pem", to_pem(&authorities));
     if let (Some(cert), Some(key)) = (sink.cert.as_deref(), sink.cert_key.as_deref()) {
         let key = PemFile::new("cert_key", key);
@@ -170,6 +170,14 @@ fn set_certificates(config: &mut ClientConfig, sink: &Sink) -> Result<(), PemErr
 fn encode_pem(label: &str, der: &[u8]) -> String {
     let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}
+
+/// Creates a client that accepts a broker's chain up to any certificate of the sink's `ca`, as all other sinks do.
+pub fn create_client<T: FromClientConfigAndContext<KafkaCallbacks>>(
+    config: &ClientConfig,
+    callbacks: KafkaCallbacks,
+) -> KafkaResult<T> {
+    with_partial_chains(|| config.create_with_context(callbacks))
 }
 
 /// Describes why a client could not be created. The library's own message would quote the setting's value, which may be

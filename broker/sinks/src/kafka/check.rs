@@ -5,7 +5,7 @@ use std::time::Duration;
 use rdkafka::producer::{FutureProducer, Producer as _};
 
 use crate::destination::{CheckFinding, CheckResult, check_blocking, with_timeout};
-use crate::kafka::brokers::{KafkaCallbacks, KafkaClientSettings, describe_creation_error};
+use crate::kafka::brokers::{KafkaCallbacks, KafkaClientSettings, create_client, describe_creation_error};
 use crate::outcome::SendOutcome;
 
 impl KafkaClientSettings {
@@ -24,9 +24,7 @@ impl KafkaClientSettings {
     /// Creates a client and requests the metadata of `topic`, or of all topics. This blocks.
     fn fetch_metadata(mut self, callbacks: KafkaCallbacks, topic: Option<&str>, timeout: Duration) -> CheckResult {
         self.config.set("allow.auto.create.topics", "false");
-        let producer: FutureProducer<KafkaCallbacks> = self
-            .probed_config()
-            .create_with_context(callbacks)
+        let producer: FutureProducer<KafkaCallbacks> = create_client(&self.probed_config(), callbacks)
             .map_err(|error| SendOutcome::Unavailable(describe_creation_error(error)))?;
         let client = producer.client();
         if let Some(tokens) = &mut self.tokens {

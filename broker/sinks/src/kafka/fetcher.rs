@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 
 use crate::definition::{KafkaStartOffset, Sink};
 use crate::journal::PartitionOffsets;
-use crate::kafka::brokers::{KafkaCallbacks, KafkaClientSettings, check_topic, describe_creation_error};
+use crate::kafka::brokers::{KafkaCallbacks, KafkaClientSettings, check_topic, create_client, describe_creation_error};
 use crate::kafka::ffi;
 use crate::kafka::token::{KafkaTokenError, TokenRefresher};
 use crate::kafka::{KAFKA_TOPIC_PROPERTY, KafkaDefinitionError};
@@ -120,7 +120,7 @@ impl SourceTopics {
     }
 
     fn connect(&self) -> Result<(ConsumerClient, Option<TokenRefresher>), KafkaFetchError> {
-        let consumer = self.settings.probed_config().create_with_context(KafkaCallbacks::default());
+        let consumer = create_client(&self.settings.probed_config(), KafkaCallbacks::default());
         let client = ConsumerClient(consumer.map_err(|error| KafkaFetchError::Kafka(describe_creation_error(error)))?);
         let mut tokens = self.settings.tokens.clone();
         client.refresh_token(&mut tokens)?;

@@ -1,9 +1,8 @@
-//! Calls of librdkafka and its OpenSSL for which the `rdkafka` crate has no safe counterpart.
+//! Calls of librdkafka for which the `rdkafka` crate has no safe counterpart.
 #![expect(unsafe_code, reason = "calls into C")]
 
 use std::collections::BTreeMap;
-use std::ffi::{CStr, CString, c_char, c_int, c_ulong, c_void};
-use std::sync::Once;
+use std::ffi::{CStr, CString, c_char, c_int};
 use std::time::Duration;
 use std::{ptr, slice};
 
@@ -104,38 +103,4 @@ pub fn describe_error(is_wanted: impl Fn(i32, &str) -> bool) -> Option<String> {
         let name = PROTOCOL_NAMES.iter().find(|(own, _)| *own == name).map_or(&*name, |(_, name)| name);
         Some(format!("Kafka answers {name} ({explanation})"))
     })
-}
-
-unsafe extern "C" {
-    fn X509_VERIFY_PARAM_new() -> *mut c_void;
-    fn X509_VERIFY_PARAM_lookup(name: *const c_char) -> *const c_void;
-    fn X509_VERIFY_PARAM_set1(to: *mut c_void, from: *const c_void) -> c_int;
-    fn X509_VERIFY_PARAM_set1_name(parameters: *mut c_void, name: *const c_char) -> c_int;
-    fn X509_VERIFY_PARAM_set_flags(parameters: *mut c_void, flags: c_ulong) -> c_int;
-    fn X509_VERIFY_PARAM_add0_table(parameters: *mut c_void) -> c_int;
-}
-
-/// Makes OpenSSL accept a server's chain that ends at a trusted intermediate certificate, as all other sinks do.
-///
-/// librdkafka has no setting for that, so the flag is added to OpenSSL's defaults for verifying servers. Nothing else in
-/// the program uses OpenSSL. Call this before creating a client with TLS.
-pub fn trust_intermediate_certificates() {
-    const X509_V_FLAG_PARTIAL_CHAIN: c_ulong = 0x80000;
-    const SERVER_DEFAULTS: &CStr = c"ssl_server";
-    static ONCE: Once = Once::new();
-    // SAFETY: No handshake can read the table before this has returned. The pointers are checked, and the table takes
-    // ownership of the new parameters.
-    ONCE.call_once(|| unsafe {
-        let defaults = X509_VERIFY_PARAM_lookup(SERVER_DEFAULTS.as_ptr());
-        let parameters = X509_VERIFY_PARAM_new();
-        let is_set = !defaults.is_null()
-            && !parameters.is_null()
-            && X509_VERIFY_PARAM_set1(parameters, defaults) == 1
-            && X509_VERIFY_PARAM_set1_name(parameters, SERVER_DEFAULTS.as_ptr()) == 1
-            && X509_VERIFY_PARAM_set_flags(parameters, X509_V_FLAG_PARTIAL_CHAIN) == 1
-            && X509_VERIFY_PARAM_add0_table(parameters) == 1;
-        if !is_set {
-            tracing::warn!("failed to configure OpenSSL, so the ca of a Kafka sink must be a root certificate");
-        }
-    });
 }

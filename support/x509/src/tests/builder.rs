@@ -41,7 +41,7 @@ pub struct TestCertificate {
     pub der: Vec<u8>,
     pub serial: Vec<u8>,
     name: Vec<u8>,
-    key: PKey<Private>,
+    pub key: PKey<Private>,
 }
 
 /// What differs between the tests' certificates.

@@ -17,7 +17,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::errors::ErrorScope;
 use super::record::EncodedRecord;
 use super::topics::TopicState;
-use crate::kafka::brokers::{KafkaCallbacks, KafkaClientSettings, KafkaClientStatus, describe_creation_error};
+use crate::kafka::brokers::{
+    KafkaCallbacks, KafkaClientSettings, KafkaClientStatus, create_client, describe_creation_error,
+};
 use crate::kafka::ffi;
 use crate::kafka::token::TokenRefresher;
 use crate::outcome::{SendOutcome, with_sensitive_details};
@@ -185,7 +187,7 @@ impl ProducerClient {
         let callbacks = KafkaCallbacks::default();
         let status = callbacks.0.clone();
         let producer =
-            config.create_with_context(callbacks).map_err(describe_creation_error).map_err(SendOutcome::Unavailable)?;
+            create_client(&config, callbacks).map_err(describe_creation_error).map_err(SendOutcome::Unavailable)?;
         Ok(ProducerClient {
             producer: Some(producer),
             status,
