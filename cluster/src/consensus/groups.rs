@@ -3,7 +3,6 @@
 //! They share one write-ahead log and the connections to other nodes. Shards are started and removed at run time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,6 +14,7 @@ use openraft::{ReadPolicy, ServerState};
 use parking_lot::{Mutex, RwLock};
 use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
 use rollcall_schema::node::FollowerVote;
+use rollcall_state::stable_hash::stable_hash;
 use rollcall_storage::{GroupState, RaftLog, SnapshotStore, SnapshotStoreError};
 use rollcall_util::clock::boottime;
 use tokio::sync::{oneshot, watch};
@@ -307,12 +307,11 @@ impl RaftGroup {
 /// Returns how long a follower waits for a node-level heartbeat before it considers the leader dead. It varies by node
 /// and group, so that not all replicas start an election at once.
 fn leader_timeout(config: &openraft::Config, me: NodeId, group_id: GroupId) -> Duration {
-    let mut hasher = DefaultHasher::new();
-    (me, group_id).hash(&mut hasher);
+    let jitter = stable_hash(&[&me.0.to_le_bytes(), &group_id.0.to_le_bytes()]);
     let range = config.election_timeout_max - config.election_timeout_min;
     // The timeout is noticed up to one heartbeat interval late, so subtract half of one.
     let min_timeout_ms = config.election_timeout_min.saturating_sub(config.heartbeat_interval / 2);
-    Duration::from_millis(min_timeout_ms + hasher.finish() % range.max(1))
+    Duration::from_millis(min_timeout_ms + jitter % range.max(1))
 }
 
 /// The resources and settings that all Raft groups of a node share.

@@ -1,6 +1,5 @@
 //! Reads the queue of a shared subscription from the local shard replica, for its scheduler.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use rollcall_schema::message::WireMessage;
 use rollcall_schema::shard::entry_note;
 use rollcall_state::shared_group::ShareStrategy;
 use rollcall_state::shared_group::scheduler::{MessageRequirements, QueueItem, QueueSource};
+use rollcall_state::stable_hash::stable_hash;
 
 use crate::shard::ShardReplica;
 use crate::shard::read::retry_if_body_removed;
@@ -92,7 +92,7 @@ impl QueueSource for ReplicaQueueSource {
         let WireMessage { topic, payload, qos, retain, .. } =
             WireMessage::decode(message.body.clone()).unwrap_or_default();
         MessageRequirements {
-            permission: BuildHasherDefault::<DefaultHasher>::new().hash_one((&topic, qos, retain)),
+            permission: stable_hash(&[topic.as_ref(), &qos.to_le_bytes(), &[retain.into()]]),
             min_packet_bytes: topic.len() + payload.len(),
         }
     }

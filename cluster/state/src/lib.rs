@@ -6,6 +6,7 @@
 //! - [`routes`], [`targets`] and [`delivery_options`] derive from the roster where a publish goes.
 //! - [`shared_group`] has the queues of shared subscriptions, and decides which member gets each message.
 //! - [`group_query`] selects registered clients by their attributes.
+//! - [`stable_hash`] has the hashes on which nodes must agree.
 //! - [`page_map`] and [`sorted_map`] are the copy-on-write maps that make snapshots cheap.
 //!
 //! `rollcall-cluster` feeds committed Raft entries to the `apply` methods, and acts on the effects that they return.
@@ -21,4 +22,5 @@ pub mod routes;
 pub mod shared_group;
 pub mod snapshot_records;
 pub mod sorted_map;
+pub mod stable_hash;
 pub mod targets;

@@ -3,7 +3,6 @@
 //! A message stays in its queue until the client acknowledges it. `group_exactly_once` has the exception.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use rollcall_cluster::{Settlement, SharedGroupMemberOptions};
@@ -14,6 +13,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::SHARE_PREFIX;
 use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_state::shared_group::GroupQueue;
+use rollcall_state::stable_hash::session_hash;
 use rollcall_util::clock::boottime;
 
 use super::client::ClientState;
@@ -46,9 +46,7 @@ impl DeliveryState {
             }
             is_same
         });
-        let hasher = BuildHasherDefault::<DefaultHasher>::new();
-        let session =
-            self.inbox.as_ref().map(|inbox| hasher.hash_one((client.session.client_id(), inbox.incarnation().0)));
+        let session = self.inbox.as_ref().map(|inbox| session_hash(client.session.client_id(), inbox.incarnation()));
         for (queue, options) in queues.into_values() {
             let is_exactly_once = options.qos == QoS::ExactlyOnce as u32;
             groups.exactly_once.awaits_inbox |= is_first_join && is_exactly_once;

@@ -4,7 +4,6 @@
 //! message's key. An offline persistent session is the last choice.
 
 use std::fmt;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -17,6 +16,7 @@ use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::ShareRecipient;
 use rollcall_state::routes::{self, ShareMember};
 use rollcall_state::shared_group::SharedGroupSettings;
+use rollcall_state::stable_hash::rendezvous_weight;
 
 use super::destinations::ClientDestination;
 use crate::router::mailbox::Mailbox;
@@ -171,8 +171,7 @@ impl SharedSubscriptionGroup {
     /// keys move when the members change.
     fn member_for_key(&self, message: &Message) -> Option<&DeliveryCandidate> {
         let key = self.settings.strategy.key_hash(message.publisher.as_bytes(), message.topic.as_bytes())?;
-        let hasher = BuildHasherDefault::<DefaultHasher>::new();
-        self.online.iter().max_by_key(|candidate| hasher.hash_one((key, &candidate.client_id)))
+        self.online.iter().max_by_key(|candidate| rendezvous_weight(key, &candidate.client_id))
     }
 
     /// Chooses the queue, the member for the message's key, or else the next member that can get the message,

@@ -1,8 +1,9 @@
 //! An in-memory index from client ids to events, which takes four bytes per stored event.
 
 use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hasher as _};
 use std::ops::Range;
+
+use rollcall_state::stable_hash::stable_hash;
 
 /// The hash of each stored event's client id, in order. Hashes can collide, so a lookup returns only candidates.
 #[derive(Debug, Default)]
@@ -78,7 +79,5 @@ impl ClientEventIndex {
 const PREFILTER_BITS: u32 = 16;
 
 fn hash(client_id: &str) -> u32 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(client_id.as_bytes());
-    hasher.finish() as u32
+    stable_hash(&[client_id.as_bytes()]) as u32
 }

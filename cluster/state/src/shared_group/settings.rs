@@ -1,12 +1,12 @@
 //! The settings of a shared subscription: what its declaration says, and the defaults from the configuration.
 
-use std::hash::{DefaultHasher, Hasher as _};
 use std::time::Duration;
 
 use rollcall_schema::shard::{InboxLimits, Overflow};
 use serde::{Deserialize, Serialize};
 
 use super::GroupQueue;
+use crate::stable_hash::stable_hash;
 
 /// The longest delay before a retry, as a multiple of `retry_backoff`.
 const MAX_BACKOFF_FACTOR: u32 = 60;
@@ -97,9 +97,7 @@ impl ShareStrategy {
             ShareStrategy::Client => publisher,
             ShareStrategy::Topic => topic,
         };
-        let mut hasher = DefaultHasher::new();
-        hasher.write(key);
-        Some(hasher.finish())
+        Some(stable_hash(&[key]))
     }
 }
 
