@@ -14,6 +14,7 @@ use rollcall_schema::ids::Seq;
 use rollcall_telemetry::table;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::retry::Backoff;
+use rollcall_util::throttle::LogThrottle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
@@ -144,7 +145,7 @@ pub struct SinkWorker<B: SinkBacklog> {
     /// When the next request may be sent.
     next_request_at: Instant,
     /// When the last warning about a failure was logged.
-    failure_logged_at: Option<Instant>,
+    failure_warnings: LogThrottle,
     /// The error of the last attempt, until one succeeds.
     send_error: Option<String>,
     /// When the last attempt ended, or the first one after an idle period began.
@@ -167,7 +168,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
             metrics,
             backoff: RECONNECT_BACKOFF,
             next_request_at: Instant::now(),
-            failure_logged_at: None,
+            failure_warnings: LogThrottle::default(),
             send_error: None,
             active_at: Instant::now(),
             has_skipped_items: false,
@@ -276,9 +277,8 @@ impl<B: SinkBacklog> SinkWorker<B> {
     /// Marks the sink as failing. A warning is logged at most once a minute, not for each attempt.
     fn record_failure(&mut self, reason: &str) {
         self.parts.journal.position.record_failure(reason);
-        if self.failure_logged_at.is_none_or(|at| at.elapsed() >= FAILURE_LOG_INTERVAL) {
+        if self.failure_warnings.allows(FAILURE_LOG_INTERVAL) {
             tracing::warn!(sink = self.parts.journal.sink(), reason, "sink is failing; its records stay queued");
-            self.failure_logged_at = Some(Instant::now());
         }
     }
 

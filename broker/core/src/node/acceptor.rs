@@ -12,8 +12,8 @@ use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
 use rollcall_telemetry::table;
 use rollcall_util::net::{TcpListener, TcpStream};
 use rollcall_util::open_files::{self, SocketUser};
+use rollcall_util::throttle::LogThrottle;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::connection::{Connection, ListenerContext, NewConnection, span};
 use crate::listener::handshake::{HandshakeError, HandshakeOutcome, ListenerHandshake};
@@ -48,7 +48,7 @@ impl ListenerAcceptor {
         let accepted = table::ACCEPTED_SOCKETS.counter(&[&self.name]);
         let refused = table::REFUSED_SOCKETS.counter(&[&self.name]);
         let handshake_limiter = HandshakeLimiter::default();
-        let mut last_warned_at: Option<Instant> = None;
+        let open_files_warnings = LogThrottle::default();
         loop {
             let (stream, peername) = tokio::select! {
                 accepted = self.listener.accept() => match accepted {
@@ -71,9 +71,8 @@ impl ListenerAcceptor {
                 // This frees a descriptor for the client's next attempt.
                 handshake_limiter.evict_one();
                 refused.increment(1);
-                if last_warned_at.is_none_or(|at| at.elapsed() > OPEN_FILES_WARNING_INTERVAL) {
+                if open_files_warnings.allows(OPEN_FILES_WARNING_INTERVAL) {
                     tracing::warn!(listener = self.name, "refusing clients: the limit of open files is almost reached");
-                    last_warned_at = Some(Instant::now());
                 }
                 continue;
             }

@@ -4,9 +4,7 @@
 //! The work of an operator or function is linear in the size of its arguments. So it is enough to charge for each value
 //! that is read from a variable or returned by a function, and for the body of a loop once per element.
 
-use cel::common::ast::{
-    CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SelectExpr, SourceInfo, operators,
-};
+use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SourceInfo, operators};
 
 use super::budget::{BYTES_PER_STEP, bytes_of};
 use super::functions::{
@@ -83,12 +81,7 @@ impl Rewriter<'_> {
             }
             Expr::Ident(name) => self.check_variable(node.id, name, None)?,
             Expr::Select(select) => match &select.operand.expr {
-                Expr::Ident(name) => {
-                    self.check_variable(select.operand.id, name, Some(&select.field))?;
-                    if !select.test {
-                        node.expr = to_index_call(select);
-                    }
-                }
+                Expr::Ident(name) => self.check_variable(select.operand.id, name, Some(&select.field))?,
                 _ => self.visit(&mut select.operand)?,
             },
             Expr::List(list) => list.elements.iter_mut().try_for_each(|element| self.visit_operand(element))?,
@@ -224,13 +217,6 @@ fn is_operator(name: &str) -> bool {
 
 fn is_accumulator(node: &IdedExpr) -> bool {
     matches!(&node.expr, Expr::Ident(name) if name == LOOP_ACCUMULATOR)
-}
-
-/// Turns `a.b` into `a["b"]`, for which the library does not first search for a variable or type named `a.b`.
-fn to_index_call(select: &mut SelectExpr) -> Expr {
-    let key = IdedExpr { id: 0, expr: Expr::Literal(LiteralValue::String(select.field.clone().into())) };
-    let args = vec![std::mem::take(&mut *select.operand), key];
-    Expr::Call(CallExpr { func_name: operators::INDEX.to_owned(), target: None, args })
 }
 
 fn wrap_in_call(node: &mut IdedExpr, function: &str, steps_per_element: Option<usize>) {
