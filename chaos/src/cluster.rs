@@ -62,6 +62,8 @@ pub enum DiskCondition {
     Hanging,
     /// Syncs fail with EIO.
     FailingSyncs,
+    /// The next sync of the Raft log fails with EIO. Later ones succeed, as they do on Linux after a write error.
+    FailingNextLogSync,
     /// Writes fail with ENOSPC.
     Full,
 }

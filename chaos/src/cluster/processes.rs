@@ -206,6 +206,7 @@ impl NodeHosts for ProcessHosts {
             DiskCondition::Slow(delay) => disk.slow_down(delay),
             DiskCondition::Hanging => disk.hang(),
             DiskCondition::FailingSyncs => disk.inject_error(DiskOperation::Sync, InjectedErrno::Io),
+            DiskCondition::FailingNextLogSync => anyhow::bail!("only a simulated disk can fail a single sync"),
             DiskCondition::Full => disk.inject_error(DiskOperation::Write, InjectedErrno::Full),
         }
         Ok(())

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rollcall::server::ServerOptions;
 use rollcall_chaos::cluster::{DiskCondition, NodeExit, NodeHosts};
-use rollcall_chaos::disk::damage::LOG_DIR;
 use rollcall_chaos::net::LinkCondition;
 use rollcall_config::{ConfigSources, EffectiveConfig};
 use rollcall_harness::node::{NodeSpec, Signal};
@@ -76,11 +75,8 @@ impl NodeHosts for SimulatedHosts {
 
     fn set_disk(&self, node: usize, condition: DiskCondition) -> anyhow::Result<()> {
         // If all syncs fail, a node that ignores the log's error still exits for that of another file.
-        if condition == DiskCondition::FailingSyncs && rand::random() {
-            disk::fail_next_sync(node, LOG_DIR);
-        } else {
-            disk::set_condition(node, condition);
-        }
+        let fails_only_log = condition == DiskCondition::FailingSyncs && rand::random();
+        disk::set_condition(node, if fails_only_log { DiskCondition::FailingNextLogSync } else { condition });
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use rollcall_chaos::cluster::DiskCondition;
+use rollcall_chaos::disk::damage::LOG_DIR;
 use rollcall_platform::environment::DiskSpace;
 use rustix::io::Errno;
 use tokio::time::sleep;
@@ -45,8 +46,6 @@ pub struct CrashPoint {
 struct NodeDisk {
     data_dir: PathBuf,
     condition: DiskCondition,
-    /// The entry of the data directory below which the next sync fails.
-    failing_folder: Option<&'static str>,
     sync_count: u64,
     /// The size of a disk that may fill up.
     size_bytes: Option<u64>,
@@ -85,11 +84,6 @@ fn disk_of(node: usize) -> MappedMutexGuard<'static, NodeDisk> {
 
 pub fn set_condition(node: usize, condition: DiskCondition) {
     disk_of(node).condition = condition;
-}
-
-/// Makes one sync below an entry of the data directory fail. The later ones succeed, as they do on Linux after a write error.
-pub fn fail_next_sync(node: usize, folder: &'static str) {
-    disk_of(node).failing_folder = Some(folder);
 }
 
 /// Sets the size of a disk that may fill up. With `None`, nothing fills it.
@@ -160,9 +154,11 @@ pub(crate) fn sync(node: usize, file: BorrowedFd<'_>) -> rustix::io::Result<()> 
     worker::suspend_for_sync();
     let mut disk = disk_of(node);
     disk.sync_count += 1;
-    let NodeDisk { failing_folder, data_dir, .. } = &mut *disk;
-    let fails_once = failing_folder.take_if(|folder| path.starts_with(data_dir.join(folder))).is_some();
-    if fails_once || disk.condition == DiskCondition::FailingSyncs {
+    if disk.condition == DiskCondition::FailingNextLogSync && path.starts_with(disk.data_dir.join(LOG_DIR)) {
+        disk.condition = DiskCondition::Healthy;
+        return Err(Errno::IO);
+    }
+    if disk.condition == DiskCondition::FailingSyncs {
         return Err(Errno::IO);
     }
     disk.cache.sync(file).unwrap();
