@@ -51,6 +51,7 @@ use axum::{
     middleware,
     routing::{get, post},
 };
+use futures_util::future::BoxFuture;
 use metrics_exporter_prometheus::PrometheusHandle;
 use rollcall_cluster::Cluster;
 use utoipa_axum::{router::UtoipaMethodRouterExt as _, routes};
@@ -62,7 +63,7 @@ use sessions::{bulk, connection, drops, import, packets};
 
 pub use auth::role::Role;
 pub use problem::Problem;
-pub use routes::ApiRoutes;
+pub use routes::{ApiRoutes, RequiredRolesByRoute};
 pub use state::AdminState;
 pub use warnings::WarningKind;
 
@@ -72,12 +73,15 @@ use crate::http::server::HttpServer;
 
 /// Serves the admin HTTP API and runs the metrics upkeep until the future is dropped. Requests and streams that are
 /// still open then end with the runtime.
-pub async fn serve(server: HttpServer, state: AdminState, extra_routes: ApiRoutes) -> Infallible {
-    let metrics = state.metrics.clone();
-    tokio::select! {
-        never = server.serve(router(state, extra_routes)) => never,
-        never = run_metrics_upkeep(metrics) => never,
-    }
+pub fn serve(server: HttpServer, state: AdminState, extra_routes: ApiRoutes) -> BoxFuture<'static, Infallible> {
+    // As a public `async fn`, this would compile every handler into the crate's unit tests too.
+    Box::pin(async move {
+        let metrics = state.metrics.clone();
+        tokio::select! {
+            never = server.serve(router(state, extra_routes)) => never,
+            never = run_metrics_upkeep(metrics) => never,
+        }
+    })
 }
 
 /// Periodically drains the Prometheus recorder's histograms. They keep every sample until then, and would grow without
@@ -112,18 +116,18 @@ fn node_to_node_routes() -> Router<AdminState> {
 
 /// Builds the router with all API routes, `extra_routes` from other crates, and the web UI.
 pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
+    let document = Arc::new(openapi::LazyDocument::new(extra_routes.clone()));
     let routes = web_ui::add_routes(
         signin::add_routes(emqx::add_routes(openapi_documented_routes(extra_routes))),
         state.static_files,
     );
-    let (routes, document, roles) = routes.into_parts();
-    let document: Arc<str> = openapi::to_normalized_json(&document).into();
+    let (routes, roles) = routes.into_parts();
     routes
         .fallback(async |uri: Uri| Problem::unknown_route(uri.path()))
         .method_not_allowed_fallback(async |method: Method, uri: Uri| {
             Problem::method_not_allowed(method.as_str(), uri.path())
         })
-        .layer(axum::Extension(openapi::OpenApiJson(document)))
+        .layer(axum::Extension(document))
         .layer(middleware::from_fn_with_state((state.clone(), Arc::new(roles)), auth::authorize_and_audit_request))
         .layer(middleware::from_fn(emqx::errors::convert_problems_to_emqx_errors))
         // Added after the layers, so that it bypasses the role check: pull consumers authenticate with their sink's
@@ -135,9 +139,9 @@ pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
         .with_state(state)
 }
 
-/// Returns the paths of the documented and the EMQX routes, with parameters as `{name}`.
-pub fn route_paths(extra_routes: ApiRoutes) -> Vec<String> {
-    emqx::add_routes(openapi_documented_routes(extra_routes)).into_parts().2.into_paths()
+/// Returns the documented and the EMQX routes, with the roles that they require.
+pub fn required_roles(extra_routes: ApiRoutes) -> RequiredRolesByRoute {
+    emqx::add_routes(openapi_documented_routes(extra_routes)).into_parts().1
 }
 
 /// Returns the routes that are in the OpenAPI document, each with its required role. Operators run the cluster and see
@@ -294,33 +298,4 @@ fn sink_routes() -> ApiRoutes {
         .route(Operator, routes!(sinks::control::send_test_message_to_sink))
         // Webhooks receive this route as a link, which has a code instead of a token.
         .add_public_route(routes!(sinks::grant_webhook_delivery_permission))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn operational_routes_need_operator_and_access_changes_need_admin() {
-        let (_, _, roles) = openapi_documented_routes(ApiRoutes::new()).into_parts();
-        for (method, route, role) in [
-            (Method::DELETE, "sessions/{clientid}", Some(Operator)),
-            (Method::POST, "nodes/{name}/drain", Some(Operator)),
-            (Method::POST, "publish", Some(Operator)),
-            (Method::GET, "retained", Some(Operator)),
-            (Method::HEAD, "retained", Some(Operator)),
-            (Method::GET, "top/topics", Some(Operator)),
-            (Method::POST, "sessions", Some(Admin)),
-            (Method::DELETE, "nodes/{name}", Some(Admin)),
-            (Method::PUT, "users/{name}", Some(Admin)),
-            (Method::POST, "shared-groups/{name}/purge", Some(Admin)),
-            (Method::POST, "reload", Some(Admin)),
-            (Method::GET, "backup", Some(Admin)),
-            (Method::GET, "sessions", Some(Viewer)),
-            (Method::GET, "signin", None),
-            (Method::POST, "signin", Some(Viewer)),
-        ] {
-            assert_eq!(roles.required_role(&method, Some(&format!("/api/v1/{route}"))), role, "{method} {route}");
-        }
-    }
 }

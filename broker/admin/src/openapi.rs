@@ -4,13 +4,14 @@ pub(crate) mod enums;
 pub(crate) mod events;
 mod schemas;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::{
     Extension,
     http::{Method, header},
     response::IntoResponse,
 };
+use rollcall_util::blocking::spawn_blocking;
 use serde_json::json;
 use utoipa::{
     IntoResponses as _, OpenApi,
@@ -25,12 +26,26 @@ use super::{
     auth::role::{Role, is_safe_method},
     problem::{PROBLEM_CONTENT_TYPE, Problem},
     responses::{BadRequest, BodyNotJson, BodyTooLarge, CrossSiteRequest, InternalError, InvalidBody},
-    routes::RequiredRolesByRoute,
+    routes::{ApiRoutes, RequiredRolesByRoute},
 };
 
-/// The finished OpenAPI document, serialized once when the router is built.
-#[derive(Clone)]
-pub(super) struct OpenApiJson(pub Arc<str>);
+/// The OpenAPI document. Most nodes are never asked for it, so the first request builds it.
+pub(super) struct LazyDocument {
+    extra_routes: ApiRoutes,
+    json: OnceLock<String>,
+}
+
+impl LazyDocument {
+    pub(super) fn new(extra_routes: ApiRoutes) -> Self {
+        Self { extra_routes, json: OnceLock::new() }
+    }
+
+    fn json(&self) -> &str {
+        self.json.get_or_init(|| {
+            to_normalized_json(&crate::openapi_documented_routes(self.extra_routes.clone()).into_document())
+        })
+    }
+}
 
 /// The OpenAPI schemas that belong to no single route: only that of the error response.
 #[derive(OpenApi)]
@@ -113,7 +128,7 @@ pub(super) fn add_problem_schema_to_error_responses(document: &mut utoipa::opena
 }
 
 /// Serializes the document, with its schemas rewritten for validators and client generators.
-pub(super) fn to_normalized_json(document: &utoipa::openapi::OpenApi) -> String {
+fn to_normalized_json(document: &utoipa::openapi::OpenApi) -> String {
     let mut document = json!(document);
     events::add_enums_and_discriminator(&mut document["components"]["schemas"]);
     schemas::reference_list_items(&mut document["components"]["schemas"]);
@@ -140,6 +155,9 @@ pub(super) fn operations_with_methods(item: &mut PathItem) -> impl Iterator<Item
     get, operation_id = "document", path = "/api/v1/openapi.json", tag = "health",
     responses((status = 200, description = "An OpenAPI 3.1 document", body = Object, content_type = "application/json"))
 )]
-pub(super) async fn get_openapi_document(Extension(OpenApiJson(text)): Extension<OpenApiJson>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/json")], text.to_string())
+pub(super) async fn get_openapi_document(
+    Extension(document): Extension<Arc<LazyDocument>>,
+) -> Result<impl IntoResponse, Problem> {
+    let json = spawn_blocking(move || document.json().to_owned()).await.map_err(Problem::internal)?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], json))
 }

@@ -209,7 +209,7 @@ async fn receive_and_lock_events(
         MAX_RECEIVE_WAIT_SECS,
     )?);
     let received = state.pull.receive(subscription, max, wait).await?;
-    let (path, cluster) = &*state.cloud_event_source;
+    let (path, cluster) = &state.cloud_event_source;
     let source = CloudEventSource::new(
         path.as_deref(),
         cluster,

@@ -24,7 +24,7 @@ pub struct ApiRoutes {
 /// For each route of the admin API, the role that each of its HTTP methods requires. The role is `None` for a public
 /// route.
 #[derive(Clone, Default)]
-pub(crate) struct RequiredRolesByRoute(BTreeMap<String, Vec<(Method, Option<Role>)>>);
+pub struct RequiredRolesByRoute(BTreeMap<String, Vec<(Method, Option<Role>)>>);
 
 impl ApiRoutes {
     pub fn new() -> Self {
@@ -88,23 +88,28 @@ impl ApiRoutes {
         schemas.iter().filter(|(name, schema)| kept[name] != schema).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the router, the finished OpenAPI document and the required roles.
-    pub(crate) fn into_parts(self) -> (Router<AdminState>, OpenApi, RequiredRolesByRoute) {
-        let (router, mut document) =
-            OpenApiRouter::with_openapi(openapi::document_without_routes()).merge(self.router).split_for_parts();
+    /// Returns the router and the required roles.
+    pub(crate) fn into_parts(self) -> (Router<AdminState>, RequiredRolesByRoute) {
+        (self.router.into(), self.roles)
+    }
+
+    /// Returns the finished OpenAPI document.
+    pub(crate) fn into_document(self) -> OpenApi {
+        let mut document =
+            OpenApiRouter::with_openapi(openapi::document_without_routes()).merge(self.router).into_openapi();
         document.components.get_or_insert_default().schemas.extend(self.schemas);
         openapi::add_token_requirement_and_auth_errors(&mut document, &self.roles);
         openapi::add_implied_errors(&mut document);
         // Last, so that the errors that were just added get a body too.
         openapi::add_problem_schema_to_error_responses(&mut document);
-        (router, document, self.roles)
+        document
     }
 }
 
 impl RequiredRolesByRoute {
     /// Returns the role that a request requires, or `None` if it is public. `route` is the declared path that it
     /// matched.
-    pub(crate) fn required_role(&self, method: &Method, route: Option<&str>) -> Option<Role> {
+    pub fn required_role(&self, method: &Method, route: Option<&str>) -> Option<Role> {
         let method = if method == Method::HEAD { &Method::GET } else { method };
         let mut methods = route.and_then(|route| self.0.get(route)).into_iter().flatten();
         match methods.find(|(declared, _)| declared == method) {
@@ -115,7 +120,8 @@ impl RequiredRolesByRoute {
         }
     }
 
-    pub(crate) fn into_paths(self) -> Vec<String> {
+    /// Returns the paths, with parameters as `{name}`.
+    pub fn into_paths(self) -> Vec<String> {
         self.0.into_keys().collect()
     }
 }

@@ -1,5 +1,7 @@
 //! The state that all admin API handlers share.
 
+use std::borrow::Borrow;
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -51,16 +53,33 @@ struct StartedNodeComponents {
 /// the node respond with 503.
 #[derive(Clone)]
 pub struct AdminState {
-    node: Arc<OnceLock<StartedNodeComponents>>,
+    /// A trait object, so that the compiler need not look inside. Axum makes it prove thousands of times that the state is `Send`
+    /// and `Sync`, and each proof would visit every type of the node, which adds half to this crate's build time.
+    shared: Arc<dyn Borrow<SharedAdminState> + Send + Sync>,
+    /// Whether this state serves requests that other nodes have relayed. These are never relayed again.
+    pub(super) is_relayed: bool,
+}
+
+impl Deref for AdminState {
+    type Target = SharedAdminState;
+
+    fn deref(&self) -> &SharedAdminState {
+        (*self.shared).borrow()
+    }
+}
+
+/// What all clones of an [`AdminState`] share.
+pub struct SharedAdminState {
+    node: OnceLock<StartedNodeComponents>,
     /// The web UI and the runbooks.
     pub(super) static_files: &'static [StaticFile],
     pub(super) metrics: PrometheusHandle,
-    pub(super) credentials: Arc<ArcSwap<AdminCredentials>>,
+    pub(super) credentials: ArcSwap<AdminCredentials>,
     /// The OpenID Connect provider, if one is configured.
-    pub(super) oidc_provider: Arc<ArcSwapOption<OidcProvider>>,
+    pub(super) oidc_provider: ArcSwapOption<OidcProvider>,
     /// The audit entries of the requests that this node received.
     pub(super) audit_journal: Arc<AuditJournal>,
-    reloader: Arc<OnceLock<Arc<ConfigReloader>>>,
+    reloader: OnceLock<Arc<ConfigReloader>>,
     pub(super) max_event_streams: usize,
     /// One permit for each event stream that may still be opened.
     pub(super) event_stream_permits: Arc<Semaphore>,
@@ -75,21 +94,19 @@ pub struct AdminState {
     /// The size of the largest message that an inbox can hold.
     pub(super) max_message_bytes: u64,
     /// Warnings about the effective configuration.
-    pub(super) config_warnings: Arc<ArcSwap<Vec<ClusterWarning>>>,
+    pub(super) config_warnings: ArcSwap<Vec<ClusterWarning>>,
     /// The warnings that depend on the recent past.
-    pub(super) monitor_findings: Arc<ArcSwap<MonitorFindings>>,
+    pub(super) monitor_findings: ArcSwap<MonitorFindings>,
     /// The access settings of the effective configuration.
-    pub(super) access_settings: Arc<ArcSwap<AccessSettings>>,
+    pub(super) access_settings: ArcSwap<AccessSettings>,
     /// Serves the consumers of pull sinks.
     pub(super) pull: Arc<PullService>,
     /// How long recent activity samples are kept (`http.history_retention`).
     pub(super) history_retention: Duration,
     /// `http.grafana_url`, without credentials.
     pub(super) grafana_url: Option<Arc<str>>,
-    /// Whether this state serves requests that other nodes have relayed. These are never relayed again.
-    pub(super) is_relayed: bool,
     /// `events.source` and the cluster's name, from which the `source` of CloudEvents is built.
-    pub(super) cloud_event_source: Arc<(Option<String>, String)>,
+    pub(super) cloud_event_source: (Option<String>, String),
 }
 
 impl AdminState {
@@ -102,14 +119,14 @@ impl AdminState {
         metrics: PrometheusHandle,
         static_files: &'static [StaticFile],
     ) -> Result<Self, ConfigErrors> {
-        Ok(Self {
-            node: Arc::default(),
+        let shared = SharedAdminState {
+            node: OnceLock::default(),
             static_files,
             metrics,
-            credentials: Arc::new(ArcSwap::from_pointee(AdminCredentials::new(&config.http)?)),
-            oidc_provider: Arc::new(ArcSwapOption::from_pointee(oidc_provider_from_config(&config.http))),
+            credentials: ArcSwap::from_pointee(AdminCredentials::new(&config.http)?),
+            oidc_provider: ArcSwapOption::from_pointee(oidc_provider_from_config(&config.http)),
             audit_journal: AuditJournal::new(&config.node),
-            reloader: Arc::default(),
+            reloader: OnceLock::default(),
             max_event_streams: config.http.max_event_streams,
             event_stream_permits: Arc::new(Semaphore::new(config.http.max_event_streams)),
             message_stream_permits: Arc::new(Semaphore::new(MAX_MESSAGE_STREAMS)),
@@ -117,9 +134,9 @@ impl AdminState {
             presence: Arc::default(),
             event_node_format: config.events.node_format,
             max_message_bytes: config.inbox.max_bytes,
-            config_warnings: Arc::new(ArcSwap::from_pointee(collect_and_log_config_warnings(config))),
-            monitor_findings: Arc::default(),
-            access_settings: Arc::new(ArcSwap::from_pointee(AccessSettings::new(config))),
+            config_warnings: ArcSwap::from_pointee(collect_and_log_config_warnings(config)),
+            monitor_findings: ArcSwap::default(),
+            access_settings: ArcSwap::from_pointee(AccessSettings::new(config)),
             pull: Arc::new(PullService::new(config)),
             history_retention: config.http.history_retention,
             grafana_url: config
@@ -127,9 +144,9 @@ impl AdminState {
                 .grafana_url
                 .as_deref()
                 .map(|url| SecretUrl::from(url).without_credentials().into()),
-            is_relayed: false,
-            cloud_event_source: Arc::new((config.events.source.clone(), config.cluster.name.clone())),
-        })
+            cloud_event_source: (config.events.source.clone(), config.cluster.name.clone()),
+        };
+        Ok(Self { shared: Arc::new(shared), is_relayed: false })
     }
 
     /// Makes the started node available to the handlers, lets the audit journal write to disk, and starts the health

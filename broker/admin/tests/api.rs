@@ -4,9 +4,13 @@
 
 use std::time::Duration;
 
-use axum::{body::Body, http::StatusCode};
+use axum::{
+    body::Body,
+    http::{Method, StatusCode},
+};
 use futures_util::StreamExt;
-use rollcall_admin::{AdminState, ApiRoutes, router};
+use rollcall_admin::Role::{Admin, Operator, Viewer};
+use rollcall_admin::{AdminState, ApiRoutes, required_roles, router};
 use rollcall_cluster::{ClaimOutcome, Cluster, SubscriptionLimits};
 use rollcall_config::{Config, ConfigSources, EffectiveConfig};
 use rollcall_core::node::{BrokerNode, JoinedNode};
@@ -320,4 +324,28 @@ async fn cluster_and_node_routes_report_current_state() {
     assert_eq!((&nodes["items"][0]["name"], &nodes["items"][0]["state"]), (&json!("node-0"), &json!("up")), "{nodes}");
     assert_eq!(node.get("/readyz").await.status, StatusCode::OK);
     assert!(String::from_utf8(node.get("/metrics").await.body).is_ok());
+}
+
+#[test]
+fn operational_routes_need_operator_and_access_changes_need_admin() {
+    let roles = required_roles(ApiRoutes::new());
+    for (method, route, role) in [
+        (Method::DELETE, "sessions/{clientid}", Some(Operator)),
+        (Method::POST, "nodes/{name}/drain", Some(Operator)),
+        (Method::POST, "publish", Some(Operator)),
+        (Method::GET, "retained", Some(Operator)),
+        (Method::HEAD, "retained", Some(Operator)),
+        (Method::GET, "top/topics", Some(Operator)),
+        (Method::POST, "sessions", Some(Admin)),
+        (Method::DELETE, "nodes/{name}", Some(Admin)),
+        (Method::PUT, "users/{name}", Some(Admin)),
+        (Method::POST, "shared-groups/{name}/purge", Some(Admin)),
+        (Method::POST, "reload", Some(Admin)),
+        (Method::GET, "backup", Some(Admin)),
+        (Method::GET, "sessions", Some(Viewer)),
+        (Method::GET, "signin", None),
+        (Method::POST, "signin", Some(Viewer)),
+    ] {
+        assert_eq!(roles.required_role(&method, Some(&format!("/api/v1/{route}"))), role, "{method} {route}");
+    }
 }

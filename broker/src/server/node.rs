@@ -181,5 +181,5 @@ fn start_reloader(
 
 /// Returns the paths of all admin API routes, with parameters written as `{name}`.
 pub fn api_paths() -> Vec<String> {
-    admin::route_paths(AlibabaPlugin::default().api_routes())
+    admin::required_roles(AlibabaPlugin::default().api_routes()).into_paths()
 }
