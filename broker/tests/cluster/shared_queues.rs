@@ -1,6 +1,4 @@
 //! Shared subscriptions with a queue: the group owns the messages, and members come and go (P16).
-//!
-//! A test runs several scenarios concurrently on one cluster. Each scenario has its own group, topics and client ids.
 
 mod accounting;
 mod dead_letters;
@@ -14,5 +12,5 @@ mod redelivery;
 
 /// Disables the acknowledgement timeout, so that it cannot rescue a message that should have moved for another reason.
 const NO_ACK_TIMEOUT: &str = "shared.ack_timeout=1d";
-/// Keeps the scenarios with many failed deliveries short.
+/// Keeps the tests with many failed deliveries short.
 const SHORT_BACKOFF: &str = "shared.retry_backoff=10ms";

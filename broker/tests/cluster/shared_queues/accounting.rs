@@ -16,24 +16,14 @@ use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without
 use super::{NO_ACK_TIMEOUT, SHORT_BACKOFF};
 use crate::PROFILE;
 
-#[apply(simulated!)]
-async fn no_change_of_members_or_declaration_loses_a_message() {
-    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT, SHORT_BACKOFF, EIGHT_SHARDS, "inbox.max_messages=5"]).await;
-    tokio::join!(
-        qos_2_backlog_exceeds_the_inbox_of_its_member(&cluster),
-        qos_2_messages_of_an_ended_session_are_dead_letters(&cluster),
-        backlog_outlives_its_declaration_and_a_lower_limit(&cluster),
-        backlog_waits_for_its_only_member_to_subscribe_again(&cluster),
-        denied_member_leaves_the_backlog_untouched(&cluster),
-        pubrec_of_a_clean_member_is_an_acknowledgement(&cluster),
-        declaration_saves_the_backlog_of_a_member_that_has_unsubscribed(&cluster),
-        full_queue_rejects_every_kind_of_publisher(&cluster),
-        disconnect_for_a_forbidden_result_is_a_failed_delivery(&cluster),
-    );
+async fn start_cluster() -> TestCluster {
+    PROFILE.start_with(3, &[NO_ACK_TIMEOUT, SHORT_BACKOFF, EIGHT_SHARDS, "inbox.max_messages=5"]).await
 }
 
-async fn qos_2_backlog_exceeds_the_inbox_of_its_member(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "large", json!({})).await;
+#[apply(simulated!)]
+async fn qos_2_backlog_exceeds_the_inbox_of_its_member() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "large", json!({})).await;
     for number in 0..30 {
         group.publish_message(group.message("job", number, QoS::ExactlyOnce)).await;
     }
@@ -48,8 +38,10 @@ async fn qos_2_backlog_exceeds_the_inbox_of_its_member(cluster: &TestCluster) {
     group.assert_drained_by(&mut member).await;
 }
 
-async fn qos_2_messages_of_an_ended_session_are_dead_letters(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "ended", json!({})).await;
+#[apply(simulated!)]
+async fn qos_2_messages_of_an_ended_session_are_dead_letters() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "ended", json!({})).await;
     // The members' inboxes are in various shards.
     for number in 0..4 {
         let options = group.options(&format!("member-{number}")).persistent();
@@ -67,8 +59,10 @@ async fn qos_2_messages_of_an_ended_session_are_dead_letters(cluster: &TestClust
     expect_and_ack(&mut group.join(0, &group.options("next")).await, 0..4).await;
 }
 
-async fn pubrec_of_a_clean_member_is_an_acknowledgement(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "received", json!({})).await;
+#[apply(simulated!)]
+async fn pubrec_of_a_clean_member_is_an_acknowledgement() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "received", json!({})).await;
     let mut member = group.join_at(0, &group.options("member"), QoS::ExactlyOnce).await;
     group.publish_message(group.message("job", 0, QoS::ExactlyOnce)).await;
     let id = member.next_message_without_ack().await.packet_id.expect("QoS 2 needs a packet id");
@@ -77,8 +71,10 @@ async fn pubrec_of_a_clean_member_is_an_acknowledgement(cluster: &TestCluster) {
     group.wait_for_status(json!({ "queued": 0, "dead_letters": 0 })).await;
 }
 
-async fn declaration_saves_the_backlog_of_a_member_that_has_unsubscribed(cluster: &TestCluster) {
-    let group = TestGroup::new(cluster, "saved");
+#[apply(simulated!)]
+async fn declaration_saves_the_backlog_of_a_member_that_has_unsubscribed() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::new(&cluster, "saved");
     let mut member = group.join(0, &group.options("member").persistent()).await;
     group.publish(0..3).await;
     expect_without_ack(&mut member, 0..3).await;
@@ -87,12 +83,14 @@ async fn declaration_saves_the_backlog_of_a_member_that_has_unsubscribed(cluster
     group.wait_for_status(json!({ "declared": true, "queued": 3 })).await;
 }
 
-async fn backlog_outlives_its_declaration_and_a_lower_limit(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "deleted", json!({})).await;
+#[apply(simulated!)]
+async fn backlog_outlives_its_declaration_and_a_lower_limit() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "deleted", json!({})).await;
     let options = group.options("member").persistent();
     group.join(0, &options).await.disconnect().await;
     group.publish(0..20).await;
-    assert_eq!(delete(cluster, "shared-groups/deleted").await, StatusCode::NO_CONTENT);
+    assert_eq!(delete(&cluster, "shared-groups/deleted").await, StatusCode::NO_CONTENT);
     group.publish(20..22).await;
     group.wait_for_status(json!({ "declared": false, "queued": 22, "dropped": 0 })).await;
     group.declare(json!({ "max_messages": 3 })).await;
@@ -101,8 +99,10 @@ async fn backlog_outlives_its_declaration_and_a_lower_limit(cluster: &TestCluste
     expect_and_ack(&mut group.connect(1, &options).await, 1..23).await;
 }
 
-async fn backlog_waits_for_its_only_member_to_subscribe_again(cluster: &TestCluster) {
-    let group = TestGroup::new(cluster, "again");
+#[apply(simulated!)]
+async fn backlog_waits_for_its_only_member_to_subscribe_again() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::new(&cluster, "again");
     let options = group.options("member").persistent();
     let mut member = group.join(0, &options).await;
     group.publish(0..3).await;
@@ -115,24 +115,28 @@ async fn backlog_waits_for_its_only_member_to_subscribe_again(cluster: &TestClus
     group.assert_drained_by(&mut member).await;
 }
 
-async fn denied_member_leaves_the_backlog_untouched(cluster: &TestCluster) {
+#[apply(simulated!)]
+async fn denied_member_leaves_the_backlog_untouched() {
+    let cluster = start_cluster().await;
     let policy =
         json!({ "effect": "deny", "actions": ["receive"], "client_id": "denied-*", "resources": ["denied/job"] });
-    assert_eq!(put(cluster, "policies/denied", policy).await, StatusCode::CREATED);
-    let group = TestGroup::declared(cluster, "denied", json!({ "max_deliveries": 1, "ack_timeout": "5s" })).await;
+    assert_eq!(put(&cluster, "policies/denied", policy).await, StatusCode::CREATED);
+    let group = TestGroup::declared(&cluster, "denied", json!({ "max_deliveries": 1, "ack_timeout": "5s" })).await;
     group.publish(0..20).await;
     group.publish_on("public", 20..21).await;
     let mut member = group.join(0, &group.options("member")).await;
     expect_and_ack(&mut member, [20]).await;
     group.wait_for_status(json!({ "queued": 20, "dead_letters": 0 })).await;
-    assert_eq!(delete(cluster, "policies/denied").await, StatusCode::NO_CONTENT);
+    assert_eq!(delete(&cluster, "policies/denied").await, StatusCode::NO_CONTENT);
     ack_until_received(&mut member, 0..20).await;
 }
 
-async fn disconnect_for_a_forbidden_result_is_a_failed_delivery(cluster: &TestCluster) {
+#[apply(simulated!)]
+async fn disconnect_for_a_forbidden_result_is_a_failed_delivery() {
+    let cluster = start_cluster().await;
     let policy = json!({ "effect": "deny", "actions": ["pub"], "resources": ["forbidden/result"] });
-    assert_eq!(put(cluster, "policies/forbidden", policy).await, StatusCode::CREATED);
-    let group = TestGroup::declared(cluster, "forbidden", json!({ "max_deliveries": 1 })).await;
+    assert_eq!(put(&cluster, "policies/forbidden", policy).await, StatusCode::CREATED);
+    let group = TestGroup::declared(&cluster, "forbidden", json!({ "max_deliveries": 1 })).await;
     let mut member = group.join(0, &ClientOptions::v311("forbidden-member")).await;
     group.publish(0..1).await;
     expect_without_ack(&mut member, 0..1).await;
@@ -141,8 +145,10 @@ async fn disconnect_for_a_forbidden_result_is_a_failed_delivery(cluster: &TestCl
     group.wait_for_status(json!({ "queued": 0, "dead_letters": 1 })).await;
 }
 
-async fn full_queue_rejects_every_kind_of_publisher(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "reject", json!({ "overflow": "reject", "max_messages": 3 })).await;
+#[apply(simulated!)]
+async fn full_queue_rejects_every_kind_of_publisher() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "reject", json!({ "overflow": "reject", "max_messages": 3 })).await;
     group.publish(0..3).await;
     let clean = group.options("clean");
     let persistent = group.options("persistent").persistent();

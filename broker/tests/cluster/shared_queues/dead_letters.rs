@@ -11,18 +11,9 @@ use super::group::{TestGroup, expect_and_ack, expect_without_ack, number_of, rej
 use super::{NO_ACK_TIMEOUT, SHORT_BACKOFF};
 use crate::PROFILE;
 
-#[apply(simulated!)]
-async fn undeliverable_messages_become_dead_letters_and_are_not_lost() {
+async fn start_cluster() -> TestCluster {
     let settings = [NO_ACK_TIMEOUT, SHORT_BACKOFF, "shared.max_deliveries=2"];
-    let cluster = PROFILE.start_with(3, &settings).await;
-    tokio::join!(
-        only_oldest_message_of_crashing_members_is_dead_lettered(&cluster),
-        timeouts_count_as_failed_deliveries(&cluster),
-        group_keeps_what_only_a_session_has_subscribed_to(&cluster),
-        dead_letter_is_not_dead_lettered_again(&cluster),
-        error_code_does_what_the_group_has_chosen(&cluster),
-        dead_letters_overflow_like_their_queue(&cluster),
-    );
+    PROFILE.start_with(3, &settings).await
 }
 
 /// Lets `count` members, one after the other, receive a message and close the connection.
@@ -35,8 +26,10 @@ async fn crash_members(group: &TestGroup, count: usize, number: usize) {
     }
 }
 
-async fn only_oldest_message_of_crashing_members_is_dead_lettered(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "crash", json!({ "strategy": "client" })).await;
+#[apply(simulated!)]
+async fn only_oldest_message_of_crashing_members_is_dead_lettered() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "crash", json!({ "strategy": "client" })).await;
     let mut observer = group.connect(1, &group.options("observer")).await;
     observer.subscribe("$dead-letter/crash/#", QoS::ExactlyOnce).await;
     let properties = PublishProperties {
@@ -65,8 +58,10 @@ async fn only_oldest_message_of_crashing_members_is_dead_lettered(cluster: &Test
     group.assert_drained_by(&mut member).await;
 }
 
-async fn timeouts_count_as_failed_deliveries(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "timeout", json!({ "ack_timeout": "200ms" })).await;
+#[apply(simulated!)]
+async fn timeouts_count_as_failed_deliveries() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "timeout", json!({ "ack_timeout": "200ms" })).await;
     let dead_letters = group.declare_dead_letter_group().await;
     let _hung = group.join(0, &group.options("hung")).await;
     group.publish(0..1).await;
@@ -75,8 +70,10 @@ async fn timeouts_count_as_failed_deliveries(cluster: &TestCluster) {
     expect_and_ack(&mut dead_letters.join(1, &dead_letters.options("reader")).await, [0]).await;
 }
 
-async fn group_keeps_what_only_a_session_has_subscribed_to(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "kept", json!({})).await;
+#[apply(simulated!)]
+async fn group_keeps_what_only_a_session_has_subscribed_to() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "kept", json!({})).await;
     let mut stranger = group.connect(0, &group.options("stranger").persistent()).await;
     stranger.subscribe("$dead-letter/kept/#", QoS::AtLeastOnce).await;
     for number in 0..3 {
@@ -95,8 +92,10 @@ async fn group_keeps_what_only_a_session_has_subscribed_to(cluster: &TestCluster
     group.wait_for_status(json!({ "queued": 0, "purged": 1, "dropped": 0 })).await;
 }
 
-async fn dead_letter_is_not_dead_lettered_again(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "twice", json!({})).await;
+#[apply(simulated!)]
+async fn dead_letter_is_not_dead_lettered_again() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "twice", json!({})).await;
     let dead_letters = group.declare_dead_letter_group().await;
     let second_level = dead_letters.declare_dead_letter_group().await;
     group.publish(0..1).await;
@@ -106,11 +105,13 @@ async fn dead_letter_is_not_dead_lettered_again(cluster: &TestCluster) {
     second_level.wait_for_status(json!({ "queued": 0 })).await;
 }
 
-async fn error_code_does_what_the_group_has_chosen(cluster: &TestCluster) {
+#[apply(simulated!)]
+async fn error_code_does_what_the_group_has_chosen() {
+    let cluster = start_cluster().await;
     for (action, deliveries, reason) in
         [("remove", 1, None), ("retry", 2, Some("max_deliveries")), ("dead_letter", 1, Some("rejected"))]
     {
-        let group = TestGroup::declared(cluster, action, json!({ "on_error_ack": action })).await;
+        let group = TestGroup::declared(&cluster, action, json!({ "on_error_ack": action })).await;
         let mut member = group.join(1, &group.options("member")).await;
         group.publish(0..1).await;
         for count in [None, Some("2")].into_iter().take(deliveries) {
@@ -124,10 +125,12 @@ async fn error_code_does_what_the_group_has_chosen(cluster: &TestCluster) {
     }
 }
 
-async fn dead_letters_overflow_like_their_queue(cluster: &TestCluster) {
+#[apply(simulated!)]
+async fn dead_letters_overflow_like_their_queue() {
+    let cluster = start_cluster().await;
     for (overflow, kept, queued) in [("drop_oldest", 1, 0), ("drop_newest", 0, 0), ("reject", 0, 1)] {
         let settings = json!({ "on_error_ack": "dead_letter", "max_dead_letters": 1, "overflow": overflow });
-        let group = TestGroup::declared(cluster, overflow, settings).await;
+        let group = TestGroup::declared(&cluster, overflow, settings).await;
         let mut member = group.join(1, &group.options("member")).await;
         for number in 0..2 {
             group.publish(number..number + 1).await;

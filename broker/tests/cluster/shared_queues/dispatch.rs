@@ -13,25 +13,14 @@ use super::NO_ACK_TIMEOUT;
 use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without_ack, number_of, with_window};
 use crate::PROFILE;
 
-#[apply(simulated!)]
-async fn members_take_from_one_queue_on_any_node() {
-    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
-    tokio::join!(
-        late_member_shares_backlog(&cluster),
-        slow_member_gets_less(&cluster),
-        clean_member_reads_queue_that_is_created_later(&cluster),
-        qos_0_message_is_not_queued(&cluster),
-        qos_0_member_drains_queue(&cluster),
-        will_is_queued_once(&cluster),
-        expired_message_is_not_delivered(&cluster),
-        message_has_subscription_id_of_its_member(&cluster),
-        forbidden_message_goes_to_another_member(&cluster),
-        oversized_message_waits_for_member_that_accepts_it(&cluster),
-    );
+async fn start_cluster() -> TestCluster {
+    PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await
 }
 
-async fn late_member_shares_backlog(cluster: &TestCluster) {
-    let group = TestGroup::new(cluster, "late");
+#[apply(simulated!)]
+async fn late_member_shares_backlog() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::new(&cluster, "late");
     let mut first = group.join(0, with_window(&group.options("first").persistent(), 2)).await;
     group.publish(0..20).await;
     let held = expect_without_ack(&mut first, 0..2).await;
@@ -46,8 +35,10 @@ async fn late_member_shares_backlog(cluster: &TestCluster) {
     group.wait_for_status(json!({ "queued": 0 })).await;
 }
 
-async fn slow_member_gets_less(cluster: &TestCluster) {
-    let group = TestGroup::new(cluster, "speed");
+#[apply(simulated!)]
+async fn slow_member_gets_less() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::new(&cluster, "speed");
     let mut slow = group.join(0, with_window(&group.options("slow").persistent(), 1)).await;
     let mut fast = group.join(1, with_window(&group.options("fast").persistent(), 1)).await;
     group.publish(0..30).await;
@@ -63,9 +54,11 @@ async fn slow_member_gets_less(cluster: &TestCluster) {
     assert_eq!(received, Vec::from_iter(0..30));
 }
 
-async fn clean_member_reads_queue_that_is_created_later(cluster: &TestCluster) {
+#[apply(simulated!)]
+async fn clean_member_reads_queue_that_is_created_later() {
+    let cluster = start_cluster().await;
     for name in ["by-member", "by-declaration"] {
-        let group = TestGroup::new(cluster, name);
+        let group = TestGroup::new(&cluster, name);
         let mut clean = group.join(1, &group.options("clean")).await;
         group.publish(0..3).await;
         expect_and_ack(&mut clean, 0..3).await;
@@ -85,8 +78,10 @@ async fn clean_member_reads_queue_that_is_created_later(cluster: &TestCluster) {
     }
 }
 
-async fn qos_0_message_is_not_queued(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "live", json!({})).await;
+#[apply(simulated!)]
+async fn qos_0_message_is_not_queued() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "live", json!({})).await;
     let mut publisher = group.connect(0, &group.options("sender")).await;
     publisher.publish_with(group.message("job", 0, QoS::AtMostOnce)).await;
     publisher.publish_with(group.message("job", 1, QoS::AtLeastOnce)).await;
@@ -96,8 +91,10 @@ async fn qos_0_message_is_not_queued(cluster: &TestCluster) {
     expect_and_ack(&mut member, [2]).await;
 }
 
-async fn qos_0_member_drains_queue(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "downgrade", json!({})).await;
+#[apply(simulated!)]
+async fn qos_0_member_drains_queue() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "downgrade", json!({})).await;
     group.publish(0..150).await;
     let mut member = group.join_at(1, &group.options("member"), QoS::AtMostOnce).await;
     let messages = expect_without_ack(&mut member, 0..150).await;
@@ -105,8 +102,10 @@ async fn qos_0_member_drains_queue(cluster: &TestCluster) {
     group.wait_for_status(json!({ "queued": 0 })).await;
 }
 
-async fn will_is_queued_once(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "wills", json!({})).await;
+#[apply(simulated!)]
+async fn will_is_queued_once() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "wills", json!({})).await;
     let crash_device = async |number: usize| {
         let options = group.options(&format!("device-{number}"));
         let mut connect = options.will(&group.topic("will"), number.to_string().as_bytes()).to_packet();
@@ -126,8 +125,10 @@ async fn will_is_queued_once(cluster: &TestCluster) {
     group.assert_drained_by(&mut member).await;
 }
 
-async fn expired_message_is_not_delivered(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "expiry", json!({})).await;
+#[apply(simulated!)]
+async fn expired_message_is_not_delivered() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "expiry", json!({})).await;
     for (number, seconds) in [3_600, 1, 3_600].into_iter().enumerate() {
         let properties = PublishProperties { message_expiry: Some(seconds), ..PublishProperties::default() };
         let message = group.message("job", number, QoS::AtLeastOnce);
@@ -150,8 +151,10 @@ async fn expired_message_is_not_delivered(cluster: &TestCluster) {
     group.wait_for_status(json!({ "expired": 1 })).await;
 }
 
-async fn message_has_subscription_id_of_its_member(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "ids", json!({})).await;
+#[apply(simulated!)]
+async fn message_has_subscription_id_of_its_member() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "ids", json!({})).await;
     group.publish(0..1).await;
     // No member acknowledges, so each gets the same message.
     for (node, subscription_id) in [Some(7), None, Some(9)].into_iter().enumerate() {
@@ -165,11 +168,13 @@ async fn message_has_subscription_id_of_its_member(cluster: &TestCluster) {
     }
 }
 
-async fn forbidden_message_goes_to_another_member(cluster: &TestCluster) {
+#[apply(simulated!)]
+async fn forbidden_message_goes_to_another_member() {
+    let cluster = start_cluster().await;
     let policy =
         json!({ "effect": "deny", "actions": ["receive"], "client_id": "acl-guest", "resources": ["acl/secret"] });
-    assert_eq!(put(cluster, "policies/secret", policy).await, StatusCode::CREATED);
-    let group = TestGroup::declared(cluster, "acl", json!({})).await;
+    assert_eq!(put(&cluster, "policies/secret", policy).await, StatusCode::CREATED);
+    let group = TestGroup::declared(&cluster, "acl", json!({})).await;
     let mut guest = group.join(0, &group.options("guest")).await;
     group.publish_on("secret", 0..3).await;
     group.publish_on("public", 3..4).await;
@@ -183,8 +188,10 @@ async fn forbidden_message_goes_to_another_member(cluster: &TestCluster) {
     group.assert_drained_by(&mut guest).await;
 }
 
-async fn oversized_message_waits_for_member_that_accepts_it(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "size", json!({})).await;
+#[apply(simulated!)]
+async fn oversized_message_waits_for_member_that_accepts_it() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "size", json!({})).await;
     let mut connect = group.options("small").to_packet();
     connect.properties.maximum_packet_size = Some(200);
     let mut small = group.join(0, connect).await;

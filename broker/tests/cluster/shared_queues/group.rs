@@ -1,4 +1,4 @@
-//! The group of one scenario, and helpers for its publishers and members.
+//! The group of one test, and helpers for its publishers and members.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 /// The shared subscription `$share/NAME/NAME/#`. The ids of its clients start with `NAME-`.
 ///
-/// Node indexes wrap around, so a scenario runs on any number of nodes.
+/// Node indexes wrap around, so a test runs on any number of nodes.
 pub struct TestGroup {
     name: String,
     filter: String,

@@ -18,15 +18,18 @@ const KEY_COUNT: usize = 5;
 /// How many messages a member of a [`CheckedPool`] leaves unacknowledged. Its window is larger.
 const HELD_MESSAGES: usize = 2;
 
+async fn start_cluster() -> TestCluster {
+    PROFILE.start_with(3, &[NO_ACK_TIMEOUT, "shared.strategy=topic"]).await
+}
+
 #[apply(simulated!)]
-async fn each_key_is_delivered_in_order_to_one_member_at_a_time() {
-    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT, "shared.strategy=topic"]).await;
-    tokio::join!(
-        order_holds_while_members_and_publishers_move(&cluster, "client"),
-        order_holds_while_members_and_publishers_move(&cluster, "topic"),
-        stuck_key_does_not_block_other_keys(&cluster),
-        qos_2_message_is_in_flight_alone(&cluster),
-    );
+async fn order_per_client_holds_while_members_and_publishers_move() {
+    assert_order_holds_while_members_and_publishers_move(&start_cluster().await, "client").await;
+}
+
+#[apply(simulated!)]
+async fn order_per_topic_holds_while_members_and_publishers_move() {
+    assert_order_holds_while_members_and_publishers_move(&start_cluster().await, "topic").await;
 }
 
 /// Members that acknowledge late, and check every delivery for order and exclusivity.
@@ -79,7 +82,7 @@ impl CheckedPool {
     }
 }
 
-async fn order_holds_while_members_and_publishers_move(cluster: &TestCluster, strategy: &str) {
+async fn assert_order_holds_while_members_and_publishers_move(cluster: &TestCluster, strategy: &str) {
     const ROUNDS: usize = 6;
     const MESSAGES_PER_ROUND: usize = 8 * KEY_COUNT;
     let group = TestGroup::declared(cluster, strategy, json!({ "strategy": strategy })).await;
@@ -108,9 +111,11 @@ async fn order_holds_while_members_and_publishers_move(cluster: &TestCluster, st
 }
 
 /// The group is not declared, so its strategy is `shared.strategy`.
-async fn stuck_key_does_not_block_other_keys(cluster: &TestCluster) {
+#[apply(simulated!)]
+async fn stuck_key_does_not_block_other_keys() {
+    let cluster = start_cluster().await;
     const BACKLOG: usize = 1_500;
-    let group = TestGroup::new(cluster, "stuck");
+    let group = TestGroup::new(&cluster, "stuck");
     let mut stuck = group.join(0, with_window(&group.options("stuck").persistent(), 2)).await;
     group.publish_on("stuck", 0..BACKLOG).await;
     expect_without_ack(&mut stuck, 0..2).await;
@@ -125,8 +130,10 @@ async fn stuck_key_does_not_block_other_keys(cluster: &TestCluster) {
     expect_and_ack(&mut working, 0..BACKLOG).await;
 }
 
-async fn qos_2_message_is_in_flight_alone(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "alone", json!({})).await;
+#[apply(simulated!)]
+async fn qos_2_message_is_in_flight_alone() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "alone", json!({})).await;
     for number in 0..2 {
         group.publish_message(group.message("first-key", number, QoS::ExactlyOnce)).await;
     }

@@ -11,19 +11,15 @@ use super::NO_ACK_TIMEOUT;
 use super::group::{TestGroup, expect_and_ack, expect_without_ack, number_of, with_window};
 use crate::PROFILE;
 
-#[apply(simulated!)]
-async fn queue_lasts_while_group_is_declared_or_has_a_member() {
-    let cluster = PROFILE.start_with(1, &[NO_ACK_TIMEOUT]).await;
-    tokio::join!(
-        undeclared_group_ends_with_its_last_session(&cluster),
-        backlog_outlives_expired_session_of_a_member(&cluster),
-        declared_group_scales_to_zero(&cluster),
-    );
+async fn start_cluster() -> TestCluster {
+    PROFILE.start_with(1, &[NO_ACK_TIMEOUT]).await
 }
 
-async fn undeclared_group_ends_with_its_last_session(cluster: &TestCluster) {
+#[apply(simulated!)]
+async fn undeclared_group_ends_with_its_last_session() {
+    let cluster = start_cluster().await;
     for name in ["clean-start", "unsubscribe"] {
-        let group = TestGroup::new(cluster, name);
+        let group = TestGroup::new(&cluster, name);
         let options = group.options("member").persistent();
         group.join(0, &options).await.disconnect().await;
         group.publish(0..3).await;
@@ -39,8 +35,10 @@ async fn undeclared_group_ends_with_its_last_session(cluster: &TestCluster) {
     }
 }
 
-async fn backlog_outlives_expired_session_of_a_member(cluster: &TestCluster) {
-    let group = TestGroup::new(cluster, "expire");
+#[apply(simulated!)]
+async fn backlog_outlives_expired_session_of_a_member() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::new(&cluster, "expire");
     let options = ClientOptions { session_expiry: Some(1), ..group.options("expiring").persistent() };
     let mut expiring = group.join(0, &options).await;
     let mut clean = group.join(0, with_window(&group.options("clean"), 1)).await;
@@ -56,8 +54,10 @@ async fn backlog_outlives_expired_session_of_a_member(cluster: &TestCluster) {
     group.wait_until_ended().await;
 }
 
-async fn declared_group_scales_to_zero(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "zero", json!({ "strategy": "client" })).await;
+#[apply(simulated!)]
+async fn declared_group_scales_to_zero() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "zero", json!({ "strategy": "client" })).await;
     group.publish(0..6).await;
     for round in 0..3 {
         let mut member = group.join(0, &group.options(&format!("pod-{round}"))).await;
@@ -67,7 +67,7 @@ async fn declared_group_scales_to_zero(cluster: &TestCluster) {
         group.wait_for_status(json!({ "members": 0, "queued": 4 - 2 * round })).await;
     }
     group.publish(6..9).await;
-    assert_eq!(delete(cluster, "shared-groups/zero").await, StatusCode::NO_CONTENT);
+    assert_eq!(delete(&cluster, "shared-groups/zero").await, StatusCode::NO_CONTENT);
     group.wait_until_ended().await;
     group.declare(json!({})).await;
     group.assert_drained_by(&mut group.join(0, &group.options("next")).await).await;

@@ -12,14 +12,18 @@ use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without
 use crate::PROFILE;
 
 #[apply(simulated!)]
-async fn queue_survives_death_of_follower_leader_and_all_nodes() {
-    // Three nodes have one shard, whose leader is the node that dispatches.
+async fn queue_survives_death_of_follower() {
     let mut cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
     let follower = (shard_leader(&cluster).await + 1) % 3;
     assert_failover(&mut cluster, "follower", follower).await;
+}
+
+#[apply(simulated!)]
+async fn queue_survives_death_of_leader() {
+    // Three nodes have one shard, whose leader is the node that dispatches.
+    let mut cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
     let leader = shard_leader(&cluster).await;
     assert_failover(&mut cluster, "leader", leader).await;
-    assert_declared_group_survives_restart(&mut cluster).await;
 }
 
 async fn shard_leader(cluster: &TestCluster) -> usize {
@@ -52,8 +56,10 @@ async fn assert_failover(cluster: &mut TestCluster, name: &str, victim: usize) {
     ack_until_received(&mut surviving, 20..25).await;
 }
 
-async fn assert_declared_group_survives_restart(cluster: &mut TestCluster) {
-    let group = TestGroup::declared(cluster, "restart", json!({ "strategy": "client", "max_messages": 500 })).await;
+#[apply(simulated!)]
+async fn declared_group_survives_death_of_all_nodes() {
+    let mut cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
+    let group = TestGroup::declared(&cluster, "restart", json!({ "strategy": "client", "max_messages": 500 })).await;
     let mut member = group.join(0, &group.options("before")).await;
     group.publish(0..20).await;
     expect_and_ack(&mut member, 0..5).await;

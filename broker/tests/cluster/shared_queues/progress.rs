@@ -14,21 +14,14 @@ use super::group::{
 };
 use crate::PROFILE;
 
-#[apply(simulated!)]
-async fn bad_messages_and_members_stop_no_others() {
-    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
-    tokio::join!(
-        other_keys_flow_while_a_poison_message_backs_off(&cluster),
-        retry_waits_for_its_backoff(&cluster),
-        refused_message_is_not_overtaken(&cluster),
-        member_with_only_timed_out_messages_is_disconnected(&cluster),
-        timer_runs_for_the_oldest_message_of_all_groups(&cluster),
-        skipped_messages_time_out_together(&cluster),
-    );
+async fn start_cluster() -> TestCluster {
+    PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await
 }
 
-async fn other_keys_flow_while_a_poison_message_backs_off(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "poison", json!({ "strategy": "topic", "retry_backoff": "1h" })).await;
+#[apply(simulated!)]
+async fn other_keys_flow_while_a_poison_message_backs_off() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "poison", json!({ "strategy": "topic", "retry_backoff": "1h" })).await;
     group.publish_on("bad", 0..2).await;
     group.publish_on("good", 2..9).await;
     expect_without_ack(&mut group.join(0, &group.options("first")).await, 0..1).await;
@@ -36,8 +29,10 @@ async fn other_keys_flow_while_a_poison_message_backs_off(cluster: &TestCluster)
     group.wait_for_status(json!({ "queued": 2, "dead_letters": 0 })).await;
 }
 
-async fn retry_waits_for_its_backoff(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "backoff", json!({ "retry_backoff": "400ms" })).await;
+#[apply(simulated!)]
+async fn retry_waits_for_its_backoff() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "backoff", json!({ "retry_backoff": "400ms" })).await;
     group.publish(0..1).await;
     let mut failed_at = Instant::now();
     for (count, min_delay_ms) in [(None, 0), (Some("2"), 400), (Some("3"), 800)] {
@@ -50,8 +45,10 @@ async fn retry_waits_for_its_backoff(cluster: &TestCluster) {
     }
 }
 
-async fn refused_message_is_not_overtaken(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "narrow", json!({ "strategy": "topic" })).await;
+#[apply(simulated!)]
+async fn refused_message_is_not_overtaken() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "narrow", json!({ "strategy": "topic" })).await;
     // Only the packet's header takes it beyond the limit, so the dispatcher cannot know.
     group.publish_message(new_publish(group.topic("job"), format!("{:188}", "0"), QoS::AtLeastOnce)).await;
     group.publish(1..4).await;
@@ -63,8 +60,10 @@ async fn refused_message_is_not_overtaken(cluster: &TestCluster) {
     expect_and_ack(&mut group.join(1, &group.options("wide")).await, 0..4).await;
 }
 
-async fn member_with_only_timed_out_messages_is_disconnected(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "clogged", json!({ "ack_timeout": "500ms" })).await;
+#[apply(simulated!)]
+async fn member_with_only_timed_out_messages_is_disconnected() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "clogged", json!({ "ack_timeout": "500ms" })).await;
     group.publish(0..5).await;
     let mut member = group.join(0, with_window(&group.options("member"), 3)).await;
     expect_without_ack(&mut member, 0..3).await;
@@ -74,8 +73,10 @@ async fn member_with_only_timed_out_messages_is_disconnected(cluster: &TestClust
     ack_until_received(&mut group.join(1, &group.options("next")).await, 0..5).await;
 }
 
-async fn skipped_messages_time_out_together(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "skipped", json!({ "ack_timeout": "2s", "retry_backoff": "0s" })).await;
+#[apply(simulated!)]
+async fn skipped_messages_time_out_together() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "skipped", json!({ "ack_timeout": "2s", "retry_backoff": "0s" })).await;
     let mut skipper = group.join(0, &group.options("skipper")).await;
     group.publish(0..6).await;
     expect_without_ack(&mut skipper, 0..5).await;
@@ -89,9 +90,11 @@ async fn skipped_messages_time_out_together(cluster: &TestCluster) {
     assert!(first_at.elapsed() < Duration::from_secs(6));
 }
 
-async fn timer_runs_for_the_oldest_message_of_all_groups(cluster: &TestCluster) {
-    let slow = TestGroup::declared(cluster, "slow", json!({})).await;
-    let quick = TestGroup::declared(cluster, "quick", json!({ "ack_timeout": "1s", "max_deliveries": 1 })).await;
+#[apply(simulated!)]
+async fn timer_runs_for_the_oldest_message_of_all_groups() {
+    let cluster = start_cluster().await;
+    let slow = TestGroup::declared(&cluster, "slow", json!({})).await;
+    let quick = TestGroup::declared(&cluster, "quick", json!({ "ack_timeout": "1s", "max_deliveries": 1 })).await;
     let mut member = slow.join(0, &slow.options("member")).await;
     member.subscribe(&quick.subscription(), QoS::AtLeastOnce).await;
     slow.publish(0..1).await;

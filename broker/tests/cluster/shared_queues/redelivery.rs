@@ -8,22 +8,14 @@ use super::NO_ACK_TIMEOUT;
 use super::group::{TestGroup, ack_until_received, expect_and_ack, expect_without_ack, with_window};
 use crate::PROFILE;
 
-#[apply(simulated!)]
-async fn unacknowledged_messages_are_redelivered_as_their_qos_allows() {
-    let cluster = PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await;
-    tokio::join!(
-        messages_of_disconnected_persistent_member_go_to_another(&cluster),
-        same_session_gets_message_again_with_dup(&cluster),
-        unsubscribed_member_completes_or_returns_its_messages(&cluster),
-        messages_of_hung_member_go_to_another(&cluster),
-        qos_2_delivery_is_completed_only_by_its_persistent_session(&cluster),
-        qos_2_delivery_to_clean_member_is_at_most_once(&cluster),
-        qos_2_message_is_redelivered_if_it_was_sent_at_qos_1(&cluster),
-    );
+async fn start_cluster() -> TestCluster {
+    PROFILE.start_with(3, &[NO_ACK_TIMEOUT]).await
 }
 
-async fn messages_of_disconnected_persistent_member_go_to_another(cluster: &TestCluster) {
-    let group = TestGroup::new(cluster, "leave");
+#[apply(simulated!)]
+async fn messages_of_disconnected_persistent_member_go_to_another() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::new(&cluster, "leave");
     let options = group.options("first").persistent();
     let mut first = group.join(0, &options).await;
     group.publish(0..5).await;
@@ -42,8 +34,10 @@ async fn messages_of_disconnected_persistent_member_go_to_another(cluster: &Test
     group.assert_drained_by(&mut group.connect(2, &options).await).await;
 }
 
-async fn same_session_gets_message_again_with_dup(cluster: &TestCluster) {
-    let group = TestGroup::new(cluster, "resume");
+#[apply(simulated!)]
+async fn same_session_gets_message_again_with_dup() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::new(&cluster, "resume");
     let options = group.options("member").persistent();
     let mut member = group.join(0, &options).await;
     group.publish(0..2).await;
@@ -59,8 +53,10 @@ async fn same_session_gets_message_again_with_dup(cluster: &TestCluster) {
 }
 
 /// [MQTT 5.0 §3.10.4]: deliveries that have started are completed after an UNSUBSCRIBE.
-async fn unsubscribed_member_completes_or_returns_its_messages(cluster: &TestCluster) {
-    let group = TestGroup::new(cluster, "unsubscribe");
+#[apply(simulated!)]
+async fn unsubscribed_member_completes_or_returns_its_messages() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::new(&cluster, "unsubscribe");
     let mut leaving = group.join(0, with_window(&group.options("leaving").persistent(), 3)).await;
     group.publish(0..5).await;
     let held = expect_without_ack(&mut leaving, 0..3).await;
@@ -78,8 +74,10 @@ async fn unsubscribed_member_completes_or_returns_its_messages(cluster: &TestClu
     group.assert_drained_by(&mut staying).await;
 }
 
-async fn messages_of_hung_member_go_to_another(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "hang", json!({ "ack_timeout": "1s", "max_deliveries": 1_000 })).await;
+#[apply(simulated!)]
+async fn messages_of_hung_member_go_to_another() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "hang", json!({ "ack_timeout": "1s", "max_deliveries": 1_000 })).await;
     let mut hung = group.join(0, &group.options("hung")).await;
     group.publish(0..5).await;
     hung.next_message_without_ack().await;
@@ -95,8 +93,10 @@ async fn messages_of_hung_member_go_to_another(cluster: &TestCluster) {
 }
 
 /// [MQTT 5.0 §4.8.2]
-async fn qos_2_delivery_is_completed_only_by_its_persistent_session(cluster: &TestCluster) {
-    let group = TestGroup::new(cluster, "exactly-once");
+#[apply(simulated!)]
+async fn qos_2_delivery_is_completed_only_by_its_persistent_session() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::new(&cluster, "exactly-once");
     let options = group.options("first").persistent();
     let mut first = group.join_at(0, with_window(&options, 1), QoS::ExactlyOnce).await;
     for number in 0..3 {
@@ -119,8 +119,10 @@ async fn qos_2_delivery_is_completed_only_by_its_persistent_session(cluster: &Te
 }
 
 /// [MQTT 5.0 §4.8.2]
-async fn qos_2_delivery_to_clean_member_is_at_most_once(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "at-most-once", json!({})).await;
+#[apply(simulated!)]
+async fn qos_2_delivery_to_clean_member_is_at_most_once() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "at-most-once", json!({})).await;
     for number in 0..3 {
         group.publish_message(group.message("job", number, QoS::ExactlyOnce)).await;
     }
@@ -134,8 +136,10 @@ async fn qos_2_delivery_to_clean_member_is_at_most_once(cluster: &TestCluster) {
     assert_eq!((number, letter["reason"].as_str()), (0, Some("session_ended")));
 }
 
-async fn qos_2_message_is_redelivered_if_it_was_sent_at_qos_1(cluster: &TestCluster) {
-    let group = TestGroup::declared(cluster, "at-least-once", json!({})).await;
+#[apply(simulated!)]
+async fn qos_2_message_is_redelivered_if_it_was_sent_at_qos_1() {
+    let cluster = start_cluster().await;
+    let group = TestGroup::declared(&cluster, "at-least-once", json!({})).await;
     group.publish_message(group.message("job", 0, QoS::ExactlyOnce)).await;
     for (node, role) in ["first", "second"].into_iter().enumerate() {
         let mut member = group.join(node, &group.options(role)).await;
