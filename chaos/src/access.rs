@@ -7,6 +7,7 @@ mod clients;
 mod registry;
 
 use clap::Args;
+use rollcall_harness::statistics::median;
 
 use crate::access::clients::{AccessLoadArgs, METRIC_NAMES, RoundMetrics};
 use crate::check::fail_on_violations;
@@ -84,12 +85,6 @@ fn check_overhead(rounds: &[[RoundMetrics; 2]], max_ratio: f64) -> anyhow::Resul
         }
     }
     fail_on_violations(&violations)
-}
-
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut sorted: Vec<f64> = values.collect();
-    sorted.sort_unstable_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 #[cfg(test)]

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use crate::net::LinkCondition;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
+use rollcall_harness::statistics::percentile;
 
 use crate::cluster::{ClusterLayout, ClusterSetup, DiskMode, ProcessCluster};
 use crate::load::recorded::clean_connect;
 use crate::mqtt::link::MqttConnection;
 use crate::mqtt::wire::MqttVersion;
-use crate::run::{format_percentiles, percentile};
+use crate::run::format_percentiles;
 
 /// The delay before a refused client tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);

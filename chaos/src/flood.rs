@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::Args;
+use rollcall_harness::statistics::percentile;
 
 use crate::check::fail_on_violations;
 use crate::cluster::ProcessCluster;
@@ -15,7 +16,7 @@ use crate::flood::invalid_logins::{FLOOD_SOURCE_ADDRESS, FloodCounts};
 use crate::flood::valid_logins::{LoginResults, ValidUsers};
 use crate::gather;
 use crate::options::ClusterArgs;
-use crate::run::{format_percentiles, percentile};
+use crate::run::format_percentiles;
 
 /// How many events for refused connections a node logs in a burst, by default.
 const REFUSAL_EVENT_BURST: u64 = 1_000;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use clap::{Args, ValueEnum};
+use rollcall_harness::statistics::percentile;
 
 use crate::check::fail_on_violations;
 use crate::cluster::ProcessCluster;
@@ -21,7 +22,7 @@ use crate::mass::check::{
 use crate::mass::clients::ClientProcesses;
 use crate::mass::probe::ConnectProbes;
 use crate::options::ClusterArgs;
-use crate::run::{format_percentiles, percentile};
+use crate::run::format_percentiles;
 use crate::sockets;
 
 /// Node settings that keep the event log from being trimmed during the run.

@@ -28,7 +28,7 @@ use rand::rngs::SmallRng;
 
 pub use execute::execute;
 pub use profile::RunProfile;
-pub use recovery::{format_percentiles, percentile};
+pub use recovery::format_percentiles;
 pub use scenario::{BASE_SETTINGS, LARGE_INBOX_SETTINGS, Scenario, StreamLoad};
 
 use crate::cluster::{ClusterSetup, DiskMode, ProcessCluster};

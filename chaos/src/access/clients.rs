@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
+use rollcall_harness::statistics::percentile;
 use tokio::task::JoinSet;
 
 use crate::access::registry::{connect_packet, topic};
 use crate::cluster::ProcessCluster;
 use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, InboundPacket, MqttVersion, PublishPacket};
-use crate::run::percentile;
 
 /// The labels of the metrics of one round. CPU time is the sum over all nodes.
 pub const METRIC_NAMES: [&str; 6] = [

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use rollcall_harness::statistics::percentile;
+
 use crate::check::p9_rolling_restart::{CLOSE_DETECTION_DELAY, GO_AWAY_CODES, LoggedReasons, disconnect_reasons};
 use crate::check::{self, Verdict, fail_on_violations};
 use crate::history::{ConnectionRecord, DrainRecord, ObservedEnd, RunHistory};
-use crate::run::{format_percentiles, percentile};
+use crate::run::format_percentiles;
 
 /// The clients that one drain disconnected, and how many of them got a `go_away` reason code and event.
 #[derive(Debug, Default, PartialEq, Eq)]

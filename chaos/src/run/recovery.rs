@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rollcall_harness::statistics::percentile;
+
 use crate::history::{FaultSpan, RunHistory, RunTime};
 use crate::run::schedule::FaultKind;
 
@@ -51,14 +53,6 @@ fn time_to_first_success(history: &RunHistory, nodes: &[usize], from: RunTime) -
     nodes.iter().map(first).collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
-/// Returns the nearest-rank percentile for a `quantile` between 0 and 1, or `None` if there are no values.
-pub fn percentile(values: &[Duration], quantile: f64) -> Option<Duration> {
-    let mut sorted = values.to_vec();
-    sorted.sort_unstable();
-    let rank = (sorted.len() as f64 * quantile).ceil() as usize;
-    sorted.get(rank.clamp(1, sorted.len().max(1)) - 1).copied()
-}
-
 /// Formats the median, the 99th percentile and the maximum.
 pub fn format_percentiles(values: &[Duration]) -> [String; 3] {
     [0.5, 0.99, 1.0].map(|quantile| percentile(values, quantile).map_or("-".to_owned(), |value| format!("{value:.2?}")))
@@ -93,14 +87,5 @@ mod tests {
             measure_recovery(&history, history.spans.iter(), 3),
             RecoveryTimes { unaffected_nodes: vec![secs(3)], all_nodes: vec![secs(7)] }
         );
-    }
-
-    #[test]
-    fn percentiles_use_the_nearest_rank() {
-        let values: Vec<Duration> = (1..=100).map(secs).collect();
-        assert_eq!(percentile(&values, 0.5), Some(secs(50)));
-        assert_eq!(percentile(&values, 0.99), Some(secs(99)));
-        assert_eq!(percentile(&values[..1], 0.5), Some(secs(1)));
-        assert_eq!(percentile(&[], 0.5), None);
     }
 }

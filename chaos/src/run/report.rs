@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use clap::ValueEnum;
+use rollcall_harness::statistics::percentile;
 
 use crate::check::Verdict;
 use crate::check::p4_majority_of_disks::audit_deliveries;
 use crate::check::p10_revocation::disconnect_latencies;
 use crate::history::{OperationKind, RunHistory};
-use crate::run::recovery::{format_percentiles, measure_recovery, percentile};
+use crate::run::recovery::{format_percentiles, measure_recovery};
 use crate::run::schedule::FaultKind;
 
 const OPERATION_LABELS: [(OperationKind, &str); 5] = [

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rollcall_harness::statistics::percentile;
+
 use crate::history::RunHistory;
-use crate::run::recovery::percentile;
 use crate::run::schedule::FaultKind;
 use crate::run::svg::SvgWriter;
 

@@ -4,6 +4,7 @@
 //! - [`node`]: one node's process and log. A node that panics fails the test or run that started it.
 //! - [`ports`]: TCP ports that no other test uses
 //! - [`simulation`]: lets a simulator take the place of the processes
+//! - [`statistics`]: percentiles of measurements
 //! - [`wait`]: polling for a condition, with a timeout
 //! - [`http_server`], [`receiver`]: fake webhook endpoints
 //! - [`repository`]: the files of this repository
@@ -17,4 +18,5 @@ pub mod ports;
 pub mod receiver;
 pub mod repository;
 pub mod simulation;
+pub mod statistics;
 pub mod wait;

@@ -8,7 +8,6 @@ mod flashmq;
 mod mosquitto;
 mod nats;
 mod peer_directory;
-mod peers;
 mod rabbitmq;
 mod tls;
 

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::statistics::percentile;
+
 /// Measured durations; prints as p50, p99 and maximum.
 #[derive(Debug, Default, Clone)]
 pub struct Latencies(Vec<Duration>);
@@ -26,10 +28,7 @@ impl Latencies {
 
     /// Returns the nearest-rank percentile for a `fraction` between 0 and 1, or zero if there are no samples.
     pub fn quantile(&self, fraction: f64) -> Duration {
-        let mut sorted = self.0.clone();
-        sorted.sort_unstable();
-        let rank = (fraction * sorted.len() as f64).ceil() as usize;
-        sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
+        percentile(&self.0, fraction).unwrap_or_default()
     }
 }
 
@@ -39,20 +38,5 @@ impl fmt::Display for Latencies {
         let p99 = self.quantile(0.99);
         let max = self.quantile(1.0);
         write!(out, "n={} p50={p50:.1?} p99={p99:.1?} max={max:.1?}", self.len())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quantile_uses_the_nearest_rank() {
-        let mut rounds = Latencies::default();
-        (1..=100).rev().for_each(|ms| rounds.add(Duration::from_millis(ms)));
-        assert_eq!(rounds.quantile(0.5), Duration::from_millis(50));
-        assert_eq!(rounds.quantile(0.99), Duration::from_millis(99));
-        assert_eq!(rounds.quantile(1.0), Duration::from_millis(100));
-        assert_eq!(Latencies::default().quantile(0.99), Duration::ZERO);
     }
 }

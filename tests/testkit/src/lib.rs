@@ -46,4 +46,4 @@ pub mod scram;
 pub mod sockets;
 pub mod tunnel;
 
-pub use rollcall_harness::{ports, receiver, simulation, wait};
+pub use rollcall_harness::{ports, receiver, simulation, statistics, wait};

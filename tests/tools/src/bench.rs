@@ -9,7 +9,6 @@
 pub mod contestants;
 pub mod disk;
 pub mod measurement;
-pub mod plot;
 pub mod report;
 pub mod workloads;
 
@@ -65,7 +64,7 @@ pub struct ComparisonArgs {
     /// Run only the workloads whose names contain one of these.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
-    /// Rewrite the part of this document between `<!-- measured -->` and `<!-- end -->`, and write the plot next to it.
+    /// Rewrite the part of this document between `<!-- measured -->` and `<!-- end -->`.
     #[arg(long)]
     write: Option<PathBuf>,
 }

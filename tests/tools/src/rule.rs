@@ -8,6 +8,7 @@ use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::footprint;
 use rollcall_testkit::forwarding::set_sink;
+use rollcall_testkit::statistics::{median, percentile};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -63,11 +64,6 @@ async fn receive(client: &mut RawClient, count: u32, started: Instant) -> Vec<f6
     latencies_ms
 }
 
-fn percentile(values: &mut [f64], percent: usize) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() * percent / 100).copied().unwrap_or_default()
-}
-
 /// Gives each sensor a subscriber on the next node. Prints the latencies, and returns the nodes' CPU µs per reading.
 async fn measure(arguments: &RuleCostArgs, has_rule: bool) -> f64 {
     let qos = if arguments.qos0 { QoS::AtMostOnce } else { QoS::AtLeastOnce };
@@ -106,12 +102,12 @@ async fn measure(arguments: &RuleCostArgs, has_rule: bool) -> f64 {
     let before = cpu();
     let readings = SENSOR_COUNT * rate * MEASURED_SECONDS;
     let alarms = if has_rule && !arguments.no_matches { readings / READINGS_PER_ALARM } else { 0 };
-    let mut alarms_ms = receive(&mut on_call, alarms, started).await;
+    let alarms_ms = receive(&mut on_call, alarms, started).await;
     let finished = tasks.join_all().await;
     let cpu_micros = (cpu() - before).as_secs_f64() * 1e6 / f64::from(readings);
-    let mut readings_ms: Vec<f64> = finished.into_iter().flat_map(|(latencies_ms, _)| latencies_ms).collect();
-    let [readings_ms, alarms_ms] =
-        [&mut readings_ms, &mut alarms_ms].map(|values| [50, 99].map(|percent| percentile(values, percent)));
+    let readings_ms: Vec<f64> = finished.into_iter().flat_map(|(latencies_ms, _)| latencies_ms).collect();
+    let [readings_ms, alarms_ms] = [readings_ms, alarms_ms]
+        .map(|values| [0.5, 0.99].map(|quantile| percentile(&values, quantile).unwrap_or_default()));
     println!(
         "rule: {has_rule}, {cpu_micros:.1} µs; p50 and p99 in ms: readings {readings_ms:.2?}, alarms {alarms_ms:.2?}"
     );
@@ -124,5 +120,5 @@ pub async fn run(arguments: RuleCostArgs) {
     for _ in 0..arguments.rounds {
         ratios.push(measure(&arguments, true).await / measure(&arguments, false).await);
     }
-    println!("median ratio of CPU time: {:.2}", percentile(&mut ratios, 50));
+    println!("median ratio of CPU time: {:.2}", median(ratios));
 }

@@ -21,8 +21,6 @@ const WRITE_DOCS_FLAG: &str = "--write=docs/performance.md";
 /// Brokers from Debian: the name in the benchmark, and the package. FlashMQ takes part if `flashmq` is installed.
 const DEBIAN_BROKERS: [(&str, &str); 3] =
     [("mosquitto", "mosquitto"), ("NATS", "nats-server"), ("RabbitMQ", "rabbitmq-server")];
-/// Brokers that are built from `tests/peers`.
-const RUST_BROKERS: [&str; 2] = ["rumqttd", "RMQTT"];
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let timing = Step::new("timing", CpuLoad::Full, timing).installs(browser::REQUIREMENTS);
@@ -64,11 +62,6 @@ fn compare_brokers(context: &StepContext<'_>) -> Result {
     let takes_part = |broker: &str| is_selected(broker, &context.options.step_arguments);
     let packages = DEBIAN_BROKERS.into_iter().filter(|(broker, _)| takes_part(broker)).map(|(_, package)| package);
     install::install_debian_packages(&context.workspace.root, context.log, &packages.collect::<Vec<_>>())?;
-    if RUST_BROKERS.into_iter().any(takes_part) {
-        let mut cargo = context.command("cargo");
-        cargo.args(["build", "--release", "--locked", "--manifest-path=tests/peers/Cargo.toml"]);
-        context.run(cargo.arg("--target-dir=tests/peers/target"))?;
-    }
     context.run_main(context.tool("bench", BuildProfile::Release)?.arg(WRITE_DOCS_FLAG))
 }
 

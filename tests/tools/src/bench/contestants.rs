@@ -22,8 +22,6 @@ enum BrokerProduct {
     Flashmq,
     Nats,
     Rabbitmq,
-    /// A program from `tests/peers`, by name.
-    Peer(&'static str),
 }
 
 const ALL_WORKLOADS: &[&str] = &[""];
@@ -31,13 +29,11 @@ const ALL_WORKLOADS: &[&str] = &[""];
 const FEW_PERSISTENT: &str = "100 pairs, persistent";
 
 /// The columns of the table, in order. The first is the baseline for the others.
-pub const CONTESTANTS: [Contestant; 10] = [
+pub const CONTESTANTS: [Contestant; 8] = [
     contestant("mosquitto", BrokerProduct::Mosquitto, 1, ALL_WORKLOADS),
     contestant("FlashMQ", BrokerProduct::Flashmq, 1, ALL_WORKLOADS),
     contestant("Rollcall", BrokerProduct::Rollcall, 1, ALL_WORKLOADS),
     contestant("Rollcall, 3 nodes", BrokerProduct::Rollcall, 3, ALL_WORKLOADS),
-    contestant("rumqttd", BrokerProduct::Peer("rumqttd"), 1, &["QoS"]),
-    contestant("RMQTT", BrokerProduct::Peer("rmqtt"), 1, &["256 B"]),
     contestant("NATS", BrokerProduct::Nats, 1, &[FEW_PERSISTENT, "QoS"]),
     contestant("NATS, 3 nodes", BrokerProduct::Nats, 3, &[FEW_PERSISTENT]),
     contestant("RabbitMQ", BrokerProduct::Rabbitmq, 1, &[FEW_PERSISTENT, "absent"]),
@@ -65,7 +61,6 @@ impl Contestant {
             BrokerProduct::Flashmq => is_on_path("flashmq"),
             BrokerProduct::Nats => peers.is_some() || is_on_path(DEBIAN_NATS_PROGRAM),
             BrokerProduct::Rabbitmq => peers.is_some() || BenchBroker::has_debian_rabbitmq(),
-            BrokerProduct::Peer(name) => BenchBroker::peer_program(name).is_file(),
         }
     }
 
@@ -96,7 +91,6 @@ impl Contestant {
                 BenchBroker::nats(&program, self.nodes, MAX_IN_FLIGHT).await
             }
             BrokerProduct::Rabbitmq => BenchBroker::rabbitmq(peers, self.nodes, MAX_IN_FLIGHT).await,
-            BrokerProduct::Peer(program) => BenchBroker::peer(program, MAX_IN_FLIGHT).await,
         }
     }
 }

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use rollcall_testkit::doc_section;
+use rollcall_testkit::statistics::median;
 
-use super::plot;
 use super::workloads::{Workload, WorkloadMetric};
 
 /// All results so far. `Display` renders them as Markdown.
@@ -20,18 +20,17 @@ pub struct ComparisonReport {
 }
 
 /// The results of one metric of one workload.
-pub struct ComparisonRow {
-    pub workload: &'static str,
-    pub metric: WorkloadMetric,
+struct ComparisonRow {
+    workload: &'static str,
+    metric: WorkloadMetric,
     /// The values of each broker, in the order of the rounds.
     values: Vec<(&'static str, Vec<f64>)>,
 }
 
 impl ComparisonRow {
-    pub fn median(&self, broker: &str) -> Option<f64> {
-        let mut values = self.values.iter().find(|(name, _)| *name == broker)?.1.clone();
-        values.sort_unstable_by(f64::total_cmp);
-        values.get(values.len() / 2).copied()
+    fn median(&self, broker: &str) -> Option<f64> {
+        let (_, values) = self.values.iter().find(|(name, _)| *name == broker)?;
+        Some(median(values.iter().copied()))
     }
 }
 
@@ -61,11 +60,9 @@ impl ComparisonReport {
         }
     }
 
-    /// Writes the table into the `measured` section of `document`, and the plot next to it.
+    /// Writes the table into the `measured` section of `document`.
     pub fn write(&self, document: &Path) {
         doc_section::rewrite(document, "measured", &self.to_string());
-        let plot = document.with_extension("svg");
-        std::fs::write(plot, plot::render(&self.brokers, &self.rows)).expect("failed to write the plot");
     }
 }
 

@@ -12,6 +12,7 @@ use rollcall_testkit::client::HANG_TIMEOUT;
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::external::{command, run_successfully};
 use rollcall_testkit::node::NodeSpec;
+use rollcall_testkit::statistics::median;
 use rollcall_testkit::wait::until;
 use tempfile::TempDir;
 
@@ -53,11 +54,7 @@ impl CostCounts {
 
     /// Returns the median of each count.
     pub fn median(runs: &[CostCounts]) -> Self {
-        Self::from_fn(|count| {
-            let mut values: Vec<f64> = runs.iter().map(count).collect();
-            values.sort_by(f64::total_cmp);
-            values[values.len() / 2]
-        })
+        Self::from_fn(|count| median(runs.iter().map(count)))
     }
 
     /// Returns the count that a call adds to, if any.

@@ -4,9 +4,14 @@ use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
 use super::{LatencyCurve, LatencyPoint};
-use crate::bench::plot::{broker_colour, draw_legend, svg_image};
+use crate::bench::contestants::CONTESTANTS;
 use crate::bench::report::format_value;
 
+/// One for each of [`CONTESTANTS`], distinguishable with colour blindness.
+const BROKER_COLOURS: [&str; CONTESTANTS.len()] =
+    ["#999999", "#0072b2", "#003f66", "#e69f00", "#cc79a7", "#7a3f61", "#009e73", "#005c43"];
+const IMAGE_WIDTH: f64 = 900.0;
+const LEGEND_LINE_HEIGHT: f64 = 14.0;
 const PANEL_WIDTH: f64 = 360.0;
 const PANEL_HEIGHT: f64 = 220.0;
 /// The space to the left of a panel and below it, for its labels.
@@ -87,4 +92,35 @@ pub fn render(curves: &[LatencyCurve]) -> String {
         top += PANEL_HEIGHT + PANEL_MARGIN;
     }
     svg_image("Time from a publish to its delivery, against messages per second", top - PANEL_MARGIN / 2.0, &body)
+}
+
+fn broker_colour(broker: &str) -> &'static str {
+    BROKER_COLOURS[CONTESTANTS.iter().position(|contestant| contestant.name == broker).unwrap_or_default()]
+}
+
+/// Draws the legend at the top of the image, and returns the y coordinate below it.
+fn draw_legend(body: &mut String, brokers: &[&str]) -> f64 {
+    let mut y = 24.0;
+    let mut x = 10.0;
+    for broker in brokers {
+        let colour = broker_colour(broker);
+        let width = 30.0 + 7.0 * broker.len() as f64;
+        if x + width > IMAGE_WIDTH {
+            x = 10.0;
+            y += LEGEND_LINE_HEIGHT;
+        }
+        let _ = writeln!(body, r#"<rect x="{x}" y="{}" width="10" height="10" fill="{colour}"/>"#, y - 16.0);
+        let _ = writeln!(body, r#"<text x="{}" y="{}">{broker}</text>"#, x + 14.0, y - 7.0);
+        x += width;
+    }
+    y
+}
+
+/// Puts the shapes in `body` on a white background.
+fn svg_image(title: &str, height: f64, body: &str) -> String {
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {IMAGE_WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"11\">\n\
+         <title>{title}</title>\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n{body}</svg>\n"
+    )
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum, value_parser};
 use rollcall_testkit::bench::PeerDirectory;
+use rollcall_testkit::statistics::median;
 
 use super::deliveries::{DeliveryCounts, PAYLOAD_BYTES};
 use super::queue::BenchQueue;
@@ -158,10 +159,4 @@ impl CpuBenchmark {
         }
         println!("\nEvery acknowledged message was consumed.");
     }
-}
-
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_unstable_by(f64::total_cmp);
-    (values[(values.len() - 1) / 2] + values[values.len() / 2]) / 2.0
 }
