@@ -2,6 +2,9 @@
 //!
 //! Cells may be separated by commas, semicolons or tabs. The header line is optional and may have a title above it.
 //! Spaces around a value are ignored, except inside double quotes.
+//!
+//! The `csv` crate would silently change passwords: it trims either all cells or none, quoted or not, and lets an unmatched quote
+//! swallow the following lines.
 
 pub mod credentials;
 
