@@ -19,6 +19,7 @@ jobs:
           - lint --long
           - docs --long
           - test --long
+          - cluster --long
           - clients --long
           - browser --long
           - openapi --long

@@ -187,6 +187,3 @@ impl Cluster {
         self.inner.registry.commands.wait_for_feature_level(level).await
     }
 }
-
-#[cfg(test)]
-mod tests;

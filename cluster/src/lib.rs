@@ -31,8 +31,8 @@ mod service;
 mod shard;
 mod shared_group;
 mod start;
-#[cfg(test)]
-mod testing;
+#[doc(hidden)]
+pub mod testing;
 mod transport;
 
 pub use consensus::changes::ChangeStatus;

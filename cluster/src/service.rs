@@ -50,6 +50,7 @@ const RESPONSE_BUFFER_SIZE: usize = 64;
 /// The maximum number of events in one response of the `Events` stream.
 const MAX_EVENTS_PER_CHUNK: usize = 1_000;
 
+/// The methods below name this type instead of `Self::…Stream`, each use of which takes the compiler over a second to resolve.
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
 
 /// Why a node that introduces itself cannot be a peer of this one.
@@ -188,7 +189,7 @@ impl Node for NodeService {
     async fn append(
         &self,
         request: Request<Streaming<wire::PeerRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+    ) -> Result<Response<ResponseStream<wire::PeerReply>>, Status> {
         // Before the survey, leaders must not learn what this node lacks. They would forget what it had acknowledged,
         // and the survey needs that to detect lost data.
         self.groups.vote_guard().wait_for_first_survey().await;
@@ -305,7 +306,7 @@ impl Node for NodeService {
     async fn follow(
         &self,
         request: Request<Streaming<wire::FollowerReport>>,
-    ) -> Result<Response<Self::FollowStream>, Status> {
+    ) -> Result<Response<ResponseStream<wire::LeaderUpdate>>, Status> {
         if self.leader_service.leader_term().is_none() {
             return Err(Status::failed_precondition("this node does not lead"));
         }
@@ -323,7 +324,7 @@ impl Node for NodeService {
     async fn inbox(
         &self,
         request: Request<Streaming<wire::ReadInboxRequest>>,
-    ) -> Result<Response<Self::InboxStream>, Status> {
+    ) -> Result<Response<ResponseStream<wire::InboxChunk>>, Status> {
         let mut requests = request.into_inner();
         let first = requests.message().await?.ok_or_else(|| Status::invalid_argument("the inbox stream is empty"))?;
         let open = first.open.ok_or_else(|| Status::invalid_argument("the first request does not name an inbox"))?;
@@ -355,7 +356,10 @@ impl Node for NodeService {
 
     type EventsStream = ResponseStream<wire::EventsChunk>;
 
-    async fn events(&self, request: Request<wire::EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
+    async fn events(
+        &self,
+        request: Request<wire::EventsRequest>,
+    ) -> Result<Response<ResponseStream<wire::EventsChunk>>, Status> {
         let wire::EventsRequest { after_seq, until_seq, to } = request.into_inner();
         if to != 0 {
             self.check_recipient(NodeId(to))?;
@@ -391,7 +395,7 @@ impl Node for NodeService {
     async fn presence(
         &self,
         request: Request<wire::PresenceRequest>,
-    ) -> Result<Response<Self::PresenceStream>, Status> {
+    ) -> Result<Response<ResponseStream<wire::PresenceChunk>>, Status> {
         Ok(Response::new(Box::pin(serve_history(&self.context.presence, request.into_inner()).await?)))
     }
 
@@ -400,7 +404,7 @@ impl Node for NodeService {
     async fn backup(
         &self,
         request: Request<Streaming<wire::BackupStep>>,
-    ) -> Result<Response<Self::BackupStream>, Status> {
+    ) -> Result<Response<ResponseStream<wire::BackupPart>>, Status> {
         let mut steps = request.into_inner();
         let first = steps.message().await?.ok_or_else(|| Status::invalid_argument("the backup stream is empty"))?;
         Ok(Response::new(Box::pin(serve_backup(self.group(first.group())?, steps))))
@@ -408,7 +412,10 @@ impl Node for NodeService {
 
     type FileStream = ResponseStream<wire::FileChunk>;
 
-    async fn file(&self, request: Request<wire::FileRequest>) -> Result<Response<Self::FileStream>, Status> {
+    async fn file(
+        &self,
+        request: Request<wire::FileRequest>,
+    ) -> Result<Response<ResponseStream<wire::FileChunk>>, Status> {
         Ok(Response::new(Box::pin(files::serve_file(&self.context.files, &request.into_inner())?)))
     }
 
@@ -420,7 +427,10 @@ impl Node for NodeService {
 
     type RelayStream = ResponseStream<wire::RelayChunk>;
 
-    async fn relay(&self, request: Request<wire::RelayRequest>) -> Result<Response<Self::RelayStream>, Status> {
+    async fn relay(
+        &self,
+        request: Request<wire::RelayRequest>,
+    ) -> Result<Response<ResponseStream<wire::RelayChunk>>, Status> {
         let wire::RelayRequest { node, path_and_query } = request.into_inner();
         self.check_recipient(NodeId(node))?;
         Ok(Response::new(Box::pin(self.context.relay.handle(path_and_query).await?)))
@@ -431,7 +441,7 @@ impl Node for NodeService {
     async fn forward(
         &self,
         request: Request<Streaming<wire::ForwardFrame>>,
-    ) -> Result<Response<Self::ForwardStream>, Status> {
+    ) -> Result<Response<ResponseStream<wire::ForwardAck>>, Status> {
         let mut frames = request.into_inner();
         let first = frames.message().await?.ok_or_else(|| Status::invalid_argument("the link stream is empty"))?;
         let open = first.open.ok_or_else(|| Status::invalid_argument("the first frame does not identify the link"))?;
@@ -450,7 +460,7 @@ impl Node for NodeService {
     async fn consume_group(
         &self,
         request: Request<Streaming<wire::GroupReport>>,
-    ) -> Result<Response<Self::ConsumeGroupStream>, Status> {
+    ) -> Result<Response<ResponseStream<wire::GroupAssignments>>, Status> {
         let mut reports = request.into_inner();
         let first = reports.message().await?.ok_or_else(|| Status::invalid_argument("the group stream is empty"))?;
         let later = tokio_stream::StreamExt::map_while(reports, Result::ok).boxed();

@@ -1,27 +1,44 @@
-//! Fixtures that the tests of several modules share.
+//! Fixtures for this crate's tests, and the internals that `tests/in_process` needs.
+//!
+//! A unit test that starts a node or a Raft instance would make the compiler optimize the whole crate a second time, which takes
+//! minutes. Such tests are integration tests, and link the library that is already built. A public `async fn` that starts a node
+//! would have the same effect, because what it calls is compiled even if no test uses it.
 
+#[cfg(test)]
+pub(crate) mod spill;
+
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use metrics::Counter;
+use futures_util::stream::{self, BoxStream};
+use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
+use rollcall_schema::node::{BackupPart, FollowerVote};
 use rollcall_schema::roster::{ConnectionLimits, PresenceSettings};
 use rollcall_schema::shard::{InboxLimits, RetainedLimits};
-use rollcall_storage::{DataDir, DataDirIdentity, RaftLog, RaftLogOptions, SpillOptions, SpillStore};
+use rollcall_storage::{EventLog, SnapshotStore};
 
+use crate::Cluster;
+use crate::consensus::groups::RaftGroup;
 use crate::node::config::{ClusterNodeConfig, PresenceConfig};
-use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::meters::ClusterMetrics;
-use crate::replica::observer::NoBroker;
-use crate::replica::spill::SpillManager;
-use crate::{Cluster, ClusterStartError};
+use crate::recovery::backup::part::serve_backup;
+use crate::replica::RosterReplica;
+use crate::replica::feed::EventFeed;
+
+pub use crate::consensus::raft::log::LogStore;
+pub use crate::consensus::raft::machine::{
+    RaftGroupSnapshotBuilder, RaftGroupStateMachine, RaftSnapshot, SnapshotFile,
+};
+pub use crate::consensus::raft::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// The maximum number of unacknowledged messages on a link in tests.
 pub(crate) const TEST_LINK_WINDOW: usize = 4;
 
 /// Returns the configuration of a single test node.
-pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
+pub fn test_config(route_lease: Duration) -> ClusterNodeConfig {
     ClusterNodeConfig {
         cluster_name: "test".into(),
         node_name: "a".into(),
@@ -81,17 +98,43 @@ pub(crate) fn test_config(route_lease: Duration) -> ClusterNodeConfig {
     }
 }
 
-/// Starts a node without a broker.
-pub(crate) async fn start_node(config: ClusterNodeConfig) -> Result<Cluster, ClusterStartError> {
-    Ok(Cluster::open(config).await?.start(Weak::<NoBroker>::new()))
+/// Opens the roster's state machine, without a node.
+pub fn open_roster_machine(events: EventLog, snapshots: SnapshotStore) -> io::Result<RaftGroupStateMachine> {
+    let replica = Arc::new(RosterReplica::new(NodeId(1), EventFeed::new(events, 100, 100)));
+    RaftGroupStateMachine::open(GroupId::ROSTER, replica, snapshots)
 }
 
-/// Opens a spill store, with its log and disk monitor, below `dir`.
-pub(crate) fn open_spill_manager(dir: &Path) -> Arc<SpillManager> {
-    let log = RaftLog::open(&dir.join("log"), RaftLogOptions::default()).expect("failed to open the log");
-    let bodies = SpillStore::open(&dir.join("bodies"), SpillOptions::default()).expect("failed to open the store");
-    let identity = DataDirIdentity { cluster: "c".into(), node: "n".into() };
-    let data_dir = DataDir::open(&dir.join("node"), &identity, 7).expect("failed to open the data directory");
-    let disk = DiskSpaceMonitor::open(&data_dir, 0).expect("failed to read the free space");
-    SpillManager::new(bodies, log, Counter::noop(), Arc::new(disk))
+/// Direct access to a node's Raft instance for the roster.
+pub struct RosterGroupProbe(Arc<RaftGroup>);
+
+impl RosterGroupProbe {
+    pub fn new(cluster: &Cluster) -> Option<Self> {
+        cluster.context().groups.get(GroupId::ROSTER).map(Self)
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.0.leader_term().is_some()
+    }
+
+    pub fn follower_vote(&self) -> Option<FollowerVote> {
+        self.0.follower_vote()
+    }
+
+    pub fn last_batch_index(&self) -> LogIndex {
+        self.0.state.last_batch_index()
+    }
+
+    /// Returns whether a quorum confirms this node as the leader, for a read that `follower` has asked for.
+    pub async fn confirms_leadership(&self, follower: Option<FollowerVote>) -> bool {
+        self.0.read_index(follower).await.is_ok()
+    }
+
+    /// Pauses the group for a backup whose caller never continues.
+    pub fn start_abandoned_backup(&self) -> BoxStream<'static, Result<BackupPart, tonic::Status>> {
+        Box::pin(serve_backup(self.0.clone(), stream::pending()))
+    }
+
+    pub async fn stop_raft(&self) -> Result<(), tokio::task::JoinError> {
+        self.0.raft.shutdown().await
+    }
 }

@@ -6,6 +6,7 @@ mod browser;
 mod budget;
 mod chaos;
 mod clients;
+mod cluster;
 mod docs;
 mod forwarding;
 mod fuzz;
@@ -56,6 +57,7 @@ pub const SUITES: &[Suite] = &[
     budget::SUITE,
     fuzz::SUITE,
     upgrade::SUITE,
+    cluster::SUITE,
     test::SUITE,
     benchmarks::SUITE,
     mutants::SUITE,

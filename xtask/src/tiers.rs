@@ -90,9 +90,16 @@ mod tests {
     #[test]
     fn file_selects_the_suites_of_every_matching_row() {
         let selectors = selectors_for(&["cluster/src/recovery/restore.rs"]).unwrap();
-        for expected in
-            ["lint/clippy", "test", "clients", "chaos/simulation", "chaos/run", "upgrade", "recovery/machines"]
-        {
+        for expected in [
+            "lint/clippy",
+            "test",
+            "cluster",
+            "clients",
+            "chaos/simulation",
+            "chaos/run",
+            "upgrade",
+            "recovery/machines",
+        ] {
             assert!(selectors.contains(expected), "{expected}");
         }
         assert!(!selectors.contains("browser"));

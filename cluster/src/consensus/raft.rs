@@ -6,9 +6,7 @@ pub(crate) mod log;
 pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod state_capture;
-#[cfg(test)]
-mod tests;
-mod types;
+pub(crate) mod types;
 pub(crate) mod wire;
 
 use std::sync::Arc;

@@ -144,7 +144,7 @@ impl ShardReplica {
 
     /// Waits until the entry at `index` is applied. Returns false if the replica was closed, since it may then never
     /// catch up.
-    pub(crate) async fn wait_applied(&self, index: LogIndex) -> bool {
+    pub async fn wait_applied(&self, index: LogIndex) -> bool {
         // The channel never closes, because `self` holds the sender.
         let _ = self.applied().wait_for(|applied| *applied >= index || self.is_closed()).await;
         !self.is_closed()

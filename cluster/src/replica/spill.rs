@@ -130,7 +130,7 @@ impl Drop for SpillReadGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::open_spill_manager;
+    use crate::testing::spill::open_spill_manager;
 
     #[test]
     fn unreadable_body_fails_the_log_but_released_body_does_not() {

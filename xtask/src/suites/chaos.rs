@@ -10,13 +10,13 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "chaos",
-    about: "24 simulated clusters, and short runs of faults against real nodes",
+    about: "32 simulated clusters, and short runs of faults against real nodes",
     about_long: "10,000 simulated clusters, and the runs of docs/chaos.md with their speed limits",
     steps,
 };
 
 /// `cargo test` runs the seeds below this one.
-const FIRST_SEED: &str = "10";
+const FIRST_SEED: &str = "2";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = match form {
@@ -89,7 +89,7 @@ fn simulation(form: SuiteForm) -> Step {
             }
         };
         if std::env::var_os("ROLLCALL_SEEDS").is_none() {
-            test.env("ROLLCALL_SEEDS", form.pick("24", "10000"));
+            test.env("ROLLCALL_SEEDS", form.pick("32", "10000"));
         }
         if std::env::var_os("ROLLCALL_FIRST_SEED").is_none() {
             test.env("ROLLCALL_FIRST_SEED", FIRST_SEED);

@@ -29,7 +29,7 @@ const FULL_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One group's view of the write-ahead log.
 #[derive(Clone)]
-pub(crate) struct LogStore {
+pub struct LogStore {
     log: RaftLog,
     group: GroupId,
     /// Saved with each vote.
@@ -37,7 +37,7 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    pub(crate) fn new(log: RaftLog, group: GroupId) -> Self {
+    pub fn new(log: RaftLog, group: GroupId) -> Self {
         LogStore { log, group, catch_up_target: Arc::default() }
     }
 

@@ -21,16 +21,16 @@ use crate::consensus::groups::group_name;
 use crate::node::blocking::run_blocking;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 
-pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
+pub type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
 /// A complete snapshot on the local disk.
 #[derive(Debug, Clone)]
-pub(crate) struct SnapshotFile {
+pub struct SnapshotFile {
     stored: StoredSnapshot,
 }
 
 impl SnapshotFile {
-    pub(crate) fn new(stored: StoredSnapshot) -> Self {
+    pub fn new(stored: StoredSnapshot) -> Self {
         SnapshotFile { stored }
     }
 
@@ -39,12 +39,12 @@ impl SnapshotFile {
         self.stored.len
     }
 
-    pub(crate) fn open(&self) -> io::Result<impl Read + use<>> {
+    pub fn open(&self) -> io::Result<impl Read + use<>> {
         self.stored.open()
     }
 
     /// Returns the snapshot's metadata in its wire format.
-    pub(crate) fn wire_meta(&self) -> io::Result<wire::SnapshotMeta> {
+    pub fn wire_meta(&self) -> io::Result<wire::SnapshotMeta> {
         wire::SnapshotMeta::decode(self.stored.meta.clone()).map_err(io::Error::other)
     }
 
@@ -59,10 +59,10 @@ impl SnapshotFile {
 }
 
 /// The openraft state machine of the roster or of one shard.
-pub(crate) struct RaftGroupStateMachine {
+pub struct RaftGroupStateMachine {
     group: GroupId,
     state: Arc<dyn ReplicatedState>,
-    pub capture: Arc<StateCapture>,
+    pub(crate) capture: Arc<StateCapture>,
     snapshots: SnapshotStore,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -197,7 +197,7 @@ impl RaftStateMachine<TypeConfig> for RaftGroupStateMachine {
 }
 
 /// Writes a frozen copy of the state as a snapshot, while further entries are applied.
-pub(crate) struct RaftGroupSnapshotBuilder {
+pub struct RaftGroupSnapshotBuilder {
     group: GroupId,
     frozen: Arc<dyn FrozenState>,
     snapshots: SnapshotStore,

@@ -28,7 +28,7 @@ pub struct MemberInfo {
 }
 
 openraft::declare_raft_types!(
-    pub(crate) TypeConfig:
+    pub TypeConfig:
         D = StampedBatch,
         R = (),
         NodeId = NodeId,
@@ -36,8 +36,8 @@ openraft::declare_raft_types!(
 );
 
 pub(crate) type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
-pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
+pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(crate) type RaftLogEntry = openraft::type_config::alias::EntryOf<TypeConfig>;
-pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
-pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
+pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
+pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;

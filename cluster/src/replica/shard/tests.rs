@@ -5,7 +5,7 @@ use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command};
 use tempfile::TempDir;
 
 use super::*;
-use crate::testing::open_spill_manager;
+use crate::testing::spill::open_spill_manager;
 
 struct NoListener;
 
