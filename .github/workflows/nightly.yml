@@ -34,6 +34,7 @@ jobs:
           - fuzz --long
           - budget --long
           - upgrade --long
+          - record --long
           - benchmarks --long
     uses: ./.github/workflows/suite.yml
     with:

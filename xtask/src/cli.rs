@@ -7,8 +7,7 @@ use crate::suites::SUITES;
 
 const ENVIRONMENT_HELP: &str = "\
 Environment:
-  ROLLCALL_BIN       Test this broker binary instead of building one
-  ROLLCALL_RELEASED  The interfaces and data directories of earlier releases, for `upgrade/released`
+  ROLLCALL_BIN  Test this broker binary instead of building one
 
 Each step writes its output to target/xtask/logs/. The log of a failed step is printed in full.
 ";
@@ -55,5 +54,5 @@ fn help() -> String {
     for suite in SUITES {
         help += &format!("  {:<12}{}\n  {:<12}--long: {}\n", suite.name, suite.about, "", suite.about_long);
     }
-    help + "  ci          The suites that .ci/tiers.toml selects for the changed files; never benchmarks or mutants\n"
+    help + "  ci          The suites that .ci/tiers.toml selects for the changed files; never benchmarks, mutants or record\n"
 }

@@ -55,8 +55,6 @@ pub enum Error {
 pub enum UsageError {
     #[error("`{0}` is not a suite or a step of this form; `--list` shows the steps, and `--long` has more")]
     UnknownSelector(String),
-    #[error("no selected step can run: {}", .0.join(", "))]
-    NothingToRun(Vec<String>),
     #[error("arguments after `--` need exactly one step, but these are selected: {}", .0.join(", "))]
     AmbiguousArguments(Vec<String>),
 }

@@ -1,6 +1,5 @@
 //! Progress lines, the logs of failures, and the final table.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::error::{Error, Result};
@@ -145,10 +144,10 @@ pub fn print_scope(scope: &CiScope) {
     }
 }
 
-/// Prints the steps that were left out, by reason.
-pub fn print_skipped(skipped: &BTreeMap<String, Vec<String>>) {
-    for (reason, steps) in skipped {
-        eprintln!("Skipped, because {reason}: {}", steps.join(", "));
+/// Prints the steps that were left out.
+pub fn print_skipped(skipped: &[String]) {
+    if !skipped.is_empty() {
+        eprintln!("Skipped, because their files have not changed: {}", skipped.join(", "));
     }
 }
 

@@ -52,8 +52,6 @@ pub struct Step {
     pub load: CpuLoad,
     pub requirements: Vec<Requirement>,
     pub targets: Vec<BuildTarget>,
-    /// An environment variable without which the step cannot run. It is then skipped, and the summary says so.
-    pub required_variable: Option<&'static str>,
     pub action: StepAction,
 }
 
@@ -63,14 +61,7 @@ impl Step {
         load: CpuLoad,
         action: impl Fn(&StepContext<'_>) -> Result + Sync + 'static,
     ) -> Self {
-        Self {
-            name,
-            load,
-            requirements: Vec::new(),
-            targets: Vec::new(),
-            required_variable: None,
-            action: Box::new(action),
-        }
+        Self { name, load, requirements: Vec::new(), targets: Vec::new(), action: Box::new(action) }
     }
 
     /// Creates a step that runs a subcommand of `rollcall-tools` against the broker.

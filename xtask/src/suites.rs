@@ -16,11 +16,10 @@ mod lint;
 mod mutants;
 mod openapi;
 mod packaging;
+mod record;
 mod recovery;
 mod test;
 mod upgrade;
-
-use std::collections::BTreeMap;
 
 use crate::cli::XtaskOptions;
 use crate::error::UsageError;
@@ -61,9 +60,10 @@ pub const SUITES: &[Suite] = &[
     test::SUITE,
     benchmarks::SUITE,
     mutants::SUITE,
+    record::SUITE,
 ];
-/// The suites that need an idle machine or take too long for `ci`.
-const SUITES_OUTSIDE_CI: [&str; 2] = [benchmarks::SUITE.name, mutants::SUITE.name];
+/// The suites that need an idle machine, take too long for `ci`, or change the repository.
+const SUITES_OUTSIDE_CI: [&str; 3] = [benchmarks::SUITE.name, mutants::SUITE.name, record::SUITE.name];
 
 /// A step that the command line has selected, with its full name.
 pub struct SelectedStep {
@@ -92,8 +92,8 @@ impl SelectedStep {
 pub struct StepSelection {
     /// In starting order.
     pub steps: Vec<SelectedStep>,
-    /// The names of the steps that are left out, by reason.
-    pub skipped: BTreeMap<String, Vec<String>>,
+    /// The names of the steps that are left out because their files have not changed.
+    pub skipped: Vec<String>,
 }
 
 /// Returns the steps of all suites, in starting order.
@@ -122,19 +122,11 @@ pub fn select(options: &XtaskOptions, scope: &CiScope) -> Result<StepSelection, 
         if !is_named && (ci.is_empty() || candidate.is_outside_ci) {
             continue;
         }
-        let missing_variable = candidate.step.required_variable.filter(|name| std::env::var_os(name).is_none());
-        let skip_reason = if !is_named && !candidate.is_in_scope(scope) {
-            "their files have not changed".to_owned()
-        } else if let Some(name) = missing_variable {
-            format!("{name} is not set")
-        } else {
+        if is_named || candidate.is_in_scope(scope) {
             selection.steps.push(candidate);
-            continue;
-        };
-        selection.skipped.entry(skip_reason).or_default().push(candidate.name);
-    }
-    if selection.steps.is_empty() {
-        return Err(UsageError::NothingToRun(selection.skipped.into_keys().collect()));
+        } else {
+            selection.skipped.push(candidate.name);
+        }
     }
     if !options.step_arguments.is_empty() && selection.steps.len() > 1 {
         return Err(UsageError::AmbiguousArguments(selection.steps.into_iter().map(|step| step.name).collect()));
@@ -157,14 +149,11 @@ mod tests {
     }
 
     #[test]
-    fn ci_has_a_step_of_every_suite_except_benchmarks_and_mutants() {
-        let options = XtaskOptions::parse_from(["xtask", "ci"]);
-        let selection = select(&options, &CiScope::Everything { reason: String::new() }).unwrap();
-        let mut steps: Vec<_> = selection.steps.into_iter().map(|step| step.name).collect();
-        steps.extend(selection.skipped.get("ROLLCALL_RELEASED is not set").into_iter().flatten().cloned());
+    fn ci_has_a_step_of_every_suite_except_benchmarks_mutants_and_record() {
+        let steps = selected_names("ci").unwrap();
         for suite in SUITES {
             let is_selected = steps.iter().any(|step| step.starts_with(&format!("{}/", suite.name)));
-            assert_eq!(is_selected, !["benchmarks", "mutants"].contains(&suite.name), "{}", suite.name);
+            assert_eq!(is_selected, !["benchmarks", "mutants", "record"].contains(&suite.name), "{}", suite.name);
         }
     }
 
@@ -174,9 +163,8 @@ mod tests {
         let scope = CiScope::Changes { base: String::new(), file_count: 1, selectors: ["chaos/run".to_owned()].into() };
         let selection = select(&options, &scope).unwrap();
         assert_eq!(Vec::from_iter(selection.steps.iter().map(|step| &step.name)), ["docs/book", "chaos/run"]);
-        let skipped: Vec<_> = selection.skipped.into_values().flatten().collect();
         let ci_steps = all_steps(SuiteForm::Short).into_iter().filter(|step| !step.is_outside_ci);
-        assert_eq!(skipped.len() + 2, ci_steps.count());
+        assert_eq!(selection.skipped.len() + 2, ci_steps.count());
     }
 
     #[test]

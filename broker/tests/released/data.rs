@@ -2,24 +2,17 @@
 //! returned.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::net::SocketAddr;
 
-use rollcall_harness::ports::RELEASED_DATA_PORTS;
+use rollcall_chaos::clock::SkewedClock;
 use rollcall_proto::packet::{Packet, PacketId, QoS};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::external::{command, run_successfully};
+use rollcall_testkit::events::{string_field, u64_field};
+use rollcall_testkit::released::ReleasedData;
 use rollcall_testkit::wait::until;
 use serde_json::Value;
-
-use crate::{files_ending_with, read_json, released_path};
-
-/// The nodes' RPC ports, which are fixed because the stored roster names them.
-const RPC_PORTS: [u16; 3] = [21_200, 21_201, 21_202];
-/// The port that the stored webhook sink calls.
-const WEBHOOK_PORT: u16 = 21_999;
 
 /// Fields of sinks that change with every attempt to deliver.
 const VOLATILE_FIELDS: [&str; 5] = ["position", "lag_seconds", "waiting", "dead_letters", "last_error"];
@@ -45,18 +38,6 @@ fn is_superset(new: &Value, old: &Value) -> bool {
         (Value::Array(new), Value::Array(old)) => old.iter().all(|old| new.iter().any(|new| is_superset(new, old))),
         _ => new == old,
     }
-}
-
-async fn start_on_data_dirs(dir: &Path) -> TestCluster {
-    let addresses = RPC_PORTS.map(|port| format!("127.0.0.1:{port}"));
-    TestCluster::start_customized(3, &[], |spec| {
-        let index: usize = spec.name.trim_start_matches("node-").parse().expect("invalid node name");
-        spec.data_dir = dir.join(&spec.name);
-        spec.settings.push(format!("node.data_dir={}", spec.data_dir.display()));
-        spec.settings.push(format!("cluster.rpc_bind={}", addresses[index]));
-        spec.settings.push(format!("cluster.peers={}", addresses.join(",")));
-    })
-    .await
 }
 
 async fn resume_session(node: SocketAddr, client_id: &str) -> RawClient {
@@ -92,12 +73,13 @@ async fn assert_inboxes_of_group_members_are_delivered(node: SocketAddr) {
     assert_eq!(jobs.iter().collect::<BTreeSet<_>>().len(), 40, "{jobs:?}");
 }
 
-async fn assert_declared_queue_is_delivered(node: SocketAddr) {
-    let mut worker = RawClient::connect(node, &ClientOptions::v5("billing-worker")).await;
-    worker.subscribe("$share/billing/invoices/#", QoS::AtLeastOnce).await;
-    let mut invoices = BTreeSet::new();
-    for _ in 0..30 {
-        assert!(invoices.insert(worker.next_message(HANG_TIMEOUT).await.payload));
+async fn assert_declared_queue_is_delivered(node: SocketAddr, group: &Value) {
+    let subscription = format!("$share/{}/{}", string_field(group, "name"), string_field(group, "filter"));
+    let mut worker = RawClient::connect(node, &ClientOptions::v5("worker")).await;
+    worker.subscribe(&subscription, QoS::AtLeastOnce).await;
+    let mut payloads = BTreeSet::new();
+    for _ in 0..u64_field(group, "queued") {
+        assert!(payloads.insert(worker.next_message(HANG_TIMEOUT).await.payload), "{subscription} repeats a message");
     }
     worker.disconnect().await;
 }
@@ -116,8 +98,10 @@ async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
     if lists["sessions?limit=100"].to_string().contains("member-0") {
         assert_inboxes_of_group_members_are_delivered(node).await;
     }
-    if lists["shared-groups"].to_string().contains("billing") {
-        assert_declared_queue_is_delivered(node).await;
+    for group in
+        lists["shared-groups"]["items"].as_array().into_iter().flatten().filter(|group| group["declared"] == true)
+    {
+        assert_declared_queue_is_delivered(node, group).await;
     }
 
     let mut writer = resume_session(node, "writer").await;
@@ -138,21 +122,14 @@ async fn assert_presence_starts_from_stored_events(cluster: &TestCluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_released_data_directory_opens_with_all_contents() {
-    for archive in files_ending_with(&released_path(""), ".tar.xz") {
-        println!("{}", archive.display());
-        for port in RPC_PORTS.into_iter().chain([WEBHOOK_PORT]) {
-            assert!(RELEASED_DATA_PORTS.contains(&port), "another test may reserve port {port}");
-            TcpListener::bind(("127.0.0.1", port)).unwrap_or_else(|error| panic!("port {port} must be free: {error}"));
-        }
+    for data in ReleasedData::load_all() {
+        println!("{}", data.archive.display());
         let dir = tempfile::tempdir().expect("failed to create temp dir");
-        let mut tar = command("tar", &["-xJf"]);
-        tar.arg(&archive).arg("-C").arg(dir.path());
-        run_successfully(tar).await;
-
-        let cluster = start_on_data_dirs(dir.path()).await;
-        let lists = read_json(&archive.with_extension("").with_extension("json"));
+        let clock = SkewedClock::for_data_dir(&dir.path().join("nodes"));
+        clock.set_offset(data.clock_offset_secs());
+        let cluster = data.start(dir.path(), &[], &clock.env()).await;
         let api = cluster.nodes[0].api();
-        for (path, old) in lists.as_object().expect("expected an object of lists by path") {
+        for (path, old) in data.lists.as_object().expect("expected an object of lists by path") {
             // A page's `seq` is the end of the event log, which grows when the sinks reconnect.
             let mut old = old.clone();
             old.as_object_mut().expect("expected a JSON object").remove("seq");
@@ -163,6 +140,6 @@ async fn every_released_data_directory_opens_with_all_contents() {
             .await;
         }
         assert_presence_starts_from_stored_events(&cluster).await;
-        assert_messages_are_kept(&cluster, &lists).await;
+        assert_messages_are_kept(&cluster, &data.lists).await;
     }
 }

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use rollcall_testkit::binary::{rollcall_binary, workspace_root};
+use rollcall_testkit::binary::{read_source, rollcall_binary, workspace_root};
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::external::{command, run_successfully};
+use rollcall_testkit::external::command;
+use rollcall_testkit::released::{list_dir, read_json, released_files, run_rollcall, subcommands_and_flags};
 use serde_json::Value;
-
-use crate::{files_ending_with, read_json, read_text, released_path};
 
 /// The recursion limit when walking a schema. Only one that refers to itself is deeper.
 const MAX_SCHEMA_DEPTH: usize = 24;
@@ -19,9 +18,9 @@ fn assert_none_removed(old: &BTreeSet<String>, new: &BTreeSet<String>) {
     assert!(removed.is_empty(), "released, but no longer offered: {removed:#?}");
 }
 
-async fn run_rollcall(arguments: &[&str]) -> String {
-    let output = run_successfully(command(&rollcall_binary().display().to_string(), arguments)).await;
-    String::from_utf8(output.stdout).expect("invalid UTF-8")
+/// Returns the entries that any release has in its JSON file `name`.
+fn released_entries(name: &str, entries: fn(&Value) -> BTreeSet<String>) -> BTreeSet<String> {
+    released_files(name).iter().flat_map(|file| entries(&read_json(file))).collect()
 }
 
 fn object_entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -80,35 +79,26 @@ fn http_interface_entries(document: &Value) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn every_released_route_parameter_and_field_exists() {
-    let old = read_json(&released_path("openapi.json"));
+    let old = released_entries("openapi.json", http_interface_entries);
     let cluster = TestCluster::start(1).await;
     let new = cluster.nodes[0].api().get("openapi.json").await.expect("failed to get OpenAPI document");
-    assert_none_removed(&with_corrections(http_interface_entries(&old)), &http_interface_entries(&new));
-}
-
-/// Corrects a mistake in the released document: it gave `health.state` the values of a firmware upgrade, which the
-/// route never returned.
-fn with_corrections(mut released: BTreeSet<String>) -> BTreeSet<String> {
-    let entry = |value| format!("get /api/v1/cluster 200 application/json .health.state = \"{value}\"");
-    for invalid in ["told", "upgrading", "succeeded", "failed"] {
-        released.remove(&entry(invalid));
-    }
-    released.extend(["serving", "impaired", "not_serving"].map(entry));
-    released
+    assert_none_removed(&old, &http_interface_entries(&new));
 }
 
 #[tokio::test]
 async fn every_released_configuration_key_is_accepted() {
-    run_rollcall(&["config", "--config", &released_path("config.toml").display().to_string()]).await;
+    for file in released_files("config.toml") {
+        run_rollcall(&["config", "--config", &file.display().to_string()]).await;
+    }
     let new = serde_json::from_str(&run_rollcall(&["config", "--schema"]).await).expect("invalid JSON Schema");
-    assert_none_removed(&schema_fields(&read_json(&released_path("config.schema.json"))), &schema_fields(&new));
+    assert_none_removed(&released_entries("config.schema.json", schema_fields), &schema_fields(&new));
 }
 
 #[test]
 fn every_released_event_field_exists() {
-    let old = read_json(&released_path("events.schema.json"));
+    let old = released_entries("events.schema.json", schema_fields);
     let new = read_json(&workspace_root().join("docs/events.schema.json"));
-    assert_none_removed(&schema_fields(&old), &schema_fields(&new));
+    assert_none_removed(&old, &schema_fields(&new));
 }
 
 #[test]
@@ -119,37 +109,37 @@ fn every_released_metric_keeps_its_type_unit_and_labels() {
         rows.map(|row| row.join(" | ")).collect()
     };
     // A test of `cluster` checks that nodes export the table from which this document is generated.
-    let new = read_text(&workspace_root().join("docs/metrics.md"));
-    assert_none_removed(&metrics(read_text(&released_path("metrics.md.txt"))), &metrics(new));
+    let new = metrics(read_source(&workspace_root().join("docs/metrics.md")));
+    for file in released_files("metrics.md.txt") {
+        assert_none_removed(&metrics(read_source(&file)), &new);
+    }
 }
 
-/// Returns the subcommands and flags in a help text, each prefixed with `command`.
-fn parse_help(command: &str, help: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    let mut section = "";
-    for line in help.lines().filter(|line| !line.is_empty()) {
-        let indent = line.len() - line.trim_start().len();
-        let words = line.split([' ', ',', '[', '=']).filter(|word| !word.is_empty());
-        let names: Vec<&str> = match (section, indent) {
-            (_, 0) => {
-                section = line;
-                continue;
-            }
-            ("Commands:", 2) => words.take(1).collect(),
-            (_, 2 | 6) => words.take_while(|word| word.starts_with('-')).collect(),
-            _ => continue,
-        };
-        found.extend(names.iter().map(|name| format!("{command} {name}")));
+/// Returns whether the command `words` accepts a subcommand or flag that its help does not list.
+async fn accepts_hidden_name(words: &[&str], name: &str) -> bool {
+    let mut rollcall = command(&rollcall_binary().display().to_string(), words);
+    if !name.starts_with('-') {
+        return rollcall.args(["help", name]).output().await.expect("failed to run rollcall").status.success();
     }
-    found
+    let output = rollcall.args([name, "--help"]).output().await.expect("failed to run rollcall");
+    output.status.success() || String::from_utf8_lossy(&output.stderr).contains("a value is required for")
 }
 
 #[tokio::test]
 async fn every_released_command_and_flag_exists() {
-    for file in files_ending_with(&released_path("help"), ".txt") {
-        let name = file.file_stem().and_then(|stem| stem.to_str()).expect("invalid file name");
-        let mut arguments: Vec<&str> = name.splitn(2, '-').filter(|word| *word != "rollcall").collect();
-        arguments.push("--help");
-        assert_none_removed(&parse_help(name, &read_text(&file)), &parse_help(name, &run_rollcall(&arguments).await));
+    for unknown in ["unknown", "--unknown"] {
+        assert!(!accepts_hidden_name(&["ctl", "presence"], unknown).await, "{unknown}");
+    }
+    for file in released_files("help").iter().flat_map(|dir| list_dir(dir)) {
+        let old = read_source(&file);
+        let usage = old.lines().find_map(|line| line.strip_prefix("Usage: rollcall ")).expect("no usage line");
+        let words: Vec<_> = usage.split(' ').take_while(|word| word.starts_with(char::is_lowercase)).collect();
+        let new = run_rollcall(&[&words[..], &["--help"]].concat()).await;
+        let listed = subcommands_and_flags(&new);
+        let released = subcommands_and_flags(&old);
+        assert!(!released.is_empty(), "{} lists nothing", file.display());
+        for name in released.into_iter().filter(|name| !listed.contains(name)) {
+            assert!(accepts_hidden_name(&words, name).await, "released, but no longer offered: {words:?} {name}");
+        }
     }
 }

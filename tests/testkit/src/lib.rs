@@ -16,6 +16,7 @@
 //! - [`mod@bench`]: Rollcall and other brokers under benchmark
 //! - [`samples`], [`prometheus`], [`alertmanager`]: a node's metrics, and the servers that scrape them and send alerts
 //! - [`latency`], [`footprint`], [`wait`]: measurements, and polling for a condition
+//! - [`released`]: the interfaces and data of earlier releases
 //! - [`doc_section`]: generated sections of documents
 
 pub mod access;
@@ -41,6 +42,7 @@ pub mod node;
 pub mod openapi;
 pub mod profile;
 pub mod prometheus;
+pub mod released;
 pub mod samples;
 pub mod scram;
 pub mod sockets;

@@ -9,6 +9,7 @@ mod growth;
 mod hostile;
 mod latency;
 mod reconnects;
+mod record;
 mod rule;
 mod shared_queue;
 mod upgrade;
@@ -29,6 +30,7 @@ enum Tool {
     Hostile(hostile::HostileArgs),
     Latency(latency::LatencyArgs),
     Reconnects(reconnects::ReconnectsArgs),
+    Record(record::RecordArgs),
     Rule(rule::RuleCostArgs),
     #[command(subcommand)]
     SharedQueue(shared_queue::SharedQueueCommand),
@@ -46,6 +48,7 @@ fn main() -> ExitCode {
         Tool::Hostile(arguments) => return hostile::run(arguments),
         Tool::Latency(arguments) => latency::run(arguments),
         Tool::Reconnects(arguments) => return reconnects::run(arguments),
+        Tool::Record(arguments) => return record::run(arguments),
         Tool::Rule(arguments) => rule::run(arguments),
         Tool::SharedQueue(command) => shared_queue::run(command),
         Tool::Upgrade(arguments) => upgrade::run(arguments),

@@ -7,11 +7,12 @@ use super::Suite;
 use crate::cargo::{BuildProfile, BuildTarget};
 use crate::context::{RunAs, StepContext};
 use crate::error::{Result, WithPath};
+use crate::install::Requirement;
 use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "upgrade",
-    about: "The interfaces and data directories of earlier releases, in the directory ROLLCALL_RELEASED",
+    about: "The interfaces and data directories of earlier releases, in tests/released/",
     about_long: "builds an older commit (--from) and upgrades a running cluster node by node",
     steps,
 };
@@ -23,7 +24,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     let broker = BuildTarget::Broker(BuildProfile::Dev);
     let released =
         Step::new("released", CpuLoad::Light, test_releases).builds(&[broker, BuildTarget::Test("released")]);
-    let mut steps = vec![Step { required_variable: Some("ROLLCALL_RELEASED"), ..released }];
+    let mut steps = vec![released.installs(&[Requirement::Debian(&["xz-utils"])])];
     if form == SuiteForm::Long {
         let targets = [broker, BuildTarget::Tools(BuildProfile::Dev)];
         steps.push(Step::new("rolling", CpuLoad::Heavy, rolling_upgrade).builds(&targets));

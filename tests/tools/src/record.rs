@@ -1,0 +1,135 @@
+//! Records the interfaces and the data of a release in `tests/released/`.
+//!
+//! The program opens the data of the previous release and adds to it, so the result is that of a cluster that has been through
+//! every upgrade.
+
+use std::fs;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use rollcall_chaos::clock::SkewedClock;
+use rollcall_proto::packet::QoS;
+use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
+use rollcall_testkit::access::{put, wait_for_disconnect_event};
+use rollcall_testkit::binary::workspace_root;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{command, run_successfully};
+use rollcall_testkit::released::{
+    DATA_ARCHIVE, DATA_LISTS, ReleasedData, releases_dir, run_rollcall, subcommands_and_flags,
+};
+use rollcall_testkit::wait::until;
+use serde_json::{Map, json};
+
+/// With these, the new messages are in the log, in a snapshot, and spilled to disk.
+const SMALL_LIMITS: [&str; 2] = ["inbox.max_memory=1MiB", "cluster.snapshot_threshold=1MiB"];
+const MESSAGE_COUNT: usize = 1_000;
+const MESSAGE_BYTES: usize = 4_096;
+
+/// Writes the program's interfaces and data directories to tests/released/, for every later version to be tested against.
+#[derive(Debug, Args)]
+pub struct RecordArgs {
+    /// The name of the new directory. The default is the current commit.
+    name: Option<String>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub async fn run(arguments: RecordArgs) -> ExitCode {
+    match record(arguments).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn record(arguments: RecordArgs) -> anyhow::Result<()> {
+    let name = match arguments.name {
+        Some(name) => name,
+        None => current_commit().await?,
+    };
+    let is_valid = name.chars().all(|character| character.is_ascii_alphanumeric() || ".-".contains(character));
+    ensure!(is_valid, "the name {name:?} may have only letters, digits, dots and hyphens");
+    let destination = releases_dir().join(&name);
+    ensure!(!destination.exists(), "{} exists, and a recorded release never changes", destination.display());
+
+    // The release appears only when it is complete. Until then it is one level deeper, where no test looks.
+    let staging = tempfile::tempdir_in(releases_dir())?;
+    let output = staging.path().join(&name);
+    fs::create_dir_all(output.join("help"))?;
+    record_interfaces(&output).await?;
+    record_data(&name, &output).await?;
+    fs::rename(output, &destination)?;
+    println!("Recorded {}. Check it with `cargo xtask upgrade`, and commit it.", destination.display());
+    Ok(())
+}
+
+async fn current_commit() -> anyhow::Result<String> {
+    let mut git = command("git", &["describe", "--always", "--dirty", "--exclude=*", "--abbrev=7"]);
+    git.current_dir(workspace_root());
+    let commit = String::from_utf8(run_successfully(git).await.stdout)?.trim().to_owned();
+    ensure!(!commit.ends_with("-dirty"), "there are uncommitted changes: commit them, or give the release a name");
+    Ok(commit)
+}
+
+async fn record_interfaces(output: &Path) -> anyhow::Result<()> {
+    let document = TestCluster::start(1).await.nodes[0].api().get("openapi.json").await?;
+    fs::write(output.join("openapi.json"), format!("{document:#}\n"))?;
+    fs::write(output.join("config.toml"), run_rollcall(&["config", "--set", "node.name=node-0"]).await)?;
+    fs::write(output.join("config.schema.json"), run_rollcall(&["config", "--schema"]).await)?;
+    fs::copy(workspace_root().join("docs/events.schema.json"), output.join("events.schema.json"))?;
+    fs::copy(workspace_root().join("docs/metrics.md"), output.join("metrics.md.txt"))?;
+
+    let mut pending = vec!["rollcall".to_owned()];
+    while let Some(line) = pending.pop() {
+        let arguments: Vec<_> = line.split(' ').skip(1).chain(["--help"]).collect();
+        let help = run_rollcall(&arguments).await;
+        let subcommands =
+            subcommands_and_flags(&help).into_iter().filter(|name| !name.starts_with('-') && *name != "help");
+        pending.extend(subcommands.map(|name| format!("{line} {name}")));
+        let name = line.trim_start_matches("rollcall ").replace(' ', "-");
+        fs::write(output.join(format!("help/{name}.txt")), help)?;
+    }
+    Ok(())
+}
+
+async fn record_data(name: &str, output: &Path) -> anyhow::Result<()> {
+    let previous = ReleasedData::load_all().pop().context("there is no earlier release")?;
+    let dir = tempfile::tempdir()?;
+    let clock = SkewedClock::for_data_dir(&dir.path().join("nodes"));
+    clock.set_offset(previous.clock_offset_secs());
+    let mut cluster = previous.start(dir.path(), &SMALL_LIMITS, &clock.env()).await;
+    let api = cluster.nodes[0].api();
+    until("the cluster has this version's feature level", HANG_TIMEOUT, || async {
+        let level = api.get("cluster").await?["level"].take();
+        if level == MAX_SUPPORTED_LEVEL { Ok(()) } else { Err(level.to_string()) }
+    })
+    .await;
+    add_data(&cluster, &format!("release-{name}")).await?;
+
+    let mut lists = Map::new();
+    for path in previous.lists.as_object().context("expected an object of lists by path")?.keys() {
+        lists.insert(path.clone(), api.get(path).await?);
+    }
+    cluster.kill_all();
+    fs::write(output.join(DATA_LISTS), format!("{:#}\n", json!(lists)))?;
+    let mut tar = command("tar", &["--owner=0", "--group=0", "-cJf"]);
+    tar.arg(output.join(DATA_ARCHIVE)).arg("-C").arg(dir.path()).args(cluster.nodes.iter().map(|node| &node.spec.name));
+    run_successfully(tar).await;
+    Ok(())
+}
+
+/// Stores data in this version's format. A release that stores a new kind of data adds one of that kind here.
+async fn add_data(cluster: &TestCluster, name: &str) -> anyhow::Result<()> {
+    let status = put(cluster, &format!("shared-groups/{name}"), json!({ "filter": name })).await;
+    ensure!(status.is_success(), "failed to declare the group {name}: {status}");
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(name)).await;
+    let message = |number| new_publish(name, format!("{number:MESSAGE_BYTES$}"), QoS::AtLeastOnce);
+    publisher.publish_all((0..MESSAGE_COUNT).map(message)).await;
+    publisher.disconnect().await;
+    wait_for_disconnect_event(cluster, name).await;
+    Ok(())
+}
