@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use rollcall_testkit::authority::TestCa;
 use rollcall_testkit::binary::rollcall_binary;
 use rollcall_testkit::client::HANG_TIMEOUT;
 use rollcall_testkit::cluster::TestCluster;
@@ -189,4 +190,24 @@ async fn data_directory_in_use_is_refused() {
     let output = failed_start_output(serve_command(&dir, &[])).await;
     assert!(output.contains(&dir.display().to_string()), "{output}");
     assert!(output.contains(&cluster.nodes[0].pid().to_string()), "names the process: {output}");
+}
+
+#[tokio::test]
+async fn openssl_configuration_without_algorithms_is_named() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let authority = TestCa::new(dir.path(), "ca");
+    let server = authority.issue("localhost");
+    let mut command =
+        serve_command(&dir.path().join("data"), &["listeners.tcp.type=tls", "listeners.tcp.tls.client_auth=required"]);
+    for (key, path) in
+        [("cert", &server.cert), ("key", &server.key), ("client_ca", &authority.ca_certificate_path("ca"))]
+    {
+        command.arg("--set").arg(format!("listeners.tcp.tls.{key}={}", path.display()));
+    }
+    let file = dir.path().join("openssl.cnf");
+    let only_null_provider = "openssl_conf=init\n[init]\nproviders=list\n[list]\nnull=null\n[null]\nactivate=1\n";
+    std::fs::write(&file, only_null_provider).expect("failed to write openssl.cnf");
+    command.env("OPENSSL_CONF", file);
+    let output = failed_start_output(command).await;
+    assert!(output.contains("correct the providers in openssl.cnf"), "{output}");
 }

@@ -1,7 +1,9 @@
 //! A certificate as OpenSSL holds it, with the fields that the policy and the error messages need.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use openssl::hash::{MessageDigest, hash};
 use openssl::x509::X509;
 use openssl_sys::{X509_V_ERR_AKID_ISSUER_SERIAL_MISMATCH, X509_V_ERR_AKID_SKID_MISMATCH, X509_V_OK};
 use rustls::pki_types::UnixTime;
@@ -20,6 +22,9 @@ const MAX_DISPLAYED_NAME_BYTES: usize = 200;
 /// The extensions for IP address blocks and AS numbers [RFC 3779].
 const RESOURCE_EXTENSIONS: [&str; 2] = ["1.3.6.1.5.5.7.1.7", "1.3.6.1.5.5.7.1.8"];
 
+/// Whether OpenSSL's configuration file leaves it any algorithms. Without them, every certificate would seem weak or forged.
+static HAS_ALGORITHMS: LazyLock<bool> = LazyLock::new(|| hash(MessageDigest::sha256(), b"").is_ok());
+
 #[derive(Debug)]
 pub(crate) struct Certificate {
     pub x509: X509,
@@ -35,6 +40,7 @@ pub(crate) struct Certificate {
     pub not_after: UnixTime,
     pub is_version_3: bool,
     pub has_critical_resources: bool,
+    pub has_repeated_extension: bool,
 }
 
 /// The SHA-256 hash of a public key.
@@ -43,6 +49,9 @@ pub(crate) struct KeyId([u8; 32]);
 
 impl Certificate {
     pub fn parse(der: &[u8]) -> Result<Self, ChainError> {
+        if !*HAS_ALGORITHMS {
+            return Err(ChainError::OpensslMisconfigured);
+        }
         let x509 = parse_with_openssl(der)?;
         let Ok((&[], parsed)) = X509Certificate::from_der(der) else { return Err(ChainError::Malformed) };
         let mut name = distinguished_name(parsed.subject());
@@ -61,6 +70,7 @@ impl Certificate {
             not_after: to_unix_time(parsed.validity().not_after),
             is_version_3: parsed.version() == X509Version::V3,
             has_critical_resources: parsed.extensions().iter().filter(is_resource).any(|found| found.critical),
+            has_repeated_extension: parsed.extensions_map().is_err(),
         })
     }
 

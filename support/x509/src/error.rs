@@ -10,6 +10,8 @@ use crate::certificate::MAX_CERTIFICATE_BYTES;
 /// Why a certificate chain is refused. `name` is the subject of the certificate at fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
+    #[error("OpenSSL has no usable algorithms: correct the providers in openssl.cnf, or set OPENSSL_CONF=/dev/null")]
+    OpensslMisconfigured,
     #[error("not a valid X.509 certificate")]
     Malformed,
     #[error("a certificate is larger than {MAX_CERTIFICATE_BYTES} bytes")]

@@ -41,7 +41,7 @@ pub enum PemError {
     NoKey { path: PathBuf },
     #[error("the key in {key} does not belong to the certificate in {cert}", cert = .cert.display(), key = .key.display())]
     KeyMismatch { cert: PathBuf, key: PathBuf },
-    #[error("{path} has a certificate that can be no authority's: {source}", path = .path.display())]
+    #[error("failed to load the authorities in {path}: {source}", path = .path.display())]
     InvalidAuthority { path: PathBuf, source: ChainError },
     #[error("the certificate in {cert} and the key in {key} cannot be used together: {source}", cert = .cert.display(), key = .key.display())]
     UnusableKeyPair { cert: PathBuf, key: PathBuf, source: rustls::Error },

@@ -203,3 +203,15 @@ fn size_and_number_of_certificates_are_limited() {
         [Ok(()), Err(ChainError::UnknownIssuer)]
     );
 }
+
+#[test]
+fn repeated_extension_is_refused_with_any_version_of_openssl() {
+    let unknown = extension(99, &sequence(&[]));
+    let twice = unknown.repeat(2);
+    let root = authority("root", None);
+    assert_eq!(verify(&[&root], &[&device(&root, &unknown)], &[]), Ok(()));
+    assert!(verify(&[&root], &[&device(&root, &twice)], &[]).is_err());
+    let issuing =
+        Template { is_authority: true, extensions: &twice, ..Template::default() }.issue("issuing", Some(&root));
+    assert!(verify(&[&root], &[&device(&issuing, &[]), &issuing], &[]).is_err());
+}

@@ -78,7 +78,9 @@ impl<'a> Verification<'a> {
             let lacks_only_resources = context.error().as_raw() == code::X509_V_ERR_UNNESTED_RESOURCE
                 && !chain.iter().any(|certificate| certificate.has_critical_resources);
             let result = if is_valid || lacks_only_resources {
-                Ok(())
+                // OpenSSL 3 notices only repetitions of the extensions that it reads. Later versions refuse them all.
+                let repeating = chain.iter().find(|certificate| certificate.has_repeated_extension);
+                repeating.map_or(Ok(()), |found| Err(ChainError::BadExtension { name: found.name.clone() }))
             } else {
                 Err(self.explain(context.error(), &chain, context.error_depth() as usize))
             };
