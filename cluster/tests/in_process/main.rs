@@ -16,7 +16,7 @@ use rollcall_cluster::{
 };
 use rollcall_schema::ids::{Epoch, Seq};
 use rollcall_schema::roster::{Claim, LifecycleEvent, Subscription, lifecycle_event};
-use rollcall_util::retry::retry_until_ok;
+use rollcall_util::retry::{retry_until_ok, wait_until};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -24,6 +24,11 @@ use tokio::time::timeout;
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The delay between attempts to restart a node whose data directory is still locked.
 const RESTART_RETRY_INTERVAL: Duration = Duration::from_millis(1);
+
+async fn wait_for(description: &str, condition: impl FnMut() -> bool) {
+    let waited = timeout(TEST_TIMEOUT * 2, wait_until(Duration::from_millis(20), condition)).await;
+    assert!(waited.is_ok(), "{description}: timed out");
+}
 
 async fn start_node(config: ClusterNodeConfig) -> Result<Cluster, ClusterStartError> {
     struct NoBroker;
@@ -34,8 +39,7 @@ async fn start_node(config: ClusterNodeConfig) -> Result<Cluster, ClusterStartEr
 async fn start_ready_node(dir: &TempDir) -> Cluster {
     let config = ClusterNodeConfig { data_dir: dir.path().into(), ..test_config(Duration::from_secs(2)) };
     let cluster = start_node(config).await.unwrap();
-    let mut lease = cluster.leases().watch();
-    timeout(TEST_TIMEOUT, lease.wait_for(|_| cluster.lifecycle().readiness().is_ok())).await.unwrap().unwrap();
+    wait_for("the node is ready", || cluster.lifecycle().readiness().is_ok()).await;
     cluster
 }
 
@@ -116,8 +120,7 @@ async fn acknowledged_state_survives_restart() {
     // The old node's tasks end asynchronously, and hold the lock on the directory until then.
     let start = || start_node(config.clone());
     let restarted = timeout(TEST_TIMEOUT, retry_until_ok(RESTART_RETRY_INTERVAL, start)).await.unwrap();
-    let mut lease = restarted.leases().watch();
-    timeout(TEST_TIMEOUT, lease.wait_for(|_| restarted.lifecycle().readiness().is_ok())).await.unwrap().unwrap();
+    wait_for("the node is ready", || restarted.lifecycle().readiness().is_ok()).await;
     assert_eq!(wait_for_events(&restarted, 2).await[..2], before[..]);
     let session = restarted.roster().session("x").cloned().unwrap();
     assert_eq!(session.subscriptions.keys().map(|filter| &**filter).collect::<Vec<_>>(), ["a/b"]);

@@ -11,7 +11,6 @@ use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::{FollowerVote, Vote};
 use rollcall_schema::shard::{Enqueue, SetRetained, shard_command, shard_outcome};
 use rollcall_state::message::to_body;
-use rollcall_util::retry::wait_until;
 
 use super::*;
 
@@ -101,11 +100,6 @@ impl InProcessCluster {
             node.lifecycle().shutdown().await;
         }
     }
-}
-
-async fn wait_for(description: &str, condition: impl FnMut() -> bool) {
-    let waited = timeout(TEST_TIMEOUT * 2, wait_until(Duration::from_millis(20), condition)).await;
-    assert!(waited.is_ok(), "{description}: timed out");
 }
 
 fn retained_message(topic: &str) -> Message {
