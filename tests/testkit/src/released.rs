@@ -9,7 +9,6 @@ use serde_json::Value;
 
 use crate::binary::{read_source, rollcall_binary, workspace_root};
 use crate::cluster::TestCluster;
-use crate::events::u64_field;
 use crate::external::{command, run_successfully};
 use crate::ports::RELEASED_DATA_PORTS;
 
@@ -91,7 +90,8 @@ impl ReleasedData {
 
     fn last_event_secs(&self) -> u64 {
         let events = self.lists["events?after=0&limit=1000"]["items"].as_array();
-        u64_field(events.and_then(|events| events.last()).expect("the release has no events"), "timestamp") / 1_000
+        let times_ms = events.into_iter().flatten().filter_map(|event| event["timestamp"].as_u64());
+        times_ms.max().expect("the release has no events") / 1_000
     }
 
     /// Returns the offset that sets a wall clock back to just after the recording. Without it, the sessions, events and

@@ -63,7 +63,7 @@ async fn record(arguments: RecordArgs) -> anyhow::Result<()> {
     record_interfaces(&output).await?;
     record_data(&name, &output).await?;
     fs::rename(output, &destination)?;
-    println!("Recorded {}. Check it with `cargo xtask upgrade`, and commit it.", destination.display());
+    println!("Recorded {}", destination.display());
     Ok(())
 }
 

@@ -21,15 +21,18 @@ pub const SUITE: Suite = Suite {
 const DEFAULT_OLD_COMMIT: &str = "070479c";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
-    let broker = BuildTarget::Broker(BuildProfile::Dev);
-    let released =
-        Step::new("released", CpuLoad::Light, test_releases).builds(&[broker, BuildTarget::Test("released")]);
-    let mut steps = vec![released.installs(&[Requirement::Debian(&["xz-utils"])])];
+    let mut steps = vec![released_step()];
     if form == SuiteForm::Long {
-        let targets = [broker, BuildTarget::Tools(BuildProfile::Dev)];
+        let targets = [BuildTarget::Broker(BuildProfile::Dev), BuildTarget::Tools(BuildProfile::Dev)];
         steps.push(Step::new("rolling", CpuLoad::Heavy, rolling_upgrade).builds(&targets));
     }
     steps
+}
+
+pub fn released_step() -> Step {
+    Step::new("released", CpuLoad::Light, test_releases)
+        .installs(&[Requirement::Debian(&["xz-utils"])])
+        .builds(&[BuildTarget::Broker(BuildProfile::Dev), BuildTarget::Test("released")])
 }
 
 fn test_releases(context: &StepContext<'_>) -> Result {
