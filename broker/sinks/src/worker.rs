@@ -144,7 +144,6 @@ pub struct SinkWorker<B: SinkBacklog> {
     backoff: Backoff,
     /// When the next request may be sent.
     next_request_at: Instant,
-    /// When the last warning about a failure was logged.
     failure_warnings: LogThrottle,
     /// The error of the last attempt, until one succeeds.
     send_error: Option<String>,

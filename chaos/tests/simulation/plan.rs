@@ -23,7 +23,7 @@ const FAULT_KINDS_PER_SEED: usize = 3;
 const SMALL_DISK_BYTES: u64 = 32 << 20;
 /// Filling the disks takes long, so only one in this many seeds does it.
 const SEEDS_PER_FILLED_DISK: u64 = 24;
-/// Shifts those seeds, so that the first is among the few that `cargo test` runs.
+/// Shifts those seeds, so that the first is among the first ten.
 const FILLED_DISK_SEED_OFFSET: u64 = 17;
 /// One in this many seeds also has firmware clients, whichever other kinds it draws.
 const SEEDS_PER_FIRMWARE: u64 = 3;
