@@ -115,11 +115,23 @@ async fn record_data(name: &str, output: &Path) -> anyhow::Result<()> {
         lists.insert(path.clone(), api.get(path).await?);
     }
     cluster.kill_all();
+    for node in &cluster.nodes {
+        replace_boot_id(&node.spec.data_dir)?;
+    }
     fs::write(output.join(DATA_LISTS), format!("{:#}\n", json!(lists)))?;
     let mut tar = command("tar", &["--owner=0", "--group=0", "-cJf"]);
     tar.arg(output.join(DATA_ARCHIVE)).arg("-C").arg(dir.path()).args(cluster.nodes.iter().map(|node| &node.spec.name));
     run_successfully(tar).await;
     Ok(())
+}
+
+/// Makes the data look as if it came from another machine. Within one boot, a node measures its downtime by the monotonic clock,
+/// which the tests do not set back.
+fn replace_boot_id(data_dir: &Path) -> anyhow::Result<()> {
+    let path = data_dir.join("clock");
+    let checkpoint = fs::read_to_string(&path)?;
+    let (times, _boot_id) = checkpoint.rsplit_once(' ').context("invalid clock checkpoint")?;
+    Ok(fs::write(path, format!("{times} recorded\n"))?)
 }
 
 /// Stores data in this version's format. A release that stores a new kind of data adds one of that kind here.
