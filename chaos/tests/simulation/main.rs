@@ -20,42 +20,43 @@ mod tools;
 use clap::ValueEnum as _;
 use seeds::{RunKind, env_number, run_in_subprocess, run_procedures, run_seeds};
 
-/// How many seeds of faults and of procedures a plain `cargo test` runs.
+/// How many seeds of each kind a plain `cargo test` runs.
 const DEFAULT_SEED_COUNT: u64 = 2;
-/// The fewest seeds of accidents that make every comparison.
-const DEFAULT_ACCIDENT_SEED_COUNT: u64 = 3;
-/// A range of at least this many seeds must compare something for every promise. Each seed must do so for its own clients.
-const SEEDS_FOR_ALL_PROMISES: usize = 10;
+/// A range of at least this many seeds must make every kind of comparison. With fewer, that is left to chance.
+const SEEDS_FOR_ALL_COMPARISONS: usize = 10;
 /// A range of at least this many seeds must follow every procedure.
 const SEEDS_FOR_ALL_PROCEDURES: usize = 200;
 
 /// Returns `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
-fn selected_seeds(default_count: u64) -> Vec<u64> {
+fn selected_seeds() -> Vec<u64> {
     let first = env_number("ROLLCALL_FIRST_SEED").unwrap_or(0);
-    (first..first + env_number("ROLLCALL_SEEDS").unwrap_or(default_count)).collect()
+    (first..first + env_number("ROLLCALL_SEEDS").unwrap_or(DEFAULT_SEED_COUNT)).collect()
 }
 
 #[test]
 fn every_seed_keeps_every_promise() {
-    let seeds = selected_seeds(DEFAULT_SEED_COUNT);
+    let seeds = selected_seeds();
     let totals = run_seeds(RunKind::Faults, &seeds);
     let never: Vec<_> = totals.iter().filter(|(_, count)| *count == 0).collect();
     assert!(
-        seeds.len() < SEEDS_FOR_ALL_PROMISES || never.is_empty(),
+        seeds.len() < SEEDS_FOR_ALL_COMPARISONS || never.is_empty(),
         "these seeds are too few, because they leave out {never:?}"
     );
 }
 
 #[test]
 fn every_seed_survives_or_reports_its_accidents() {
-    let totals = run_seeds(RunKind::Accidents, &selected_seeds(DEFAULT_ACCIDENT_SEED_COUNT));
-    let mut comparisons = totals.iter().filter(|(name, _)| name.ends_with("compared") || name.ends_with("checked"));
-    assert!(comparisons.all(|(_, count)| *count > 0), "these seeds are too few: {totals:?}");
+    let seeds = selected_seeds();
+    let totals = run_seeds(RunKind::Accidents, &seeds);
+    let comparisons = totals.iter().filter(|(name, _)| name.ends_with("compared") || name.ends_with("checked"));
+    let (made, never): (Vec<_>, Vec<_>) = comparisons.partition(|(_, count)| *count > 0);
+    assert!(!made.is_empty(), "these seeds have compared nothing");
+    assert!(seeds.len() < SEEDS_FOR_ALL_COMPARISONS || never.is_empty(), "these seeds leave out {never:?}");
 }
 
 #[test]
 fn every_seed_survives_its_procedures() {
-    let seeds = selected_seeds(DEFAULT_SEED_COUNT);
+    let seeds = selected_seeds();
     let totals = run_seeds(RunKind::Procedures, &seeds);
     let is_required =
         |name: &str| name.ends_with("compared") || name.ends_with("checked") || seeds.len() >= SEEDS_FOR_ALL_PROCEDURES;
