@@ -29,6 +29,7 @@ fn is_superset(new: &Value, old: &Value) -> bool {
             fields.iter().all(|(name, old)| match (name.as_str(), new[name].as_u64().zip(old.as_u64())) {
                 // A session's date is computed from log time at each request, so it may shift a little.
                 ("disconnected_at", Some((new, old))) => new.abs_diff(old) < 1_000,
+                ("oldest_age_seconds", Some((new, old))) => new >= old,
                 // A sink moves to another node if its own starts late.
                 ("node", _) if fields.contains_key("lag") => new[name].is_string(),
                 ("lag", Some(_)) => undelivered_records(new) >= undelivered_records(old_item),
