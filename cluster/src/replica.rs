@@ -9,6 +9,7 @@ pub mod link_message;
 pub(crate) mod observer;
 pub(crate) mod pending;
 pub(crate) mod presence_history;
+pub(crate) mod qos0_connections;
 pub(crate) mod replicated;
 pub(crate) mod retained_watermarks;
 mod retained_writers;
@@ -22,7 +23,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message as _;
 use rollcall_proto::message::Message;
 use rollcall_proto::time::BootTime;
@@ -33,6 +34,7 @@ use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS};
 use rollcall_state::roster::{PendingWill, Roster, RosterEffects, RouteChange};
 use rollcall_state::routes::RouteTable;
 use rollcall_state::shared_group::SharedGroup;
+use rollcall_state::will_recipients::WillRecipients;
 use rollcall_util::clock::boottime;
 use tokio::sync::{Notify, watch};
 
@@ -40,6 +42,7 @@ use crate::node::clock::LogClock;
 use crate::replica::feed::EventFeed;
 use crate::replica::observer::{ClusterObserver, NoBroker};
 use crate::replica::pending::PendingProposals;
+use crate::replica::qos0_connections::Qos0Connections;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 use crate::replica::ticker::AdaptiveTicker;
 
@@ -60,6 +63,7 @@ pub struct RosterReplica {
     route_index: AtomicU64,
     /// The number of the last will that was passed to local sessions.
     last_will: AtomicU64,
+    will_recipients: Mutex<WillRecipients>,
     /// Notified when wills have become due.
     wills_fired: Notify,
     /// The number up to which all wills are in their inboxes.
@@ -86,6 +90,7 @@ impl RosterReplica {
             applied: watch::Sender::new(LogIndex(0)),
             route_index: AtomicU64::new(0),
             last_will: AtomicU64::new(0),
+            will_recipients: Mutex::default(),
             wills_fired: Notify::new(),
             wills_delivered: watch::Sender::new(0),
             epoch: watch::Sender::new(NodeEpoch(0)),
@@ -176,6 +181,11 @@ impl RosterReplica {
         self.wills_delivered.subscribe()
     }
 
+    /// Returns the published wills with their recipients.
+    pub(crate) fn will_recipients(&self) -> WillRecipients {
+        self.will_recipients.lock().clone()
+    }
+
     /// Waits until wills have become due since the last call.
     pub(crate) async fn wait_for_fired_wills(&self) {
         self.wills_fired.notified().await;
@@ -201,12 +211,13 @@ impl RosterReplica {
             (effects, roster.wills_delivered_up_to())
         };
         self.apply_route_changes(&effects);
+        self.update_will_recipients(&effects);
         let epoch = *self.epoch.borrow();
         let is_own = batch.node() == self.me && self.pending.is_in_flight(batch.node_epoch(), batch.number);
         self.observer().on_roster_changed(&effects, epoch, is_own);
         self.end_epoch_if_fenced(&effects);
         for will in &effects.published_wills {
-            self.deliver_will(will, will.matched_at);
+            self.deliver_will(will, will.matched_at, None);
         }
         if self.needs_barrier(batch, &effects) {
             self.route_index.store(index.0, Ordering::Release);
@@ -237,6 +248,13 @@ impl RosterReplica {
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
     }
 
+    fn update_will_recipients(&self, effects: &RosterEffects) {
+        let mut recipients = self.will_recipients.lock();
+        if !effects.published_wills.is_empty() || !recipients.is_empty() {
+            recipients.update(&self.roster(), &self.routes());
+        }
+    }
+
     /// Returns whether a caller may wait until all nodes have applied this batch. Nobody waits for the live routes of a
     /// connection that has ended to be removed, except nodes below [`PEER_CALLS`].
     fn needs_barrier(&self, batch: &RosterBatch, effects: &RosterEffects) -> bool {
@@ -255,7 +273,7 @@ impl RosterReplica {
     }
 
     /// Passes a will to the local live sessions, with its remaining lifetime as of the log time `now`.
-    fn deliver_will(&self, pending: &PendingWill, now: LogTime) {
+    fn deliver_will(&self, pending: &PendingWill, now: LogTime, qos0_connections: Option<Qos0Connections>) {
         self.last_will.store(pending.number, Ordering::Release);
         // A node that is not up, such as one that replays its log after a restart, has no sessions.
         if !self.is_up() {
@@ -266,9 +284,18 @@ impl RosterReplica {
         let expires_at = message::expires_at(remaining_ms, boottime());
         match from_body(pending.will.message.clone(), expires_at) {
             Some(message) => {
-                self.observer().on_will(Arc::new(Message { retained_index: pending.retained_index, ..message }));
+                let message = Message { retained_index: pending.retained_index, ..message };
+                self.observer().on_will(Arc::new(message), qos0_connections);
             }
             None => tracing::error!(client_id = &*pending.client_id, "failed to decode will"),
+        }
+    }
+
+    /// Delivers the wills whose log entries a snapshot has replaced.
+    fn deliver_skipped_wills(&self, roster: &Roster) {
+        for matched in self.will_recipients().after(self.last_will.load(Ordering::Acquire)) {
+            let local = Qos0Connections::by_node(roster, matched.qos0_sessions()).remove(&self.me);
+            self.deliver_will(&matched.will, roster.time(), Some(local.unwrap_or_default()));
         }
     }
 
@@ -303,7 +330,7 @@ impl RosterReplica {
     }
 
     /// Replaces the roster with one from a snapshot, and catches up on the effects of the skipped entries.
-    fn install_roster(&self, roster: Roster, index: LogIndex) {
+    fn install_roster(&self, roster: Roster, mut will_recipients: WillRecipients, index: LogIndex) {
         {
             let mut current = self.roster.write();
             self.last_batch_index.store(index.0, Ordering::Release);
@@ -319,6 +346,8 @@ impl RosterReplica {
         for queue in roster.shared_groups().filter_map(SharedGroup::queue) {
             routes.set_queue(&queue.subscription, Some(queue.clone()));
         }
+        will_recipients.update(&roster, &routes);
+        *self.will_recipients.lock() = will_recipients;
         drop(routes);
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
         self.route_index.store(index.0, Ordering::Release);
@@ -331,9 +360,7 @@ impl RosterReplica {
             match roster.node(self.me) {
                 Some(node) if stays_up => {
                     self.pending.settle(epoch, node.last_batch_number, index, &node.last_outcomes);
-                    for will in roster.matched_wills_after(self.last_will.load(Ordering::Acquire)) {
-                        self.deliver_will(will, roster.time());
-                    }
+                    self.deliver_skipped_wills(&roster);
                 }
                 Some(_) | None => self.end_epoch(),
             }
@@ -380,14 +407,15 @@ impl ReplicatedState for RosterReplica {
 
     fn freeze(self: Arc<Self>) -> Box<dyn FrozenState> {
         let roster = self.roster().clone();
-        Box::new(FrozenRoster { roster, replica: self })
+        Box::new(FrozenRoster { roster, will_recipients: self.will_recipients(), replica: self })
     }
 
     fn restore(&self, mut reader: &mut dyn Read, index: LogIndex) -> io::Result<()> {
         let roster = Roster::read_from(&mut reader).map_err(io::Error::other)?;
         check_feature_level_supported(&roster)?;
+        let will_recipients = WillRecipients::read_from(&roster, &mut reader).map_err(io::Error::other)?;
         io::copy(reader, &mut io::sink())?;
-        self.install_roster(roster, index);
+        self.install_roster(roster, will_recipients, index);
         Ok(())
     }
 }
@@ -408,6 +436,7 @@ fn check_feature_level_supported(roster: &Roster) -> io::Result<()> {
 /// A copy of the roster for a snapshot or a backup.
 struct FrozenRoster {
     roster: Roster,
+    will_recipients: WillRecipients,
     replica: Arc<RosterReplica>,
 }
 
@@ -420,7 +449,8 @@ impl FrozenState for FrozenRoster {
     /// purged.
     fn write_to(&self, mut out: &mut dyn Write) -> io::Result<()> {
         self.replica.feed().sync()?;
-        self.roster.write_to(&mut out)
+        self.roster.write_to(&mut out)?;
+        self.will_recipients.write_to(&self.roster, &mut out)
     }
 
     fn write_fingerprint(&self, mut out: &mut dyn Write) -> io::Result<()> {

@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytestring::ByteString;
 use dashmap::DashMap;
-use rollcall_cluster::forward::{LinkMessage, NodeLink};
+use rollcall_cluster::forward::{LinkMessage, NodeLink, Qos0Connections};
 use rollcall_cluster::{Cluster, QueueRoom};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
@@ -160,10 +160,11 @@ impl Router {
         batch.last_match = None;
         self.accounting.topics.finish_run(&mut batch.topic_run);
         batch.links.flush();
+        let chosen = batch.qos0_connections.as_ref();
         for subscriber in &routes.local_subscribers {
-            let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message));
+            let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message, chosen));
             let may_filter = routes.internal_sessions.contains(&subscriber.client_id)
-                && batch.messages.iter().any(|message| subscriber.receives_live(message));
+                && batch.messages.iter().any(|message| subscriber.receives_live(message, chosen));
             let dropped = match may_filter.then(|| self.filter_of(&subscriber.client_id)).flatten() {
                 None => subscriber.mailbox.deliver_all(deliveries),
                 Some(filter) => {
@@ -213,7 +214,8 @@ impl Router {
             if let Some(link) = links.link_to(&self.cluster, *node)
                 && self.check_link(&link, message)?
             {
-                destinations.links.push((link, LinkMessage::for_matching(message.clone())));
+                let chosen = (message.qos > QoS::AtMostOnce).then(|| routes.qos0_connections_on(*node));
+                destinations.links.push((link, LinkMessage::for_matching(message.clone(), chosen)));
             }
         }
         for group in &routes.shared_groups {
@@ -341,7 +343,11 @@ impl Router {
     }
 
     /// Delivers a will, or a message forwarded by another node, to the local subscribers.
-    fn deliver_locally(&self, batch: &mut PublishBatch, message: &Arc<Message>) {
+    fn deliver_locally(&self, batch: &mut PublishBatch, message: &Arc<Message>, chosen: Option<Qos0Connections>) {
+        if message.qos > QoS::AtMostOnce && chosen != batch.qos0_connections {
+            self.flush(batch);
+            batch.qos0_connections = chosen;
+        }
         self.select_routes(batch, &message.topic);
         self.add_to_batch(batch, message, ArrivalPath::Node);
     }
@@ -359,8 +365,9 @@ impl Router {
     /// Adds a message to the batch for the local subscribers of its topic.
     fn add_to_batch(&self, batch: &mut PublishBatch, message: &Arc<Message>, source: ArrivalPath) {
         let Some(routes) = &batch.routes else { return };
+        let chosen = batch.qos0_connections.as_ref();
         if self.try_advance_watermark(message)
-            && routes.local_subscribers.iter().any(|subscriber| subscriber.receives_live(message))
+            && routes.local_subscribers.iter().any(|subscriber| subscriber.receives_live(message, chosen))
         {
             self.meters.delivery_latency.on_arrival(message, source);
             batch.messages.push(message.clone());

@@ -14,6 +14,7 @@ use rollcall_state::shared_group::GroupQueue;
 use tokio::sync::oneshot;
 
 use crate::replica::link_message::LinkMessage;
+use crate::replica::qos0_connections::Qos0Connections;
 
 /// The callbacks of the broker. They may be called while a log entry is applied, so they must not block.
 /// By default they do what a broker without clients would.
@@ -36,8 +37,8 @@ pub trait ClusterObserver: Send + Sync + 'static {
         Vec::new()
     }
     /// Called with a will that must be delivered to the matching live sessions on this node. Every node is called at
-    /// the same log entry.
-    fn on_will(&self, _message: Arc<Message>) {}
+    /// the same log entry. If a snapshot has skipped that entry, `qos0_connections` are the persistent sessions to serve.
+    fn on_will(&self, _message: Arc<Message>, _qos0_connections: Option<Qos0Connections>) {}
     /// Called on every replica of a shard when messages have left its inboxes undelivered. It is not called again when the
     /// log is replayed.
     fn on_inbox_drops(&self, _shard: GroupId, _effects: &ShardEffects) {}

@@ -5,8 +5,8 @@ use parking_lot::Mutex;
 use rollcall_proto::packet::QoS;
 use rollcall_schema::ids::{LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_schema::roster::{
-    Claim, NodeUp, RaiseLevel, Release, RosterCommand, SessionWill, SubscribeCommand, Subscription, UnsubscribeCommand,
-    roster_command,
+    Claim, NodeUp, RaiseLevel, Release, RosterCommand, SessionWill, SubscribeCommand, Subscription,
+    SubscriptionOptions, UnsubscribeCommand, roster_command,
 };
 use rollcall_state::message::to_body;
 use rollcall_state::roster::level::INITIAL_LEVEL;
@@ -21,7 +21,7 @@ const ME: NodeId = NodeId(1);
 struct WillRecorder(Mutex<Vec<Arc<Message>>>);
 
 impl ClusterObserver for WillRecorder {
-    fn on_will(&self, message: Arc<Message>) {
+    fn on_will(&self, message: Arc<Message>, _: Option<Qos0Connections>) {
         self.0.lock().push(message);
     }
 }
@@ -155,7 +155,7 @@ fn observer_hears_of_a_snapshot_also_while_the_node_is_not_up() {
     let replica = RosterReplica::new(ME, EventFeed::new(log, 100, 100));
     let recorder = Arc::new(SnapshotRecorder::default());
     replica.set_observer(Arc::<SnapshotRecorder>::downgrade(&recorder));
-    replica.install_roster(Roster::default(), LogIndex(9));
+    replica.install_roster(Roster::default(), WillRecipients::default(), LogIndex(9));
     assert_eq!(*recorder.0.lock(), [false, false], "once at the start, and once for the snapshot");
 }
 
@@ -170,12 +170,48 @@ fn snapshot_delivers_only_missed_wills() {
     ahead.now += 2_000;
     ahead.connect_and_drop("missed-too", None);
     let roster = ahead.replica.roster().clone();
-    fixture.replica.install_roster(roster.clone(), LogIndex(ahead.index));
+    fixture.replica.install_roster(roster.clone(), WillRecipients::default(), LogIndex(ahead.index));
     assert_eq!(fixture.wills.topics(), ["gone/known", "gone/missed", "gone/missed-too"]);
     let remaining_ms = fixture.wills.0.lock()[1].expires_at.unwrap().since(boottime()).as_millis();
     assert!((2_000..=3_000).contains(&remaining_ms), "its age in log time is subtracted: {remaining_ms}");
-    fixture.replica.install_roster(roster, LogIndex(ahead.index));
+    fixture.replica.install_roster(roster, WillRecipients::default(), LogIndex(ahead.index));
     assert_eq!(fixture.wills.topics().len(), 3, "each will is delivered once");
+}
+
+#[test]
+fn will_keeps_the_recipients_of_its_log_entry_also_in_a_snapshot() {
+    let mut fixture = ReplicaFixture::with_node_up();
+    let claim = Claim { client_id: "app".into(), session_expiry_secs: 60, ..Claim::default() };
+    fixture.apply(NodeEpoch(1), 1, roster_command::Kind::Claim(claim));
+    for (qos, device) in [(1, "stored"), (0, "live"), (2, "stored-again")] {
+        let options = Some(SubscriptionOptions { qos, ..SubscriptionOptions::default() });
+        let subscribe = SubscribeCommand {
+            client_id: "app".into(),
+            epoch: fixture.replica.roster().session("app").unwrap().epoch.0,
+            subscriptions: vec![Subscription { filter: "gone/#".into(), options }],
+            ..SubscribeCommand::default()
+        };
+        fixture.apply(NodeEpoch(1), fixture.index * 2, roster_command::Kind::Subscribe(subscribe));
+        fixture.connect_and_drop(device, None);
+    }
+    let message = fixture.wills.0.lock()[0].clone();
+    let stored_and_live = |replica: &RosterReplica| -> Vec<_> {
+        let recipients = replica.will_recipients();
+        recipients.after(0).map(|will| (will.inboxes(&message).count(), will.qos0_sessions().count())).collect()
+    };
+    assert_eq!(stored_and_live(&fixture.replica), [(1, 0), (0, 1), (1, 0)]);
+
+    let frozen = Arc::new(fixture.replica).freeze();
+    let other = ReplicaFixture::new();
+    let mut snapshot = Vec::new();
+    frozen.write_to(&mut snapshot).unwrap();
+    other.replica.restore(&mut &snapshot[..], LogIndex(99)).unwrap();
+    assert_eq!(stored_and_live(&other.replica), [(1, 0), (0, 1), (1, 0)]);
+
+    let mut of_older_version = Vec::new();
+    other.replica.roster().write_to(&mut of_older_version).unwrap();
+    other.replica.restore(&mut &of_older_version[..], LogIndex(99)).unwrap();
+    assert_eq!(stored_and_live(&other.replica), [(1, 0); 3]);
 }
 
 #[test]
@@ -201,7 +237,7 @@ fn startup_snapshot_delivers_no_wills() {
     let mut ahead = ReplicaFixture::with_node_up();
     ahead.connect_and_drop("old", None);
     let mut fixture = ReplicaFixture::new();
-    fixture.replica.install_roster(ahead.replica.roster().clone(), LogIndex(ahead.index));
+    fixture.replica.install_roster(ahead.replica.roster().clone(), WillRecipients::default(), LogIndex(ahead.index));
     fixture.index = ahead.index;
     fixture.replica.pending.start(NodeEpoch(0), 8, Vec::new());
     fixture.apply(
@@ -210,7 +246,7 @@ fn startup_snapshot_delivers_no_wills() {
         roster_command::Kind::NodeUp(NodeUp { boot_id: 8, name: "me".into(), ..NodeUp::default() }),
     );
     let roster = fixture.replica.roster().clone();
-    fixture.replica.install_roster(roster, LogIndex(fixture.index));
+    fixture.replica.install_roster(roster, WillRecipients::default(), LogIndex(fixture.index));
     assert!(fixture.wills.topics().is_empty());
 }
 

@@ -15,7 +15,8 @@ use rollcall_schema::shard::{self, Enqueue, HandoffOrigin, OriginKind, SetRetain
 use rollcall_state::message::{from_body, with_nonce, with_queued_at, with_retained_index};
 use rollcall_state::roster::PendingWill;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
-use rollcall_state::targets::{TargetCollector, add_target};
+use rollcall_state::targets::add_target;
+use rollcall_state::will_recipients::MatchedWill;
 use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -139,12 +140,13 @@ impl WillPublisher {
     /// Puts matched wills into the inboxes of persistent sessions, which skip duplicates. Live sessions got them when
     /// they were matched.
     async fn enqueue_in_inboxes(&self, delivered: &mut u64) -> Result<(), ClusterError> {
-        let matched: Vec<Arc<PendingWill>> =
-            self.replica.roster().matched_wills_after(*delivered).take(MAX_WILLS_PER_COMMAND).cloned().collect();
+        let wills: Vec<Arc<MatchedWill>> =
+            self.replica.will_recipients().after(*delivered).take(MAX_WILLS_PER_COMMAND).cloned().collect();
         let mut responses = Vec::new();
-        for will in &matched {
+        for matched in &wills {
+            let will = &matched.will;
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
-            for ShardTargets { shard, targets } in self.inbox_targets(&message) {
+            for ShardTargets { shard, targets } in self.inbox_targets(matched, &message) {
                 let mut body = with_retained_index(&will.will.message, will.retained_index);
                 if targets.iter().any(|target| target.group_limits.is_some()) {
                     body = with_queued_at(&body, wall_ms());
@@ -162,8 +164,8 @@ impl WillPublisher {
         for response in responses {
             response.await?;
         }
-        if let Some(last) = matched.last() {
-            *delivered = last.number;
+        if let Some(last) = wills.last() {
+            *delivered = last.will.number;
         }
         Ok(())
     }
@@ -181,23 +183,14 @@ impl WillPublisher {
     }
 
     /// Returns the persistent sessions and the queues of groups that should receive a will, grouped by shard.
-    fn inbox_targets(&self, message: &Message) -> Vec<ShardTargets> {
-        let mut collector = TargetCollector::default();
-        let mut shared = Vec::new();
-        let mut queues = Vec::new();
-        self.replica.routes().for_each_match(&message.topic, |route| {
-            collector.add(route);
-            queues.extend(route.shared.values().filter_map(|group| group.queue_for(message).cloned()));
-            let members = route.shared.values().filter_map(|group| group.member_for_will(message));
-            shared.extend(members.filter_map(|(client_id, member)| member.inbox_target(client_id, message)));
-        });
+    fn inbox_targets(&self, matched: &MatchedWill, message: &Message) -> Vec<ShardTargets> {
         let roster = self.replica.roster();
-        let mut targets = collector.finish(|client_id| roster.shard_of(client_id)).for_message(message);
-        for target in shared {
+        let mut targets = Vec::new();
+        for target in matched.inboxes(message) {
             add_target(&mut targets, roster.shard_of(&target.client_id), target);
         }
-        for queue in queues {
-            let limits = self.config.shared.settings_of(Some(&queue)).inbox_limits();
+        for queue in matched.queues().iter().filter_map(|subscription| roster.shared_group(subscription)?.queue()) {
+            let limits = self.config.shared.settings_of(Some(queue)).inbox_limits();
             add_target(&mut targets, queue.shard, queue.inbox_target(message.qos, limits));
         }
         targets

@@ -33,6 +33,7 @@ pub use link::NodeLink;
 use stream::LinkStream;
 
 pub use crate::replica::link_message::LinkMessage;
+pub use crate::replica::qos0_connections::Qos0Connections;
 
 /// The delay before reconnecting to a node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -290,7 +291,7 @@ impl InboundLink {
 }
 
 fn encode_link_message(number: u64, link_message: &LinkMessage, now: BootTime) -> ForwardedMessage {
-    let LinkMessage { message, recipients_only, recipients } = link_message;
+    let LinkMessage { message, recipients_only, recipients, qos0_connections } = link_message;
     let expires_in_ms = message::expires_in_ms(message, now);
     let message = Some(message::to_wire(message));
     ForwardedMessage {
@@ -299,13 +300,15 @@ fn encode_link_message(number: u64, link_message: &LinkMessage, now: BootTime) -
         expires_in_ms,
         recipients_only: *recipients_only,
         recipients: recipients.clone(),
+        qos0_connections: qos0_connections.clone().map(|connections| connections.0),
     }
 }
 
 fn decode_link_message(forwarded: ForwardedMessage, now: BootTime) -> Option<LinkMessage> {
-    let ForwardedMessage { message, expires_in_ms, recipients_only, recipients, .. } = forwarded;
+    let ForwardedMessage { message, expires_in_ms, recipients_only, recipients, qos0_connections, .. } = forwarded;
     let message = message::from_wire(message?, message::expires_at(expires_in_ms, now))?;
-    Some(LinkMessage { message: Arc::new(message), recipients_only, recipients })
+    let qos0_connections = qos0_connections.map(Qos0Connections);
+    Some(LinkMessage { message: Arc::new(message), recipients_only, recipients, qos0_connections })
 }
 
 #[cfg(test)]

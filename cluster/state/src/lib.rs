@@ -24,3 +24,4 @@ pub mod snapshot_records;
 pub mod sorted_map;
 pub mod stable_hash;
 pub mod targets;
+pub mod will_recipients;

@@ -25,9 +25,13 @@ struct DurableSubscriber {
 #[derive(Debug, Default)]
 pub struct TargetCollector(BTreeMap<Arc<str>, (Epoch, MatchingSubscriptions)>);
 
-/// The durable subscribers of one topic, grouped by shard.
+/// The durable subscribers of one topic.
 #[derive(Debug, Clone, Default)]
-pub struct DurableTargets(Vec<ShardSubscribers>);
+pub struct DurableTargets {
+    by_shard: Vec<ShardSubscribers>,
+    /// The sessions that subscribe only at QoS 0, which bypasses inboxes.
+    qos0_sessions: Vec<Arc<str>>,
+}
 
 /// A shard, and its subscribers with their client ids.
 type ShardSubscribers = (GroupId, Vec<(Arc<str>, DurableSubscriber)>);
@@ -44,18 +48,20 @@ impl TargetCollector {
         }
     }
 
-    /// Merges each session's subscriptions, and groups the sessions by shard. Those with only QoS 0 are left out, since
-    /// it bypasses inboxes.
+    /// Merges each session's subscriptions, and groups the sessions by shard.
     pub fn finish(self, shard_of: impl Fn(&str) -> GroupId) -> DurableTargets {
         let mut shards: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
+        let mut qos0_sessions = Vec::new();
         for (client_id, (incarnation, matching)) in self.0 {
             let options = matching.finish();
             if options.for_others.qos > QoS::AtMostOnce {
                 let subscriber = DurableSubscriber { incarnation, options };
                 shards.entry(shard_of(&client_id)).or_default().push((client_id, subscriber));
+            } else {
+                qos0_sessions.push(client_id);
             }
         }
-        DurableTargets(shards.into_iter().collect())
+        DurableTargets { by_shard: shards.into_iter().collect(), qos0_sessions }
     }
 }
 
@@ -68,12 +74,13 @@ pub fn add_target(all: &mut Vec<ShardTargets>, shard: GroupId, target: InboxTarg
 }
 
 impl DurableTargets {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub fn session_count(&self) -> usize {
+        self.qos0_sessions.len() + self.by_shard.iter().map(|(_, subscribers)| subscribers.len()).sum::<usize>()
     }
 
-    pub fn session_count(&self) -> usize {
-        self.0.iter().map(|(_, subscribers)| subscribers.len()).sum()
+    /// Returns the client ids of the sessions that get no message through their inboxes.
+    pub fn qos0_sessions(&self) -> impl Iterator<Item = &str> {
+        self.qos0_sessions.iter().map(|client_id| &**client_id)
     }
 
     /// Returns the inboxes that this message is added to, by shard. There are none at QoS 0.
@@ -86,7 +93,7 @@ impl DurableTargets {
                 subscribers.iter().filter_map(|(id, subscriber)| subscriber.to_target(id, message)).collect();
             (!targets.is_empty()).then_some(ShardTargets { shard: shard.0, targets })
         };
-        self.0.iter().filter_map(in_shard).collect()
+        self.by_shard.iter().filter_map(in_shard).collect()
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rollcall_access::{AccessChanges, AccessDirectory};
-use rollcall_cluster::forward::LinkMessage;
+use rollcall_cluster::forward::{LinkMessage, Qos0Connections};
 use rollcall_cluster::{Cluster, ClusterObserver};
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
@@ -124,8 +124,8 @@ impl ClusterObserver for NodeObserver {
         self.router.publish_dead_letter(queue, message, reason)
     }
 
-    fn on_will(&self, message: Arc<Message>) {
-        self.router.deliver_will(message);
+    fn on_will(&self, message: Arc<Message>, qos0_connections: Option<Qos0Connections>) {
+        self.router.deliver_will(message, qos0_connections);
     }
 }
 

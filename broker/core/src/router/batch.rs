@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use rollcall_cluster::Cluster;
-use rollcall_cluster::forward::NodeLink;
+use rollcall_cluster::forward::{NodeLink, Qos0Connections};
 use rollcall_proto::message::Message;
 use rollcall_proto::trie::DecidingLevels;
 use rollcall_schema::ids::NodeId;
@@ -22,6 +22,8 @@ pub struct PublishBatch {
     pub(super) last_match: Option<LastMatch>,
     /// The messages for the local subscribers.
     pub(super) messages: Vec<Arc<Message>>,
+    /// The persistent sessions that get the QoS 1 and 2 messages among them, unless `routes` decides that.
+    pub(super) qos0_connections: Option<Qos0Connections>,
     pub(super) links: BatchLinks,
     /// The messages on the latest topic that are not in the traffic by topic yet.
     pub(super) topic_run: KeyRun,

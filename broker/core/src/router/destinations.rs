@@ -48,14 +48,7 @@ impl PublishDestinations {
                     .find(|(known, link_message)| Arc::ptr_eq(known, &link) && has_capacity(link_message))
                 {
                     Some((_, link_message)) => link_message.recipients.push(recipient),
-                    None => {
-                        let link_message = LinkMessage {
-                            message: message.clone(),
-                            recipients_only: true,
-                            recipients: vec![recipient],
-                        };
-                        self.links.push((link, link_message));
-                    }
+                    None => self.links.push((link, LinkMessage::for_recipient(message.clone(), recipient))),
                 }
             }
             ClientDestination::Inbox(shard, target) => targets::add_target(&mut self.inboxes, shard, target),

@@ -115,8 +115,8 @@ impl Router {
                 self.deliver_to_mailbox(mailbox.value(), Delivery::unsolicited(message.clone(), QoS::AtMostOnce));
             }
         } else if let Some(link) = self.cluster.links().link_to(node).filter(|link| !link.is_full()) {
-            let recipients = vec![ShareRecipient { connection, ..ShareRecipient::default() }];
-            link.send(LinkMessage { message: message.clone(), recipients_only: true, recipients });
+            let recipient = ShareRecipient { connection, ..ShareRecipient::default() };
+            link.send(LinkMessage::for_recipient(message.clone(), recipient));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use rollcall_cluster::forward::LinkMessage;
+use rollcall_cluster::forward::{LinkMessage, Qos0Connections};
 use rollcall_proto::message::Message;
 use rollcall_schema::shard::DeadLetterReason;
 use rollcall_state::shared_group::GroupQueue;
@@ -18,9 +18,9 @@ impl Router {
         let recipients = link_messages.iter().flat_map(|message| &message.recipients);
         let is_busy = |connection: &u64| self.connections.get(connection).is_some_and(|mailbox| mailbox.is_busy());
         let busy_connections = recipients.map(|recipient| recipient.connection).filter(is_busy).collect();
-        for LinkMessage { message, recipients_only, recipients } in link_messages {
+        for LinkMessage { message, recipients_only, recipients, qos0_connections } in link_messages {
             if !recipients_only {
-                self.deliver_locally(&mut batch, &message);
+                self.deliver_locally(&mut batch, &message, qos0_connections);
             }
             for recipient in recipients {
                 // Flush first, so that earlier messages are not overtaken.
@@ -53,9 +53,9 @@ impl Router {
     }
 
     /// Delivers a will to the local subscribers.
-    pub(crate) fn deliver_will(&self, message: Arc<Message>) {
+    pub(crate) fn deliver_will(&self, message: Arc<Message>, qos0_connections: Option<Qos0Connections>) {
         let mut batch = PublishBatch::default();
-        self.deliver_locally(&mut batch, &message);
+        self.deliver_locally(&mut batch, &message, qos0_connections);
         self.flush(&mut batch);
         for group in &self.topic_routes(&message.topic).shared_groups {
             if let Some((mailbox, delivery)) = group.local_will_delivery(&message) {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use dashmap::DashMap;
 use rollcall_cluster::Cluster;
+use rollcall_cluster::forward::Qos0Connections;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
 use rollcall_schema::ids::NodeId;
-use rollcall_state::delivery_options::{DeliveryOptions, MatchingSubscriptions};
+use rollcall_state::delivery_options::{DeliveryOptions, MatchingSubscriptions, MergedOptions};
 use rollcall_state::roster::INTERNAL_USERNAME;
 use rollcall_state::routes::{LocalSubscription, RouteTable};
 use rollcall_state::targets::{DurableTargets, TargetCollector};
@@ -20,6 +21,7 @@ use crate::router::mailbox::Mailbox;
 #[derive(Debug, Clone)]
 pub(super) struct LocalSubscriber {
     pub mailbox: Arc<Mailbox>,
+    connection: u64,
     /// Whether the session is persistent, and so gets QoS 1 and 2 messages through its inbox.
     pub durable: bool,
     pub client_id: Arc<str>,
@@ -37,6 +39,7 @@ pub(super) struct TopicRoutes {
     pub live_nodes: Vec<NodeId>,
     /// The inboxes of the persistent sessions that are subscribed.
     pub inbox_targets: DurableTargets,
+    qos0_connections: BTreeMap<NodeId, Qos0Connections>,
     /// The client ids of the persistent sessions that may have a [filter](super::filter).
     pub internal_sessions: Vec<Arc<str>>,
     /// Whether there are such sessions, and no other persistent ones.
@@ -81,15 +84,23 @@ impl TopicRoutes {
                     .map(|(share, group)| SharedSubscriptionGroup::new(cluster, connections, share, group)),
             );
         });
+        let inbox_targets = targets_builder.finish(|client_id| cluster.shard_of(client_id));
+        let qos0_connections = Qos0Connections::by_node(&cluster.roster(), inbox_targets.qos0_sessions());
         TopicRoutes {
             local_subscribers: subscribers.finish(),
             nodes: nodes.into_iter().collect(),
             live_nodes: live_nodes.into_iter().collect(),
-            inbox_targets: targets_builder.finish(|client_id| cluster.shard_of(client_id)),
+            inbox_targets,
+            qos0_connections,
             has_only_internal_sessions: !internal_sessions.is_empty() && !has_client_sessions,
             internal_sessions: internal_sessions.into_iter().collect(),
             shared_groups,
         }
+    }
+
+    /// Returns the persistent sessions on another node that get QoS 1 and 2 messages over its link.
+    pub(super) fn qos0_connections_on(&self, node: NodeId) -> Qos0Connections {
+        self.qos0_connections.get(&node).cloned().unwrap_or_default()
     }
 
     /// Estimates the size of this entry in the route cache, in bytes.
@@ -102,23 +113,24 @@ impl TopicRoutes {
 
 impl LocalSubscriber {
     /// Returns whether [`Self::delivery`] would return `Some`.
-    pub(super) fn receives_live(&self, message: &Message) -> bool {
-        let options = self.options.for_message(|| *self.client_id == *message.publisher);
-        options.is_some_and(|options| self.bypasses_inbox_at(message.qos.min(options.qos)))
+    pub(super) fn receives_live(&self, message: &Message, chosen: Option<&Qos0Connections>) -> bool {
+        self.live_options(message, chosen).is_some()
     }
 
-    fn bypasses_inbox_at(&self, qos: QoS) -> bool {
-        !self.durable || qos == QoS::AtMostOnce
+    fn live_options(&self, message: &Message, chosen: Option<&Qos0Connections>) -> Option<&MergedOptions> {
+        let options = self.options.for_message(|| *self.client_id == *message.publisher)?;
+        let bypasses_inbox = !self.durable
+            || message.qos == QoS::AtMostOnce
+            || chosen.map_or(options.qos == QoS::AtMostOnce, |chosen| chosen.contains(self.connection));
+        bypasses_inbox.then_some(options)
     }
 
     /// Returns the delivery for this subscriber, or `None` if No Local excludes the message or it goes through the
-    /// inbox.
-    pub(super) fn delivery(&self, message: &Arc<Message>) -> Option<Delivery> {
-        let options = self.options.for_message(|| *self.client_id == *message.publisher)?;
-        let qos = message.qos.min(options.qos);
-        self.bypasses_inbox_at(qos).then(|| Delivery {
+    /// inbox. `chosen` is set if that was decided with other routes than these.
+    pub(super) fn delivery(&self, message: &Arc<Message>, chosen: Option<&Qos0Connections>) -> Option<Delivery> {
+        self.live_options(message, chosen).map(|options| Delivery {
             message: message.clone(),
-            qos,
+            qos: if self.durable { QoS::AtMostOnce } else { message.qos.min(options.qos) },
             retain: message.retain && options.retain_as_published,
             dup: false,
             subscription_ids: options.subscription_ids.clone(),
@@ -151,12 +163,13 @@ impl LocalSubscribersBuilder {
     }
 
     fn finish(self) -> Vec<LocalSubscriber> {
-        let finish = |SubscriberMatches { mailbox, durable, client_id, matching }| LocalSubscriber {
+        let finish = |(connection, SubscriberMatches { mailbox, durable, client_id, matching })| LocalSubscriber {
             mailbox,
+            connection,
             durable,
             client_id,
             options: matching.finish(),
         };
-        self.0.into_values().map(finish).collect()
+        self.0.into_iter().map(finish).collect()
     }
 }

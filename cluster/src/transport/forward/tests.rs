@@ -47,7 +47,7 @@ fn message(topic: &str) -> Arc<Message> {
 }
 
 fn link_message(topic: &str) -> LinkMessage {
-    LinkMessage::for_matching(message(topic))
+    LinkMessage::for_matching(message(topic), None)
 }
 
 fn numbers(frame: &[(u64, LinkMessage)]) -> Vec<u64> {
@@ -114,10 +114,10 @@ async fn droppable_message_stops_waiting_after_silence_timeout() {
 #[test]
 fn window_is_also_limited_by_bytes() {
     let link = link_without_timeout();
-    link.send(LinkMessage::for_matching(Arc::new(Message {
-        payload: vec![0; 1 << 20].into(),
-        ..(*message("a")).clone()
-    })));
+    link.send(LinkMessage::for_matching(
+        Arc::new(Message { payload: vec![0; 1 << 20].into(), ..(*message("a")).clone() }),
+        None,
+    ));
     assert!(link.is_full());
     link.acknowledge(1);
     assert!(!link.is_full());
@@ -291,8 +291,12 @@ fn round_trip_keeps_message_and_remaining_lifetime() {
     };
     let recipient =
         ShareRecipient { connection: 9, shared_filter: "$share/g/a".into(), qos: 1, retain: true, subscription_id: 3 };
-    let link_message =
-        LinkMessage { message: Arc::new(sent.clone()), recipients_only: true, recipients: vec![recipient] };
+    let link_message = LinkMessage {
+        message: Arc::new(sent.clone()),
+        recipients_only: true,
+        recipients: vec![recipient],
+        qos0_connections: Some(Qos0Connections::new(vec![300, 7])),
+    };
     let arrived = decode_link_message(
         encode_link_message(1, &link_message, BootTime::from_millis(2_000)),
         BootTime::from_millis(100_000),
