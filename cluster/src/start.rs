@@ -423,7 +423,7 @@ fn spawn_liveness_tasks(context: &Arc<NodeContext>, peer_monitor: PeerMonitor, b
     let barrier_service = leader_service.clone();
     let announce_barrier = async move { barrier_service.run_barrier_announcer().await };
     supervisor.spawn("barrier", announce_barrier.instrument(group_span(GroupId::ROSTER)));
-    supervisor.spawn("fence", fence_on_lease_expiry(leases.clone(), replica.clone(), config.meters.fences.clone()));
+    supervisor.spawn("fence", fence_on_lease_expiry(context.clone()));
     supervisor.spawn("outage log", log_outages(context.clone()));
     supervisor.spawn("stop on failure", stop_on_failure(context.clone()));
     let lease_renewer = LeaseRenewer {

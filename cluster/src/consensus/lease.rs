@@ -71,9 +71,10 @@ impl NodeLeases {
         }
     }
 
-    /// Returns whether the node lease is valid.
+    /// Returns whether the node lease is valid. That of the roster's only voter does not expire.
     pub fn may_keep_connections(&self) -> bool {
-        boottime().as_nanos() < *self.node_expiry_ns.borrow()
+        let expiry_ns = *self.node_expiry_ns.borrow();
+        boottime().as_nanos() < expiry_ns || (is_granted(expiry_ns) && self.interruptions.lock().is_only_voter)
     }
 
     /// Returns whether a lease was granted within the last route lease. Unlike [`Self::may_route`], it stays true after
@@ -103,9 +104,10 @@ impl NodeLeases {
         self.interruptions().start_period()
     }
 
-    /// Returns when a closing connection was last served, if it has lost the node lease or a pause has just ended.
-    pub fn served_until(&self, period: &ServicePeriod) -> Option<BootTime> {
-        self.interruptions().served_until(period)
+    /// Returns when a closing connection was last served, if it has lost the node lease or has not outlasted a pause.
+    /// `alive_until` is when it was found closed, or its last input if it has timed out.
+    pub fn served_until(&self, period: &ServicePeriod, alive_until: BootTime) -> Option<BootTime> {
+        self.interruptions().served_until(period, alive_until)
     }
 
     /// Returns the record of pauses and expired node leases, brought up to date.

@@ -320,10 +320,10 @@ impl ProposalSource for RosterQueue {
 }
 
 impl RosterQueue {
-    /// Returns the log time at which a batch confirms that this node's connections were open. While the roster still
-    /// has connections of an expired lease, it is 0, which confirms nothing.
+    /// Returns the log time at which a batch confirms that this node's connections were open. While the roster may
+    /// have connections that an interruption has ended, it is 0, which confirms nothing.
     fn connections_open_at_ms(&self, oldest_proposed_at: BootTime) -> u64 {
-        if self.leases.interruptions().has_expired_connections() {
+        if self.leases.interruptions().may_have_ended_connections() {
             return 0;
         }
         let age_ms = boottime().since(oldest_proposed_at).as_millis() as u64;

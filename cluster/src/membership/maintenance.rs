@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use metrics::Counter;
 use rollcall_schema::ids::{GroupId, LogTime, NodeEpoch};
 use rollcall_schema::roster::{
     ExpirePresence, ExpireSessions, NodeDown, PresenceSettings, ReapOrphans, SetZone, SettlePresence, roster_command,
@@ -16,9 +15,10 @@ use rollcall_state::roster::level::{PRESENCE, ZONES};
 use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
+use crate::consensus::context::NodeContext;
 use crate::consensus::groups::group_span;
 use crate::consensus::leader_service::LeaderService;
-use crate::consensus::lease::{NodeLeases, is_granted};
+use crate::consensus::lease::is_granted;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::membership::placement::PlacementController;
@@ -180,15 +180,19 @@ pub(crate) async fn wait_for_presence_grace(replica: &RosterReplica, max_wait: D
     drop(timeout(max_wait, has_grace).await);
 }
 
-/// Closes all of this node's connections whenever its node lease expires.
-pub(crate) async fn fence_on_lease_expiry(leases: Arc<NodeLeases>, replica: Arc<RosterReplica>, fences: Counter) {
+/// Closes all of this node's connections whenever its node lease expires, unless it is the roster's only voter.
+pub(crate) async fn fence_on_lease_expiry(context: Arc<NodeContext>) {
+    let NodeContext { config, replica, groups, leases, .. } = &*context;
     let mut granted = leases.watch();
     let mut epoch = replica.epoch();
     loop {
+        let voters = groups.get(GroupId::ROSTER).map(|roster| roster.voters()).unwrap_or_default();
+        let is_only_voter = voters.iter().eq([&replica.node_id()]);
+        leases.interruptions().is_only_voter = is_only_voter;
         let has_expired = leases.interruptions().take_expiry();
         if has_expired {
             tracing::warn!("node lease expired without a quorum; closing all connections");
-            fences.increment(1);
+            config.meters.fences.increment(1);
             leases.invalidate();
             replica.observer().on_fenced();
         }
@@ -201,9 +205,10 @@ pub(crate) async fn fence_on_lease_expiry(leases: Arc<NodeLeases>, replica: Arc<
             }
             continue;
         }
+        let until_expiry = if is_only_voter { Duration::MAX } else { leases.node_lease_remaining() };
         // Timers stand still while the machine is suspended, but the lease does not.
         tokio::select! {
-            () = sleep(leases.node_lease_remaining().min(OBSERVE_INTERVAL)) => {}
+            () = sleep(until_expiry.min(OBSERVE_INTERVAL)) => {}
             closed = granted.changed() => if closed.is_err() { return },
             closed = epoch.changed() => if closed.is_err() { return },
         }

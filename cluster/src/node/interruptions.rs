@@ -38,6 +38,8 @@ pub(crate) struct InterruptionTracker {
     /// The expiry that was recorded last.
     last_expiry: BootTime,
     is_fence_due: bool,
+    /// Nothing is committed without the roster's only voter, so nobody can take its connections over.
+    pub is_only_voter: bool,
 }
 
 impl InterruptionTracker {
@@ -48,7 +50,7 @@ impl InterruptionTracker {
         if now.since(due_at) >= MIN_PAUSE {
             self.last_pause = due_at..now;
         }
-        if now < lease.end || lease.end == self.last_expiry {
+        if now < lease.end || self.is_only_voter || lease.end == self.last_expiry {
             return;
         }
         let was_paused = self.last_pause.end > lease.start;
@@ -69,17 +71,18 @@ impl InterruptionTracker {
         ServicePeriod { started_at: self.observed_at, lease_end: self.lease_end.clone() }
     }
 
-    /// Returns when a closing connection was last served, if its lease has expired or a pause has just ended.
-    pub(crate) fn served_until(&self, period: &ServicePeriod) -> Option<BootTime> {
+    /// Returns when a closing connection was last served, if its lease has expired or it has not outlasted the last pause.
+    /// `alive_until` is when it was found closed, or its last input if it has timed out.
+    pub(crate) fn served_until(&self, period: &ServicePeriod, alive_until: BootTime) -> Option<BootTime> {
         let pause = &self.last_pause;
-        let has_ended_in_pause = period.started_at < pause.end && self.observed_at < pause.end + RESUME_WINDOW;
+        let has_ended_in_pause = period.started_at < pause.end && alive_until < pause.end + RESUME_WINDOW;
         period.lease_end.get().copied().or(has_ended_in_pause.then_some(pause.start))
     }
 
-    /// Returns whether a connection of an expired lease has not been released yet.
-    pub(crate) fn has_expired_connections(&mut self) -> bool {
+    /// Returns whether the roster may still have connections that have ended with a lease, or in a pause.
+    pub(crate) fn may_have_ended_connections(&mut self) -> bool {
         self.expired.retain(|lease_end| lease_end.strong_count() > 0);
-        !self.expired.is_empty()
+        !self.expired.is_empty() || self.observed_at < self.last_pause.end + RESUME_WINDOW
     }
 }
 
@@ -112,10 +115,10 @@ mod tests {
         observe(&mut tracker, 30_002, 30_001);
         assert!(!tracker.take_expiry());
         let later = tracker.start_period();
-        assert_eq!(tracker.served_until(&later), None);
+        assert_eq!(tracker.served_until(&later, tracker.observed_at), None);
         observe(&mut tracker, 60_000, 30_001);
-        assert_eq!(tracker.served_until(&period), Some(at(500)));
-        assert_eq!(tracker.served_until(&later), Some(at(30_502)));
+        assert_eq!(tracker.served_until(&period, tracker.observed_at), Some(at(500)));
+        assert_eq!(tracker.served_until(&later, tracker.observed_at), Some(at(30_502)));
     }
 
     #[test]
@@ -123,10 +126,10 @@ mod tests {
         let (mut tracker, period) = tracker_with_connection();
         for now_ms in (400..7_000).step_by(400) {
             observe(&mut tracker, now_ms, 0);
-            assert_eq!(tracker.served_until(&period), None);
+            assert_eq!(tracker.served_until(&period, tracker.observed_at), None);
         }
         observe(&mut tracker, 7_200, 0);
-        assert_eq!(tracker.served_until(&period), Some(at(7_000)));
+        assert_eq!(tracker.served_until(&period, tracker.observed_at), Some(at(7_000)));
     }
 
     #[test]
@@ -134,10 +137,23 @@ mod tests {
         let (mut tracker, period) = tracker_with_connection();
         observe(&mut tracker, 5_000, 0);
         assert!(!tracker.take_expiry());
-        assert_eq!(tracker.served_until(&period), Some(at(500)));
-        assert_eq!(tracker.served_until(&tracker.start_period()), None);
+        assert_eq!(tracker.served_until(&period, tracker.observed_at), Some(at(500)));
+        assert_eq!(tracker.served_until(&tracker.start_period(), tracker.observed_at), None);
         observe(&mut tracker, 6_000, 5_000);
-        assert_eq!(tracker.served_until(&period), None);
+        assert_eq!(tracker.served_until(&period, tracker.observed_at), None);
+    }
+
+    #[test]
+    fn only_voter_keeps_its_connections_until_it_has_others() {
+        let (mut tracker, period) = tracker_with_connection();
+        tracker.is_only_voter = true;
+        observe(&mut tracker, 30_000, 0);
+        assert!(!tracker.take_expiry());
+        assert_eq!(tracker.served_until(&period, at(30_000)), Some(at(500)));
+        assert_eq!(tracker.served_until(&period, at(32_000)), None);
+        tracker.is_only_voter = false;
+        observe(&mut tracker, 30_001, 0);
+        assert!(tracker.take_expiry());
     }
 
     #[test]
@@ -146,17 +162,18 @@ mod tests {
         for now_ms in [6_200, 6_700, 7_000] {
             observe(&mut tracker, now_ms, 0);
         }
-        assert_eq!(tracker.served_until(&period), Some(at(500)));
+        assert_eq!(tracker.served_until(&period, tracker.observed_at), Some(at(500)));
     }
 
     #[test]
     fn connections_of_an_expired_lease_count_until_they_are_released() {
         let (mut tracker, period) = tracker_with_connection();
-        assert!(!tracker.has_expired_connections());
+        assert!(!tracker.may_have_ended_connections());
         observe(&mut tracker, 30_000, 0);
+        observe(&mut tracker, 31_000, 30_000);
         let _later = tracker.start_period();
-        assert!(tracker.has_expired_connections());
+        assert!(tracker.may_have_ended_connections());
         drop(period);
-        assert!(!tracker.has_expired_connections());
+        assert!(!tracker.may_have_ended_connections());
     }
 }

@@ -272,7 +272,7 @@ impl Connection {
     /// Builds the roster command that releases this connection's session.
     fn release_command(&self, close: &SessionClose) -> Release {
         let is_removed = self.client.authorization.refusal() == Some(Refusal::Removed);
-        let (last_seen_ms, closed_at_ms) = self.final_times_ms();
+        let (last_seen_ms, closed_at_ms) = self.final_times_ms(close.reason);
         Release {
             client_id: self.client.session.client_id().to_string(),
             epoch: self.client.epoch.0,
@@ -289,13 +289,14 @@ impl Connection {
 
     /// Returns when the client's last packet arrived and when the connection has ended, in milliseconds since the Unix
     /// epoch.
-    fn final_times_ms(&self) -> (u64, u64) {
+    fn final_times_ms(&self, reason: DisconnectReason) -> (u64, u64) {
         let cluster = &self.client.listener.cluster;
         let now = boottime();
         let cluster_now_ms = cluster.presence().now_ms();
         let last_input_at = self.client.mailbox.last_input_at().unwrap_or_else(|| self.client.session.last_packet_at());
+        let alive_until = if reason == DisconnectReason::KeepAliveTimeout { last_input_at } else { now };
         let period = self.service_period.as_ref();
-        let (ended_at, now_ms) = match period.and_then(|period| cluster.leases().served_until(period)) {
+        let (ended_at, now_ms) = match period.and_then(|period| cluster.leases().served_until(period, alive_until)) {
             // This node's clock is left out here, because one that is ahead would undo the correction.
             Some(served_until) => (served_until, cluster_now_ms),
             // This node's clock may be behind, and its estimate of the cluster's may predate a step. A time that is too
