@@ -57,8 +57,8 @@ enum CliCommand {
     Backup(backup::BackupOptions),
     /// Create a cluster of one node from a backup, in an empty data directory
     Restore(RestoreOptions),
-    /// Create a cluster of one node from this node's data, if the majority of the nodes is permanently lost
-    Recover(RecoverOptions),
+    /// Rebuild the cluster from the disks that are left, if those of a majority are permanently lost
+    Recover(RecoverCommandOptions),
     /// Import the configuration, users, rules and messages of Mosquitto or EMQX
     Import(rollcall_commands::import::ImportOptions),
     /// Create TLS certificates: your own authority, and certificates for nodes, listeners and clients
@@ -77,6 +77,9 @@ struct RestoreOptions {
     /// the newest backup in it
     #[arg(value_parser = backup::location_parser())]
     file: backup::BackupLocation,
+    /// Only verify that the backup is complete and that this version can restore it. No data directory is touched
+    #[arg(long, conflicts_with_all = ["pause_sinks", "shards"])]
+    check: bool,
     /// Pause all sinks, bridges and sources, so that a test of the backup reaches no other system
     #[arg(long)]
     pause_sinks: bool,
@@ -100,13 +103,11 @@ struct ConfigCommandOptions {
 }
 
 #[derive(Debug, Args)]
-struct RecoverOptions {
+struct RecoverCommandOptions {
     #[command(flatten)]
     configuration: ConfigArgs,
-    /// Create the cluster. Everything that only other nodes have stored is lost. Without this option, only what this node
-    /// has stored is shown
-    #[arg(long)]
-    accept_data_loss: bool,
+    #[command(flatten)]
+    options: recover::RecoverOptions,
 }
 
 #[derive(Debug, Args)]
@@ -244,7 +245,8 @@ pub fn run() -> ExitCode {
             exit_code(written)
         }
         CliCommand::Backup(options) => exit_code(backup::run(&options)),
-        CliCommand::Restore(RestoreOptions { file, pause_sinks, shards, configuration }) => {
+        CliCommand::Restore(RestoreOptions { file, check: true, .. }) => exit_code(restore::check(&file)),
+        CliCommand::Restore(RestoreOptions { file, check: false, pause_sinks, shards, configuration }) => {
             match configuration.load() {
                 Ok(effective) => {
                     exit_code(restore::run(&file, &effective, shards.and_then(NonZeroU32::new), pause_sinks))
@@ -252,8 +254,8 @@ pub fn run() -> ExitCode {
                 Err(errors) => report_invalid_config(&errors),
             }
         }
-        CliCommand::Recover(RecoverOptions { configuration, accept_data_loss }) => match configuration.load() {
-            Ok(effective) => exit_code(recover::run(&effective, accept_data_loss)),
+        CliCommand::Recover(RecoverCommandOptions { configuration, options }) => match configuration.load() {
+            Ok(effective) => exit_code(recover::run(&effective, &options)),
             Err(errors) => report_invalid_config(&errors),
         },
     }

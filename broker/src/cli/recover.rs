@@ -1,14 +1,33 @@
-//! `rollcall recover`: turns one node's data into a single-node cluster, after the majority is permanently lost.
+//! `rollcall recover`: rebuilds a cluster from the disks that are left, after a majority is permanently lost.
 
 use std::fs::{metadata, read_dir};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, lchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use rollcall_cluster::recover::{RecoverError, RecoveryTarget, StoredGroupSummary, inspect_groups, recover};
+use clap::Args;
+use rollcall_cluster::recover::{
+    RecoverError, RecoveryPlan, RecoveryPlanError, RecoveryTarget, SurvivingReplicas, SurvivorReport, recover, report,
+};
 use rollcall_commands::terminal::TextTable;
 use rollcall_config::{Config, EffectiveConfig};
-use rollcall_schema::ids::GroupId;
+use rollcall_util::text;
+
+#[derive(Debug, Args)]
+pub struct RecoverOptions {
+    /// Only print one line that describes this node's replicas, for --survivors
+    #[arg(long, conflicts_with_all = ["survivors", "accept_data_loss", "discard_lost_shards"])]
+    report: bool,
+    /// A file with the reports of all surviving nodes, or `-` for standard input. Without it, only this node has survived
+    #[arg(long, value_name = "FILE")]
+    survivors: Option<PathBuf>,
+    /// Carry out the plan. What only the lost nodes have stored is lost. Without this option, the plan is only shown
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// Go on although no survivor has some shards. They start empty, without their queued and retained messages
+    #[arg(long)]
+    discard_lost_shards: bool,
+}
 
 /// Why `rollcall recover` failed.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +38,18 @@ pub enum RecoverCommandError {
     Chown(#[from] ChownError),
     #[error(transparent)]
     Recover(#[from] RecoverError),
-    #[error("nothing was changed: to make this node the whole cluster, add --accept-data-loss")]
+    #[error(transparent)]
+    Plan(#[from] RecoveryPlanError),
+    #[error("{path}: {source}", path = .path.display())]
+    UnreadableReports { path: PathBuf, source: io::Error },
+    #[error("{path} has something other than the output of `rollcall recover --report`: {source}", path = .path.display())]
+    InvalidReports { path: PathBuf, source: serde_json::Error },
+    #[error(
+        "nothing was changed: no survivor in this plan has {0}. If other nodes still have their disks, include them with \
+         --report and --survivors. To lose the messages of these shards, add --accept-data-loss --discard-lost-shards"
+    )]
+    LostShards(String),
+    #[error("nothing was changed: to carry out this plan, add --accept-data-loss")]
     NotAccepted,
 }
 
@@ -28,32 +58,60 @@ pub enum RecoverCommandError {
 #[error("not all files could be given to the owner of the data directory: {0}; do that before you start the node")]
 pub struct ChownError(io::Error);
 
-/// Prints the state of this node's Raft groups and, if `accepted`, makes the node the only member of the cluster.
+/// Prints this node's report, or the plan of a recovery. If that is accepted, carries out this node's part of it.
 ///
 /// # Errors
-/// Fails if `accepted` is false, the node is still running, or the disk fails.
-pub fn run(effective: &EffectiveConfig, accepted: bool) -> Result<(), RecoverCommandError> {
+/// Fails if the plan is not accepted or does not fit this node, the node is still running, or the disk fails.
+pub fn run(effective: &EffectiveConfig, options: &RecoverOptions) -> Result<(), RecoverCommandError> {
     let survivor = recovery_target_from_config(&effective.config);
     let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RecoverCommandError::Runtime)?;
-    let result = runtime.block_on(async {
-        print_groups(&inspect_groups(&survivor).await?);
-        println!(
-            "\nEverything that other nodes have acknowledged but this node has not stored will be lost. Choose the node with \
-             the highest terms and indexes."
-        );
-        if !accepted {
-            return Err(RecoverCommandError::NotAccepted);
-        }
-        recover(&survivor).await?;
-        println!(
-            "\nDone. Start this node: it is the whole cluster now. Start the others with empty data directories, and they will \
-             join it. Never start a node of the old cluster with its old data again."
-        );
-        Ok(())
-    });
+    let result = runtime.block_on(report_or_recover(&survivor, options));
     // Even reading the data creates files, so their owner is changed in any case.
     let chowned = chown_to_dir_owner(&survivor.data_dir);
     result.and(chowned.map_err(RecoverCommandError::Chown))
+}
+
+async fn report_or_recover(survivor: &RecoveryTarget, options: &RecoverOptions) -> Result<(), RecoverCommandError> {
+    if options.report {
+        println!("{}", serde_json::json!(report(survivor).await?));
+        return Ok(());
+    }
+    let plan = RecoveryPlan::new(match &options.survivors {
+        Some(path) => read_reports(path)?,
+        None => vec![report(survivor).await?],
+    })?;
+    print_plan(&plan);
+    if !plan.lost_shards.is_empty() && !options.discard_lost_shards {
+        return Err(RecoverCommandError::LostShards(plan.lost_shards.join(", ")));
+    }
+    if !options.accept_data_loss {
+        return Err(RecoverCommandError::NotAccepted);
+    }
+    recover(survivor, &plan).await?;
+    let next_step = match plan.survivor_names().len() {
+        1 => "Start this node: it is the whole cluster now",
+        _ => "When this command has run on every survivor, with the same file, start them all",
+    };
+    println!(
+        "\nDone. {next_step}. Start the others with empty data directories, and they will join. Never start another node of \
+         the old cluster with its old data again."
+    );
+    Ok(())
+}
+
+fn read_reports(path: &Path) -> Result<Vec<SurvivorReport>, RecoverCommandError> {
+    let content = if path == "-" { read_standard_input() } else { text::read(path) };
+    let content = content.map_err(|source| RecoverCommandError::UnreadableReports { path: path.into(), source })?;
+    // Each of the files that were joined into this one may have had a byte order mark.
+    let content = content.replace('\u{FEFF}', "");
+    let reports: Result<_, _> = serde_json::Deserializer::from_str(&content).into_iter().collect();
+    reports.map_err(|source| RecoverCommandError::InvalidReports { path: path.into(), source })
+}
+
+fn read_standard_input() -> io::Result<String> {
+    let mut bytes = Vec::new();
+    io::stdin().read_to_end(&mut bytes)?;
+    text::decode(&bytes).map_err(io::Error::other)
 }
 
 /// When run as root, gives all files in `data_dir` to the directory's owner. Otherwise the service, which runs as that
@@ -89,11 +147,25 @@ pub(crate) fn recovery_target_from_config(config: &Config) -> RecoveryTarget {
     }
 }
 
-fn print_groups(groups: &[StoredGroupSummary]) {
-    let mut table = TextTable::new(&["group", "term", "index", "voters"]);
-    for StoredGroupSummary { group, last: (term, index), voters } in groups {
-        let name = if *group == GroupId::ROSTER { "roster".to_owned() } else { format!("shard-{group}") };
-        table.push_row(vec![name, term.to_string(), index.to_string(), voters.join(" ")]);
+fn print_plan(plan: &RecoveryPlan) {
+    let mut table = TextTable::new(&["group", "term", "index", "voters", "best replica", "loses"]);
+    for group in &plan.groups {
+        let loss = match group.surviving {
+            SurvivingReplicas::Majority => "nothing: a majority is left",
+            SurvivingReplicas::Minority => "what only the other voters had",
+            SurvivingReplicas::PartialCopy => "possibly much: the copy is incomplete",
+        };
+        table.push_row(vec![
+            group.name(),
+            group.term.to_string(),
+            group.index.to_string(),
+            Vec::from_iter(group.former_voters.iter().cloned()).join(" "),
+            group.source.clone(),
+            loss.to_owned(),
+        ]);
     }
-    print!("{table}");
+    for shard in &plan.lost_shards {
+        table.push_row([shard, "-", "-", "-", "none", "everything"].map(str::to_owned).to_vec());
+    }
+    println!("{table}\nSurvivors: {}. The data of all other nodes is given up.", plan.survivor_names().join(", "));
 }

@@ -1,16 +1,17 @@
 //! `rollcall restore`: creates a cluster of one node from a backup.
 
 use std::{
-    io::{self, BufReader},
+    io::{self, BufReader, Read},
     num::NonZeroU32,
     time::{Duration, SystemTime},
 };
 
-use indicatif::HumanDuration;
+use indicatif::{HumanDuration, ProgressBar};
 use rollcall_cluster::backup::BackupRecords;
-use rollcall_cluster::restore::{RestoreError, restore};
+use rollcall_cluster::restore::{RestoreError, restore, verify};
 use rollcall_commands::terminal::{TextTable, progress_bar, spinner};
 use rollcall_config::EffectiveConfig;
+use rollcall_schema::backup::BackupHeader;
 use rollcall_sinks::restore::ActiveSinks;
 
 use super::backup::BackupLocation;
@@ -29,6 +30,53 @@ pub enum RestoreCommandError {
     Restore { from: BackupLocation, cause: Box<RestoreError> },
 }
 
+impl RestoreCommandError {
+    fn unusable(from: &BackupLocation, cause: impl Into<RestoreError>) -> Self {
+        RestoreCommandError::Restore { from: from.clone(), cause: Box::new(cause.into()) }
+    }
+}
+
+/// A backup whose header has been read.
+struct OpenBackup {
+    location: BackupLocation,
+    records: BackupRecords<Box<dyn Read>>,
+    progress: ProgressBar,
+}
+
+impl OpenBackup {
+    fn open(from: &BackupLocation) -> Result<Self, RestoreCommandError> {
+        let unreadable = |cause| RestoreCommandError::Unreadable { from: from.clone(), cause };
+        let location = from.resolve_newest().map_err(unreadable)?;
+        let (content, length) = location.read().map_err(unreadable)?;
+        let progress = match length {
+            Some(length) => progress_bar(length, "{wide_bar} {bytes} of {total_bytes}, {elapsed}"),
+            None => spinner("{spinner} {bytes}, {elapsed}"),
+        };
+        let content: Box<dyn Read> = Box::new(progress.wrap_read(BufReader::new(content)));
+        let records = BackupRecords::open(content).map_err(|cause| RestoreCommandError::unusable(&location, cause))?;
+        Ok(OpenBackup { location, records, progress })
+    }
+}
+
+fn describe(header: &BackupHeader) -> String {
+    let created_at = SystemTime::UNIX_EPOCH + Duration::from_millis(header.created_at_ms);
+    let age = HumanDuration(created_at.elapsed().unwrap_or_default());
+    format!("cluster {} as it was {age} ago", header.cluster_name)
+}
+
+/// Reads the whole backup at `from`, without writing anything.
+///
+/// # Errors
+/// Fails if the backup is damaged, incomplete or from a newer version.
+pub fn check(from: &BackupLocation) -> Result<(), RestoreCommandError> {
+    let OpenBackup { location, records, progress } = OpenBackup::open(from)?;
+    let description = describe(records.header());
+    verify(records).map_err(|cause| RestoreCommandError::unusable(&location, cause))?;
+    progress.finish_and_clear();
+    println!("The backup is complete: {description}.");
+    Ok(())
+}
+
 /// Restores the backup at `from` into the node's empty data directory, with another number of `shards` if that is given.
 ///
 /// # Errors
@@ -39,17 +87,8 @@ pub fn run(
     shards: Option<NonZeroU32>,
     pause_sinks: bool,
 ) -> Result<(), RestoreCommandError> {
-    let unreadable = |cause| RestoreCommandError::Unreadable { from: from.clone(), cause };
-    let newest = from.resolve_newest().map_err(unreadable)?;
-    let failed = |cause| RestoreCommandError::Restore { from: newest.clone(), cause: Box::new(cause) };
-    let (content, length) = newest.read().map_err(unreadable)?;
-    let bar = match length {
-        Some(length) => progress_bar(length, "{wide_bar} {bytes} of {total_bytes}, {elapsed}"),
-        None => spinner("{spinner} {bytes}, {elapsed}"),
-    };
-    let backup = BackupRecords::open(bar.wrap_read(BufReader::new(content))).map_err(|cause| failed(cause.into()))?;
-    let created_at = SystemTime::UNIX_EPOCH + Duration::from_millis(backup.header().created_at_ms);
-    let cluster = backup.header().cluster_name.clone();
+    let OpenBackup { location, records: backup, progress } = OpenBackup::open(from)?;
+    let description = describe(backup.header());
     // The roster is a group too.
     let shard_count = shards.map_or(backup.header().group_count.saturating_sub(1), NonZeroU32::get);
     let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RestoreCommandError::Runtime)?;
@@ -59,12 +98,11 @@ pub fn run(
         sinks = ActiveSinks::of(roster);
         pause_sinks.then(|| sinks.pause_in(roster.clone()))
     }));
-    restored.map_err(failed)?;
+    restored.map_err(|cause| RestoreCommandError::unusable(&location, cause))?;
     chown_to_dir_owner(&node.data_dir)?;
-    bar.finish_and_clear();
-    let age = HumanDuration(created_at.elapsed().unwrap_or_default());
+    progress.finish_and_clear();
     println!(
-        "Done: this is cluster {cluster} as it was {age} ago. To test the backup, start only this node. To replace \
+        "Done: this is {description}. To test the backup, start only this node. To replace \
          the cluster, first stop all its nodes. Then start this one: it is the whole cluster now. Start the others with \
          empty data directories, and they will join it."
     );

@@ -1,51 +1,48 @@
-//! Rebuilds a cluster that has permanently lost its quorum from the disk of one stopped node.
+//! Rebuilds a cluster that has permanently lost a majority, from the disks of the stopped nodes that are left.
 //!
-//! Every group on that disk gets a new membership entry with this node as its only member, under a new node id. If
-//! nodes of the old cluster come back, neither side recognizes the other.
+//! Each survivor reports its replicas, and all carry out the same plan. The best replica of each group gets a membership
+//! entry that names only survivors, and Raft then brings the other replicas up to date.
+//!
+//! All survivors get new node ids. So only a replica with that entry can be elected, and if nodes of the old cluster come
+//! back, neither side recognizes the other.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod inspect;
+mod plan;
+mod report;
+
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
 use openraft::storage::RaftLogStorage as _;
 use openraft::vote::RaftLeaderId as _;
-use openraft::{EntryPayload, Membership, RaftLogReader as _};
+use openraft::{EntryPayload, Membership};
 use prost::Message as _;
 use rollcall_schema::ids::{GroupId, LogTime, NodeId};
-use rollcall_schema::roster::{ClusterRecovered, RosterBatch, RosterCommand, roster_command};
-use rollcall_state::roster::SLOT_COUNT;
+use rollcall_schema::roster::{RosterBatch, RosterCommand, roster_command};
 use rollcall_storage::{
-    DataDir, DataDirError, DataDirIdentity, FormerCluster, GroupState, RaftLog, RaftLogError, RaftLogOptions,
-    SnapshotStore, SnapshotStoreError,
+    DataDir, DataDirError, DataDirIdentity, FormerCluster, RaftLog, RaftLogError, RaftLogOptions, SnapshotStoreError,
 };
 use rollcall_util::clock::wall_ms;
+use tokio::sync::oneshot;
 
 use super::stored_data::{DiskError, raft_log_options, verify_snapshots};
 use crate::consensus::raft::log::LogStore;
-use crate::consensus::raft::machine::SnapshotFile;
 use crate::consensus::raft::wire::encode_entry;
 use crate::consensus::raft::{LogId, MemberInfo, RaftLogEntry, StampedBatch, Vote};
+pub use plan::{GroupPlan, RecoveryPlan, RecoveryPlanError, SurvivingReplicas};
+pub use report::SurvivorReport;
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<crate::consensus::raft::TypeConfig>;
+type LogPayload = EntryPayload<StampedBatch, Membership<NodeId, MemberInfo>>;
 
-/// The node whose data directory becomes a new single-node cluster.
+/// The node whose data directory is recovered or restored.
 #[derive(Debug, Clone)]
 pub struct RecoveryTarget {
     pub data_dir: PathBuf,
     pub cluster_name: String,
     pub node_name: String,
     pub rpc_address: String,
-}
-
-/// What a stopped node's disk holds of one Raft group.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredGroupSummary {
-    /// 0 is the roster, and all others are shards.
-    pub group: GroupId,
-    /// The term and the index of the last entry.
-    pub last: (u64, u64),
-    /// The names of the voters in the latest membership.
-    pub voters: Vec<String>,
 }
 
 /// Why a data directory could not be inspected or recovered.
@@ -63,22 +60,29 @@ pub enum RecoverError {
     Disk(#[from] io::Error),
     #[error("{0} holds no cluster: an empty node is simply started")]
     Empty(PathBuf),
+    #[error(transparent)]
+    Plan(#[from] RecoveryPlanError),
 }
 
-/// Lists the groups in a data directory, without changing anything.
+/// Describes the replicas in a data directory, without changing anything.
 ///
 /// # Errors
 /// [`RecoverError`] if the directory holds no cluster or cannot be read.
-pub async fn inspect_groups(target: &RecoveryTarget) -> Result<Vec<StoredGroupSummary>, RecoverError> {
-    OfflineStorage::open(target)?.inspect_groups().await
+pub async fn report(target: &RecoveryTarget) -> Result<SurvivorReport, RecoverError> {
+    OfflineStorage::open(target)?.report(target).await
 }
 
-/// Turns a data directory into that of a single-node cluster, with a new node id.
+/// Carries out this node's part of a plan. It does nothing if that has been done already.
 ///
 /// # Errors
 /// [`RecoverError`]. The recovery can then be repeated.
-pub async fn recover(target: &RecoveryTarget) -> Result<(), RecoverError> {
-    OfflineStorage::open(target)?.force_new_cluster(random_node_id(), target).await
+pub async fn recover(target: &RecoveryTarget, plan: &RecoveryPlan) -> Result<(), RecoverError> {
+    let storage = OfflineStorage::open(target)?;
+    if storage.dir.node_id() == plan.new_id(&target.node_name).0 {
+        return Ok(());
+    }
+    plan.check_unchanged(&storage.report(target).await?)?;
+    storage.apply_plan(plan, target).await
 }
 
 pub(crate) fn random_node_id() -> NodeId {
@@ -87,15 +91,6 @@ pub(crate) fn random_node_id() -> NodeId {
 
 pub(crate) fn data_dir_identity(target: &RecoveryTarget) -> DataDirIdentity {
     DataDirIdentity { cluster: target.cluster_name.clone(), node: target.node_name.clone() }
-}
-
-/// Returns a membership with `me` as the only voter.
-pub(crate) fn single_node_membership(
-    me: NodeId,
-    target: &RecoveryTarget,
-) -> io::Result<Membership<NodeId, MemberInfo>> {
-    let member = MemberInfo { rpc_address: target.rpc_address.clone(), name: target.node_name.clone() };
-    Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, member)])).map_err(io::Error::other)
 }
 
 /// The data directory and the write-ahead log of a node that is not running.
@@ -119,95 +114,41 @@ impl OfflineStorage {
         Ok(OfflineStorage { dir, log })
     }
 
-    /// Makes `me` the only member of every stored group, and gives the data directory that id.
-    pub(crate) async fn force_new_cluster(mut self, me: NodeId, target: &RecoveryTarget) -> Result<(), RecoverError> {
-        let groups = self.stored_groups()?;
-        for group in &groups {
-            self.force_single_member(*group, me, &groups, target).await?;
+    /// Makes this node the whole cluster.
+    pub(crate) async fn force_new_cluster(self, target: &RecoveryTarget) -> Result<(), RecoverError> {
+        let plan = RecoveryPlan::new(vec![self.report(target).await?])?;
+        self.apply_plan(&plan, target).await
+    }
+
+    async fn apply_plan(mut self, plan: &RecoveryPlan, target: &RecoveryTarget) -> Result<(), RecoverError> {
+        let me = plan.new_id(&target.node_name);
+        for planned in plan.groups.iter().filter(|planned| planned.source == target.node_name) {
+            let leader_id = LeaderId { term: planned.new_term, node_id: me };
+            self.append_committed(planned.group, leader_id, recovery_entries(plan, planned)?).await?;
         }
-        // There is no other node left to repair this one from.
+        // A vote without a log would keep a lost shard from being formed again.
+        for group in self.log.groups() {
+            if self.last_log_id(GroupId(group)).await?.is_none() {
+                let (done, removed) = oneshot::channel();
+                self.log.remove_group(group, move |result| drop(done.send(result)));
+                removed.await.map_err(io::Error::other)??;
+            }
+        }
+        // The plan has taken these into account, and no former node is left to repair this one from.
         self.dir.repair_marker().clear()?;
         self.dir.repair_marker().clear_divergence()?;
         FormerCluster::remove(self.dir.path())?;
-        // Change the id last. Until then the node keeps its old id, which is no longer a voter, so an interrupted
-        // recovery cannot serve.
+        // Change the id last. Until then the node keeps its old id, which has no vote in the groups that were changed.
         self.dir.change_node_id(&data_dir_identity(target), me.0)?;
         Ok(())
     }
 
-    /// Returns the roster and the shards that have data on this disk.
-    fn stored_groups(&self) -> Result<Vec<GroupId>, RecoverError> {
-        let mut groups = Vec::new();
-        for group in (GroupId::ROSTER.0..=SLOT_COUNT).map(GroupId) {
-            if self.log.group_state(group.0) != GroupState::default() || self.snapshot(group)?.is_some() {
-                groups.push(group);
-            }
-        }
-        if groups.first() == Some(&GroupId::ROSTER) {
-            Ok(groups)
-        } else {
-            Err(RecoverError::Empty(self.dir.path().into()))
-        }
-    }
-
-    fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotFile>, RecoverError> {
-        Ok(SnapshotStore::open(&self.dir.snapshots_dir(), group.0)?.latest().map(SnapshotFile::new))
-    }
-
-    async fn inspect_groups(&self) -> Result<Vec<StoredGroupSummary>, RecoverError> {
-        let mut found = Vec::new();
-        for group in self.stored_groups()? {
-            let last = self.last_log_id(group).await?;
-            let membership = self.latest_membership(group).await?;
-            let voters = membership.iter().flat_map(|membership| {
-                let name =
-                    |id: NodeId| membership.get_node(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
-                membership.voter_ids().map(name).collect::<Vec<_>>()
-            });
-            let last = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
-            let mut voters: Vec<String> = voters.collect();
-            voters.sort();
-            found.push(StoredGroupSummary { group, last, voters });
-        }
-        Ok(found)
-    }
-
-    async fn last_log_id(&self, group: GroupId) -> Result<Option<LogId>, RecoverError> {
-        let logged = LogStore::new(self.log.clone(), group).get_log_state().await?.last_log_id;
-        let snapshot = self.snapshot(group)?.map(|file| file.meta()).transpose()?.and_then(|meta| meta.last_log_id);
-        Ok(logged.max(snapshot))
-    }
-
-    /// Returns the latest membership in the log or the snapshot, whether or not it is committed.
-    async fn latest_membership(&self, group: GroupId) -> Result<Option<Membership<NodeId, MemberInfo>>, RecoverError> {
-        let state = self.log.group_state(group.0);
-        let mut store = LogStore::new(self.log.clone(), group);
-        let mut index = state.last_index.map_or(0, |last| last + 1);
-        while index > 0 {
-            let from = index.saturating_sub(ENTRIES_PER_READ);
-            let entries = store.try_get_log_entries(from..index).await?;
-            if entries.is_empty() {
-                break;
-            }
-            for entry in entries.into_iter().rev() {
-                if let EntryPayload::Membership(membership) = entry.payload {
-                    return Ok(Some(membership));
-                }
-            }
-            index = from;
-        }
-        let meta = self.snapshot(group)?.map(|file| file.meta()).transpose()?;
-        Ok(meta.map(|meta| meta.last_membership.membership().clone()))
-    }
-
-    /// Appends to a group's log, in a new term, a membership with `me` as the only member. The roster also gets a
-    /// `Recovered` command.
-    async fn force_single_member(
+    /// Appends entries to a group's log as if `leader_id` had committed them.
+    async fn append_committed(
         &self,
         group: GroupId,
-        me: NodeId,
-        stored_groups: &[GroupId],
-        target: &RecoveryTarget,
+        leader_id: LeaderId,
+        payloads: Vec<LogPayload>,
     ) -> Result<(), RecoverError> {
         let mut store = LogStore::new(self.log.clone(), group);
         let last = self.last_log_id(group).await?;
@@ -217,32 +158,38 @@ impl OfflineStorage {
         {
             store.purge(of_snapshot).await?;
         }
-        let voted = store.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
-        let term = voted.max(last.map_or(0, |id| id.leader_id.term)) + 1;
-        let leader_id = LeaderId { term, node_id: me };
         store.save_vote(&Vote { leader_id, committed: true }).await?;
-        let mut payloads = vec![EntryPayload::Membership(single_node_membership(me, target)?)];
-        if group == GroupId::ROSTER {
-            let shards = stored_groups.iter().filter(|group| **group != GroupId::ROSTER).map(|shard| shard.0).collect();
-            let kind = roster_command::Kind::Recovered(ClusterRecovered { node: me.0, shards, unique_ids: true });
-            let commands = vec![RosterCommand { kind: Some(kind) }];
-            let batch = RosterBatch { node: me.0, number: 1, commands, ..RosterBatch::default() };
-            payloads.push(EntryPayload::Normal(StampedBatch {
-                time: LogTime(wall_ms()),
-                batch: batch.encode_to_vec().into(),
-            }));
-        }
         let next = last.map_or(0, |id| id.index + 1);
         let log_id = |index| LogId { leader_id: leader_id.to_committed(), index };
+        let committed = log_id(next + payloads.len() as u64 - 1);
         let entries = (next..).zip(payloads).map(|(index, payload)| RaftLogEntry { log_id: log_id(index), payload });
         let encoded = entries.map(|entry| (entry.log_id.index, encode_entry(&entry).encode_to_vec().into())).collect();
-        let (done, durable) = tokio::sync::oneshot::channel();
+        let (done, durable) = oneshot::channel();
         // Sending fails only if the caller was cancelled.
         self.log.append(group.0, encoded, move |result| drop(done.send(result)));
         durable.await.map_err(io::Error::other)??;
-        Ok(())
+        // The node then applies them while it starts, before it could call a former member.
+        store.save_committed(Some(committed)).await?;
+        Ok(store.probe_disk().await?)
     }
 }
 
-/// How many log entries are read at a time in the search for a membership.
-const ENTRIES_PER_READ: u64 = 1_000;
+/// Returns the entries that end the best log of a group. The membership comes last, so that each voter has them all.
+fn recovery_entries(plan: &RecoveryPlan, planned: &GroupPlan) -> io::Result<Vec<LogPayload>> {
+    let is_roster = planned.group == GroupId::ROSTER;
+    let mut payloads = Vec::new();
+    if is_roster {
+        let me = plan.new_id(&planned.source);
+        let commands = vec![RosterCommand { kind: Some(roster_command::Kind::Recovered(plan.roster_command(me))) }];
+        let batch = RosterBatch { node: me.0, number: 1, commands, ..RosterBatch::default() };
+        let stamped = StampedBatch { time: LogTime(wall_ms()), batch: batch.encode_to_vec().into() };
+        payloads.push(EntryPayload::Normal(stamped));
+    }
+    let mut members = BTreeMap::new();
+    for (name, report) in plan.survivors.iter().filter(|(name, _)| is_roster || planned.voters.contains(*name)) {
+        members.insert(plan.new_id(name), MemberInfo { rpc_address: report.rpc_address.clone(), name: name.clone() });
+    }
+    let voters = planned.voters.iter().map(|name| plan.new_id(name)).collect();
+    payloads.push(EntryPayload::Membership(Membership::new(vec![voters], members).map_err(io::Error::other)?));
+    Ok(payloads)
+}

@@ -2,17 +2,19 @@
 
 mod reshard;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write as _};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use openraft::Membership;
 use openraft::storage::RaftLogStorage as _;
 use prost::Message as _;
 use rollcall_presence::{PresenceError, PresenceImport};
 use rollcall_schema::backup::backup_record::Kind;
-use rollcall_schema::backup::{BackupEvents, BackupGroup};
-use rollcall_schema::ids::GroupId;
+use rollcall_schema::backup::{BackupEvents, BackupGroup, BackupHeader};
+use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node as wire;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
@@ -22,12 +24,11 @@ use rollcall_storage::{
 };
 
 use super::stored_data::raft_log_options;
+use crate::consensus::raft::MemberInfo;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::wire::{decode_log_id, encode_membership};
 use crate::recovery::backup::{BackupReadError, BackupRecords};
-use crate::recovery::recover::{
-    OfflineStorage, RecoverError, RecoveryTarget, data_dir_identity, random_node_id, single_node_membership,
-};
+use crate::recovery::recover::{OfflineStorage, RecoverError, RecoveryTarget, data_dir_identity, random_node_id};
 
 /// Why a backup could not be restored.
 #[derive(Debug, thiserror::Error)]
@@ -71,10 +72,7 @@ pub async fn restore<R: Read>(
     shards: Option<NonZeroU32>,
     edit_roster: RosterEditor<'_>,
 ) -> Result<(), RestoreError> {
-    let level = backup.header().feature_level;
-    if level > MAX_SUPPORTED_LEVEL {
-        return Err(RestoreError::NewerLevel { found: level });
-    }
+    check_level(backup.header())?;
     let dir = DataDir::create_empty(&node.data_dir, &data_dir_identity(node))?;
     let created_dirs = [dir.snapshots_dir(), dir.events_dir(), dir.raft_log_dir(), dir.presence_dir(), dir.spill_dir()];
     let restored = write_data_dir(dir, backup, node, shards, edit_roster).await;
@@ -82,6 +80,21 @@ pub async fn restore<R: Read>(
         created_dirs.iter().for_each(|path| remove_dir(path));
     }
     restored
+}
+
+/// Reads a backup to its end, and writes nothing.
+///
+/// # Errors
+/// If it is damaged, incomplete or from a newer version.
+pub fn verify<R: Read>(mut backup: BackupRecords<R>) -> Result<(), RestoreError> {
+    check_level(backup.header())?;
+    while backup.read()?.is_some() {}
+    Ok(())
+}
+
+fn check_level(header: &BackupHeader) -> Result<(), RestoreError> {
+    let found = header.feature_level;
+    if found > MAX_SUPPORTED_LEVEL { Err(RestoreError::NewerLevel { found }) } else { Ok(()) }
 }
 
 fn remove_dir(path: &Path) {
@@ -102,10 +115,9 @@ async fn write_data_dir<R: Read>(
     shards: Option<NonZeroU32>,
     edit_roster: RosterEditor<'_>,
 ) -> Result<(), RestoreError> {
-    let me = random_node_id();
     let mut snapshots = SnapshotImporter {
         dir: dir.snapshots_dir(),
-        members: encode_membership(&single_node_membership(me, node)?),
+        members: encode_membership(&placeholder_membership(node)?),
         current_group: None,
         finished_groups: vec![],
     };
@@ -150,7 +162,14 @@ async fn write_data_dir<R: Read>(
     for group in &snapshots.finished_groups {
         LogStore::new(log.clone(), GroupId(group.number)).purge(decode_log_id(&snapshot_log_id(group))).await?;
     }
-    Ok(OfflineStorage { dir, log }.force_new_cluster(me, node).await?)
+    Ok(OfflineStorage { dir, log }.force_new_cluster(node).await?)
+}
+
+/// Returns the membership for the restored snapshots. The first log entry after them replaces it.
+fn placeholder_membership(node: &RecoveryTarget) -> io::Result<Membership<NodeId, MemberInfo>> {
+    let id = random_node_id();
+    let member = MemberInfo { rpc_address: node.rpc_address.clone(), name: node.node_name.clone() };
+    Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)])).map_err(io::Error::other)
 }
 
 fn read_roster(dir: &DataDir) -> Result<(StoredSnapshot, Roster), RestoreError> {

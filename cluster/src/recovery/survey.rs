@@ -320,7 +320,8 @@ pub(crate) async fn handle_survey(context: &NodeContext, request: SurveyRequest)
         groups.addresses().announce(caller, request.rpc_address);
     }
     let members = roster_members(context);
-    reply.is_caller_member = (!members.is_empty()).then(|| members.contains(&caller));
+    // A node that has not received its own membership yet, as after a recovery, cannot tell.
+    reply.is_caller_member = members.contains(&replica.node_id()).then(|| members.contains(&caller));
     if let Some(history) = request.history.filter(|_| members.contains(&caller)) {
         reply.contradicted_groups = contradicted_groups(context, &history).await.iter().map(|group| group.0).collect();
         if !reply.contradicted_groups.is_empty() {

@@ -316,9 +316,10 @@ impl Roster {
         self.nodes.values().filter(|node| node.name == name).min_by_key(|node| node.leaving)
     }
 
-    /// Returns whether the node was a member and has been removed from the cluster.
+    /// Returns whether the node was a member and has been removed from the cluster, or left behind by a recovery.
     pub fn was_removed(&self, id: NodeId) -> bool {
         self.removed_nodes.contains(&id)
+            || self.node(id).is_some_and(|node| node.leaving && node.rpc_address.is_empty())
     }
 
     /// Returns whether any node is leaving or has been removed, also by a recovery or a restore.

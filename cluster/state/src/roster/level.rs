@@ -69,8 +69,12 @@ pub const ORDERED_CONNECTS: u32 = 14;
 pub const PEER_PINGS: u32 = ORDERED_CONNECTS;
 /// The feature level from which sinks may have conditions, transforms and expressions, and may republish messages.
 pub const RULES: u32 = 15;
+/// The feature level from which a recovery has several survivors, and erases the addresses of the former nodes.
+///
+/// The recovery tool cannot wait for it, and all survivors run that tool's version. The level keeps older nodes from joining.
+pub const RECOVERY_PLANS: u32 = 16;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
-pub const MAX_SUPPORTED_LEVEL: u32 = RULES;
+pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_PLANS;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";

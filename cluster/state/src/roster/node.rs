@@ -116,7 +116,7 @@ impl Roster {
         done()
     }
 
-    /// Marks all nodes except the survivor as down and leaving, and resets the placements to the shards that it holds.
+    /// Marks all former nodes as down and leaving, and resets the placements to the replicas that have survived.
     ///
     /// The recovery tool writes this command directly into the log, after a quorum has been lost for good.
     pub(super) fn apply_cluster_recovered(
@@ -142,8 +142,37 @@ impl Roster {
             placement.formed = cluster_recovered.shards.contains(&placement.shard);
             placement.members = if placement.formed { vec![cluster_recovered.node] } else { Vec::new() };
         }
+        if !cluster_recovered.survivors.is_empty() {
+            self.add_survivors(cluster_recovered);
+        }
         effects.placements_changed = true;
         done()
+    }
+
+    fn add_survivors(&mut self, cluster_recovered: &ClusterRecovered) {
+        // The cluster of a restored backup may still be running, and nothing here may call it.
+        for former in self.nodes.values_mut() {
+            former.rpc_address.clear();
+            former.http_address.clear();
+        }
+        // As members that are down, they keep their replicas however late they start.
+        for survivor in &cluster_recovered.survivors {
+            let node = NodeRecord {
+                id: survivor.id,
+                name: survivor.name.clone(),
+                rpc_address: survivor.rpc_address.clone(),
+                zone: self.node_named(&survivor.name).map(|former| former.zone.clone()).unwrap_or_default(),
+                state: NodeState::Down.into(),
+                state_since_ms: self.wall_time_ms,
+                ..NodeRecord::default()
+            };
+            self.nodes.insert(node.id(), node);
+        }
+        for placement in &mut self.placements {
+            if let Some(recovered) = cluster_recovered.placements.iter().find(|other| other.shard == placement.shard) {
+                placement.clone_from(recovered);
+            }
+        }
     }
 
     fn set_node_state(&mut self, id: NodeId, state: NodeState) {

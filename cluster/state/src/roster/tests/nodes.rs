@@ -311,7 +311,14 @@ fn recovery_keeps_one_node_and_its_shards() {
         cluster_id: 1,
         limits: None,
     });
-    let recovered = || roster_command::Kind::Recovered(ClusterRecovered { node: 9, shards: vec![2], unique_ids: true });
+    let recovered = || {
+        roster_command::Kind::Recovered(ClusterRecovered {
+            node: 9,
+            shards: vec![2],
+            unique_ids: true,
+            ..ClusterRecovered::default()
+        })
+    };
     assert!(conflict_reason(&harness.run(A, recovered()).0).contains("at work"), "only the recovery tool may log it");
     let mut roster = Roster::default();
     roster.apply(LogTime(1), &batch(A, Epoch(0), 1, [init, roster_command::Kind::NodeUp(node_up_command(A, 5))]));

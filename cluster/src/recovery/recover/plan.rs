@@ -1,0 +1,279 @@
+//! Chooses the replica from which each Raft group continues. Every survivor computes the same plan from the same reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::roster::{ClusterRecovered, RecoveredNode, ShardPlacement};
+use rollcall_state::stable_hash::stable_hash;
+
+use super::report::{StoredReplica, SurvivorReport};
+use crate::consensus::groups::group_name;
+
+/// Why the reports give no plan, or the plan does not fit this node.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RecoveryPlanError {
+    #[error("there is no report: collect the output of `rollcall recover --report` from each surviving node")]
+    NoReport,
+    #[error("there are two reports of {0}: keep only the newer one")]
+    DuplicateReport(String),
+    #[error(
+        "{node} is no member of the cluster that {source_node} has stored. If it was removed, emptied or recovered on its own, \
+         leave it out. If a recovery has begun, finish it with the same file"
+    )]
+    NotAMember { node: String, source_node: String },
+    #[error("{0} has found that its data contradicts the cluster's: leave it out, or recover from it alone")]
+    Diverged(String),
+    #[error("there is no report of this node, {0}")]
+    NotReported(String),
+    #[error("the data of {0} has changed since its report: stop all nodes, and collect the reports again")]
+    Outdated(String),
+}
+
+/// How much of a Raft group is left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SurvivingReplicas {
+    /// Everything that it has committed.
+    Majority,
+    /// Its last entries may have reached only the lost replicas.
+    Minority,
+    /// Only a replica that was still being copied or repaired.
+    PartialCopy,
+}
+
+/// How one Raft group continues.
+#[derive(Debug, Clone)]
+pub struct GroupPlan {
+    pub group: GroupId,
+    pub surviving: SurvivingReplicas,
+    /// The node with the best log.
+    pub source: String,
+    /// The term of that log's last entry.
+    pub term: u64,
+    pub index: u64,
+    pub former_voters: BTreeSet<String>,
+    /// The source, and the other surviving voters with complete replicas.
+    pub(super) voters: BTreeSet<String>,
+    /// Higher than any term that a survivor has seen.
+    pub(super) new_term: u64,
+}
+
+/// The outcome of a recovery, for all groups and survivors.
+#[derive(Debug, Clone)]
+pub struct RecoveryPlan {
+    /// The groups with a surviving replica, beginning with the roster.
+    pub groups: Vec<GroupPlan>,
+    /// The names of the shards without one, which start empty.
+    pub lost_shards: Vec<String>,
+    /// By name.
+    pub(super) survivors: BTreeMap<String, SurvivorReport>,
+}
+
+impl RecoveryPlan {
+    /// # Errors
+    /// If the reports are not those of distinct members of one cluster.
+    pub fn new(reports: Vec<SurvivorReport>) -> Result<Self, RecoveryPlanError> {
+        let mut survivors = BTreeMap::new();
+        for report in reports {
+            if let Some(duplicate) = survivors.insert(report.name.clone(), report) {
+                return Err(RecoveryPlanError::DuplicateReport(duplicate.name));
+            }
+        }
+        let mut plan = RecoveryPlan { groups: Vec::new(), lost_shards: Vec::new(), survivors };
+        plan.check_survivors()?;
+        let shard_count = plan.survivors.values().map(|report| report.shard_count).max().unwrap_or(0);
+        for group in (GroupId::ROSTER.0..=shard_count).map(GroupId) {
+            match plan.plan_group(group) {
+                Some(planned) => plan.groups.push(planned),
+                None => plan.lost_shards.push(group_name(group)),
+            }
+        }
+        Ok(plan)
+    }
+
+    pub fn survivor_names(&self) -> Vec<&str> {
+        self.survivors.keys().map(String::as_str).collect()
+    }
+
+    fn check_survivors(&self) -> Result<(), RecoveryPlanError> {
+        let (source, roster) = self.best_replica(GroupId::ROSTER).ok_or(RecoveryPlanError::NoReport)?;
+        // A single survivor need not agree with any other.
+        for report in self.survivors.values().filter(|_| self.survivors.len() > 1) {
+            let node = report.name.clone();
+            if report.is_diverged {
+                return Err(RecoveryPlanError::Diverged(node));
+            }
+            if !roster.members.contains_key(&report.node_id) {
+                return Err(RecoveryPlanError::NotAMember { node, source_node: source.name.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    fn replicas(&self, group: GroupId) -> impl Iterator<Item = (&SurvivorReport, &StoredReplica)> {
+        self.survivors.values().filter_map(move |report| Some((report, report.replicas.get(&group.0)?)))
+    }
+
+    fn best_replica(&self, group: GroupId) -> Option<(&SurvivorReport, &StoredReplica)> {
+        self.replicas(group).max_by_key(|(_, replica)| (replica.last, replica.is_complete))
+    }
+
+    fn plan_group(&self, group: GroupId) -> Option<GroupPlan> {
+        let (source, best) = self.best_replica(group)?;
+        let complete = self.replicas(group).filter(|(_, replica)| replica.is_complete).map(|(report, _)| report);
+        let voters: Vec<&SurvivorReport> = complete.filter(|report| best.has_voter(report.node_id)).collect();
+        let has_majority =
+            |set: &BTreeSet<u64>| voters.iter().filter(|voter| set.contains(&voter.node_id)).count() * 2 > set.len();
+        let surviving = if voters.is_empty() {
+            SurvivingReplicas::PartialCopy
+        } else if best.voter_sets.iter().all(has_majority) {
+            SurvivingReplicas::Majority
+        } else {
+            SurvivingReplicas::Minority
+        };
+        let former_voters = best.members.iter().filter(|(id, _)| best.has_voter(**id));
+        let voted_terms = self.replicas(group).map(|(_, replica)| replica.voted_term);
+        Some(GroupPlan {
+            group,
+            surviving,
+            source: source.name.clone(),
+            term: best.last.term,
+            index: best.last.index,
+            former_voters: former_voters.map(|(_, name)| name.clone()).collect(),
+            voters: voters.into_iter().chain([source]).map(|report| report.name.clone()).collect(),
+            new_term: voted_terms.fold(best.last.term, u64::max) + 1,
+        })
+    }
+
+    /// Returns a survivor's id in the recovered cluster. It depends on all reports, so nodes that were given different sets
+    /// of them do not recognize each other.
+    pub(super) fn new_id(&self, name: &str) -> NodeId {
+        let nonces: Vec<u8> = self.survivors.values().flat_map(|report| report.nonce.to_le_bytes()).collect();
+        NodeId(stable_hash(&[&nonces, name.as_bytes()]) >> 1 | 1)
+    }
+
+    /// Checks that a node's data is as it was reported, apart from what an interrupted run of this plan has appended.
+    pub(super) fn check_unchanged(&self, current: &SurvivorReport) -> Result<(), RecoveryPlanError> {
+        let name = &current.name;
+        let reported = self.survivors.get(name).ok_or_else(|| RecoveryPlanError::NotReported(name.clone()))?;
+        let is_unchanged = |(now, then): (&StoredReplica, &StoredReplica)| {
+            now.last == then.last || now.last.leader == self.new_id(name).0
+        };
+        let is_same = current.node_id == reported.node_id
+            && current.replicas.keys().eq(reported.replicas.keys())
+            && current.replicas.values().zip(reported.replicas.values()).all(is_unchanged);
+        if is_same { Ok(()) } else { Err(RecoveryPlanError::Outdated(name.clone())) }
+    }
+
+    /// Returns the command by which `proposer` records this recovery in the roster.
+    pub(super) fn roster_command(&self, proposer: NodeId) -> ClusterRecovered {
+        let shards = self.groups.iter().filter(|planned| planned.group != GroupId::ROSTER);
+        let placement = |planned: &GroupPlan| ShardPlacement {
+            shard: planned.group.0,
+            members: planned.voters.iter().map(|name| self.new_id(name).0).collect(),
+            formed: true,
+        };
+        let node = |report: &SurvivorReport| RecoveredNode {
+            id: self.new_id(&report.name).0,
+            name: report.name.clone(),
+            rpc_address: report.rpc_address.clone(),
+        };
+        ClusterRecovered {
+            node: proposer.0,
+            shards: shards.clone().map(|planned| planned.group.0).collect(),
+            unique_ids: true,
+            survivors: self.survivors.values().map(node).collect(),
+            placements: shards.map(placement).collect(),
+        }
+    }
+}
+
+impl GroupPlan {
+    /// Returns `roster` or `shard-N`.
+    pub fn name(&self) -> String {
+        group_name(self.group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::report::LastEntry;
+    use super::*;
+
+    fn replica(term: u64, index: u64, voters: &[u64]) -> StoredReplica {
+        StoredReplica {
+            last: LastEntry { term, leader: 1, index },
+            voted_term: term,
+            members: voters.iter().map(|id| (*id, format!("n{id}"))).collect(),
+            voter_sets: vec![voters.iter().copied().collect()],
+            is_complete: true,
+        }
+    }
+
+    /// Returns the report of one of five nodes, in a cluster with four shards.
+    fn report(node_id: u64, shards: &[(u32, StoredReplica)]) -> SurvivorReport {
+        SurvivorReport {
+            name: format!("n{node_id}"),
+            node_id,
+            rpc_address: String::new(),
+            nonce: node_id,
+            shard_count: 4,
+            is_diverged: false,
+            replicas: shards.iter().cloned().chain([(0, replica(1, node_id, &[1, 2, 3, 4, 5]))]).collect(),
+        }
+    }
+
+    #[test]
+    fn each_group_continues_from_its_best_replica() {
+        let partial = StoredReplica { is_complete: false, ..replica(1, 2, &[3, 4, 5]) };
+        let plan = RecoveryPlan::new(vec![
+            report(1, &[(1, replica(3, 10, &[1, 2, 4])), (2, replica(1, 7, &[1, 4, 5]))]),
+            report(2, &[(1, StoredReplica { voted_term: 8, ..replica(2, 99, &[1, 2, 4]) })]),
+            report(3, &[(3, partial)]),
+        ])
+        .unwrap();
+        let groups =
+            plan.groups.iter().map(|group| (&*group.source, group.surviving, group.voters.len(), group.new_term));
+        assert_eq!(
+            groups.collect::<Vec<_>>(),
+            [
+                ("n3", SurvivingReplicas::Majority, 3, 2),
+                ("n1", SurvivingReplicas::Majority, 2, 9),
+                ("n1", SurvivingReplicas::Minority, 1, 2),
+                ("n3", SurvivingReplicas::PartialCopy, 1, 2),
+            ]
+        );
+        assert_eq!(plan.lost_shards, ["shard-4"]);
+    }
+
+    #[test]
+    fn node_ids_depend_on_the_set_of_reports_and_not_on_their_order() {
+        let id =
+            |nodes: &[u64]| RecoveryPlan::new(nodes.iter().map(|id| report(*id, &[])).collect()).unwrap().new_id("n1");
+        assert_eq!(id(&[1, 2, 3]), id(&[3, 1, 2]));
+        assert_ne!(id(&[1, 2, 3]), id(&[1, 2]));
+    }
+
+    #[test]
+    fn reports_that_do_not_belong_together_are_refused() {
+        let error = |other| RecoveryPlan::new(vec![report(1, &[]), other]).unwrap_err();
+        assert_eq!(error(report(1, &[])), RecoveryPlanError::DuplicateReport("n1".into()));
+        assert!(matches!(error(report(0, &[])), RecoveryPlanError::NotAMember { node, .. } if node == "n0"));
+        assert_eq!(
+            error(SurvivorReport { is_diverged: true, ..report(2, &[]) }),
+            RecoveryPlanError::Diverged("n2".into())
+        );
+        assert_eq!(RecoveryPlan::new(Vec::new()).unwrap_err(), RecoveryPlanError::NoReport);
+    }
+
+    #[test]
+    fn only_the_plan_itself_may_have_changed_the_data() {
+        let plan = RecoveryPlan::new(vec![report(1, &[(1, replica(1, 5, &[1]))])]).unwrap();
+        let mut longer = replica(2, 6, &[1]);
+        assert_eq!(
+            plan.check_unchanged(&report(1, &[(1, longer.clone())])),
+            Err(RecoveryPlanError::Outdated("n1".into()))
+        );
+        longer.last.leader = plan.new_id("n1").0;
+        assert_eq!(plan.check_unchanged(&report(1, &[(1, longer)])), Ok(()));
+    }
+}
