@@ -6,7 +6,7 @@
 //! - `start`: opens the data, builds the components and spawns their tasks
 //! - `service`: the gRPC service for other nodes
 //! - `handle`: [`Cluster`] and its parts, which the broker uses
-//! - `recovery`: backups, rebuilding a cluster from a backup or from one disk, and repairing a corrupt node
+//! - `recovery`: backups, rebuilding a cluster from a backup or from the disks that are left, and repairing a corrupt node
 //! - `membership`: joining and leaving, shard placement, and the roster leader's maintenance work
 //! - `presence`: keeps the local presence history up to date, and copies it between nodes
 //! - `shared_group`: delivers the queues of shared subscriptions to their members
@@ -47,7 +47,7 @@ pub use handle::{
 pub use membership::balance;
 pub use node::clock::next_tick;
 pub use node::config::{ClusterNodeConfig, PresenceConfig};
-pub use node::damage::DamageStatus;
+pub use node::damage::{DamageStatus, SECOND_CLUSTER_ADVICE};
 pub use node::disk_health::DiskHealth;
 pub use node::disk_space::DiskSpaceMonitor;
 pub use node::supervisor::{NodeFailure, Supervisor};

@@ -104,7 +104,12 @@ impl Node for NodeService {
         let state = self.replica.roster();
         // A node that has been removed keeps the members of that time, and no longer speaks for the cluster.
         let stays = state.node(self.replica.node_id()).is_some_and(|node| !node.leaving);
-        let is_predecessor = |node: &NodeRecord| node.rpc_address == request.rpc_address && node.id != request.node;
+        let (at_caller_address, others): (Vec<&NodeRecord>, Vec<_>) = state
+            .nodes()
+            .filter(|node| node.id != request.node && !state.was_removed(node.id()))
+            .partition(|node| node.rpc_address == request.rpc_address);
+        let predecessor = at_caller_address.first().filter(|_| stays);
+        let witnesses = others.iter().filter(|_| predecessor.is_some());
         Ok(Response::new(wire::HelloReply {
             cluster: self.config.cluster_name.clone(),
             node: self.replica.node_id().0,
@@ -115,7 +120,9 @@ impl Node for NodeService {
             rpc_address: self.config.rpc_advertise.clone(),
             is_member,
             was_removed: state.was_removed(request.node()),
-            has_predecessor: stays && state.nodes().any(is_predecessor),
+            has_predecessor: predecessor.is_some(),
+            predecessor_name: predecessor.map(|node| node.name.clone()),
+            member_addresses: witnesses.map(|node| node.rpc_address.clone()).collect(),
             cluster_id: state.cluster_id(),
             has_quorum: self.leases.has_recent_quorum_contact(),
         }))

@@ -49,7 +49,7 @@ use crate::presence::heartbeat::send_heartbeats;
 use crate::presence::indexer::PresenceIndexer;
 use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, set_aside_if_replicated};
 use crate::recovery::scrub::{DiskScrubber, EVENT_LOG_LABEL};
-use crate::recovery::second_cluster::{discard_second_cluster, watch_for_former_cluster};
+use crate::recovery::second_cluster::{discard_second_cluster, watch_for_other_clusters};
 use crate::recovery::state_check::{MAX_CONCURRENT_HASH_REQUESTS, StateChecker};
 use crate::recovery::stored_data::{DiskError, NodeStorage, ReplicatedStores, StoredData, io_error_in};
 use crate::recovery::survey::SurveyTask;
@@ -211,6 +211,7 @@ impl Cluster {
             disk_health: watch::Sender::default(),
             repair_marker: data_dir.repair_marker(),
             former_cluster,
+            other_cluster: watch::Sender::default(),
             is_stopping: AtomicBool::new(false),
             instance_id: rand::random::<u64>() | 1,
         });
@@ -568,7 +569,7 @@ fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>) {
     supervisor.spawn("disk space", async move { space.run().await });
     supervisor.spawn("disk watchdog", DiskWatchdog(context.clone()).run());
     supervisor.spawn("scrubber", DiskScrubber::run(context.clone()));
-    supervisor.spawn("former cluster", watch_for_former_cluster(context.clone()));
+    supervisor.spawn("other clusters", watch_for_other_clusters(context.clone()));
     supervisor.spawn("state check", StateChecker(context.clone()).run());
     supervisor.spawn("repair", RepairTask { context: context.clone(), shards: shards.clone() }.run());
 }

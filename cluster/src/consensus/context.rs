@@ -41,6 +41,8 @@ pub(crate) struct NodeContext {
     pub repair_marker: RepairMarker,
     /// The cluster that this node must rejoin, as of its start.
     pub former_cluster: Option<FormerCluster>,
+    /// The addresses of the nodes of another cluster of the same name that overlaps with this one.
+    pub other_cluster: watch::Sender<Vec<String>>,
     /// Set once the node has been asked to stop.
     pub is_stopping: AtomicBool,
     /// A random id of this process. It distinguishes the node from a duplicate that runs on a copy of its data

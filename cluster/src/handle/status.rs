@@ -238,6 +238,11 @@ impl ClusterStatus {
         self.context.leader_service.leader_term()
     }
 
+    /// Returns the addresses of another cluster of the same name that shares its origin or an address with this one.
+    pub fn other_cluster_addresses(&self) -> Vec<String> {
+        self.context.other_cluster.borrow().clone()
+    }
+
     /// Returns how well the local disk keeps up with writes.
     pub fn disk_health(&self) -> DiskHealth {
         *self.context.disk_health.borrow()

@@ -1,9 +1,13 @@
-//! Returns a node to its cluster after it has formed a second one.
+//! Notices another cluster of the same name that counts this node, or its address, among its own.
 //!
 //! An empty node without `cluster.peers` cannot tell a first start from the loss of its disk. If its former cluster does not
-//! call in time, it forms one of its own. When that call comes, it stops serving and restarts. Once a majority of the former
-//! cluster is running, it sets the second cluster's data aside and joins as a new node.
+//! call in time, it forms one of its own. Once that cluster has a majority, and several of its members confirm that they
+//! miss this node, it restarts, sets the second cluster's data aside and joins as a new node.
+//!
+//! In every other case, such as old nodes that run beside a recovered one, no node can tell which cluster is wanted. Both
+//! keep serving, and warn the operator.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rollcall_schema::ids::{GroupId, NodeId};
@@ -18,33 +22,41 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::membership::hello::hello_all;
 use crate::node::config::ClusterNodeConfig;
+use crate::node::damage::SECOND_CLUSTER_ADVICE;
 use crate::transport::identity::RecentCallers;
-use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
 
-/// Takes this node out of service if another cluster calls it as a member, and its own cluster is that second one.
-pub(crate) async fn watch_for_former_cluster(context: Arc<NodeContext>) {
-    let NodeContext { config, replica, groups, callers, .. } = &*context;
+/// How many members of a former cluster must miss this node before it gives up its data.
+const MIN_WITNESSES: usize = 2;
+
+/// Responses to a hello, by address.
+type HelloReplies = BTreeMap<String, HelloReply>;
+
+/// Reports the nodes of other clusters, and takes this node out of service if its own is provably the second one.
+pub(crate) async fn watch_for_other_clusters(context: Arc<NodeContext>) {
+    let NodeContext { config, replica, groups, callers, other_cluster, .. } = &*context;
     let mut calls = callers.watch();
-    let log_once = LogOnce::default();
     let address = loop {
         let Some(roster) = groups.get(GroupId::ROSTER) else { return };
         // A cluster with several voters, or one that was recovered or has shrunk, is an operator's work, and keeps its nodes.
         let may_be_second = roster.voters().len() <= 1 && !replica.roster().has_removed_nodes();
-        if let Some(address) = find_former_cluster(&context, &roster).await {
-            if may_be_second {
-                break address;
-            } else if log_once.is_new(&address, "") {
-                tracing::error!(
-                    address,
-                    "another cluster of the same name has a member at this node's address. Stop one of the two clusters, and \
-                     let its nodes join the other with empty disks"
-                );
-            }
-        }
+        let mut others = find_other_cluster(&context, &roster).await;
         drop(roster);
-        sleep(if may_be_second { config.election_timeout } else { config.node_timeout }).await;
-        if calls.changed().await.is_err() {
+        let addresses: Vec<String> = others.keys().cloned().collect();
+        // A recovered or restored cluster keeps its id.
+        others.retain(|_, reply| may_be_second && reply.cluster_id != replica.roster().cluster_id());
+        if let Some(address) = confirmed_former_cluster(config, &others) {
+            break address;
+        }
+        let previous = other_cluster.send_replace(addresses.clone());
+        if previous.is_empty() && !addresses.is_empty() {
+            tracing::error!(
+                ?addresses,
+                "another cluster of the same name runs beside this one. {SECOND_CLUSTER_ADVICE}"
+            );
+        }
+        sleep(if may_be_second { config.election_timeout } else { config.route_lease }).await;
+        if addresses.is_empty() && calls.changed().await.is_err() {
             return;
         }
     };
@@ -58,20 +70,64 @@ pub(crate) async fn watch_for_former_cluster(context: Arc<NodeContext>) {
     record_and_stop(&context, difference, move || former.write(&data_dir)).await;
 }
 
-/// Returns the address of a caller that belongs to another cluster, in which this node has a predecessor.
-async fn find_former_cluster(context: &NodeContext, roster: &RaftGroup) -> Option<String> {
-    let NodeContext { config, replica, peers, callers, .. } = context;
-    let cluster_id = Some(replica.roster().cluster_id()).filter(|id| *id != 0)?;
-    let members: Vec<String> = roster.members().into_keys().filter_map(|member| roster.address_of(member)).collect();
-    let strangers = callers.addresses().into_iter().filter(|address| !members.contains(address)).collect();
-    // A recovered or restored cluster keeps its id, and the nodes that it has left behind may still call. Several nodes give
-    // way only to a majority.
-    let is_former = |reply: &HelloReply| {
-        reply.has_predecessor && reply.cluster_id != cluster_id && (members.len() == 1 || reply.has_quorum)
-    };
+/// Asks the nodes that have called this one, and returns those of another cluster that overlaps with this one.
+async fn find_other_cluster(context: &NodeContext, group: &RaftGroup) -> HelloReplies {
+    let NodeContext { config, replica, peers, callers, leases, other_cluster, .. } = context;
+    if replica.roster().cluster_id() == 0 {
+        return HelloReplies::new();
+    }
+    let mut strangers = BTreeSet::from_iter(callers.addresses());
+    strangers.extend(other_cluster.borrow().iter().cloned());
+    strangers.retain(|address| {
+        let roster = replica.roster();
+        !roster.nodes().any(|node| node.rpc_address == *address && !roster.is_down(node.id()))
+    });
     // The pool is dropped after this poll, so that no connection to a stranger stays open.
-    let replies = hello_all(config, &peers.separate_pool(), replica.node_id(), strangers).await;
-    replies.into_iter().find(|(_, reply)| is_former(reply)).map(|(address, _)| address)
+    let mut replies = hello_with_witnesses(config, &peers.separate_pool(), replica.node_id(), strangers).await;
+    replies.retain(|_, reply| {
+        let is_separate = !reply.is_member && group.member(reply.node()).is_none();
+        let roster = replica.roster();
+        // With the same id, one side was recovered or restored. That matters only while both serve.
+        let overlaps = if reply.cluster_id == roster.cluster_id() {
+            reply.has_quorum && leases.has_recent_quorum_contact()
+        } else {
+            reply.has_predecessor
+        };
+        is_separate && overlaps
+    });
+    replies
+}
+
+/// Sends a hello to `addresses`, and then to the other members of any cluster that misses this node.
+async fn hello_with_witnesses(
+    config: &ClusterNodeConfig,
+    peers: &PeerConnections,
+    me: NodeId,
+    addresses: BTreeSet<String>,
+) -> HelloReplies {
+    let mut replies = hello_all(config, peers, me, addresses).await;
+    let named = replies.values().filter(|reply| reply.has_quorum).flat_map(|reply| &reply.member_addresses);
+    let witnesses = named.filter(|address| !replies.contains_key(*address)).cloned().collect();
+    replies.extend(hello_all(config, peers, me, witnesses).await);
+    replies
+}
+
+/// Returns an address of a cluster that has a majority, and in which [`MIN_WITNESSES`] nodes know a member with this node's
+/// name and address.
+fn confirmed_former_cluster(config: &ClusterNodeConfig, replies: &HelloReplies) -> Option<String> {
+    let mut witnesses_by_cluster: BTreeMap<u64, BTreeSet<NodeId>> = BTreeMap::new();
+    for (address, reply) in replies {
+        // Older versions omit the name.
+        let has_same_name = reply.predecessor_name.as_ref().is_none_or(|name| *name == config.node_name);
+        if reply.has_quorum && reply.has_predecessor && has_same_name {
+            let witnesses = witnesses_by_cluster.entry(reply.cluster_id).or_default();
+            witnesses.insert(reply.node());
+            if witnesses.len() >= MIN_WITNESSES {
+                return Some(address.clone());
+            }
+        }
+    }
+    None
 }
 
 /// Discards the data of the second cluster, once the former one has shown that it has a majority.
@@ -87,14 +143,11 @@ pub(crate) async fn discard_second_cluster(
 ) -> Result<(), DiskError> {
     tracing::error!(address = former.address, "waiting until this node's former cluster has a majority, to rejoin it");
     let me = NodeId(data_dir.node_id());
-    // The cluster may have been recovered meanwhile, without the predecessor.
-    let has_majority =
-        |reply: &HelloReply| reply.has_quorum && (reply.has_predecessor || reply.rpc_address == former.address);
     let deadline = Instant::now() + MAJORITY_TIMEOUT;
     while Instant::now() < deadline {
         let addresses = callers.addresses().into_iter().chain([former.address.clone()]).collect();
-        let replies = hello_all(config, peers, me, addresses).await;
-        if let Some((address, _)) = replies.into_iter().find(|(_, reply)| has_majority(reply)) {
+        let replies = hello_with_witnesses(config, peers, me, addresses).await;
+        if let Some(address) = confirmed_former_cluster(config, &replies) {
             tracing::warn!(
                 address,
                 "discarding the data of the second cluster, and joining the former one as a new node"

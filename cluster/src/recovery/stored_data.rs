@@ -46,7 +46,7 @@ pub enum DiskError {
     Diverged(String),
     #[error(
         "this node has formed a second cluster after losing its disk, and its former cluster at {address} has no majority, so \
-         nothing was changed. Start that cluster's other nodes, or run `rollcall recover` on one of them. To keep this node's \
+         nothing was changed. Start that cluster's other nodes, or recover it and empty this data directory. To keep this node's \
          data instead, stop them for good and run `rollcall recover` here"
     )]
     SecondCluster { address: String },

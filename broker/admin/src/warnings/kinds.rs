@@ -43,6 +43,8 @@ macro_rules! warning_kinds {
 warning_kinds! {
     NoMajority: "no_majority", "No majority: nobody can connect to this node",
         "runbooks#rollcallfenced", ["NoService", "Fenced"];
+    SecondCluster: "second_cluster", "Another cluster of the same name runs beside this one",
+        "runbooks#two-clusters", ["NeedsAttention"];
     ShardWithoutMajority: "shard_without_majority", "Too many nodes are down: some clients cannot connect",
         "runbooks#rollcallnoleader", ["NoLeader"];
     NodeSilent: "node_silent", "One node is down",

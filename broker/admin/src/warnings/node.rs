@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rollcall_access::AuthenticationOutage;
 use rollcall_cluster::forward::LINK_STALL_THRESHOLD;
-use rollcall_cluster::{Cluster, NodeFailure, NotReadyReason};
+use rollcall_cluster::{Cluster, NodeFailure, NotReadyReason, SECOND_CLUSTER_ADVICE};
 use rollcall_config::Config;
 use rollcall_telemetry::totals::parse_series;
 use rollcall_telemetry::{process, table};
@@ -26,6 +26,7 @@ pub(super) fn collect_node_warnings(state: &AdminState, cluster: &Cluster) -> Ve
     if cluster.leases().time_without_quorum().is_none() {
         warnings.extend(stalled_link_warnings(cluster));
     }
+    warnings.extend(second_cluster_warning(cluster));
     warnings.extend(clock_warnings(cluster));
     warnings.extend(state.authentication_outages().into_iter().map(authentication_warning));
     warnings.extend(damage_warnings(cluster));
@@ -50,6 +51,12 @@ fn not_ready_warning(reason: NotReadyReason) -> Option<ClusterWarning> {
         NotReadyReason::Draining => return None,
     };
     Some(ClusterWarning::new(about, reason.to_string()))
+}
+
+fn second_cluster_warning(cluster: &Cluster) -> Option<ClusterWarning> {
+    let addresses = cluster.status().other_cluster_addresses();
+    let text = format!("another cluster of the same name runs at {}. {SECOND_CLUSTER_ADVICE}", addresses.join(", "));
+    (!addresses.is_empty()).then(|| ClusterWarning::new(WarningKind::SecondCluster, text))
 }
 
 /// Returns a warning for each node that has stopped acknowledging the messages that this node forwards to it.
