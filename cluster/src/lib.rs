@@ -56,6 +56,7 @@ pub use recovery::{backup, recover, restore};
 pub use replica::feed;
 pub use replica::observer::ClusterObserver;
 pub use replica::presence_history::{HistoryError, PresenceHistory};
+pub use replica::progress::MAX_REPLICA_LAG;
 pub use replica::retained_watermarks::RetainedWatermarks;
 pub use replica::ticker::AdaptiveTicker;
 pub use rollcall_storage::{DiskSpace, FileStore, FileStoreError, PendingFile, RaftLogStats, is_sha256};

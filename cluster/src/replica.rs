@@ -9,6 +9,7 @@ pub mod link_message;
 pub(crate) mod observer;
 pub(crate) mod pending;
 pub(crate) mod presence_history;
+pub(crate) mod progress;
 pub(crate) mod qos0_connections;
 pub(crate) mod replicated;
 pub(crate) mod retained_watermarks;

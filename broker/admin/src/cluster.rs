@@ -78,6 +78,8 @@ pub struct RaftGroupStatusView {
     applied: u64,
     /// The names of the members that vote.
     voters: Vec<String>,
+    /// The names of the voters that are up and have just confirmed that they have caught up. Only these count as replicas.
+    caught_up: Vec<String>,
     /// The names of the non-voting members.
     learners: Vec<String>,
     /// A hash of the state at `applied`, in hexadecimal. Nodes that have applied the same entries have the same hash.
@@ -111,7 +113,8 @@ pub(super) async fn get_cluster_status(
 ) -> Result<Json<ClusterStatusView>, Problem> {
     let cluster = state.cluster()?;
     // First, because it waits for other nodes, and everything else should be as recent as possible.
-    let CollectedWarnings { warnings, missing_nodes } = collect_warnings(&state).await?;
+    let (collected, mut caught_up) = tokio::join!(collect_warnings(&state), cluster.status().caught_up_voters());
+    let CollectedWarnings { warnings, missing_nodes } = collected?;
     // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = cluster.roster().clone();
     let config = cluster.config();
@@ -119,7 +122,8 @@ pub(super) async fn get_cluster_status(
     let mut groups = Vec::new();
     for status in cluster.status().groups() {
         let state = if should_hash { hash_local_raft_group_state(cluster, status.group_id).await? } else { None };
-        groups.push(raft_group_status_view(&roster, &status, state));
+        let caught_up = caught_up.remove(&status.group_id).unwrap_or_default();
+        groups.push(raft_group_status_view(&roster, &status, &caught_up, state));
     }
     Ok(Json(ClusterStatusView {
         name: config.cluster_name.clone(),
@@ -147,6 +151,7 @@ pub(super) async fn get_cluster_status(
 fn raft_group_status_view(
     roster: &Roster,
     status: &RaftGroupStatus,
+    caught_up: &[NodeId],
     state: Option<(LogIndex, String)>,
 ) -> RaftGroupStatusView {
     let names = |ids: &[NodeId]| ids.iter().map(|id| node_name(roster, *id)).collect();
@@ -158,6 +163,7 @@ fn raft_group_status_view(
         last_index: status.last_index.0,
         applied: state.as_ref().map_or(status.applied_index.0, |(index, _)| index.0),
         voters: names(&status.voters),
+        caught_up: names(caught_up),
         learners: names(&status.learners),
         state_hash: state.map(|(_, hash)| hash),
     }

@@ -43,7 +43,7 @@ pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<Prob
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ReadinessQuery {
-    /// Also fail while this node, which came back with an empty disk, still copies the replicas of the node that it
+    /// Also fail while a replica of this node has not caught up, or the node still copies those of the node that it
     /// replaces. Until then, no other node may be stopped.
     replicated: Option<bool>,
 }
@@ -63,8 +63,13 @@ pub(super) async fn readyz(
 ) -> Result<Json<ProbeOkResponse>, Problem> {
     let cluster = state.cluster()?;
     cluster.lifecycle().readiness().map_err(Problem::not_ready)?;
-    if query.replicated == Some(true) && is_replacing_a_node(cluster) {
-        return Err(Problem::not_ready("this node still copies the replicas of the node that it replaces"));
+    if query.replicated == Some(true) {
+        if is_replacing_a_node(cluster) {
+            return Err(Problem::not_ready("this node still copies the replicas of the node that it replaces"));
+        }
+        if let Some((shard, _)) = cluster.status().lagging_replicas().first() {
+            return Err(Problem::not_ready(format!("this node's replica of {shard} is catching up")));
+        }
     }
     Ok(Json(ProbeOkResponse { status: "ok" }))
 }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rollcall_schema::node::PingReply;
+use rollcall_schema::ids::GroupId;
+use rollcall_schema::node::{GroupList, PingReply};
 use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
 use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
@@ -56,9 +57,21 @@ impl NodeContext {
         self.leases.may_keep_connections() && !self.groups.vote_guard().is_repairing()
     }
 
+    /// Returns whether this node votes in a group and has caught up with it. For the roster, a lease proves the latter.
+    pub(crate) fn is_caught_up_voter(&self, group: GroupId) -> bool {
+        let has_caught_up = match self.groups.shard(group) {
+            Some(replica) => replica.has_caught_up(),
+            None => self.leases.has_recent_quorum_contact(),
+        };
+        has_caught_up && self.groups.get(group).is_some_and(|group| group.voters().contains(&self.replica.node_id()))
+    }
+
     /// Returns this node's status, with which it responds to a ping.
     pub(crate) fn ping_reply(&self) -> PingReply {
+        let groups = self.groups.all().into_iter().map(|group| group.group_id);
+        let caught_up = groups.filter(|group| self.is_caught_up_voter(*group)).map(|group| group.0);
         PingReply {
+            caught_up: Some(GroupList { groups: caught_up.collect() }),
             max_feature_level: announced_feature_level(),
             fenced: !self.may_lead(),
             instance_id: self.instance_id,

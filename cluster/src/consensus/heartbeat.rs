@@ -6,7 +6,7 @@
 //! the logs. If the peer leads groups too, its own heartbeats carry the responses, which halves the number of messages.
 //!
 //! These heartbeats decide nothing. They only switch off openraft's election timer while the leader is known to be
-//! alive. When they stop, that timer starts an election.
+//! alive. When they stop, that timer starts an election. They also show each replica whether it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
-use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
 use rollcall_schema::node::{GroupTerm, Heartbeat, HeartbeatReply, PeerRequest, peer_reply};
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
@@ -115,6 +115,9 @@ impl HeartbeatSender {
             round.is_follower_anywhere = true;
             return;
         }
+        if let Some(replica) = self.groups.shard(group.group_id) {
+            replica.observe_leader(self.applied_index(group.group_id), now);
+        }
         let me = self.groups.node_id();
         let membership = metrics.membership_config.membership();
         let others: BTreeMap<_, _> = membership.nodes().filter(|(node, _)| **node != me).collect();
@@ -147,6 +150,11 @@ impl HeartbeatSender {
         }
     }
 
+    /// Returns how far a shard is applied here, or 0 for the roster.
+    fn applied_index(&self, group: GroupId) -> LogIndex {
+        self.groups.shard(group).map_or(LogIndex(0), |replica| *replica.applied().borrow())
+    }
+
     fn is_recent(&self, arrived_at: BootTime, now: BootTime) -> bool {
         now < arrived_at + self.interval * RESPONSE_LIFETIME_INTERVALS
     }
@@ -163,6 +171,7 @@ impl HeartbeatSender {
             led_groups: terms.iter().map(|(group, term)| GroupTerm { group: group.0, term: *term }).collect(),
             response: responses.given.lock().get(&node).map(|(_, response)| response.clone()),
             omit_reply,
+            applied_indexes: terms.iter().map(|(group, _)| self.applied_index(*group).0).collect(),
         };
         let request = PeerRequest { to: node.0, heartbeat: Some(heartbeat), ..PeerRequest::default() };
         if omit_reply {
@@ -191,6 +200,19 @@ fn record_response(groups: &RaftGroups, node: NodeId, response: &HeartbeatReply,
     received.insert(node, PeerResponse { arrived_at, followed, piggybacked_at });
 }
 
+fn record_leader_positions(groups: &RaftGroups, heartbeat: &Heartbeat, now: BootTime) {
+    for (position, led) in heartbeat.led_groups.iter().enumerate() {
+        let Some((group, replica)) = groups.get(led.group()).zip(groups.shard(led.group())) else { continue };
+        let is_deposed = led.term < group.raft.metrics().borrow_watched().current_term;
+        if !is_deposed {
+            // An older version announces no position. What was committed when this replica started stands in for it.
+            let at_start = || groups.vote_guard().catch_up_target(led.group()).get().map_or(0, |id| id.index);
+            let applied = heartbeat.applied_indexes.get(position).copied().unwrap_or_else(at_start);
+            replica.observe_leader(LogIndex(applied), now);
+        }
+    }
+}
+
 /// Handles a node-level heartbeat. Returns the listed groups in which this node follows the sender, unless the sender
 /// waits for this node's next heartbeat instead.
 pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Option<HeartbeatReply> {
@@ -199,6 +221,7 @@ pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Op
     if let Some(response) = &heartbeat.response {
         record_response(groups, from, response, true);
     }
+    record_leader_positions(groups, heartbeat, now);
     let follows = |led: &&GroupTerm| {
         let Some(group) = groups.get(led.group()) else { return false };
         let metrics = group.raft.metrics();

@@ -3,13 +3,14 @@
 //!
 //! A ping is sent on a tick of the heartbeats and on their stream, so both share a wakeup and a write.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
-use rollcall_schema::ids::{LogTime, NodeEpoch, NodeId};
+use rollcall_schema::ids::{GroupId, LogTime, NodeEpoch, NodeId};
 use rollcall_schema::node::{PingReply, PingRequest, peer_reply, peer_request};
 use rollcall_util::clock::{boottime, wall_ms};
 
@@ -40,10 +41,16 @@ struct PingResults {
     /// The total number of failed pings of each member.
     failed_pings: BTreeMap<NodeId, u64>,
     clocks: BTreeMap<NodeId, ClockOffsets>,
-    /// The peers whose last response reported an unhealthy disk.
-    unhealthy_disks: BTreeSet<NodeId>,
-    /// The peers whose last response reported that their `cluster.peers` names no other node.
-    without_peers: BTreeSet<NodeId>,
+    /// The last response of each member, with the epoch in which it was given.
+    last_replies: BTreeMap<NodeId, (NodeEpoch, PingReply)>,
+}
+
+impl PingResults {
+    /// Returns a peer's last response, unless the epoch in which it was given has ended.
+    fn current_reply(&self, node: NodeId) -> Option<&PingReply> {
+        let (epoch, reply) = self.last_replies.get(&node)?;
+        self.last_response_at.contains_key(&(node, *epoch)).then_some(reply)
+    }
 }
 
 /// The offsets of another node's clocks from the local ones.
@@ -98,12 +105,30 @@ impl PeerMonitor {
 
     /// Returns whether the peer's last response reported an unhealthy disk.
     pub(crate) fn has_unhealthy_disk(&self, node: NodeId) -> bool {
-        self.0.lock().unhealthy_disks.contains(&node)
+        self.0.lock().current_reply(node).is_some_and(|reply| reply.unhealthy_disk)
     }
 
     /// Returns whether the peer's last response reported that its `cluster.peers` names no other node.
     pub(crate) fn lacks_peers(&self, node: NodeId) -> bool {
-        self.0.lock().without_peers.contains(&node)
+        self.0.lock().last_replies.get(&node).is_some_and(|(_, reply)| reply.lacks_peers)
+    }
+
+    /// Returns whether the peer's last response reported that it has caught up with a group.
+    pub(crate) fn has_caught_up(&self, node: NodeId, group: GroupId) -> bool {
+        self.0.lock().current_reply(node).is_some_and(|reply| reply.has_caught_up(group))
+    }
+
+    /// Pings the peers that are up and reachable, and returns the responses that arrive within `max_wait`.
+    pub(crate) async fn ping_now(&self, context: &NodeContext, max_wait: Duration) -> BTreeMap<NodeId, PingReply> {
+        let mut peers = self.refresh_peers(context);
+        let unreachable = self.unreachable_peers(context.config.route_lease);
+        peers.retain(|(node, ..)| !unreachable.contains(node));
+        let pings = peers.iter().map(async |(node, epoch, address)| {
+            let reply = context.peers.ping(*node, address, max_wait).await?;
+            self.0.lock().last_replies.insert(*node, (*epoch, reply.clone()));
+            Some((*node, reply))
+        });
+        join_all(pings).await.into_iter().flatten().collect()
     }
 
     /// Returns the peer's clock offsets as of its last response.
@@ -130,8 +155,7 @@ impl PeerMonitor {
         let mut results = self.0.lock();
         results.failed_pings.retain(|known, _| roster.node(*known).is_some());
         results.clocks.retain(|known, _| roster.node(*known).is_some());
-        results.without_peers.retain(|known| roster.node(*known).is_some());
-        results.unhealthy_disks.retain(|known| found.iter().any(|(node, ..)| node == known));
+        results.last_replies.retain(|known, _| roster.node(*known).is_some());
         drop(roster);
         results.last_response_at.retain(|known, _| {
             let is_up = found.iter().any(|(node, epoch, _)| (*node, *epoch) == *known);
@@ -156,16 +180,7 @@ impl PeerMonitor {
             *results.failed_pings.entry(node).or_default() += 1;
             return;
         };
-        if reply.unhealthy_disk {
-            results.unhealthy_disks.insert(node);
-        } else {
-            results.unhealthy_disks.remove(&node);
-        }
-        if reply.lacks_peers {
-            results.without_peers.insert(node);
-        } else {
-            results.without_peers.remove(&node);
-        }
+        results.last_replies.insert(node, (epoch, reply.clone()));
         if let Some(mut clocks) = ClockOffsets::from_reply(&reply, sent_at) {
             // The wall clock's offset is wrong by up to half the round trip, which includes any pause of either node.
             let is_slow = boottime().since(sent_at) > context.config.route_lease / MAX_CLOCK_ROUND_TRIP_DIVISOR;

@@ -55,9 +55,8 @@ impl Inboxes {
             return Err(ClusterError::Superseded);
         }
         let locator = InboxLocator { shard, client_id: client_id.into(), incarnation, index: response.index };
-        // A replica that was just placed here may lag behind the leader that responded.
         let reader = match self.shards.replica(shard) {
-            Some(replica) if replica.wait_applied(response.index).await => {
+            Some(replica) if replica.wait_until_readable(response.index).await => {
                 InboxReader::local(replica, locator, Some(self.shards.clone()))
             }
             Some(_) | None => InboxReader::remote(self.shards.clone(), locator).await,

@@ -73,7 +73,7 @@ impl RetainedStore {
         let reading = async {
             let index = self.shards.read_index(shard).await?;
             if let Some(replica) = self.shards.replica(shard)
-                && replica.wait_applied(index).await
+                && replica.wait_until_readable(index).await
             {
                 return Ok(RetainedReadPoint { index, before: replica.shard().retained_mark() });
             }
@@ -129,7 +129,7 @@ impl RetainedStore {
         // Older versions respond without a position.
         let before = Some(before).filter(|before| *before != 0);
         if let Some(replica) = self.shards.replica(shard)
-            && replica.wait_applied(index).await
+            && replica.wait_until_readable(index).await
         {
             return replica.read_retained(filter, after, limit, before).map_err(|error| {
                 tracing::error!(%error, shard = shard.0, "failed to read retained messages");

@@ -1,9 +1,11 @@
 //! Reports the status of Raft groups and peers for the API and metrics.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::Instant as _;
 use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
 use rollcall_schema::roster::NodeState;
@@ -19,6 +21,9 @@ use crate::node::damage::DamageStatus;
 use crate::node::disk_health::DiskHealth;
 use crate::recovery::state_check::hash_state;
 use crate::transport::forward::OutboundLinks;
+
+/// It is short, because the status is polled, above all while a node fails.
+const MIN_STATUS_PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The status of one Raft group, as seen from this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -199,13 +204,45 @@ impl ClusterStatus {
             return None;
         }
         let groups = self.groups();
-        let roster = self.context.replica.roster();
-        let is_available = |id: &&NodeId| {
-            roster.node(**id).is_some_and(|node| node.state() == NodeState::Up) && self.silence_of(**id).is_none()
+        let spare_voters = |group: &RaftGroupStatus| {
+            let is_confirmed =
+                |id| self.silence_of(id).is_none() && self.peer_monitor.has_caught_up(id, group.group_id);
+            self.available_voters(group, is_confirmed).len().saturating_sub(group.voters.len() / 2 + 1)
         };
-        let spare_voters =
-            |voters: &[NodeId]| voters.iter().filter(is_available).count().saturating_sub(voters.len() / 2 + 1);
-        groups.iter().map(|group| spare_voters(&group.voters)).min()
+        groups.iter().map(spare_voters).min()
+    }
+
+    /// Asks all nodes, and returns for each group the voters that respond in time, are up and have caught up.
+    pub fn caught_up_voters(&self) -> BoxFuture<'_, BTreeMap<GroupId, Vec<NodeId>>> {
+        Box::pin(async move {
+            let max_wait = MIN_STATUS_PING_TIMEOUT.max(self.context.config.route_lease / 4);
+            let replies = self.peer_monitor.ping_now(&self.context, max_wait).await;
+            let caught_up = |group: &RaftGroupStatus| {
+                let is_confirmed = |id| replies.get(&id).is_some_and(|reply| reply.has_caught_up(group.group_id));
+                (group.group_id, self.available_voters(group, is_confirmed))
+            };
+            self.groups().iter().map(caught_up).collect()
+        })
+    }
+
+    /// Returns the voters that are up and have caught up. `is_confirmed` says the latter of another node.
+    fn available_voters(&self, group: &RaftGroupStatus, is_confirmed: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let replica = &self.context.replica;
+        let is_up = |id: &NodeId| replica.roster().node(*id).is_some_and(|node| node.state() == NodeState::Up);
+        let has_caught_up = |id: &NodeId| {
+            if *id == replica.node_id() { self.context.is_caught_up_voter(group.group_id) } else { is_confirmed(*id) }
+        };
+        group.voters.iter().copied().filter(is_up).filter(has_caught_up).collect()
+    }
+
+    /// Returns the names of the shards in which this node votes and is known not to have caught up, and for how long.
+    pub fn lagging_replicas(&self) -> Vec<(String, Duration)> {
+        let groups = &self.context.groups;
+        let lag = |group: &Arc<RaftGroup>| {
+            let since = groups.shard(group.group_id)?.behind_since()?;
+            group.voters().contains(&groups.node_id()).then(|| (group_name(group.group_id), boottime().since(since)))
+        };
+        groups.all().iter().filter_map(lag).collect()
     }
 
     /// Sums up the contents of the shards that this node leads.

@@ -1,6 +1,6 @@
 //! Prepares a graceful stop: delays it while it would end the majority of a Raft group, and transfers leaderships.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use openraft::ServerState;
 use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::PingReply;
 use rollcall_schema::roster::NodeState;
 use tokio::time::{Instant, sleep};
 
@@ -40,7 +41,7 @@ impl NodeLifecycle {
         })
     }
 
-    /// Returns a group that has a majority only with this node, and would have one without it if all voters were up.
+    /// Returns a group that has a majority only with this node, and would have one without it if all voters had caught up.
     async fn group_that_needs_this_node(&self) -> Option<GroupId> {
         if self.readiness().is_err() {
             return None;
@@ -50,15 +51,18 @@ impl NodeLifecycle {
         if staying.is_empty() {
             return None;
         }
-        let needs_this_node = |voters: BTreeSet<NodeId>| {
-            let staying_count = voters.intersection(&staying).count();
-            voters.contains(&self.context.replica.node_id()) && voters.len() > 2 && staying_count == voters.len() / 2
+        let needs_this_node = |group: &&Arc<RaftGroup>| {
+            let voters = group.voters();
+            let replies = voters.iter().filter_map(|voter| staying.get(voter));
+            let has_majority = replies.clone().count() >= voters.len() / 2;
+            let keeps_majority = replies.filter(|reply| reply.has_caught_up(group.group_id)).count() > voters.len() / 2;
+            voters.contains(&self.context.replica.node_id()) && voters.len() > 2 && has_majority && !keeps_majority
         };
-        self.context.groups.all().iter().find(|group| needs_this_node(group.voters())).map(|group| group.group_id)
+        self.context.groups.all().iter().find(needs_this_node).map(|group| group.group_id)
     }
 
     /// Returns the other nodes that are serving, and have not been asked to stop.
-    async fn staying_nodes(&self) -> BTreeSet<NodeId> {
+    async fn staying_nodes(&self) -> BTreeMap<NodeId, PingReply> {
         let others: Vec<(NodeId, String)> = {
             let roster = self.context.replica.roster();
             let up = roster
@@ -68,7 +72,7 @@ impl NodeLifecycle {
         };
         let pings = others.iter().map(async |(node, address)| {
             let reply = self.context.peers.ping(*node, address, self.context.config.route_lease).await?;
-            (!reply.fenced && !reply.is_stopping).then_some(*node)
+            (!reply.fenced && !reply.is_stopping).then_some((*node, reply))
         });
         join_all(pings).await.into_iter().flatten().collect()
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message as _;
+use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_schema::node::RetainPredecessor;
 use rollcall_schema::shard::{ShardBatch, ShardOutcome, Stale, shard_outcome};
@@ -19,6 +20,7 @@ use tokio::sync::{Notify, watch};
 use super::retained_writers::RetainedWriters;
 use super::spill::{SpillManager, SpillNamespace, SpillReadGuard};
 use crate::node::clock::LogClock;
+use crate::replica::progress::ReplicaProgress;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 
 /// How much more than its own size an entry spills. It is applied on a worker thread, which must not block for long.
@@ -65,6 +67,7 @@ pub struct ShardReplica {
     is_closed: AtomicBool,
     /// The index of the last applied entry.
     applied: watch::Sender<LogIndex>,
+    progress: Mutex<ReplicaProgress>,
     listener: Arc<dyn BatchListener>,
     retained_writers: Mutex<RetainedWriters>,
     /// Wakes the reader of each inbox, by client id.
@@ -120,6 +123,7 @@ impl ShardReplica {
             spill_failed: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             applied: watch::Sender::new(LogIndex(0)),
+            progress: Mutex::default(),
             listener,
             retained_writers: Mutex::default(),
             readers: Mutex::default(),
@@ -148,6 +152,32 @@ impl ShardReplica {
         // The channel never closes, because `self` holds the sender.
         let _ = self.applied().wait_for(|applied| *applied >= index || self.is_closed()).await;
         !self.is_closed()
+    }
+
+    /// Like [`Self::wait_applied`], but also returns false if this replica has not caught up. Read another one then.
+    pub(crate) async fn wait_until_readable(&self, index: LogIndex) -> bool {
+        let mut applied = self.applied();
+        let waiting = applied.wait_for(|applied| *applied >= index || self.is_closed() || !self.has_caught_up());
+        waiting.await.is_ok_and(|applied| *applied >= index) && !self.is_closed()
+    }
+
+    /// Records how far the leader, which may be this replica, has applied the log.
+    pub(crate) fn observe_leader(&self, leader_applied: LogIndex, now: BootTime) {
+        // The closure's result wakes those that wait for a replica which is behind.
+        self.applied.send_if_modified(|applied| {
+            let mut progress = self.progress.lock();
+            progress.observe(leader_applied, *applied, now);
+            !progress.has_caught_up()
+        });
+    }
+
+    /// Returns whether this replica [keeps up](super::progress) with its leader.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.progress.lock().has_caught_up()
+    }
+
+    pub(crate) fn behind_since(&self) -> Option<BootTime> {
+        self.progress.lock().behind_since()
     }
 
     pub(crate) fn is_closed(&self) -> bool {

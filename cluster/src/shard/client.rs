@@ -139,13 +139,12 @@ impl ShardClient {
     /// Returns whether a local replica can be relied on to apply this node's batches promptly. Otherwise callers are
     /// completed from the leader's response.
     ///
-    /// A learner is still catching up. And a replica that is moving away is not told when it has been removed from the
-    /// group.
-    fn has_voting_replica(&self) -> bool {
+    /// A replica that is moving away is not told when it has been removed from the group.
+    fn has_current_replica(&self) -> bool {
         let me = self.context.replica.node_id();
         let is_placed =
             self.context.replica.roster().placement(self.shard_id).is_some_and(|placement| placement.is_on(me));
-        is_placed && self.context.groups.get(self.shard_id).is_some_and(|group| group.voters().contains(&me))
+        is_placed && self.context.is_caught_up_voter(self.shard_id)
     }
 }
 
@@ -268,14 +267,14 @@ impl ShardProposalSource {
         let client = &self.client;
         let epoch = sequencer.epoch;
         let on_committed = |committed: &CommittedBatch| {
-            if !client.has_voting_replica() {
+            if !client.has_current_replica() {
                 client.clock.observe(committed.time);
                 client.on_batch_applied(epoch, number, committed.index, &committed.outcomes, &committed.predecessors);
             }
         };
         let BatchSequencer { leader_client, node_epoch, .. } = sequencer;
         tokio::select! {
-            () = leader_client.propose_until_settled(batch, &client.in_flight, client.has_voting_replica(), on_committed) => {}
+            () = leader_client.propose_until_settled(batch, &client.in_flight, client.has_current_replica(), on_committed) => {}
             _ = node_epoch.wait_for(|now| *now != epoch) => client.in_flight.abandon(),
         }
     }

@@ -24,8 +24,8 @@ pub(crate) async fn serve_inbox(
     mut credit: u32,
     chunks: mpsc::Sender<Result<wire::InboxChunk, Status>>,
 ) {
-    if !replica.wait_applied(open.index()).await {
-        let _ = chunks.send(Err(shard_moved())).await;
+    if !replica.wait_until_readable(open.index()).await {
+        let _ = chunks.send(Err(replica_unavailable())).await;
         return;
     }
     let locator = InboxLocator {
@@ -79,8 +79,8 @@ pub(crate) async fn serve_inbox(
 }
 
 /// Returns the error that makes the reader try another replica.
-pub(crate) fn shard_moved() -> Status {
-    Status::unavailable("the shard has moved off this node")
+pub(crate) fn replica_unavailable() -> Status {
+    Status::unavailable("the shard has moved off this node, or its replica is catching up")
 }
 
 pub(crate) fn data_loss(error: &io::Error) -> Status {
@@ -90,13 +90,13 @@ pub(crate) fn data_loss(error: &io::Error) -> Status {
 /// Returns one page of retained messages, once the replica has applied the requested index.
 ///
 /// # Errors
-/// If the shard has moved away, or a spilled message cannot be read back.
+/// If the replica has moved away or is catching up, or a spilled message cannot be read back.
 pub(crate) async fn serve_retained(
     replica: Arc<ShardReplica>,
     request: wire::ReadRetainedRequest,
 ) -> Result<wire::RetainedChunk, Status> {
-    if !replica.wait_applied(request.index()).await {
-        return Err(shard_moved());
+    if !replica.wait_until_readable(request.index()).await {
+        return Err(replica_unavailable());
     }
     let after = (!request.after_topic.is_empty()).then_some(request.after_topic.as_str());
     let before = (request.before_mark != 0).then_some(request.before_mark);

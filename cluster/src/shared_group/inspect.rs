@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::shard::ShardReplica;
 use crate::shard::read::retry_if_body_removed;
-use crate::shard::serve::{data_loss, shard_moved};
+use crate::shard::serve::{data_loss, replica_unavailable};
 
 /// A page ends before the message that would take it beyond this size, unless that is its first.
 const MAX_PAGE_BYTES: usize = 2 << 20;
@@ -24,8 +24,8 @@ pub(crate) async fn serve_group_depths(
     replica: &ShardReplica,
     request: &GroupDepthsRequest,
 ) -> Result<GroupDepthsReply, Status> {
-    if !replica.wait_applied(request.index()).await {
-        return Err(shard_moved());
+    if !replica.wait_until_readable(request.index()).await {
+        return Err(replica_unavailable());
     }
     let depths = request.inbox_ids.iter().map(|inbox_id| read_depth(replica, inbox_id)).collect::<Option<_>>();
     Ok(GroupDepthsReply { depths: depths.ok_or_else(|| Status::data_loss("failed to read the oldest message"))? })
@@ -63,8 +63,8 @@ pub(crate) async fn serve_group_messages(
     replica: &ShardReplica,
     request: &GroupMessagesRequest,
 ) -> Result<GroupMessagesReply, Status> {
-    if !replica.wait_applied(request.index()).await {
-        return Err(shard_moved());
+    if !replica.wait_until_readable(request.index()).await {
+        return Err(replica_unavailable());
     }
     let mut page = GroupMessagesReply::default();
     let mut after = request.after;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rollcall_access::AuthenticationOutage;
 use rollcall_cluster::forward::LINK_STALL_THRESHOLD;
-use rollcall_cluster::{Cluster, NodeFailure, NotReadyReason, SECOND_CLUSTER_ADVICE};
+use rollcall_cluster::{Cluster, MAX_REPLICA_LAG, NodeFailure, NotReadyReason, SECOND_CLUSTER_ADVICE};
 use rollcall_config::Config;
 use rollcall_telemetry::totals::parse_series;
 use rollcall_telemetry::{process, table};
@@ -27,6 +27,7 @@ pub(super) fn collect_node_warnings(state: &AdminState, cluster: &Cluster) -> Ve
         warnings.extend(stalled_link_warnings(cluster));
     }
     warnings.extend(second_cluster_warning(cluster));
+    warnings.extend(lagging_replicas_warning(cluster));
     warnings.extend(clock_warnings(cluster));
     warnings.extend(state.authentication_outages().into_iter().map(authentication_warning));
     warnings.extend(damage_warnings(cluster));
@@ -51,6 +52,13 @@ fn not_ready_warning(reason: NotReadyReason) -> Option<ClusterWarning> {
         NotReadyReason::Draining => return None,
     };
     Some(ClusterWarning::new(about, reason.to_string()))
+}
+
+fn lagging_replicas_warning(cluster: &Cluster) -> Option<ClusterWarning> {
+    let lagging = cluster.status().lagging_replicas().into_iter().filter(|(_, lag)| *lag > MAX_REPLICA_LAG);
+    let (shards, lags): (Vec<String>, Vec<Duration>) = lagging.unzip();
+    let text = format!("this node is catching up with {}. Stop no other node until then", shards.join(", "));
+    Some(ClusterWarning::new(WarningKind::ReplicaBehind, text).since(wall_ms_ago(lags.into_iter().max()?)))
 }
 
 fn second_cluster_warning(cluster: &Cluster) -> Option<ClusterWarning> {

@@ -169,7 +169,7 @@ impl AdminClient<'_> {
     }
 
     /// Waits until `nodes` nodes are up, the queried node serves clients, its Raft groups have leaders, and all groups
-    /// have `replicas` voters.
+    /// have `replicas` voters that have caught up.
     pub(super) fn wait_until_ready(&self, nodes: usize, replicas: usize, timeout: Duration) -> Result<(), CtlError> {
         let started_at = Instant::now();
         loop {
@@ -221,10 +221,12 @@ impl AdminClient<'_> {
         if let Some(node) = items(&nodes["items"]).iter().find(|node| node["leaving"] == true) {
             return Ok(Some(format!("{} is leaving the cluster", format_value(&node["name"]))));
         }
-        let voters = |group: &Value| group["voters"].as_array().map_or(0, Vec::len);
-        let under_replicated = groups.iter().find(|group| voters(group) < replicas);
-        Ok(under_replicated
-            .map(|group| format!("{} has {} of {replicas} replicas", format_value(&group["group"]), voters(group))))
+        // Older versions do not say which voters have caught up.
+        let count = |group: &Value| items(group.get("caught_up").unwrap_or(&group["voters"])).len();
+        let under_replicated = groups.iter().find(|group| count(group) < replicas);
+        Ok(under_replicated.map(|group| {
+            format!("{} has {} of {replicas} replicas that have caught up", format_value(&group["group"]), count(group))
+        }))
     }
 }
 
