@@ -7,6 +7,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SerialNumber,
 };
+use rollcall_x509::pem::PemFile;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
@@ -41,8 +42,19 @@ impl CertificateAuthority {
         Ok(PemPair { cert: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 
-    /// Loads an existing CA from its certificate and private key.
-    pub fn new(certificate: &CertificateFile, key: KeyPair) -> Result<Self, CertsError> {
+    /// Loads an existing CA from its private key, and the certificate in `bundle` that belongs to that key. `path` is only
+    /// used in error messages.
+    pub fn new(path: &Path, bundle: &PemFile, key: KeyPair) -> Result<Self, CertsError> {
+        for der in bundle.certificates()? {
+            let certificate = CertificateFile::from_der(path, &der)?;
+            if certificate.public_key == key.public_key_raw() {
+                return Self::with_certificate(&certificate, key);
+            }
+        }
+        Err(CertsError::ForeignAuthorityKey { path: path.into() })
+    }
+
+    fn with_certificate(certificate: &CertificateFile, key: KeyPair) -> Result<Self, CertsError> {
         let unusable =
             |error: rcgen::Error| CertsError::Unusable { path: certificate.path.clone(), reason: error.to_string() };
         Ok(CertificateAuthority {

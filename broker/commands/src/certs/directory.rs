@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rcgen::KeyPair;
 use rollcall_util::text;
+use rollcall_x509::pem::PemFile;
 
 use super::authority::{CertificateAuthority, PemPair, parse_private_key};
 use super::error::CertsError;
@@ -49,7 +50,7 @@ impl CertificateDir {
         if let Some(path) = [&cert, &key].into_iter().find(|path| !path.exists()) {
             return Err(CertsError::MissingAuthority { path: path.clone() });
         }
-        let authority = CertificateAuthority::new(&CertificateFile::read(&cert)?, read_key(&key)?)?;
+        let authority = CertificateAuthority::new(&cert, &PemFile::read(&cert)?, read_key(&key)?)?;
         Ok(CertificateDir { path: path.into(), authority })
     }
 

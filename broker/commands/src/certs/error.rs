@@ -18,6 +18,8 @@ pub enum CertsError {
     AlreadyExists { path: PathBuf },
     #[error("{path} is missing, and without it no certificates can be issued: run this where the authority was created", path = .path.display())]
     MissingAuthority { path: PathBuf },
+    #[error("ca.key does not belong to {path}, so nobody would accept what it signs: use the key of that authority", path = .path.display())]
+    ForeignAuthorityKey { path: PathBuf },
     #[error("the certificate cannot be created: {0}")]
     Issue(#[from] rcgen::Error),
     #[error("a client's name may only contain letters, digits and . _ - @, because it is also the name of a file")]

@@ -45,6 +45,7 @@ impl CertificateSubject {
 pub struct CertificateFile {
     pub path: PathBuf,
     pub der: CertificateDer<'static>,
+    pub(super) public_key: Vec<u8>,
     pub subject: CertificateSubject,
     /// When the certificate expires.
     pub not_after: SystemTime,
@@ -60,10 +61,13 @@ impl CertificateFile {
 
     /// Parses the first certificate in `contents`. `path` is only stored and used in error messages.
     pub fn parse(path: &Path, contents: &PemFile) -> Result<Self, CertsError> {
-        let unusable = |reason: String| CertsError::Unusable { path: path.into(), reason };
         let chain = contents.certificates()?;
-        let first = chain.first().ok_or_else(|| PemError::NoCertificate { path: path.into() })?;
-        let (_, parsed) = X509Certificate::from_der(first).map_err(|error| unusable(error.to_string()))?;
+        Self::from_der(path, chain.first().ok_or_else(|| PemError::NoCertificate { path: path.into() })?)
+    }
+
+    pub(super) fn from_der(path: &Path, der: &CertificateDer<'static>) -> Result<Self, CertsError> {
+        let unusable = |reason: String| CertsError::Unusable { path: path.into(), reason };
+        let (_, parsed) = X509Certificate::from_der(der).map_err(|error| unusable(error.to_string()))?;
         let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default();
         let names = parsed.subject_alternative_name().map_err(|error| unusable(error.to_string()))?;
         let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(host_from_alt_name).collect();
@@ -73,7 +77,8 @@ impl CertificateFile {
         let purposes = server.into_iter().chain(client).collect();
         Ok(CertificateFile {
             path: path.into(),
-            der: first.clone(),
+            der: der.clone(),
+            public_key: parsed.public_key().subject_public_key.data.to_vec(),
             subject: CertificateSubject { name: name.to_owned(), hosts, purposes },
             not_after: parsed.validity().not_after.to_datetime().into(),
             is_ca: parsed.is_ca(),

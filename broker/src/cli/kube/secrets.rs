@@ -62,8 +62,10 @@ impl CertificateSecret {
                 (generated.cert, generated.key)
             }
         };
+        let label = self.error_label("ca.crt");
         let authority = CertificateAuthority::new(
-            &self.parse_certificate("ca.crt", &cert)?,
+            &label,
+            &PemFile::new(&label, cert.as_str()),
             parse_private_key(&self.error_label("ca.key"), &key)?,
         )?;
         let existing = stored.value("tls.crt")?.map(|cert| self.parse_certificate("tls.crt", &cert)).transpose()?;
