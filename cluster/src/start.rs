@@ -3,6 +3,7 @@
 mod unavailable;
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
@@ -67,7 +68,7 @@ use crate::shared_group::link::SharedGroupLinks;
 use crate::transport::addresses::AddressBook;
 use crate::transport::forward::direct::serve_direct_links;
 use crate::transport::forward::{InboundLinks, OutboundLinks};
-use crate::transport::identity::{RecentCallers, check_recipient_header};
+use crate::transport::identity::check_recipient_header;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::{MAX_RPC_MESSAGE_BYTES, PeerConnections};
 use crate::transport::protocol;
@@ -200,8 +201,8 @@ impl Cluster {
             replica,
             groups,
             leader_service,
+            callers: peers.callers(),
             peers,
-            callers: RecentCallers::default(),
             leases,
             files: Arc::new(files),
             presence,
@@ -342,7 +343,7 @@ async fn replace_unusable_data(
     stored: StoredData,
 ) -> Result<StoredData, DiskError> {
     let peers = PeerConnections::new(config, tls);
-    let callers = RecentCallers::default();
+    let callers = peers.callers();
     let replacing: BoxFuture<'_, Result<(), DiskError>> = match stored {
         StoredData::Repairable { data_dir, cause } => {
             Box::pin(set_aside_if_replicated(config, &peers, &callers, data_dir, cause))
@@ -539,7 +540,7 @@ async fn serve(server: NodeService, connections: ReceiverStream<io::Result<NodeS
     let callers = server.context.callers.clone();
     let check_headers = move |request| {
         let request = protocol::check_protocol_version(request)?;
-        callers.record(request.metadata());
+        callers.record(request.metadata(), request.extensions().get::<Option<IpAddr>>().copied().flatten());
         check_recipient_header(request.metadata(), me)?;
         Ok(request)
     };

@@ -3,6 +3,7 @@
 
 pub(crate) mod addresses;
 mod channel;
+mod dial;
 pub mod forward;
 pub(crate) mod handshake_limiter;
 pub(crate) mod identity;
@@ -13,3 +14,4 @@ pub(crate) mod protocol;
 pub(crate) mod relay;
 pub(crate) mod rpc;
 pub(crate) mod socket;
+mod tls_failures;

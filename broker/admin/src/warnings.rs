@@ -15,6 +15,7 @@ mod rates;
 mod sinks;
 mod trends;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::{Json, extract::State};
@@ -78,6 +79,9 @@ pub(crate) struct NodeReport {
     /// Each is parsed separately, because a later version may know more kinds.
     #[serde(default)]
     warnings: Vec<Value>,
+    /// Why a certificate keeps this node from calling others, by their names. Only leaders call a node that is down.
+    #[serde(default)]
+    rejected_nodes: BTreeMap<String, String>,
     #[serde(flatten)]
     clients: NodeClientProblems,
 }
@@ -89,6 +93,7 @@ impl NodeReport {
         Ok(NodeReport {
             node: cluster.config().node_name.clone(),
             warnings: warnings.iter().map(|warning| serde_json::json!(warning)).collect(),
+            rejected_nodes: cluster.status().rejected_nodes(),
             clients: NodeClientProblems::local(state)?,
         })
     }
@@ -137,7 +142,8 @@ pub(crate) fn render_warning_metrics(state: &AdminState) -> String {
 fn evaluate_conditions(state: &AdminState, reports: &[NodeReport]) -> Result<Vec<ClusterWarning>, Problem> {
     let cluster = state.cluster()?;
     let roster = cluster.roster().clone();
-    let mut warnings = membership::collect_membership_warnings(cluster, &roster);
+    let rejected = reports.iter().flat_map(|report| report.rejected_nodes.clone()).collect();
+    let mut warnings = membership::collect_membership_warnings(cluster, &roster, &rejected);
     warnings.extend(merge_node_warnings(reports));
     warnings.extend_from_slice(&state.monitor_findings.load().about_cluster);
     warnings.extend(sinks::collect_sink_warnings(cluster, &roster));

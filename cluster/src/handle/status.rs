@@ -275,6 +275,15 @@ impl ClusterStatus {
         self.context.leader_service.leader_term()
     }
 
+    /// Returns the names of the members that run, but that this node cannot call because of a certificate, with the reasons.
+    pub fn rejected_nodes(&self) -> BTreeMap<String, String> {
+        let roster = self.context.replica.roster();
+        roster
+            .nodes()
+            .filter_map(|node| Some((node.name.clone(), self.context.peers.tls_failure(&node.rpc_address)?)))
+            .collect()
+    }
+
     /// Returns the addresses of another cluster of the same name that shares its origin or an address with this one.
     pub fn other_cluster_addresses(&self) -> Vec<String> {
         self.context.other_cluster.borrow().clone()

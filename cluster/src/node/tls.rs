@@ -9,9 +9,10 @@ use arc_swap::ArcSwap;
 use metrics::Gauge;
 use parking_lot::Mutex;
 use rollcall_x509::pem::{PemError, PemFile, ReloadStatus, chain_expiry_secs, reload_periodically};
-use rollcall_x509::{ChainVerifier, ClientVerifier, ServerVerifier};
+use rollcall_x509::{ChainError, ChainVerifier, CheckedChain, ClientVerifier, ServerVerifier};
 use rustls::client::Resumption;
 use rustls::crypto::ring;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
@@ -34,6 +35,11 @@ pub struct NodeTlsConfig {
 pub enum NodeTlsError {
     #[error(transparent)]
     Pem(#[from] PemError),
+    #[error(
+        "cluster.tls.cert is not signed by an authority in cluster.tls.ca, so no other node would accept it ({0}): issue it \
+         again with the key of that authority"
+    )]
+    ForeignCertificate(ChainError),
     #[error("TLS between nodes cannot be set up: {0}")]
     ProtocolVersions(rustls::Error),
 }
@@ -67,8 +73,9 @@ impl RustlsConfigs {
         let trusted = Arc::new(ca.trusted_certificates()?);
         let own = cert.certified_key(key)?;
         let expires_at = chain_expiry_secs(&own);
-        let own = Arc::new(SingleCertAndKey::from(own));
         let trust = Arc::new(ChainVerifier::new(trusted.clone()));
+        check_signatures(&trust, &own.cert)?;
+        let own = Arc::new(SingleCertAndKey::from(own));
         let verifier = Arc::new(ClientVerifier { trust, is_mandatory: true });
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(NodeTlsError::ProtocolVersions)?;
@@ -120,6 +127,16 @@ impl NodeTlsContext {
         let interval = self.files.reload_interval;
         let poll = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.current.load().expires_at };
         reload_periodically("cluster.tls", interval, expiry, failing, poll).await;
+    }
+}
+
+/// Checks that the signatures of this node's own chain lead to a trusted authority. Its dates are left to the peers, because
+/// this node's clock may be wrong.
+fn check_signatures(trust: &ChainVerifier, chain: &[CertificateDer<'_>]) -> Result<(), NodeTlsError> {
+    let checked = chain.split_first().map(|(own, issuers)| trust.verify_client(own, issuers, UnixTime::now()));
+    match checked {
+        Some(CheckedChain { authority: None, path: Err(error) }) => Err(NodeTlsError::ForeignCertificate(error)),
+        Some(_) | None => Ok(()),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::transport::socket::IncomingConnections;
 /// returns, and closes its connections when it is dropped.
 pub(super) async fn reject_requests(connections: &mut IncomingConnections, callers: RecentCallers) -> Infallible {
     let service = service_fn(move |request: Request<Body>| {
-        callers.record(&MetadataMap::from_headers(request.into_parts().0.headers));
+        callers.record(&MetadataMap::from_headers(request.into_parts().0.headers), None);
         let response: Response<Body> = Status::unavailable("this node cannot open its data yet").into_http();
         ready(Ok::<_, Infallible>(response))
     });

@@ -25,11 +25,11 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tower::{Service, service_fn};
 
+use super::dial::{DialOrder, Dialer};
 use super::identity::{CALLER_HEADER, RECIPIENT_HEADER, is_wrong_recipient};
 use super::log_once::LogOnce;
 use super::protocol::user_agent;
-use super::socket::{NodeSocket, connect};
-use crate::node::tls::NodeTlsContext;
+use super::socket::NodeSocket;
 
 /// The delay before the next connection after one to the wrong node, which may stay at that address for minutes.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
@@ -38,8 +38,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct ChannelSettings {
     /// This node's `cluster.rpc_advertise`.
     pub own_address: Option<HeaderValue>,
-    pub connect_timeout: Duration,
-    pub tls: Option<Arc<NodeTlsContext>>,
+    pub dialer: Dialer,
     pub log_once: LogOnce,
 }
 
@@ -73,7 +72,7 @@ impl PeerChannel {
         // The scheme is always `http`, because the connector does the encryption.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .user_agent(user_agent())?
-            .connect_timeout(settings.connect_timeout + RECONNECT_DELAY)
+            .connect_timeout(settings.dialer.connect_timeout + RECONNECT_DELAY)
             .http2_keep_alive_interval(Duration::from_secs(1))
             .keep_alive_timeout(Duration::from_secs(3))
             .keep_alive_while_idle(true)
@@ -104,7 +103,10 @@ impl ChannelState {
         if !delay.is_zero() {
             sleep(delay).await;
         }
-        let socket = connect(self.address.clone(), self.settings.tls.clone(), self.settings.connect_timeout).await?;
+        // Each connection to the wrong node reverses the order.
+        let is_reversed = self.disconnects.load(Ordering::Acquire) % 2 == 1;
+        let order = if is_reversed { DialOrder::CallerAddressFirst } else { DialOrder::NameFirst };
+        let socket = self.settings.dialer.connect(&self.address, order).await?;
         Ok(ClosableSocket { socket, disconnects: self.disconnects.load(Ordering::Acquire), channel: self })
     }
 
@@ -166,7 +168,12 @@ impl AsyncRead for ClosableSocket {
         if self.channel.disconnects.load(Ordering::Acquire) != self.disconnects {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it has reached the wrong node")));
         }
-        Pin::new(&mut self.socket).poll_read(cx, into)
+        let result = Pin::new(&mut self.socket).poll_read(cx, into);
+        // In TLS 1.3, a client learns only from its first read that its certificate was rejected.
+        if let Poll::Ready(Err(error)) = &result {
+            self.channel.settings.dialer.tls_failures.record(&self.channel.address, error);
+        }
+        result
     }
 }
 

@@ -4,6 +4,7 @@
 //! new id. So the receiver rejects a request for another id, and the caller then [connects again](super::channel).
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +21,9 @@ pub(super) const CALLER_HEADER: &str = "rollcall-caller";
 pub(super) const RECIPIENT_HEADER: &str = "rollcall-recipient";
 /// How a node rejects a request for another id. Callers recognize this text, which older versions use too.
 const WRONG_RECIPIENT: &str = "the request is addressed to a different node id";
-/// How long a caller is remembered. Nodes call their members at least once a second.
+/// How long a caller counts as recent. Nodes call their members at least once a second.
 const CALLER_TTL: Duration = Duration::from_secs(10);
-/// How many callers are remembered. Further ones are ignored.
+/// How many callers are remembered. A further one replaces the least recent.
 const MAX_RECENT_CALLERS: usize = 64;
 
 /// Rejects a request that is meant for another node than `me`.
@@ -43,33 +44,41 @@ pub(super) fn is_wrong_recipient(status: &Status) -> bool {
 /// The addresses of the nodes that have recently called this one. A node that has lost its data, and has no `cluster.peers`,
 /// finds its cluster through them. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct RecentCallers(Arc<watch::Sender<BTreeMap<String, BootTime>>>);
+pub(crate) struct RecentCallers(Arc<watch::Sender<BTreeMap<String, LastCall>>>);
+
+struct LastCall {
+    at: BootTime,
+    source: Option<IpAddr>,
+}
 
 impl RecentCallers {
-    /// Records the caller that a request's headers name.
-    pub(crate) fn record(&self, headers: &MetadataMap) {
+    /// Records the caller that a request's headers name, and the IP address from which the request has come.
+    pub(crate) fn record(&self, headers: &MetadataMap, source: Option<IpAddr>) {
         let Some(address) = headers.get(CALLER_HEADER).and_then(|address| address.to_str().ok()) else { return };
-        let now = boottime();
+        let call = LastCall { at: boottime(), source };
         self.0.send_modify(|callers| {
-            if let Some(called_at) = callers.get_mut(address) {
-                *called_at = now;
+            if let Some(last) = callers.get_mut(address) {
+                *last = call;
                 return;
             }
-            callers.retain(|_, called_at| now < *called_at + CALLER_TTL);
-            if callers.len() < MAX_RECENT_CALLERS {
-                callers.insert(address.to_owned(), now);
+            let oldest = callers.iter().min_by_key(|(_, last)| last.at).map(|(address, _)| address.clone());
+            if let Some(oldest) = oldest.filter(|_| callers.len() >= MAX_RECENT_CALLERS) {
+                callers.remove(&oldest);
             }
+            callers.insert(address.to_owned(), call);
         });
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
         let now = boottime();
         let callers = self.0.borrow();
-        callers
-            .iter()
-            .filter(|(_, called_at)| now < **called_at + CALLER_TTL)
-            .map(|(address, _)| address.clone())
-            .collect()
+        callers.iter().filter(|(_, last)| now < last.at + CALLER_TTL).map(|(address, _)| address.clone()).collect()
+    }
+
+    /// Returns the IP address from which the node that advertises a host name has last called, with the advertised port.
+    pub(super) fn last_socket_address(&self, advertised: &str) -> Option<SocketAddr> {
+        let (_, port) = advertised.rsplit_once(':').filter(|_| advertised.parse::<SocketAddr>().is_err())?;
+        Some(SocketAddr::new(self.0.borrow().get(advertised)?.source?, port.parse().ok()?))
     }
 
     /// Returns a receiver that is notified of each call.
@@ -99,7 +108,7 @@ mod tests {
     fn number_of_callers_is_limited() {
         let callers = RecentCallers::default();
         for port in 0..2 * MAX_RECENT_CALLERS {
-            callers.record(&headers(CALLER_HEADER, &format!("node:{port}")));
+            callers.record(&headers(CALLER_HEADER, &format!("node:{port}")), None);
         }
         assert_eq!(callers.addresses().len(), MAX_RECENT_CALLERS);
     }

@@ -11,9 +11,12 @@ use rollcall_schema::node::{PeerReply, PeerRequest, PingReply, PingRequest};
 use tokio::time::timeout;
 
 use super::channel::{ChannelSettings, PeerChannel};
+use super::dial::{DialOrder, Dialer};
+use super::identity::RecentCallers;
 use super::log_once::LogOnce;
 use super::peer_stream::{MessageStream, PeerStream};
-use super::socket::{NodeSocket, connect};
+use super::socket::NodeSocket;
+use super::tls_failures::TlsFailures;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::tls::NodeTlsContext;
 use crate::transport::rpc::node_client::NodeClient;
@@ -49,11 +52,25 @@ impl PeerConnections {
     pub(crate) fn new(config: &ClusterNodeConfig, tls: Option<Arc<NodeTlsContext>>) -> Self {
         let settings = ChannelSettings {
             own_address: config.rpc_advertise.parse().ok(),
-            connect_timeout: config.rpc_timeout,
-            tls,
+            dialer: Dialer {
+                connect_timeout: config.rpc_timeout,
+                tls,
+                callers: RecentCallers::default(),
+                tls_failures: TlsFailures::default(),
+            },
             log_once: LogOnce::default(),
         };
         PeerConnections { channels: Arc::default(), streams: Arc::default(), settings: Arc::new(settings) }
+    }
+
+    /// Returns the record of incoming calls, from which these connections learn where a node has moved.
+    pub(crate) fn callers(&self) -> RecentCallers {
+        self.settings.dialer.callers.clone()
+    }
+
+    /// Returns why a certificate has recently prevented a connection to `address`.
+    pub(crate) fn tls_failure(&self, address: &str) -> Option<String> {
+        self.settings.dialer.tls_failures.recent(address)
     }
 
     /// Returns a pool with the same settings and its own connections, which end with it.
@@ -119,7 +136,7 @@ impl PeerConnections {
             return Ok(stream.clone());
         }
         let client = self.client(node, address)?;
-        let connect_timeout = self.settings.connect_timeout;
+        let connect_timeout = self.settings.dialer.connect_timeout;
         let stream = PeerStream::open(|requests| open_append_rpc(client, requests, connect_timeout));
         by_address.insert(address.to_owned(), stream.clone());
         Ok(stream)
@@ -132,7 +149,7 @@ impl PeerConnections {
 
     /// Opens a socket that is not used for gRPC.
     pub(super) async fn connect_socket(&self, address: &str) -> std::io::Result<NodeSocket> {
-        connect(address.to_owned(), self.settings.tls.clone(), self.settings.connect_timeout).await
+        self.settings.dialer.connect(address, DialOrder::NameFirst).await
     }
 }
 

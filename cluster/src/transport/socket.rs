@@ -1,15 +1,14 @@
-//! Opens and accepts the sockets between nodes, with or without TLS.
+//! The sockets between nodes, with or without TLS, and how they are accepted.
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use rollcall_util::net::{TcpListener, TcpStream};
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
@@ -46,7 +45,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncReadWrite for T {}
 /// A connection to another node, with or without TLS.
 pub(crate) enum NodeSocket {
     Plain(TcpStream),
-    Encrypted(Box<dyn AsyncReadWrite>),
+    /// With the peer's address, if the peer has opened it.
+    Encrypted(Box<dyn AsyncReadWrite>, Option<IpAddr>),
 }
 
 /// The connections of other nodes that have completed their handshakes, by protocol.
@@ -56,16 +56,25 @@ pub(crate) struct IncomingConnections {
 }
 
 impl Connected for NodeSocket {
-    type ConnectInfo = ();
+    type ConnectInfo = Option<IpAddr>;
 
-    fn connect_info(&self) {}
+    fn connect_info(&self) -> Option<IpAddr> {
+        match self {
+            NodeSocket::Plain(stream) => peer_ip(stream),
+            NodeSocket::Encrypted(_, peer) => *peer,
+        }
+    }
+}
+
+fn peer_ip(stream: &TcpStream) -> Option<IpAddr> {
+    Some(stream.system_socket()?.peer_addr().ok()?.ip().to_canonical())
 }
 
 impl AsyncRead for NodeSocket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             NodeSocket::Plain(stream) => Pin::new(stream).poll_read(cx, into),
-            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_read(cx, into),
+            NodeSocket::Encrypted(stream, _) => Pin::new(stream).poll_read(cx, into),
         }
     }
 }
@@ -74,21 +83,21 @@ impl AsyncWrite for NodeSocket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             NodeSocket::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
-            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_write(cx, bytes),
+            NodeSocket::Encrypted(stream, _) => Pin::new(stream).poll_write(cx, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             NodeSocket::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_flush(cx),
+            NodeSocket::Encrypted(stream, _) => Pin::new(stream).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             NodeSocket::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_shutdown(cx),
+            NodeSocket::Encrypted(stream, _) => Pin::new(stream).poll_shutdown(cx),
         }
     }
 
@@ -99,48 +108,16 @@ impl AsyncWrite for NodeSocket {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             NodeSocket::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bytes),
-            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_write_vectored(cx, bytes),
+            NodeSocket::Encrypted(stream, _) => Pin::new(stream).poll_write_vectored(cx, bytes),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
             NodeSocket::Plain(stream) => stream.is_write_vectored(),
-            NodeSocket::Encrypted(stream) => stream.is_write_vectored(),
+            NodeSocket::Encrypted(stream, _) => stream.is_write_vectored(),
         }
     }
-}
-
-/// Connects to `address`, which is `host:port`. With TLS, the peer's certificate must be valid for that host.
-pub(crate) async fn connect(
-    address: String,
-    tls: Option<Arc<NodeTlsContext>>,
-    max_wait: Duration,
-) -> io::Result<NodeSocket> {
-    let found = rollcall_util::dns::resolve(&address).await?;
-    let stream = connect_to_first_reachable(&found, max_wait).await?;
-    stream.set_nodelay(true)?;
-    let Some(tls) = tls else { return Ok(NodeSocket::Plain(stream)) };
-    let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let name = ServerName::try_from(host.to_owned()).map_err(|error| io::Error::other(format!("{host}: {error}")))?;
-    let encrypted = tls.connector().connect(name, stream).await;
-    let encrypted = encrypted.map_err(|error| io::Error::new(error.kind(), format!("TLS to {address}: {error}")))?;
-    Ok(NodeSocket::Encrypted(Box::new(encrypted)))
-}
-
-/// Tries the addresses in turn, each with an equal share of `max_wait`, so that an unresponsive one leaves time for the
-/// next.
-async fn connect_to_first_reachable(addresses: &[SocketAddr], max_wait: Duration) -> io::Result<TcpStream> {
-    let mut last_error = io::Error::other("the host name resolves to no address");
-    for address in addresses {
-        match timeout(max_wait / addresses.len() as u32, TcpStream::connect(*address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => last_error = error,
-            Err(elapsed) => last_error = elapsed.into(),
-        }
-    }
-    Err(last_error)
 }
 
 /// Spawns the task that accepts connections from other nodes, and returns those that have completed their handshakes.
@@ -244,7 +221,8 @@ async fn handshake(
             Ok(mut stream) => {
                 // An error is left to the gRPC server, because it only means that the peer has gone.
                 let first_byte = stream.fill_buf().await.ok().and_then(|bytes| bytes.first().copied());
-                Ok((NodeSocket::Encrypted(Box::new(stream)), first_byte))
+                let peer = peer_ip(stream.get_ref().0);
+                Ok((NodeSocket::Encrypted(Box::new(stream), peer), first_byte))
             }
             // rustls has already written the alert with the reason.
             Err((reason, stream)) => Err(HandshakeRejection { reason, final_response: Some((stream, Vec::new())) }),
@@ -288,34 +266,6 @@ mod tests {
     use tokio_stream::StreamExt as _;
 
     use super::*;
-
-    #[tokio::test]
-    async fn connect_falls_back_when_first_address_times_out() {
-        let bind = || {
-            let socket = TcpSocket::new_v4().expect("failed to create socket");
-            socket.bind(([127, 0, 0, 1], 0).into()).expect("failed to bind");
-            socket
-        };
-        let full = bind().listen(0).expect("failed to listen");
-        let silent = full.local_addr().expect("failed to get socket address");
-        let mut waiting = Vec::new();
-        // Fill the listener's backlog, so that further connection attempts hang.
-        while let Ok(stream) = timeout(Duration::from_millis(200), TcpStream::connect(silent)).await {
-            waiting.push(stream.expect("failed to connect"));
-        }
-        let error = connect_to_first_reachable(&[silent], Duration::from_millis(100))
-            .await
-            .err()
-            .expect("connecting should time out");
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        let listener = bind().listen(8).expect("failed to listen");
-        let open = listener.local_addr().expect("failed to get socket address");
-        let reached = connect_to_first_reachable(&[silent, open], Duration::from_secs(1))
-            .await
-            .expect("failed to connect to second address");
-        let (_, peer) = listener.accept().await.expect("failed to accept");
-        assert_eq!(reached.local_addr().expect("failed to get socket address"), peer);
-    }
 
     #[tokio::test]
     async fn stalled_handshakes_do_not_block_other_addresses() {

@@ -47,6 +47,8 @@ warning_kinds! {
         "runbooks#two-clusters", ["NeedsAttention"];
     ShardWithoutMajority: "shard_without_majority", "Too many nodes are down: some clients cannot connect",
         "runbooks#rollcallnoleader", ["NoLeader"];
+    NodeRejected: "node_rejected", "A node is kept out by a certificate",
+        "recovery#replace-the-nodes-certificates", ["NodeMissing"];
     NodeSilent: "node_silent", "One node is down",
         "runbooks#rollcalldown", ["Down", "NodeMissing"];
     NodeStopped: "node_stopped", "One node is out of service",

@@ -1,22 +1,33 @@
 //! Warnings about the nodes and Raft groups of the cluster, as this node sees them.
 
+use std::collections::BTreeMap;
+
 use rollcall_cluster::{Cluster, RaftGroupStatus};
 use rollcall_core::node_query::is_responding;
 use rollcall_schema::ids::NodeId;
-use rollcall_schema::roster::{NodeState, ShardPlacement};
+use rollcall_schema::roster::{NodeRecord, NodeState, ShardPlacement};
 use rollcall_state::roster::Roster;
 
 use super::{ClusterWarning, WarningKind, wall_ms_ago};
 
-pub(super) fn collect_membership_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
+/// `rejected` says why a certificate keeps a node out, by its name.
+pub(super) fn collect_membership_warnings(
+    cluster: &Cluster,
+    roster: &Roster,
+    rejected: &BTreeMap<String, String>,
+) -> Vec<ClusterWarning> {
     let mut warnings = Vec::from_iter(no_majority_warning(cluster));
     if warnings.is_empty() {
-        let silent = unresponsive_node_warnings(cluster, roster);
+        let nodes: Vec<&NodeRecord> = roster.nodes().filter(|node| !rejected.contains_key(&node.name)).collect();
+        let silent = unresponsive_node_warnings(cluster, &nodes);
         let since = silent.iter().filter_map(|warning| warning.since).max();
         warnings.extend(shards_without_majority_warning(cluster, roster, since));
         warnings.extend(silent);
-        warnings.extend(stopped_node_warnings(cluster, roster));
+        warnings.extend(stopped_node_warnings(cluster, &nodes));
     }
+    // A stale DNS entry also fails a handshake, but the node is then reached at another address.
+    let is_missing = |name: &str| roster.node_named(name).is_some_and(|node| !is_responding(cluster, node));
+    warnings.extend(rejected.iter().filter(|(name, _)| is_missing(name)).map(rejected_node_warning));
     warnings.extend(slow_disk_warnings(cluster));
     warnings.extend(zone_loss_majority_warnings(cluster, roster));
     warnings.extend(missing_peers_warnings(cluster));
@@ -41,9 +52,14 @@ fn no_majority_warning(cluster: &Cluster) -> Option<ClusterWarning> {
     Some(ClusterWarning::new(WarningKind::NoMajority, text).since(wall_ms_ago(silence)))
 }
 
+fn rejected_node_warning((name, reason): (&String, &String)) -> ClusterWarning {
+    let text = format!("{name} is running, but {reason}. Compare cluster.tls.cert and cluster.tls.ca on all nodes");
+    ClusterWarning::new(WarningKind::NodeRejected, text)
+}
+
 /// Returns a warning for each other node that is down or does not respond.
-fn unresponsive_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
-    let silent = roster.nodes().filter_map(|node| {
+fn unresponsive_node_warnings(cluster: &Cluster, nodes: &[&NodeRecord]) -> Vec<ClusterWarning> {
+    let silent = nodes.iter().filter_map(|node| {
         let since = match node.state() {
             NodeState::Down => node.state_since_ms,
             _ => wall_ms_ago(cluster.status().silence_of(node.id())?),
@@ -59,8 +75,8 @@ fn unresponsive_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<Cluster
 }
 
 /// Returns a warning for each node that is draining or was stopped, and is expected back.
-fn stopped_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
-    let expected = roster.nodes().filter(|node| !node.leaving && cluster.status().silence_of(node.id()).is_none());
+fn stopped_node_warnings(cluster: &Cluster, nodes: &[&NodeRecord]) -> Vec<ClusterWarning> {
+    let expected = nodes.iter().filter(|node| !node.leaving && cluster.status().silence_of(node.id()).is_none());
     let stopped = expected.filter_map(|node| {
         let state = match node.state() {
             NodeState::Draining => "is draining",

@@ -343,9 +343,9 @@ async fn new_node_epoch_gets_new_link() {
 fn direct_link_socket(replica: Arc<RosterReplica>, config: ClusterNodeConfig) -> NodeSocket {
     let (near, far) = tokio::io::duplex(64);
     let (accepted, sockets) = tokio::sync::mpsc::channel(1);
-    assert!(accepted.try_send(NodeSocket::Encrypted(Box::new(far))).is_ok());
+    assert!(accepted.try_send(NodeSocket::Encrypted(Box::new(far), None)).is_ok());
     tokio::spawn(direct::serve_direct_links(sockets, Arc::default(), replica, Arc::new(config)));
-    NodeSocket::Encrypted(Box::new(near))
+    NodeSocket::Encrypted(Box::new(near), None)
 }
 
 #[tokio::test(start_paused = true)]
@@ -369,7 +369,7 @@ async fn direct_link_delivers_and_acknowledges_frames_and_survives_idling() {
 async fn direct_link_ends_when_the_receiver_falls_silent() {
     let (near, mut far) = tokio::io::duplex(64);
     far.write_all(b"LINK/\x02").await.unwrap();
-    let (_writer, mut acks) = direct::open(NodeSocket::Encrypted(Box::new(near))).await.unwrap();
+    let (_writer, mut acks) = direct::open(NodeSocket::Encrypted(Box::new(near), None)).await.unwrap();
     assert!(matches!(timeout(Duration::from_secs(5), acks.next()).await, Ok(None)));
 }
 
@@ -378,7 +378,7 @@ async fn direct_link_is_not_opened_to_an_http2_server() {
     let (near, mut far) = tokio::io::duplex(64);
     let settings_frame = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     far.write_all(&settings_frame).await.unwrap();
-    assert!(direct::open(NodeSocket::Encrypted(Box::new(near))).await.is_err());
+    assert!(direct::open(NodeSocket::Encrypted(Box::new(near), None)).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
