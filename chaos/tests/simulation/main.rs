@@ -80,6 +80,13 @@ fn cluster_with_tls_is_upgraded_after_a_rollback() {
 }
 
 #[test]
+fn slow_copies_drills_and_two_lost_disks_lose_nothing() {
+    let script =
+        "test-backup,grow-with-slow-copies,change-subscriptions,grow-to-five,restart-with-slow-copies,lose-two-disks";
+    run_procedures(script, 2).unwrap();
+}
+
+#[test]
 fn same_seed_gives_same_history() {
     assert_eq!(run_in_subprocess(RunKind::Faults, 1).unwrap(), run_in_subprocess(RunKind::Faults, 1).unwrap());
 }

@@ -8,7 +8,10 @@ mod certificates;
 mod disturbance;
 mod messages;
 mod nodes;
+mod recovery;
+mod slow_copies;
 mod steps;
+mod subscriptions;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};

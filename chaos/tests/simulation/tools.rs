@@ -3,13 +3,16 @@
 use std::num::NonZeroU32;
 
 use rollcall_cluster::backup::BackupRecords;
-use rollcall_cluster::recover::{RecoveryTarget, recover};
+use rollcall_cluster::recover::{RecoveryPlan, RecoveryTarget, SurvivorReport, recover, report};
 use rollcall_cluster::restore::restore;
 use rollcall_config::Config;
+use tokio::sync::oneshot;
 
 pub enum OfflineTool {
-    /// `rollcall recover --accept-data-loss`
-    Recover,
+    /// `rollcall recover --report`
+    Report(oneshot::Sender<SurvivorReport>),
+    /// `rollcall recover --survivors FILE --accept-data-loss --discard-lost-shards`
+    Recover(RecoveryPlan),
     /// `rollcall restore`, with the bytes of the backup and the value of `--shards`.
     Restore(Vec<u8>, Option<NonZeroU32>),
 }
@@ -23,7 +26,8 @@ impl OfflineTool {
             rpc_address: config.cluster.advertised_rpc(),
         };
         match self {
-            Self::Recover => recover(&target).await?,
+            Self::Report(output) => drop(output.send(report(&target).await?)),
+            Self::Recover(plan) => recover(&target, &plan).await?,
             Self::Restore(backup, shards) => {
                 restore(BackupRecords::open(&backup[..])?, &target, shards, &mut |_| None).await?
             }

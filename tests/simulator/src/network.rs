@@ -20,6 +20,9 @@ use crate::{clock, disk};
 const MAX_HEALTHY_LATENCY_MS: u64 = 6;
 const DEFAULT_SOCKET_BUFFER_BYTES: usize = 4 << 20;
 const FIRST_EPHEMERAL_PORT: u64 = 10_000;
+/// A connection carries a bulk transfer once it has sent this much, and [`BULK_RATIO`] times what it has received.
+const MIN_BULK_BYTES: usize = 32 << 10;
+const BULK_RATIO: usize = 20;
 const CLIENT_SIDE: usize = 0;
 const SERVER_SIDE: usize = 1;
 
@@ -40,6 +43,8 @@ pub struct Network {
     port_owners: BTreeMap<u16, usize>,
     /// Stands for DNS: a new connection to one of these ports reaches the port that it is mapped to.
     pub aliases: BTreeMap<u16, u16>,
+    /// Bulk transfers to this node make no progress, while its other connections work.
+    pub slow_receiver: Option<usize>,
     listeners: BTreeMap<u16, AcceptQueue>,
     connections: BTreeMap<u64, [Socket; 2]>,
     /// The sockets that have segments in flight.
@@ -59,6 +64,7 @@ struct Socket {
     port: u16,
     /// What this socket has sent, with the times of arrival.
     in_flight: VecDeque<(Duration, Segment)>,
+    sent_bytes: usize,
     /// How many of the sent bytes the peer has not read.
     unread_bytes: usize,
     received: VecDeque<u8>,
@@ -94,8 +100,15 @@ impl Network {
         self.links.insert((Some(from), Some(to)), condition);
     }
 
+    /// Returns how many connections a node has opened or attempted to other nodes so far.
+    pub fn calls_to_other_nodes(&self, node: usize) -> usize {
+        let is_call = |[client, server]: &&[Socket; 2]| client.host == Some(node) && server.host != client.host;
+        self.connections.values().filter(is_call).count()
+    }
+
     pub(crate) fn heal(&mut self) {
         self.links.clear();
+        self.slow_receiver = None;
     }
 
     fn socket(&mut self, (connection, side): SocketId) -> &mut Socket {
@@ -110,6 +123,13 @@ impl Network {
         self.links.get(&hosts).copied().unwrap_or(LinkCondition::GOOD)
     }
 
+    fn is_slow_transfer(&mut self, id: SocketId) -> bool {
+        let Some(slow_receiver) = self.slow_receiver else { return false };
+        let sent_bytes = self.socket(id).sent_bytes;
+        let receiver = self.socket(peer_of(id));
+        receiver.host == Some(slow_receiver) && sent_bytes > MIN_BULK_BYTES.max(receiver.sent_bytes * BULK_RATIO)
+    }
+
     fn send(&mut self, id: SocketId, segment: Segment) {
         let latency = Duration::from_millis(rand::random_range(0..=MAX_HEALTHY_LATENCY_MS));
         let arrival = clock::now() + latency + self.link_from(id).sample_delay();
@@ -120,7 +140,7 @@ impl Network {
     /// Delivers the segments that are due. Those on a cut link wait, as TCP's retransmissions do.
     pub(crate) fn deliver(&mut self, now: Duration) {
         for id in std::mem::take(&mut self.sending) {
-            if self.link_from(id).open {
+            if self.link_from(id).open && !self.is_slow_transfer(id) {
                 while let Some((_, segment)) = self.socket(id).in_flight.pop_front_if(|(arrival, _)| *arrival <= now) {
                     self.receive(peer_of(id), segment);
                 }
@@ -323,6 +343,7 @@ impl SimulatedStream for Stream {
             return Poll::Pending;
         }
         let count = room.min(bytes.len());
+        socket.sent_bytes += count;
         socket.unread_bytes += count;
         if count > 0 {
             network.send(self.0, Segment::Data(bytes[..count].to_vec()));

@@ -68,15 +68,22 @@ pub async fn publish(port: u16, numbers: Range<u32>) -> anyhow::Result<()> {
     let client_id = format!("{:0LONG_CLIENT_ID_BYTES$}", numbers.start);
     let mut connection = MqttConnection::connect(port, &connect_packet(client_id, false)).await?;
     for number in numbers {
-        let payload = number.to_be_bytes().to_vec();
-        let message =
-            PublishPacket { qos: 1, duplicate: false, retain: false, packet_id: 1, topic: TOPIC.into(), payload };
-        wire::publish(connection.output(), MqttVersion::V5, &message);
-        connection.flush().await?;
-        let response = connection.receive().await?;
-        ensure!(matches!(response, InboundPacket::PubAck(ack) if ack.code < wire::MIN_FAILURE_CODE), "refused");
+        publish_and_wait(&mut connection, &qos1_message(TOPIC, number.to_be_bytes().to_vec())).await?;
     }
     connection.disconnect().await;
+    Ok(())
+}
+
+pub fn qos1_message(topic: &str, payload: Vec<u8>) -> PublishPacket {
+    PublishPacket { qos: 1, duplicate: false, retain: false, packet_id: 1, topic: topic.into(), payload }
+}
+
+/// Publishes at QoS 1, and fails unless the next packet is a successful PUBACK.
+pub async fn publish_and_wait(connection: &mut MqttConnection, message: &PublishPacket) -> anyhow::Result<()> {
+    wire::publish(connection.output(), MqttVersion::V5, message);
+    connection.flush().await?;
+    let response = connection.receive().await?;
+    ensure!(matches!(response, InboundPacket::PubAck(ack) if ack.code < wire::MIN_FAILURE_CODE), "refused");
     Ok(())
 }
 

@@ -73,6 +73,10 @@ impl<'a> ManagedNodes<'a> {
         *self.members.iter().choose(&mut rand::rng()).unwrap()
     }
 
+    pub fn unused_node(&self) -> Option<usize> {
+        (0..MAX_NODES).find(|node| !self.members.contains(node))
+    }
+
     pub fn has_peers(&self, node: usize) -> bool {
         !self.without_peers.contains(&node)
     }
@@ -187,17 +191,20 @@ impl<'a> ManagedNodes<'a> {
         Ok(())
     }
 
-    /// Returns whether a node votes in every Raft group.
-    pub async fn holds_all_groups(&self, node: usize) -> anyhow::Result<bool> {
-        let view = self.cluster.api.get(node, "cluster?hash=false").await?;
-        let name = Value::from(format!("node-{node}"));
-        let votes = |group: &Value| group["voters"].as_array().is_some_and(|voters| voters.contains(&name));
-        Ok(items(&view["groups"])?.iter().all(|group| group["held"] == true && votes(group)))
+    /// Returns the status of each Raft group, as a node reports it.
+    pub async fn groups_on(&self, node: usize) -> anyhow::Result<Vec<Value>> {
+        items(&self.cluster.api.get(node, "cluster?hash=false").await?["groups"]).cloned()
     }
+}
+
+/// Returns whether a node counts as a replica of a group, as it does for `rollcall ctl wait`.
+pub fn has_caught_up(group: &Value, node: usize) -> bool {
+    group["caught_up"].as_array().is_some_and(|names| names.contains(&format!("node-{node}").into()))
 }
 
 fn check_replicas(group: &Value, node_count: usize) -> anyhow::Result<()> {
     let voters = items(&group["voters"])?.len();
+    ensure!(items(&group["caught_up"])?.len() == voters, "a replica is behind: {group}");
     let has_all = if group["group"] == "roster" {
         node_count < REPLICAS || voters >= REPLICAS
     } else {

@@ -1,7 +1,6 @@
 //! The procedures of the manual, each as an operator follows it.
 
 use std::collections::BTreeSet;
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -15,10 +14,9 @@ use tokio::time::sleep;
 
 use super::nodes::{MAX_NODES, REPLICAS, SETTLE_TIMEOUT};
 use super::{DISK_RESERVE_BYTES, Disturbance, ProcedureRun, sleep_up_to};
-use crate::tools::OfflineTool;
 use crate::{hosts, logs};
 
-const MAX_DOWNTIME_MS: u64 = 3_000;
+pub(super) const MAX_DOWNTIME_MS: u64 = 3_000;
 const MAX_STALE_DNS_MS: u64 = 15_000;
 /// Long enough for an empty node to form a cluster and acknowledge messages.
 const ISOLATION_TIME: Duration = Duration::from_secs(4);
@@ -54,6 +52,11 @@ pub enum Procedure {
     Recover,
     Restore,
     MoveToAnotherPlace,
+    LoseTwoDisks,
+    TestBackup,
+    RestartWithSlowCopies,
+    GrowWithSlowCopies,
+    ChangeSubscriptions,
 }
 
 impl Procedure {
@@ -64,7 +67,7 @@ impl Procedure {
 }
 
 /// Each procedure with its weight.
-pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 20] = [
+pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 25] = [
     (Procedure::Grow, 5),
     (Procedure::Shrink, 5),
     (Procedure::GrowToFive, 3),
@@ -85,6 +88,11 @@ pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 20] = [
     (Procedure::Recover, 1),
     (Procedure::Restore, 1),
     (Procedure::MoveToAnotherPlace, 1),
+    (Procedure::LoseTwoDisks, 6),
+    (Procedure::TestBackup, 2),
+    (Procedure::RestartWithSlowCopies, 3),
+    (Procedure::GrowWithSlowCopies, 2),
+    (Procedure::ChangeSubscriptions, 4),
 ];
 
 impl ProcedureRun<'_> {
@@ -97,15 +105,20 @@ impl ProcedureRun<'_> {
     fn allows(&self, procedure: Procedure) -> bool {
         let size = self.nodes.members.len();
         match procedure {
-            Procedure::Grow => size < MAX_NODES,
+            Procedure::Grow | Procedure::GrowWithSlowCopies | Procedure::TestBackup => size < MAX_NODES,
+            Procedure::LoseTwoDisks => size >= 5,
             Procedure::GrowToFive => size < 5,
             Procedure::ShrinkWithStarvedFirstNode => size > REPLICAS,
             Procedure::Shrink
             | Procedure::SwapAddresses
             | Procedure::HealPartition
             | Procedure::AssignZones
+            | Procedure::ChangeSubscriptions
             | Procedure::Recover => size > 1,
-            Procedure::ReplaceDisk | Procedure::ReplaceDiskInIsolation | Procedure::RepairLog => size >= 3,
+            Procedure::ReplaceDisk
+            | Procedure::ReplaceDiskInIsolation
+            | Procedure::RepairLog
+            | Procedure::RestartWithSlowCopies => size >= 3,
             Procedure::Upgrade => self.old_level.is_some(),
             Procedure::RollBack => self.old_level.is_some() && size > 1,
             Procedure::ReplaceCertificates => self.certificates.is_some() && size > 1,
@@ -153,6 +166,11 @@ impl ProcedureRun<'_> {
             Procedure::Recover => self.recover().await,
             Procedure::Restore => self.restore(false).await,
             Procedure::MoveToAnotherPlace => self.restore(true).await,
+            Procedure::LoseTwoDisks => self.lose_two_disks().await,
+            Procedure::TestBackup => self.test_backup().await,
+            Procedure::RestartWithSlowCopies => self.restart_with_slow_copies().await,
+            Procedure::GrowWithSlowCopies => self.grow_with_slow_copies().await,
+            Procedure::ChangeSubscriptions => self.change_subscriptions().await,
         }
     }
 
@@ -165,7 +183,7 @@ impl ProcedureRun<'_> {
     }
 
     /// Starts a node with an empty disk. It lists itself and one existing node.
-    fn join_empty(&mut self, node: usize, existing: usize) -> anyhow::Result<()> {
+    pub(super) fn join_empty(&mut self, node: usize, existing: usize) -> anyhow::Result<()> {
         self.nodes.cluster.wipe(node)?;
         self.nodes.set_peers(node, &BTreeSet::from([existing, node]));
         self.nodes.members.insert(node);
@@ -295,54 +313,5 @@ impl ProcedureRun<'_> {
             self.messages.excuse(|message| message.port == port && message.acknowledged_at > started_at);
         }
         Ok(())
-    }
-
-    async fn recover(&mut self) -> anyhow::Result<()> {
-        // All replicas are equal after a quiet moment, so only the shards that the survivor lacks are lost.
-        self.messages.pause().await;
-        let survivor = self.nodes.any_member();
-        if !self.nodes.holds_all_groups(survivor).await? {
-            self.messages.excuse(|_| true);
-        }
-        self.kill_all().await?;
-        self.rebuild_from(survivor, OfflineTool::Recover).await
-    }
-
-    async fn restore(&mut self, has_new_addresses: bool) -> anyhow::Result<()> {
-        let requested_at = clock::now();
-        let backup = self.nodes.download_backup().await?;
-        sleep_up_to(MAX_DOWNTIME_MS).await;
-        self.kill_all().await?;
-        self.messages.pause().await;
-        // In the first procedure, the whole backlog was acknowledged at the instant of the request.
-        self.messages.excuse(|message| message.acknowledged_at > requested_at);
-        let first = self.nodes.any_member();
-        if has_new_addresses {
-            (0..MAX_NODES).for_each(|node| self.nodes.assign_new_address(node));
-            self.nodes.set_peers(first, &BTreeSet::new());
-        }
-        self.nodes.cluster.wipe(first)?;
-        // 0 keeps the number of shards.
-        let shards = NonZeroU32::new(rand::random_range(0..=4));
-        self.rebuild_from(first, OfflineTool::Restore(backup, shards)).await
-    }
-
-    async fn kill_all(&mut self) -> anyhow::Result<()> {
-        let members: Vec<usize> = self.nodes.members.iter().copied().collect();
-        self.nodes.cluster.kill(&members).await
-    }
-
-    /// Makes `first` the whole cluster with `tool`, and lets the other members join with empty disks.
-    async fn rebuild_from(&mut self, first: usize, tool: OfflineTool) -> anyhow::Result<()> {
-        hosts::select_tool(first, tool);
-        self.nodes.cluster.spawn(first)?;
-        self.nodes.cluster.wait_for_clean_exit(first, SETTLE_TIMEOUT).await?;
-        let members = std::mem::replace(&mut self.nodes.members, BTreeSet::from([first]));
-        self.nodes.cluster.spawn(first)?;
-        self.nodes.wait_until_settled().await?;
-        self.messages.reconnect_sessions(self.nodes.mqtt_port(first)).await?;
-        self.publish_on_members();
-        self.disturb();
-        members.into_iter().filter(|node| *node != first).try_for_each(|node| self.join_empty(node, first))
     }
 }

@@ -28,6 +28,11 @@ pub fn isolate(node: &NodeSpec) {
     }
 }
 
+/// Holds up bulk transfers to a node, until the network is healed.
+pub fn slow_down_copies_to(node: &NodeSpec) {
+    NETWORK.lock().slow_receiver = Some(machine_of(node));
+}
+
 pub fn heal_network() {
     NETWORK.lock().heal();
 }
