@@ -217,8 +217,8 @@ enum CtlCommand {
         /// The minimum number of nodes that must be up
         #[arg(long, default_value_t = 1)]
         nodes: usize,
-        /// The minimum number of replicas that every Raft group must have. With fewer, losing another disk may lose
-        /// data
+        /// The minimum number of replicas that must have caught up in every Raft group. With fewer, losing another disk may
+        /// lose data
         #[arg(long, default_value_t = 1)]
         replicas: usize,
         /// How long to wait, such as 60s

@@ -126,6 +126,10 @@ pub async fn restore(node: &NodeSpec, file: &Path) -> Output {
     run_rollcall(&["restore", &file.display().to_string()], Some(node)).await
 }
 
+async fn check(file: &Path) -> Output {
+    run_rollcall(&["restore", "--check", &file.display().to_string()], None).await
+}
+
 pub fn wipe_disks(cluster: &mut TestCluster) {
     cluster.kill_all();
     for node in &cluster.nodes {
@@ -282,6 +286,7 @@ async fn invalid_restore_is_refused_and_leaves_directory_empty() {
     );
     let output = back_up(&cluster, 0, &file).await;
     assert!(output.status.success(), "{}", combined_output(&output));
+    assert!(combined_output(&check(&file).await).starts_with("The backup is complete"));
     let good = std::fs::read(&file).expect("failed to read backup");
 
     let spec = cluster.nodes[0].spec.clone();
@@ -307,12 +312,10 @@ async fn invalid_restore_is_refused_and_leaves_directory_empty() {
     ];
     for (bytes, expected_error) in cases {
         std::fs::write(&bad, bytes).expect("failed to write file");
-        let output = restore(&spec, &bad).await;
-        assert!(
-            !output.status.success() && combined_output(&output).contains(expected_error),
-            "{expected_error}: {}",
-            combined_output(&output)
-        );
+        for output in [check(&bad).await, restore(&spec, &bad).await] {
+            let text = combined_output(&output);
+            assert!(!output.status.success() && text.contains(expected_error), "{expected_error}: {text}");
+        }
         let left = std::fs::read_dir(&spec.data_dir).into_iter().flatten();
         let mut left = left.map(|item| item.expect("failed to read directory entry").file_name());
         assert!(left.all(|name| name == "lock"), "{expected_error}: the data dir is not empty");

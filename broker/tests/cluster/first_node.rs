@@ -15,6 +15,7 @@ use crate::disk_faults::{assert_queued, create_offline_session};
 use crate::divergence::set_aside_folder;
 use crate::membership::wait_for_voters;
 use crate::node_links::wait_for_log_line;
+use crate::recovery::wait_for_warning;
 
 const ALL_NODES: [&str; 3] = ["node-0", "node-1", "node-2"];
 const SECOND_CLUSTER_REPORT: &str = "has formed a second cluster";
@@ -99,17 +100,17 @@ async fn empty_node_without_peers_rejoins_the_cluster_that_calls_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn second_cluster_stops_when_called_and_is_set_aside_only_for_a_majority() {
+async fn second_cluster_serves_on_beside_one_caller_and_is_set_aside_only_for_a_majority() {
     let mut cluster = grow_from_one_node().await;
     form_second_cluster(&mut cluster).await;
 
     cluster.nodes[1].spawn();
-    wait_for_log_line(&cluster.nodes[0], SECOND_CLUSTER_REPORT).await;
-    wait_for_log_line(&cluster.nodes[0], "waiting until this node's former cluster has a majority").await;
-    assert!(cluster.nodes[0].api().check_ready().await.is_err());
+    wait_for_warning(&cluster.nodes[0], "second_cluster", true).await;
+    cluster.wait_until_ready(0).await;
     assert!(!cluster.nodes[0].spec.data_dir.join("set-aside").exists());
 
     cluster.nodes[2].spawn();
+    wait_for_log_line(&cluster.nodes[0], SECOND_CLUSTER_REPORT).await;
     assert_first_node_is_back(&mut cluster).await;
     assert!(set_aside_folder(&cluster.nodes[0]).join("raft-log").is_dir());
     wait_for_repair(&cluster.nodes[0]).await;
@@ -126,6 +127,21 @@ async fn first_node_rejoins_although_another_has_joined_its_second_cluster() {
     cluster.nodes[1..3].iter_mut().for_each(TestNode::spawn);
     wait_for_log_line(&cluster.nodes[0], SECOND_CLUSTER_REPORT).await;
     assert_first_node_is_back(&mut cluster).await;
+}
+
+#[apply(simulated!)]
+async fn server_with_another_name_keeps_its_data_at_the_address_of_a_member() {
+    let mut cluster = grow_from_one_node().await;
+    cluster.nodes[0].spec.settings.push("node.name=unrelated".into());
+    form_second_cluster(&mut cluster).await;
+    create_offline_session(&cluster).await;
+    publish_numbers(&cluster, 0, 10..15).await;
+
+    cluster.nodes[1..].iter_mut().for_each(TestNode::spawn);
+    cluster.wait_until_all_ready().await;
+    wait_for_warning(&cluster.nodes[1], "node_silent", true).await;
+    wait_for_warning(&cluster.nodes[0], "second_cluster", true).await;
+    assert_queued(&cluster, 0, &[10, 11, 12, 13, 14]).await;
 }
 
 #[apply(simulated!)]

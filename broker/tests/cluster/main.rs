@@ -97,6 +97,7 @@ mod power_cycle;
 mod presence;
 mod proxies;
 mod pull;
+mod recovery;
 mod refusals;
 mod reload;
 mod resumed_sessions;
@@ -111,6 +112,8 @@ mod single_owner;
 mod sink_check;
 mod sink_placement;
 mod sinks;
+#[cfg(target_os = "linux")]
+mod slow_copies;
 mod slow_devices;
 mod small_machines;
 mod snapshot_install;

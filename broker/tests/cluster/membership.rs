@@ -63,7 +63,7 @@ async fn node_names(cluster: &TestCluster, via_node: usize) -> Vec<String> {
 }
 
 /// Creates an offline session called `name` with one queued message.
-async fn create_session_with_message(cluster: &TestCluster, name: &str, node: usize) {
+pub async fn create_session_with_message(cluster: &TestCluster, name: &str, node: usize) {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(name).persistent()).await;
     client.subscribe(name, QoS::AtLeastOnce).await;
     client.disconnect().await;
@@ -72,7 +72,7 @@ async fn create_session_with_message(cluster: &TestCluster, name: &str, node: us
 }
 
 /// Resumes a session of [`create_session_with_message`], and asserts that it gets its message.
-async fn assert_session_has_message(cluster: &TestCluster, name: &str, node: usize) {
+pub async fn assert_session_has_message(cluster: &TestCluster, name: &str, node: usize) {
     let options = ClientOptions::v5(name).persistent();
     let (mut client, ack) =
         RawClient::try_connect(cluster.nodes[node].mqtt(), &options).await.expect("no CONNACK received");

@@ -10,6 +10,8 @@ use rollcall_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::PROFILE;
+use crate::backup::{combined_output, run_rollcall};
+use crate::recovery::wait_for_warning;
 
 fn tls_settings(authority: &str, dir: &TempDir, issued: &IssuedCertificate) -> [String; 4] {
     [
@@ -87,14 +89,16 @@ async fn only_nodes_with_certificates_of_cluster_ca_can_join() {
     let stranger = TestCa::new(dir.path(), "stranger");
     let cluster = start_with_tls(&dir, &authority).await;
     assert_message_is_forwarded(&cluster, 0, 2).await;
+    let read = |name: &str| std::fs::read(dir.path().join(name)).expect("failed to read certificate");
+    std::fs::write(dir.path().join("both.pem"), [read("ca.pem"), read("stranger.pem")].concat()).unwrap();
     // This node trusts the cluster's CA, but presents a certificate from another CA.
-    let mut impostor = tls_settings("ca", &dir, &stranger.issue("impostor"));
+    let mut impostor = tls_settings("both", &dir, &stranger.issue("impostor"));
     let node = start_extra_node(&cluster, "impostor", &impostor);
     wait_for_log_line(&node, "received fatal alert").await;
     wait_for_log_line(&cluster.nodes[0], "UnknownIssuer").await;
     drop(node);
     // This node does not trust the cluster's CA.
-    impostor = tls_settings("stranger", &dir, &authority.issue("distrustful"));
+    impostor = tls_settings("stranger", &dir, &stranger.issue("distrustful"));
     let node = start_extra_node(&cluster, "distrustful", &impostor);
     wait_for_log_line(&node, "UnknownIssuer").await;
     wait_for_log_line(&cluster.nodes[0], "UnknownCA").await;
@@ -152,4 +156,46 @@ async fn node_certificates_are_renewed_without_downtime() {
     cluster.wait_until_ready(2).await;
     assert_message_is_forwarded(&cluster, 2, 0).await;
     client.ping().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificate_of_another_authority_is_not_loaded_and_health_names_a_rejected_node() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let mut cluster = start_with_tls(&dir, &TestCa::new(dir.path(), "ca")).await;
+    let foreign = TestCa::new(dir.path(), "stranger").issue("node-2");
+    wait_for_log_line(&cluster.nodes[2], "is not signed by an authority in cluster.tls.ca").await;
+    cluster.nodes[2].terminate();
+    cluster.nodes[2].wait_for_exit(HANG_TIMEOUT).await;
+    cluster.nodes[2].spawn();
+    assert!(!cluster.nodes[2].wait_for_exit(HANG_TIMEOUT).await.success());
+    wait_for_warning(&cluster.nodes[0], "node_stopped", true).await;
+
+    cluster.nodes[2].spec.settings.extend(tls_settings("stranger", &dir, &foreign));
+    cluster.nodes[2].spawn();
+    for node in &cluster.nodes[..2] {
+        wait_for_warning(node, "node_rejected", true).await;
+        wait_for_warning(node, "node_stopped", false).await;
+    }
+}
+
+#[tokio::test]
+async fn renewal_needs_the_key_of_a_listed_authority() {
+    let [used, new] = [(); 2].map(|()| tempfile::tempdir().expect("failed to create temp dir"));
+    let certs = async |dir: &TempDir, command: &str, argument: &str| {
+        run_rollcall(&["certs", "--folder", &dir.path().display().to_string(), command, argument], None).await
+    };
+    let read = |dir: &TempDir, name: &str| std::fs::read(dir.path().join(name)).expect("failed to read file");
+    for dir in [&used, &new] {
+        assert!(certs(dir, "node", "a").await.status.success());
+    }
+    let both = [read(&new, "ca.pem"), read(&used, "ca.pem")].concat();
+    let certificate = read(&used, "node-a.pem");
+
+    std::fs::write(used.path().join("ca.pem"), read(&new, "ca.pem")).unwrap();
+    for output in [certs(&used, "renew", "--all").await, certs(&used, "node", "b").await] {
+        assert!(!output.status.success() && combined_output(&output).contains("ca.key does not belong to"));
+    }
+    assert_eq!(read(&used, "node-a.pem"), certificate);
+    std::fs::write(used.path().join("ca.pem"), both).unwrap();
+    assert!(certs(&used, "renew", "--all").await.status.success());
 }

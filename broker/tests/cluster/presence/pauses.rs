@@ -51,10 +51,16 @@ async fn assert_ended_at(cluster: &TestCluster, client_ids: &[&str], ended_at_ms
 }
 
 #[apply(simulated!)]
-async fn pause_of_the_only_node_is_no_uptime() {
+async fn only_node_keeps_the_clients_that_outlast_its_pause() {
     let mut cluster = PROFILE.start_with(1, &[LEASE_SETTING]).await;
-    let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[0]).await;
-    assert_ended_at(&cluster, &CLIENT_IDS, paused_at_ms).await;
+    // Its keep alive ends some seconds after the pause.
+    let _vanished = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("vanished").keep_alive(14)).await;
+    let (paused_at_ms, clients) = pause_with_clients(&mut cluster, &[0]).await;
+    assert_ended_at(&cluster, &["closes", "disconnects", "vanished"], paused_at_ms).await;
+    for mut client in clients {
+        client.retain("alive", b"yes").await;
+    }
+    assert_eq!(cluster.nodes[0].api().metric("rollcall_fences_total").await, 0.0);
 }
 
 #[apply(simulated!)]
