@@ -120,6 +120,7 @@ impl Node for NodeService {
             rpc_address: self.config.rpc_advertise.clone(),
             is_member,
             was_removed: state.was_removed(request.node()),
+            is_awaited_survivor: state.node_named(&request.name).is_some_and(|node| node.epoch == 0 && !node.leaving),
             has_predecessor: predecessor.is_some(),
             predecessor_name: predecessor.map(|node| node.name.clone()),
             member_addresses: witnesses.map(|node| node.rpc_address.clone()).collect(),

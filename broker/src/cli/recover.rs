@@ -24,7 +24,7 @@ pub struct RecoverOptions {
     /// Carry out the plan. What only the lost nodes have stored is lost. Without this option, the plan is only shown
     #[arg(long)]
     accept_data_loss: bool,
-    /// Go on although no survivor has some shards. They start empty, without their queued and retained messages
+    /// Go on although some shards have no complete replica on any survivor, and lose their queued and retained messages
     #[arg(long)]
     discard_lost_shards: bool,
 }
@@ -45,8 +45,8 @@ pub enum RecoverCommandError {
     #[error("{path} has something other than the output of `rollcall recover --report`: {source}", path = .path.display())]
     InvalidReports { path: PathBuf, source: serde_json::Error },
     #[error(
-        "nothing was changed: no survivor in this plan has {0}. If other nodes still have their disks, include them with \
-         --report and --survivors. To lose the messages of these shards, add --accept-data-loss --discard-lost-shards"
+        "nothing was changed: no survivor in this plan has all of {0}. If other nodes still have their disks, include them \
+         with --report and --survivors. To lose the messages of these shards, add --accept-data-loss --discard-lost-shards"
     )]
     LostShards(String),
     #[error("nothing was changed: to carry out this plan, add --accept-data-loss")]
@@ -81,8 +81,9 @@ async fn report_or_recover(survivor: &RecoveryTarget, options: &RecoverOptions) 
         None => vec![report(survivor).await?],
     })?;
     print_plan(&plan);
-    if !plan.lost_shards.is_empty() && !options.discard_lost_shards {
-        return Err(RecoverCommandError::LostShards(plan.lost_shards.join(", ")));
+    let incomplete = plan.incomplete_shards();
+    if !incomplete.is_empty() && !options.discard_lost_shards {
+        return Err(RecoverCommandError::LostShards(incomplete.join(", ")));
     }
     if !options.accept_data_loss {
         return Err(RecoverCommandError::NotAccepted);

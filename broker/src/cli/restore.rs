@@ -26,7 +26,7 @@ pub enum RestoreCommandError {
     Chown(#[from] ChownError),
     #[error("{from}: {cause}")]
     Unreadable { from: BackupLocation, cause: io::Error },
-    #[error("nothing was restored from {from}: {cause}")]
+    #[error("{from} cannot be restored: {cause}")]
     Restore { from: BackupLocation, cause: Box<RestoreError> },
 }
 

@@ -63,7 +63,13 @@ async fn diverged_majority_of_a_shard_keeps_its_data_and_names_the_command() {
     }
 
     cluster.nodes[..3].iter_mut().for_each(TestNode::kill);
-    assert!(recover_command(&cluster, 4, &["--accept-data-loss"]).status().await.unwrap().success());
+    assert!(
+        recover_command(&cluster, 4, &["--accept-data-loss", "--discard-lost-shards"])
+            .status()
+            .await
+            .unwrap()
+            .success()
+    );
     cluster.nodes[4].spawn();
     cluster.wait_until_ready(4).await;
 }

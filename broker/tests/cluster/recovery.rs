@@ -11,6 +11,7 @@ use rollcall_testkit::wait::until;
 use crate::PROFILE;
 use crate::backup::combined_output;
 use crate::membership::{assert_session_has_message, create_session_with_message, recover_command};
+use crate::node_links::wait_for_log_line;
 
 /// Enough sessions for each shard to have some.
 const SESSION_COUNT: usize = 30;
@@ -51,7 +52,7 @@ async fn three_survivors_of_five_keep_every_shard() {
     cluster.kill_all();
 
     let refusal = recover(&cluster, survivors[0], &["--accept-data-loss"], false).await;
-    assert!(refusal.contains("no survivor in this plan has shard-"), "{refusal}");
+    assert!(refusal.contains("no survivor in this plan has all of shard-"), "{refusal}");
     let mut reports = String::new();
     for node in &survivors {
         let report = recover(&cluster, *node, &["--report"], true).await;
@@ -91,4 +92,33 @@ async fn old_nodes_that_start_before_the_recovered_one_are_reported_on_both_side
     }
     cluster.nodes[1..].iter_mut().for_each(TestNode::kill);
     wait_for_warning(&cluster.nodes[0], "second_cluster", false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forgotten_survivor_is_told_to_finish_the_recovery() {
+    let mut cluster = PROFILE.start(3).await;
+    // It is out of date, so the roster continues from another node.
+    cluster.nodes[0].terminate();
+    cluster.nodes[0].wait_for_exit(HANG_TIMEOUT).await;
+    create_session_with_message(&cluster, "away", 1).await;
+    cluster.nodes[1..].iter_mut().for_each(TestNode::kill);
+    let mut reports = String::new();
+    for node in 0..3 {
+        reports += &recover(&cluster, node, &["--report"], true).await;
+    }
+    let file = cluster.scratch_path("survivors").display().to_string();
+    fs::write(&file, reports).unwrap();
+    let accepted = ["--survivors", &file, "--accept-data-loss"];
+    for node in [1, 2] {
+        recover(&cluster, node, &accepted, true).await;
+    }
+    cluster.nodes.iter_mut().for_each(TestNode::spawn);
+    wait_for_log_line(&cluster.nodes[0], "the recovered cluster needs the data of this node").await;
+    assert_eq!(cluster.nodes[0].log_lines("empty its node.data_dir"), [""; 0]);
+
+    cluster.nodes[0].kill();
+    recover(&cluster, 0, &accepted, true).await;
+    cluster.nodes[0].spawn();
+    cluster.wait_until_all_ready().await;
+    assert_session_has_message(&cluster, "away", 0).await;
 }

@@ -30,6 +30,21 @@ const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a node that is not up asks its peers whether it has been removed.
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+const REMOVED_ADVICE: &str =
+    "this node was removed from the cluster: empty its node.data_dir to let it join as a new one";
+const AWAITS_RECOVERY_ADVICE: &str = "the recovered cluster needs the data of this node: stop it, and run `rollcall recover \
+    --survivors FILE --accept-data-loss` with the file that the other survivors were given";
+
+/// What the peers say about this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MembershipStatus {
+    /// None denies it, or one with a majority confirms it.
+    Member,
+    Removed,
+    /// It is a survivor in a recovery, but has not carried out its part.
+    AwaitsRecovery,
+}
+
 /// Forms or joins a cluster when this node starts with an empty disk.
 #[derive(Clone)]
 pub(crate) struct ClusterBootstrap {
@@ -55,8 +70,8 @@ impl ClusterBootstrap {
     pub(crate) async fn run(mut self) {
         let has_former_cluster_marker = !self.former_members.is_empty();
         let mut last_status = String::new();
-        if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {
-            return std::future::pending().await;
+        while self.ask_for_membership().await != MembershipStatus::Member {
+            sleep(REMOVAL_POLL_INTERVAL).await;
         }
         if self.config.lacks_peers() && matches!(self.raft.is_initialized().await, Ok(false)) {
             // This may be the first node of a larger cluster. Its other nodes call once per election timeout, or more often.
@@ -84,16 +99,14 @@ impl ClusterBootstrap {
     /// A node that was removed while it was down never learns that from the log, so it asks before it registers and for
     /// as long as it cannot. Otherwise several nodes that a recovered cluster has left behind could form a quorum of
     /// their own.
-    async fn is_removed(&self) -> bool {
+    async fn ask_for_membership(&self) -> MembershipStatus {
+        if !matches!(self.raft.is_initialized().await, Ok(true)) {
+            return MembershipStatus::Member;
+        }
         let others = self.config.peers.iter().filter(|address| **address != self.config.rpc_advertise);
         let requests = others.map(|address| async move {
             match self.hello(address).await {
-                Ok(reply) => reply.was_removed.then(|| {
-                    tracing::error!(
-                        peer = address,
-                        "this node was removed from the cluster: empty its node.data_dir to let it join as a new one"
-                    );
-                }),
+                Ok(reply) => Some(reply),
                 Err(refused) if refused.code() == Code::FailedPrecondition => {
                     let reason = refused.message();
                     if self.log_once.is_new(address, reason) {
@@ -104,7 +117,21 @@ impl ClusterBootstrap {
                 Err(_) => None,
             }
         });
-        join_all(requests).await.into_iter().flatten().next().is_some()
+        let replies: Vec<HelloReply> = join_all(requests).await.into_iter().flatten().collect();
+        // A restored copy at a peer's address must not keep this node from a cluster that is serving.
+        let is_confirmed = replies.iter().any(|reply| reply.is_member && reply.has_quorum);
+        let Some(denial) = replies.iter().find(|reply| reply.was_removed && !is_confirmed) else {
+            return MembershipStatus::Member;
+        };
+        let (status, advice) = if denial.is_awaited_survivor {
+            (MembershipStatus::AwaitsRecovery, AWAITS_RECOVERY_ADVICE)
+        } else {
+            (MembershipStatus::Removed, REMOVED_ADVICE)
+        };
+        if self.log_once.is_new("", advice) {
+            tracing::error!(peer = denial.rpc_address, "{advice}");
+        }
+        status
     }
 
     /// Polls for this node's removal while it is not up, and records `node.host_id` once it is up.
@@ -117,7 +144,7 @@ impl ClusterBootstrap {
                 // Idle connections would only cost keep-alives.
                 self.peers = self.peers.separate_pool();
                 is_host_id_recorded = is_host_id_recorded || self.record_host_id().await;
-            } else if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {
+            } else if self.ask_for_membership().await == MembershipStatus::Removed {
                 return self.discard_data_if_moved().await;
             }
         }

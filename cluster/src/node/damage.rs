@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 /// What the operator can do when no majority can tell which data is right.
 pub(crate) const NO_MAJORITY_ADVICE: &str = "Start the other nodes. If no majority of them has intact data, stop all nodes, \
-    and run `rollcall recover` on the one whose data should stay, or `rollcall restore` with a backup";
+    and run `rollcall recover` on those whose data should stay, or `rollcall restore` with a backup";
 /// What the operator must do if the nodes cannot tell which of two clusters is wanted.
 pub const SECOND_CLUSTER_ADVICE: &str = "Each keeps its data, and their clients do not reach each other. Stop the nodes of the \
     one that you do not want, after `rollcall backup` if you need its messages, and start them with an empty node.data_dir";

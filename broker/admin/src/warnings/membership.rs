@@ -18,7 +18,10 @@ pub(super) fn collect_membership_warnings(
 ) -> Vec<ClusterWarning> {
     let mut warnings = Vec::from_iter(no_majority_warning(cluster));
     if warnings.is_empty() {
-        let nodes: Vec<&NodeRecord> = roster.nodes().filter(|node| !rejected.contains_key(&node.name)).collect();
+        let nodes: Vec<&NodeRecord> = roster
+            .nodes()
+            .filter(|node| !rejected.contains_key(&node.name) && !roster.was_removed(node.id()))
+            .collect();
         let silent = unresponsive_node_warnings(cluster, &nodes);
         let since = silent.iter().filter_map(|warning| warning.since).max();
         warnings.extend(shards_without_majority_warning(cluster, roster, since));

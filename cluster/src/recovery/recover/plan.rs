@@ -21,7 +21,9 @@ pub enum RecoveryPlanError {
          leave it out. If a recovery has begun, finish it with the same file"
     )]
     NotAMember { node: String, source_node: String },
-    #[error("{0} has found that its data contradicts the cluster's: leave it out, or recover from it alone")]
+    #[error(
+        "{0} has found that its data contradicts the cluster's: leave it out, or leave out the nodes that have not"
+    )]
     Diverged(String),
     #[error("there is no report of this node, {0}")]
     NotReported(String),
@@ -90,6 +92,13 @@ impl RecoveryPlan {
         Ok(plan)
     }
 
+    /// Returns the names of the shards of which no survivor has a complete replica.
+    pub fn incomplete_shards(&self) -> Vec<String> {
+        let shards = self.groups.iter().filter(|planned| planned.group != GroupId::ROSTER);
+        let partial = shards.filter(|planned| planned.surviving == SurvivingReplicas::PartialCopy);
+        partial.map(GroupPlan::name).chain(self.lost_shards.clone()).collect()
+    }
+
     pub fn survivor_names(&self) -> Vec<&str> {
         self.survivors.keys().map(String::as_str).collect()
     }
@@ -99,7 +108,7 @@ impl RecoveryPlan {
         // A single survivor need not agree with any other.
         for report in self.survivors.values().filter(|_| self.survivors.len() > 1) {
             let node = report.name.clone();
-            if report.is_diverged {
+            if report.is_diverged && !self.survivors.values().all(|other| other.is_diverged) {
                 return Err(RecoveryPlanError::Diverged(node));
             }
             if !roster.members.contains_key(&report.node_id) {
@@ -243,6 +252,7 @@ mod tests {
             ]
         );
         assert_eq!(plan.lost_shards, ["shard-4"]);
+        assert_eq!(plan.incomplete_shards(), ["shard-3", "shard-4"]);
     }
 
     #[test]
