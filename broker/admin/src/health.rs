@@ -6,7 +6,8 @@ use axum::{
     http::{HeaderMap, header},
     response::IntoResponse,
 };
-use rollcall_cluster::Cluster;
+use rollcall_cluster::{Cluster, RaftGroupStatus};
+use rollcall_schema::ids::GroupId;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -64,8 +65,10 @@ pub(super) async fn readyz(
     let cluster = state.cluster()?;
     cluster.lifecycle().readiness().map_err(Problem::not_ready)?;
     if query.replicated == Some(true) {
-        if is_replacing_a_node(cluster) {
-            return Err(Problem::not_ready("this node still copies the replicas of the node that it replaces"));
+        if is_replacing_a_node(cluster) || lacks_a_needed_replica(cluster) {
+            return Err(Problem::not_ready(
+                "this node still copies the replicas of the node that it replaces, or others that the cluster lacks",
+            ));
         }
         if let Some((shard, _)) = cluster.status().lagging_replicas().first() {
             return Err(Problem::not_ready(format!("this node's replica of {shard} is catching up")));
@@ -79,6 +82,19 @@ fn is_replacing_a_node(cluster: &Cluster) -> bool {
     let roster = cluster.roster();
     let Some(me) = roster.node(cluster.node_id()) else { return false };
     roster.nodes().any(|node| node.name == me.name && node.id != me.id)
+}
+
+/// Returns whether a shard has too few voters until this node has copied it. If an empty node comes up late, the one that it
+/// replaces has been removed already.
+fn lacks_a_needed_replica(cluster: &Cluster) -> bool {
+    let node_count = cluster.roster().nodes().filter(|node| !node.leaving).count();
+    let needs_every_node = node_count <= cluster.roster().replicas_per_shard() as usize;
+    let lacks_this_node = |group: &RaftGroupStatus| {
+        group.group_id != GroupId::ROSTER
+            && group.voters.len() < node_count
+            && !group.voters.contains(&cluster.node_id())
+    };
+    needs_every_node && cluster.status().groups().iter().any(lacks_this_node)
 }
 
 /// Returns the metrics in the Prometheus text format.

@@ -4,23 +4,48 @@ use std::time::Duration;
 
 use rollcall_simulator::scripted::faults;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
 use crate::node_links::wait_for_log_line;
 use crate::recovery::wait_for_warning;
 
-#[apply(simulated!)]
-async fn node_keeps_serving_until_the_other_replica_has_caught_up() {
-    let settings = ["cluster.shards=1", "cluster.snapshot_threshold=1MiB", "drain.timeout=120s"];
-    let mut cluster = PROFILE.start_with(3, &settings).await;
-    cluster.nodes[2].terminate();
-    cluster.nodes[2].wait_for_exit(HANG_TIMEOUT).await;
+const SETTINGS: [&str; 3] = ["cluster.shards=1", "cluster.snapshot_threshold=1MiB", "drain.timeout=120s"];
+
+/// Fills the shard through the first node, and returns the publisher.
+async fn store_bulk(cluster: &TestCluster) -> RawClient {
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher").keep_alive(0)).await;
     for number in 0..40 {
         client.retain(&format!("bulk/{number}"), &vec![0; 100 << 10]).await;
     }
     // Meanwhile the shard takes a snapshot, which is sent on a connection of its own.
     assert!(!client.is_closed_within(Duration::from_secs(15)).await);
+    client
+}
+
+#[apply(simulated!)]
+async fn copying_node_serves_persistent_sessions_but_is_not_replicated() {
+    let mut cluster = PROFILE.start_with(1, &SETTINGS).await;
+    store_bulk(&cluster).await;
+    cluster.join(&PROFILE.prepare(&SETTINGS));
+    faults::slow_down_copies_to(&cluster.nodes[1].spec);
+    cluster.wait_until_ready(1).await;
+    wait_for_log_line(&cluster.nodes[0], "adding shard replica").await;
+    RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("device").persistent()).await;
+
+    let api = cluster.nodes[1].api();
+    assert!(api.check_replicated().await.is_err());
+    faults::heal_network();
+    until("the shard is copied", HANG_TIMEOUT, || api.check_replicated()).await;
+}
+
+#[apply(simulated!)]
+async fn node_keeps_serving_until_the_other_replica_has_caught_up() {
+    let mut cluster = PROFILE.start_with(3, &SETTINGS).await;
+    cluster.nodes[2].terminate();
+    cluster.nodes[2].wait_for_exit(HANG_TIMEOUT).await;
+    let mut client = store_bulk(&cluster).await;
     faults::slow_down_copies_to(&cluster.nodes[2].spec);
     cluster.nodes[2].spawn();
 

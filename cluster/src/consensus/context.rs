@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rollcall_schema::ids::GroupId;
 use rollcall_schema::node::{GroupList, PingReply};
 use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
-use rollcall_util::clock::wall_ms;
+use rollcall_util::clock::{boottime, wall_ms};
 use tokio::sync::watch;
 
 use crate::NodeFailure;
@@ -19,6 +19,7 @@ use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::downtime::DowntimeClock;
 use crate::replica::RosterReplica;
 use crate::replica::presence_history::PresenceHistory;
+use crate::replica::progress::MAX_REPLICA_LAG;
 use crate::transport::identity::RecentCallers;
 use crate::transport::peers::PeerConnections;
 use crate::transport::protocol::announced_feature_level;
@@ -59,8 +60,9 @@ impl NodeContext {
 
     /// Returns whether this node votes in a group and has caught up with it. For the roster, a lease proves the latter.
     pub(crate) fn is_caught_up_voter(&self, group: GroupId) -> bool {
+        let is_recent = |at| boottime().since(at) <= MAX_REPLICA_LAG.max(self.config.route_lease);
         let has_caught_up = match self.groups.shard(group) {
-            Some(replica) => replica.has_caught_up(),
+            Some(replica) => replica.has_caught_up() && replica.leader_observed_at().is_some_and(is_recent),
             None => self.leases.has_recent_quorum_contact(),
         };
         has_caught_up && self.groups.get(group).is_some_and(|group| group.voters().contains(&self.replica.node_id()))

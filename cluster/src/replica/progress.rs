@@ -46,6 +46,11 @@ impl ReplicaProgress {
         self.observed_at.is_some() && self.behind_since.is_none()
     }
 
+    /// Returns when a leader was last heard.
+    pub(crate) fn observed_at(&self) -> Option<BootTime> {
+        self.observed_at
+    }
+
     /// Returns since when the replica is known not to have caught up.
     pub(crate) fn behind_since(&self) -> Option<BootTime> {
         self.behind_since

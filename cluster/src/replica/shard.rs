@@ -176,6 +176,10 @@ impl ShardReplica {
         self.progress.lock().has_caught_up()
     }
 
+    pub(crate) fn leader_observed_at(&self) -> Option<BootTime> {
+        self.progress.lock().observed_at()
+    }
+
     pub(crate) fn behind_since(&self) -> Option<BootTime> {
         self.progress.lock().behind_since()
     }

@@ -151,6 +151,12 @@ impl ApiClient {
         ensure_success(response).await.map(drop)
     }
 
+    /// Like [`Self::check_ready`], with the chart's probe, which also waits for the node's replicas.
+    pub async fn check_replicated(&self) -> Result<(), ApiError> {
+        let response = self.request(Method::GET, "/readyz?replicated=true", None).await?;
+        ensure_success(response).await.map(drop)
+    }
+
     /// Returns the name of the roster's leader, according to this node.
     pub async fn leader(&self) -> Result<String, ApiError> {
         let cluster = self.get("cluster").await?;
