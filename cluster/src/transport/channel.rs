@@ -103,9 +103,7 @@ impl ChannelState {
         if !delay.is_zero() {
             sleep(delay).await;
         }
-        // Each connection to the wrong node reverses the order.
-        let is_reversed = self.disconnects.load(Ordering::Acquire) % 2 == 1;
-        let order = if is_reversed { DialOrder::CallerAddressFirst } else { DialOrder::NameFirst };
+        let order = DialOrder::after_failures(self.disconnects.load(Ordering::Acquire));
         let socket = self.settings.dialer.connect(&self.address, order).await?;
         Ok(ClosableSocket { socket, disconnects: self.disconnects.load(Ordering::Acquire), channel: self })
     }

@@ -31,6 +31,13 @@ pub(super) enum DialOrder {
     CallerAddressFirst,
 }
 
+impl DialOrder {
+    /// Returns the order after this many connections that have led to the wrong node. Each reverses it.
+    pub(super) fn after_failures(count: u64) -> Self {
+        if count.is_multiple_of(2) { DialOrder::NameFirst } else { DialOrder::CallerAddressFirst }
+    }
+}
+
 /// Connects to other nodes, with or without TLS.
 pub(super) struct Dialer {
     pub connect_timeout: Duration,

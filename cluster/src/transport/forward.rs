@@ -27,6 +27,7 @@ use tokio_stream::StreamExt as _;
 
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
+use crate::transport::dial::DialOrder;
 use crate::transport::peers::PeerConnections;
 
 pub use link::NodeLink;
@@ -160,11 +161,15 @@ impl LinkSender {
 
     /// Connects whenever there are messages, and reconnects after errors, until the epoch ends.
     async fn transmit_all(&self) {
+        // The wrong node only closes the socket, so every connection without an acknowledgement counts.
+        let mut failures = 0;
         while self.replica.roster().is_current(self.node, self.link.epoch) {
             if self.link.unacked_count() > 0
                 || timeout(PEER_EPOCH_POLL_INTERVAL, self.link.wait_for_outgoing()).await.is_ok()
             {
-                self.transmit().await;
+                let first = self.link.first_unacked();
+                self.transmit(DialOrder::after_failures(failures)).await;
+                failures += u64::from(self.link.first_unacked() == first);
                 sleep(RECONNECT_DELAY).await;
             }
         }
@@ -175,7 +180,7 @@ impl LinkSender {
     }
 
     /// Sends messages and processes acknowledgements over one stream, until it fails.
-    async fn transmit(&self) {
+    async fn transmit(&self, order: DialOrder) {
         let Some(address) = self.replica.rpc_address(self.node) else { return };
         let mut next = self.link.first_unacked();
         let open = ForwardOpen {
@@ -184,7 +189,7 @@ impl LinkSender {
             first_number: next,
             to: Some(self.node.0),
         };
-        let opening = LinkStream::open(&self.peers, self.node, &address, open, self.config.rpc_timeout);
+        let opening = LinkStream::open(&self.peers, self.node, &address, order, open, self.config.rpc_timeout);
         let LinkStream { mut frames, mut acks } = match opening.await {
             Ok(stream) => stream,
             Err(error) => return tracing::debug!(%error, %address, "failed to open link"),

@@ -148,8 +148,8 @@ impl PeerConnections {
     }
 
     /// Opens a socket that is not used for gRPC.
-    pub(super) async fn connect_socket(&self, address: &str) -> std::io::Result<NodeSocket> {
-        self.settings.dialer.connect(address, DialOrder::NameFirst).await
+    pub(super) async fn connect_socket(&self, address: &str, order: DialOrder) -> std::io::Result<NodeSocket> {
+        self.settings.dialer.connect(address, order).await
     }
 }
 

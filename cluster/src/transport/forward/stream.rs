@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::direct::{self, MessageWriter};
+use crate::transport::dial::DialOrder;
 use crate::transport::peers::PeerConnections;
 
 /// How many frames the gRPC stream of a link buffers.
@@ -45,11 +46,12 @@ impl LinkStream {
         peers: &PeerConnections,
         node: NodeId,
         address: &str,
+        order: DialOrder,
         open: ForwardOpen,
         max_wait: Duration,
     ) -> io::Result<Self> {
         let first = ForwardFrame { open: Some(open), messages: Vec::new() };
-        let socket = timeout(max_wait, peers.connect_socket(address)).await??;
+        let socket = timeout(max_wait, peers.connect_socket(address, order)).await??;
         match timeout(max_wait, direct::open(socket)).await.map_err(io::Error::from).flatten() {
             Ok((mut writer, acks)) => {
                 writer.push(&first)?;
