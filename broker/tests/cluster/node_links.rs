@@ -198,4 +198,6 @@ async fn renewal_needs_the_key_of_a_listed_authority() {
     assert_eq!(read(&used, "node-a.pem"), certificate);
     std::fs::write(used.path().join("ca.pem"), both).unwrap();
     assert!(certs(&used, "renew", "--all").await.status.success());
+    std::fs::write(used.path().join("node-a.pem"), read(&new, "node-a.pem")).unwrap();
+    assert!(combined_output(&certs(&used, "renew", "--all").await).contains("is from a newer authority"));
 }

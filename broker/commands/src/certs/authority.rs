@@ -68,6 +68,11 @@ impl CertificateAuthority {
         (SystemTime::now() + validity).min(self.not_after)
     }
 
+    /// Returns whether `other` is another authority that does not expire earlier.
+    pub(super) fn is_superseded_by(&self, other: &CertificateFile) -> bool {
+        other.public_key != self.issuer.key().public_key_raw() && other.not_after >= self.not_after
+    }
+
     /// Generates a new key and a certificate for it.
     pub fn issue_with_new_key(&self, subject: &CertificateSubject, validity: Duration) -> Result<PemPair, CertsError> {
         let key = KeyPair::generate()?;

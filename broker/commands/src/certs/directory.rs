@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use rcgen::KeyPair;
 use rollcall_util::text;
+use rollcall_x509::ChainVerifier;
 use rollcall_x509::pem::PemFile;
+use rustls::pki_types::UnixTime;
 
 use super::authority::{CertificateAuthority, PemPair, parse_private_key};
 use super::error::CertsError;
@@ -79,11 +81,25 @@ impl CertificateDir {
     /// Replaces a certificate with a newly signed one. The key is reused, so the two files match whenever they are
     /// read.
     pub fn renew(&self, certificate: &CertificateFile, validity: Duration) -> Result<(), CertsError> {
+        self.check_not_superseded(certificate)?;
         let key = read_key(&certificate.path.with_extension("key"))?;
         write_atomically(
             &certificate.path,
             &self.authority.sign(&certificate.subject, &key, validity)?,
             FileVisibility::Public,
         )
+    }
+
+    /// Fails if a newer authority in `ca.pem` has issued the certificate. Renewing it would undo a replacement.
+    fn check_not_superseded(&self, certificate: &CertificateFile) -> Result<(), CertsError> {
+        let bundle = self.path.join("ca.pem");
+        let verifier = ChainVerifier::new(PemFile::read(&bundle)?.trusted_certificates()?);
+        let Some(issuer) = verifier.verify_client(&certificate.der, &[], UnixTime::now()).authority else {
+            return Ok(());
+        };
+        if self.authority.is_superseded_by(&CertificateFile::from_der(&bundle, &issuer.to_vec().into())?) {
+            return Err(CertsError::SupersededAuthority { path: certificate.path.clone() });
+        }
+        Ok(())
     }
 }

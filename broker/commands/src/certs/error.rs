@@ -20,6 +20,8 @@ pub enum CertsError {
     MissingAuthority { path: PathBuf },
     #[error("ca.key does not belong to {path}, so nobody would accept what it signs: use the key of that authority", path = .path.display())]
     ForeignAuthorityKey { path: PathBuf },
+    #[error("{path} is from a newer authority in ca.pem than ca.key: renew it with the key of that one", path = .path.display())]
+    SupersededAuthority { path: PathBuf },
     #[error("the certificate cannot be created: {0}")]
     Issue(#[from] rcgen::Error),
     #[error("a client's name may only contain letters, digits and . _ - @, because it is also the name of a file")]
