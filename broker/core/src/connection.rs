@@ -316,6 +316,7 @@ impl Connection {
                 let now = boottime();
                 self.answer_overdue_pings(now);
                 self.check_stalled_input(now);
+                self.credit_unread_input(now);
                 self.client.session.handle_timeout(now);
                 if let Some(groups) = &mut self.deliveries.groups {
                     // The client may acknowledge only after a publish that the broker holds up, and a full backlog stops reading.

@@ -42,6 +42,13 @@ impl Connection {
         }
     }
 
+    /// Restarts the keep alive if input is waiting in the socket. After a pause of this node, the timer may come first.
+    pub(super) fn credit_unread_input(&mut self, now: BootTime) {
+        if self.service_period.is_some() && self.may_read() && self.framed.has_unread() {
+            self.client.session.record_packet(now);
+        }
+    }
+
     pub(super) fn on_end_of_stream(&mut self, end: EndOfStream) {
         self.hold_back(ClientInput::EndOfStream(end), boottime());
     }

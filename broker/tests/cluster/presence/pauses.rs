@@ -63,6 +63,18 @@ async fn only_node_keeps_the_clients_that_outlast_its_pause() {
     assert_eq!(cluster.nodes[0].api().metric("rollcall_fences_total").await, 0.0);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn input_that_has_waited_through_a_pause_counts_for_the_keep_alive() {
+    let mut cluster = PROFILE.start(1).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("alive").keep_alive(4)).await;
+    cluster.nodes[0].pause();
+    assert!(!client.is_closed_within(Duration::from_secs(1)).await);
+    client.publish_without_waiting("level", b"7").await;
+    assert!(!client.is_closed_within(Duration::from_secs(6)).await);
+    cluster.nodes[0].resume();
+    client.retain("alive", b"yes").await;
+}
+
 #[apply(simulated!)]
 async fn pause_of_all_nodes_is_no_uptime_even_in_the_first_answer_after_it() {
     let mut cluster = PROFILE.start_with(3, &[LEASE_SETTING, "presence.precision=1s"]).await;
