@@ -68,13 +68,14 @@ impl PeerChannel {
         settings: Arc<ChannelSettings>,
         recipient: Option<NodeId>,
         address: &str,
+        keep_alive_timeout: Duration,
     ) -> Result<Self, tonic::transport::Error> {
         // The scheme is always `http`, because the connector does the encryption.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .user_agent(user_agent())?
             .connect_timeout(settings.dialer.connect_timeout + RECONNECT_DELAY)
             .http2_keep_alive_interval(Duration::from_secs(1))
-            .keep_alive_timeout(Duration::from_secs(3))
+            .keep_alive_timeout(keep_alive_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(16 << 20);

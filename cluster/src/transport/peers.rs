@@ -27,6 +27,10 @@ pub(crate) const MAX_RPC_MESSAGE_BYTES: usize = 320 << 20;
 pub(crate) const MAX_BATCH_BYTES: usize = 4 << 20;
 /// The bandwidth that any connection between nodes is assumed to have, for scaling timeouts.
 const MIN_LINK_BYTES_PER_SECOND: u64 = 10 << 20;
+/// A connection is closed if an HTTP/2 ping has no response for this long.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// In a transfer, the ping waits behind up to 4 MiB. With the shorter timeout, a slow copy would start over for ever.
+const TRANSFER_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Extends the timeout of a small request by the time needed to transfer `bytes`.
 pub(crate) fn timeout_for_size(base_timeout: Duration, bytes: usize) -> Duration {
@@ -104,7 +108,7 @@ impl PeerConnections {
         if let Some(channel) = by_address.get(address) {
             return Ok(channel.clone());
         }
-        let channel = PeerChannel::new(self.settings.clone(), node, address)?;
+        let channel = PeerChannel::new(self.settings.clone(), node, address, KEEP_ALIVE_TIMEOUT)?;
         by_address.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }
@@ -144,7 +148,7 @@ impl PeerConnections {
 
     /// Returns a client on a new connection, so that a long transfer does not delay urgent requests.
     pub(crate) fn dedicated_client(&self, node: NodeId, address: &str) -> Result<PeerClient, tonic::transport::Error> {
-        PeerChannel::new(self.settings.clone(), Some(node), address).map(new_client)
+        PeerChannel::new(self.settings.clone(), Some(node), address, TRANSFER_KEEP_ALIVE_TIMEOUT).map(new_client)
     }
 
     /// Opens a socket that is not used for gRPC.
