@@ -15,7 +15,20 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::PROFILE;
+use crate::node_links::wait_for_log_line;
 use crate::ordering::retained_payload;
+
+#[apply(simulated!)]
+async fn node_that_dies_in_a_partial_partition_is_declared_down() {
+    let mut cluster = PROFILE.start(3).await;
+    let leader = cluster.leader().await;
+    let others = cluster.others(leader);
+    let _client = RawClient::connect(cluster.nodes[others[0]].mqtt(), &ClientOptions::v5("staying")).await;
+    faults::cut_link(&cluster.nodes[others[0]].spec, &cluster.nodes[others[1]].spec);
+    wait_for_log_line(&cluster.nodes[leader], "partial network partition").await;
+    cluster.nodes[others[1]].kill();
+    wait_for_log_line(&cluster.nodes[leader], "declaring it down").await;
+}
 
 #[apply(simulated!)]
 async fn partial_partition_fences_node_with_fewer_connections_until_healed() {

@@ -317,7 +317,7 @@ impl LeaderService {
         let overdue: Vec<_> = roster
             .nodes()
             // Skip isolated nodes without connections. They would only register again and become overdue again.
-            .filter(|node| node.connections > 0 || !partitions.is_isolated(node.id()))
+            .filter(|node| node.connections > 0 || !partitions.is_isolated_and_alive(node.id(), node_timeout, now))
             .map(|node| (node.id(), node.epoch()))
             .filter(|(id, epoch)| roster.is_current(*id, *epoch))
             .filter(|(id, epoch)| table.is_overdue(*id, *epoch, node_timeout, now))

@@ -17,17 +17,18 @@ pub(crate) struct PartitionDetector {
     reports: BTreeMap<(NodeId, NodeId), BootTime>,
     /// Each node that gets no lease, with the peer that it is partitioned from.
     isolated: BTreeMap<NodeId, NodeId>,
+    last_report_at: BTreeMap<NodeId, BootTime>,
 }
 
 impl PartitionDetector {
     /// Forgets everything, for a new leader. A partition that persists is detected again from new reports.
     pub(crate) fn clear(&mut self) {
-        self.reports.clear();
-        self.isolated.clear();
+        *self = PartitionDetector::default();
     }
 
     /// Replaces the set of peers that `node` cannot reach, and ends the isolation of nodes whose partition has healed.
     pub(crate) fn report(&mut self, node: NodeId, unreachable: &[NodeId], now: BootTime) {
+        self.last_report_at.insert(node, now);
         self.reports.retain(|(reporter, other), _| *reporter != node || unreachable.contains(other));
         for other in unreachable {
             self.reports.entry((node, *other)).or_insert(now);
@@ -40,6 +41,11 @@ impl PartitionDetector {
     /// Returns whether `node` is denied leases because of a partition.
     pub(crate) fn is_isolated(&self, node: NodeId) -> bool {
         self.isolated.contains_key(&node)
+    }
+
+    /// Returns whether `node` is isolated, and has asked for a lease within `timeout`.
+    pub(crate) fn is_isolated_and_alive(&self, node: NodeId, timeout: Duration, now: BootTime) -> bool {
+        self.is_isolated(node) && self.last_report_at.get(&node).is_some_and(|at| now < *at + timeout)
     }
 
     /// Isolates one node of each pair that has been partitioned for `timeout`, and returns the newly isolated nodes.
