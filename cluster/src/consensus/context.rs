@@ -83,6 +83,7 @@ impl NodeContext {
             wall_clock_ms: wall_ms(),
             is_stopping: self.is_stopping.load(Ordering::Acquire),
             low_disk_space: self.disk_space.is_low(),
+            moved_callers: self.callers.moved(),
             lacks_peers: self.config.lacks_peers(),
         }
     }

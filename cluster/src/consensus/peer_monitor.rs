@@ -180,6 +180,7 @@ impl PeerMonitor {
             *results.failed_pings.entry(node).or_default() += 1;
             return;
         };
+        context.callers.record_relayed(&reply.moved_callers);
         results.last_replies.insert(node, (epoch, reply.clone()));
         if let Some(mut clocks) = ClockOffsets::from_reply(&reply, sent_at) {
             // The wall clock's offset is wrong by up to half the round trip, which includes any pause of either node.

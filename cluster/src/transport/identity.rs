@@ -8,8 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::CallerLocation;
 use rollcall_util::clock::boottime;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
@@ -23,6 +25,8 @@ pub(super) const RECIPIENT_HEADER: &str = "rollcall-recipient";
 const WRONG_RECIPIENT: &str = "the request is addressed to a different node id";
 /// How long a caller counts as recent. Nodes call their members at least once a second.
 const CALLER_TTL: Duration = Duration::from_secs(10);
+/// For how long a caller's new IP address is passed on to other nodes. It outlasts the usual DNS caches.
+const MOVE_TTL: Duration = Duration::from_secs(60);
 /// How many callers are remembered. A further one replaces the least recent.
 const MAX_RECENT_CALLERS: usize = 64;
 
@@ -44,21 +48,29 @@ pub(super) fn is_wrong_recipient(status: &Status) -> bool {
 /// The addresses of the nodes that have recently called this one. A node that has lost its data, and has no `cluster.peers`,
 /// finds its cluster through them. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct RecentCallers(Arc<watch::Sender<BTreeMap<String, LastCall>>>);
+pub(crate) struct RecentCallers {
+    calls: Arc<watch::Sender<BTreeMap<String, LastCall>>>,
+    /// When and from where nodes have last called a third one.
+    relayed: Arc<Mutex<BTreeMap<String, (BootTime, IpAddr)>>>,
+}
 
 struct LastCall {
     at: BootTime,
+    /// `None` for a node that advertises an IP address.
     source: Option<IpAddr>,
+    source_since: BootTime,
 }
 
 impl RecentCallers {
     /// Records the caller that a request's headers name, and the IP address from which the request has come.
     pub(crate) fn record(&self, headers: &MetadataMap, source: Option<IpAddr>) {
         let Some(address) = headers.get(CALLER_HEADER).and_then(|address| address.to_str().ok()) else { return };
-        let call = LastCall { at: boottime(), source };
-        self.0.send_modify(|callers| {
+        let now = boottime();
+        let source = source.filter(|_| address.parse::<SocketAddr>().is_err());
+        let call = LastCall { at: now, source, source_since: now };
+        self.calls.send_modify(|callers| {
             if let Some(last) = callers.get_mut(address) {
-                *last = call;
+                *last = if last.source == source { LastCall { at: now, ..*last } } else { call };
                 return;
             }
             let oldest = callers.iter().min_by_key(|(_, last)| last.at).map(|(address, _)| address.clone());
@@ -71,19 +83,43 @@ impl RecentCallers {
 
     pub(crate) fn addresses(&self) -> Vec<String> {
         let now = boottime();
-        let callers = self.0.borrow();
+        let callers = self.calls.borrow();
         callers.iter().filter(|(_, last)| now < last.at + CALLER_TTL).map(|(address, _)| address.clone()).collect()
     }
 
     /// Returns the IP address from which the node that advertises a host name has last called, with the advertised port.
     pub(super) fn last_socket_address(&self, advertised: &str) -> Option<SocketAddr> {
-        let (_, port) = advertised.rsplit_once(':').filter(|_| advertised.parse::<SocketAddr>().is_err())?;
-        Some(SocketAddr::new(self.0.borrow().get(advertised)?.source?, port.parse().ok()?))
+        let (_, port) = advertised.rsplit_once(':')?;
+        let direct = self.calls.borrow().get(advertised).and_then(|last| Some((last.at, last.source?)));
+        let (_, ip) = direct.max(self.relayed.lock().get(advertised).copied())?;
+        Some(SocketAddr::new(ip, port.parse().ok()?))
+    }
+
+    /// Returns the callers whose IP addresses are new, for [`Self::record_relayed`] on other nodes.
+    pub(crate) fn moved(&self) -> Vec<CallerLocation> {
+        let now = boottime();
+        let location = |(address, last): (&String, &LastCall)| {
+            let ip = last.source.filter(|_| now < last.source_since + MOVE_TTL)?.to_string();
+            Some(CallerLocation { rpc_address: address.clone(), ip, age_ms: now.since(last.at).as_millis() as u64 })
+        };
+        self.calls.borrow().iter().filter_map(location).collect()
+    }
+
+    pub(crate) fn record_relayed(&self, moved: &[CallerLocation]) {
+        let now = boottime();
+        let mut relayed = self.relayed.lock();
+        relayed.retain(|_, (called_at, _)| now < *called_at + MOVE_TTL);
+        for location in moved.iter().take(MAX_RECENT_CALLERS) {
+            let Ok(ip) = location.ip.parse() else { continue };
+            let call = (now - Duration::from_millis(location.age_ms), ip);
+            let known = relayed.entry(location.rpc_address.clone()).or_insert(call);
+            *known = call.max(*known);
+        }
     }
 
     /// Returns a receiver that is notified of each call.
     pub(crate) fn watch(&self) -> watch::Receiver<impl Sized + use<>> {
-        self.0.subscribe()
+        self.calls.subscribe()
     }
 }
 
@@ -102,6 +138,19 @@ mod tests {
         assert!(check_recipient_header(&MetadataMap::new(), NodeId(7)).is_ok());
         assert!(check_recipient_header(&headers(RECIPIENT_HEADER, "7"), NodeId(7)).is_ok());
         assert!(is_wrong_recipient(&check_recipient_header(&headers(RECIPIENT_HEADER, "8"), NodeId(7)).unwrap_err()));
+    }
+
+    #[test]
+    fn new_address_is_passed_on_by_a_third_node() {
+        let third = RecentCallers::default();
+        for advertised in ["pod-1:7400", "192.0.2.9:7400"] {
+            third.record(&headers(CALLER_HEADER, advertised), Some(IpAddr::from([192, 0, 2, 1])));
+        }
+        let callers = RecentCallers::default();
+        callers.record_relayed(&third.moved());
+        assert_eq!(callers.last_socket_address("pod-1:7400"), "192.0.2.1:7400".parse().ok());
+        assert_eq!(callers.last_socket_address("192.0.2.9:7400"), None);
+        assert!(callers.moved().is_empty() && callers.addresses().is_empty());
     }
 
     #[test]
