@@ -8,16 +8,21 @@ Usage:
 import errno
 import gzip
 import os
+import re
+import socket
 import subprocess
 import sys
 import tempfile
 import time
 import urllib.request
+from datetime import datetime, timedelta
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parent.parent
 IMAGE_USER = 10001
 START_TIMEOUT_SECONDS = 60
+CONNECT = b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x00\x00\x01a"
+CONNACK = b"\x20\x02\x00\x00"
 NAMESPACES = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 
 
@@ -25,11 +30,45 @@ def run(*command: str | Path) -> None:
     subprocess.run(command, cwd=PROJECT, check=True)
 
 
+def check_loader_comes_from_base(program: Path, built: Path, work: Path) -> None:
+    """Builds from a folder like that of packaging/base, whose loader differs from this machine's."""
+    base = work / "base"
+    run("cp", "--archive", built, base)
+    for file in ("usr/lib/os-release", "var/lib/dpkg/status"):
+        run("install", "-D", f"/{file}", base / file)
+    (link,) = base.glob("lib*/ld-linux-*")
+    (libraries,) = base.glob("lib/*-linux-gnu")
+    loader = libraries / link.name
+    loader.write_bytes(b"the loader of the base")
+    # The link is absolute, as in Debian's package for amd64.
+    link.unlink()
+    link.symlink_to("/" / loader.relative_to(base))
+    root = work / "from-base"
+    run("packaging/rootfs", program, root, base)
+    assert (root / link.relative_to(base)).read_bytes() == loader.read_bytes(), "the image has this machine's loader"
+
+
+def check_time_zones(chroot: list[str | Path]) -> None:
+    """Compares the time of an event in two zones."""
+
+    def first_event_time(zone: str) -> datetime:
+        command = [*chroot, "/usr/bin/rollcall", "ctl", "events"]
+        events = subprocess.check_output(command, env={**os.environ, "TZ": zone}, text=True)
+        return datetime.fromisoformat(re.findall(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", events)[0])
+
+    with socket.create_connection(("127.0.0.1", 1883), START_TIMEOUT_SECONDS) as client:
+        client.sendall(CONNECT)
+        assert client.recv(4) == CONNACK
+        offset = first_event_time("Asia/Shanghai") - first_event_time("UTC")
+    assert offset == timedelta(hours=8), f"TZ=Asia/Shanghai is {offset} ahead of UTC"
+
+
 def check_image(program: Path, sbom: Path, work: Path) -> None:
     """Builds the image, passes it through a registry, and runs what was pulled."""
     built = work / "built"
     pulled = work / "pulled"
     run("packaging/rootfs", program, built)
+    check_loader_comes_from_base(program, built, work)
     run("install", "-D", "-m", "644", sbom, built / "usr/share/doc/rollcall/rollcall.cdx.json")
     with_loopback = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "-"]
     run(*with_loopback, sys.executable, "tests/image.py", built, pulled)
@@ -80,6 +119,7 @@ def serve(root: Path) -> None:
     assert "/page.js" in get("/"), "the live page is missing"
     user = Path(f"/proc/{node.pid}").stat().st_uid
     assert user == IMAGE_USER, f"the node runs as user {user}"
+    check_time_zones(chroot)
     node.terminate()
     assert node.wait() == 0, f"the node exited with {node.returncode} after SIGTERM"
 
