@@ -188,7 +188,7 @@ spread:
 topologySpreadConstraints: []
 
 scaleDown:
-  # Whether a pre-upgrade hook removes nodes from the cluster before their pods are deleted.
+  # Whether a hook removes nodes from the cluster before an upgrade or a rollback deletes their pods.
   enabled: true
   # The hook's timeout. For more than 5 minutes, also raise Helm's `--timeout`.
   timeoutSeconds: 240

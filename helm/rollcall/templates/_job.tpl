@@ -29,10 +29,12 @@ spec:
       args: {{ toJson .args }}
       # What it said last stands in the pod's status.
       terminationMessagePolicy: FallbackToLogsOnError
-      {{- if .cluster }}
+      {{- if or .cluster .env }}
       env:
+        {{- if .cluster }}
         - { name: ROLLCALL_URL, value: {{ include "rollcall.httpUrl" .root | quote }} }
         {{- include "rollcall.tokenEnv" (dict "root" .root "name" "ROLLCALL_TOKEN" "optional" true) | nindent 8 }}
+        {{- end }}
         {{- range .env }}
         - {{ toJson . }}
         {{- end }}
@@ -51,7 +53,7 @@ spec:
 {{- end }}
 
 {{/*
-A Job that runs before an install or an upgrade (`hook`). What Kubernetes does not let change in a Job is a part of its name, for
+A Job that runs before an install, an upgrade or a rollback (`hook`). What Kubernetes does not let change in a Job is a part of its name, for
 those who apply what `helm template` prints.
 */}}
 {{- define "rollcall.hookJob" -}}

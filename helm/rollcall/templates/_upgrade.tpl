@@ -10,8 +10,7 @@ it ignores disruption budgets. Without a StatefulSet (an install, an orphaned re
 {{- $found := lookup "apps/v1" "StatefulSet" $release.Namespace $name | default dict }}
 {{- $replicas := dig "spec" "replicas" 0 $found | int }}
 {{- $restartsPods := ne .checksum (dig "metadata" "annotations" "rollcall/pod-template" "" $found) }}
-{{- /* The override can name one revision, because `--reset-then-reuse-values` would keep `true` for all later upgrades. */}}
-{{- $isAllowed := has (toString .root.Values.allowDegradedUpgrade) (list "true" (toString $release.Revision)) }}
+{{- $isAllowed := include "rollcall.allowsDegradedUpgrade" .root }}
 {{- /* Fewer than three nodes do not tolerate a restart in any case. */}}
 {{- if and $restartsPods (ge $replicas 3) (not $isAllowed) }}
 {{- $notReady := list }}
@@ -26,6 +25,36 @@ it ignores disruption budgets. Without a StatefulSet (an install, an orphaned re
 {{- fail (printf "%s. Wait until all pods are ready, or upgrade anyway with --set allowDegradedUpgrade=%d" $reason $release.Revision) }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* Not empty if the override applies. It can name one revision, because `--reset-then-reuse-values` would keep `true` for later upgrades. */}}
+{{- define "rollcall.allowsDegradedUpgrade" -}}
+{{- if has (toString .Values.allowDegradedUpgrade) (list "true" (toString .Release.Revision)) }}yes{{ end }}
+{{- end }}
+
+{{/*
+Not empty if all pods of the StatefulSet `.found` are ready, but a volume shows that there were more than `replicaCount`.
+
+After `kubectl scale` or a rollback without the hook, their nodes still vote, and restarting a pod can end the majority. Only the
+cluster knows whether they were removed. If pods are not ready it may not respond, and rollcall.checkUpgrade applies instead.
+*/}}
+{{- define "rollcall.mayHaveNodesWithoutPods" -}}
+{{- $ready := dig "status" "readyReplicas" 0 .found | int }}
+{{- if and $ready (ge $ready (int .found.spec.replicas)) (not (include "rollcall.allowsDegradedUpgrade" .root)) }}
+{{- $claim := printf "data-%s-%d" .found.metadata.name (int .root.Values.replicaCount) }}
+{{- if lookup "v1" "PersistentVolumeClaim" .root.Release.Namespace $claim }}yes{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The environment for `rollcall ctl` as JSON, from the StatefulSet `.found`: the new values may change the port or the token. */}}
+{{- define "rollcall.runningClusterEnv" -}}
+{{- $host := regexReplaceAll ":[0-9]+$" (include "rollcall.httpUrl" .root) "" }}
+{{- $env := list }}
+{{- range (first .found.spec.template.spec.containers).env }}
+{{- if eq .name "ROLLCALL_TOKEN" }}{{ $env = append $env . }}{{ end }}
+{{- if eq .name "ROLLCALL_URL" }}{{ $env = append $env (dict "name" .name "value" (replace "http://127.0.0.1" $host .value)) }}{{ end }}
+{{- end }}
+{{- toJson $env }}
 {{- end }}
 
 {{/* Not empty if the pod exists, is ready and is not terminating. */}}

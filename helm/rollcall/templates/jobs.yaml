@@ -3,10 +3,15 @@
 {{- $found := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- /* Without a cluster to look at (`helm template`, Argo CD) the Job itself finds out whether a pod goes. */}}
 {{- $isFewer := or (not $found) (gt (dig "spec" "replicas" 0 $found | int) (int .Values.replicaCount)) }}
-{{- $scalesDown := and .Values.scaleDown.enabled $isFewer }}
+{{- $scalesDown := .Values.scaleDown.enabled }}
+{{- /* A rollback runs the hooks of the revision that it returns to, so every revision needs this one. */}}
+{{- $scaleDownEvents := ternary "pre-upgrade,pre-rollback" "pre-rollback" $isFewer }}
+{{- $events := list }}
+{{- if $secrets }}{{ $events = list "pre-install" "pre-upgrade" }}{{ end }}
+{{- if $scalesDown }}{{ $events = concat $events (splitList "," $scaleDownEvents) | uniq }}{{ end }}
 {{- $account := .Values.jobs.serviceAccountName | default (print $name "-jobs") }}
-{{- if and (or $secrets $scalesDown) (not .Values.jobs.serviceAccountName) }}
-{{- $annotations := include "rollcall.hook" (dict "on" "pre-install,pre-upgrade" "weight" -10) | fromYaml }}
+{{- if and $events (not .Values.jobs.serviceAccountName) }}
+{{- $annotations := include "rollcall.hook" (dict "on" (join "," $events) "weight" -10) | fromYaml }}
 {{- $metadata := include "rollcall.metadata" (dict "root" . "name" $account "annotations" $annotations) }}
 apiVersion: v1
 kind: ServiceAccount
@@ -56,5 +61,11 @@ subjects:
 {{- if $scalesDown }}
 {{- $args := list "kube" "scale-down" $name "--to" (toString .Values.replicaCount) }}
 ---
-{{ include "rollcall.hookJob" (dict "root" . "name" (print $name "-scale-down") "hook" "pre-upgrade" "weight" 0 "seconds" .Values.scaleDown.timeoutSeconds "account" $account "cluster" true "args" $args) }}
+{{ include "rollcall.hookJob" (dict "root" . "name" (print $name "-scale-down") "hook" $scaleDownEvents "weight" 0 "seconds" .Values.scaleDown.timeoutSeconds "account" $account "cluster" true "args" $args) }}
+{{- end }}
+{{- if and $scalesDown (not $isFewer) (include "rollcall.mayHaveNodesWithoutPods" (dict "root" . "found" $found)) }}
+{{- $args := list "ctl" "node" "remove" (printf "%s-%d" $name (int .Values.replicaCount)) "--and-above" }}
+{{- $env := include "rollcall.runningClusterEnv" (dict "root" . "found" $found) | fromJsonArray }}
+---
+{{ include "rollcall.hookJob" (dict "root" . "name" (print $name "-remove-nodes") "hook" "pre-upgrade" "weight" 0 "seconds" .Values.scaleDown.timeoutSeconds "serviceAccountName" $found.spec.template.spec.serviceAccountName "env" $env "args" $args) }}
 {{- end }}
