@@ -54,6 +54,17 @@ spec:
   resources:
     requests:
       storage: {{ .volume.size }}
+{{- /* Most storage classes bind a claim only when a pod uses it, and `helm --wait` waits for that. A hook would run too early or too late. */}}
+{{- $found := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $name | default dict }}
+{{- if ne (dig "status" "phase" "" $found) "Bound" }}
+{{- $template := include "rollcall.jobPod" (dict "root" $ "args" (list "--version") "volumes" $pod.volumes "mounts" $pod.mounts) }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "rollcall.metadata" (dict "root" $ "name" (printf "%s-bind-%s" $name (sha256sum $template | trunc 8))) | nindent 2 }}
+spec:
+  template: {{- $template | nindent 4 }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

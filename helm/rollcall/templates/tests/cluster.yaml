@@ -1,4 +1,6 @@
 {{- $annotations := include "rollcall.hook" (dict "on" "test" "weight" 0) | fromYaml }}
+{{- /* The pod stays until the next test, because Helm 3 would delete it before `helm test --logs` reads its log. */}}
+{{- $_ := set $annotations "helm.sh/hook-delete-policy" "before-hook-creation" }}
 {{- $args := list "ctl" "wait" "--nodes" (toString .Values.replicaCount) }}
 {{- $pod := include "rollcall.jobPod" (dict "root" . "cluster" true "args" $args) | fromYaml }}
 apiVersion: v1
