@@ -12,13 +12,15 @@ def procedures(form):
     parts = re.split(r"^(```(?:sh|text)\n.*?^```\n)", DOCUMENT.read_text(), flags=re.M | re.S)
     for part in parts:
         if part.startswith("```sh\n"):
+            for line in part[6:-4].splitlines()[:-1]:
+                assert line.endswith((" &&", " |", " \\")), f"{heading}: the procedure would go on if this fails: {line}"
             if current.startswith(form):
                 found.setdefault(heading, []).append([part[6:-4], ""])
         elif part.startswith("```text\n"):
             if current.startswith(form):
                 found[heading][-1][1] = part[8:-4]
         else:
-            for title, label in re.findall(r"^## (.*)$|^\*\*(On .*?)\*\*", part, re.M):
+            for title, label in re.findall(r"^###? (.*)$|^\*\*(On .*?)\*\*", part, re.M):
                 heading, current = (title, "") if title else (heading, label)
     return found
 

@@ -1,9 +1,10 @@
-"""Does what docs/recovery.md says for machines, command by command, on three copies of this system that are gone afterwards.
+"""Does what docs/recovery.md says for machines, command by command, on copies of this system that are gone afterwards.
 
     recovery_machines.py PACKAGE [--short]     as root; PACKAGE is what `packaging/deb` has built
 
 With --short, it stops after the lost disk and the lost majority.
 """
+import json
 import os
 import shutil
 import subprocess
@@ -15,6 +16,8 @@ from pathlib import Path
 from recovery import MACHINES, complaint, is_refused, procedures
 
 NAMES = ["a", "b", "c"]
+# These join for the last part.
+MORE_NAMES = ["d", "e"]
 BASE = "10.78.0"
 CONFIGURATION = """
 [node]
@@ -22,14 +25,14 @@ name = "{name}"
 data_dir = "/var/lib/rollcall"
 
 [cluster]
-peers = ["a.example.com:7400", "b.example.com:7400", "c.example.com:7400"]
+peers = {peers}
 rpc_bind = "0.0.0.0:7400"
 rpc_advertise = "{name}.example.com:7400"
 tls.ca = "/etc/rollcall/ca.pem"
 tls.cert = "/etc/rollcall/node-{name}.example.com.pem"
 tls.key = "/etc/rollcall/node-{name}.example.com.key"
 tls.reload = "1s"
-shards = 2
+shards = {shards}
 
 [listeners.tcp]
 bind = "0.0.0.0:1883"
@@ -68,7 +71,7 @@ class Machine:
     """A copy of this system with a network address. What is written there reaches nothing else."""
 
     def __init__(self, scratch, number, below):
-        self.name = NAMES[number]
+        self.name = [*NAMES, *MORE_NAMES][number]
         self.root, upper, work = (scratch / self.name / part for part in ("root", "upper", "work"))
         for folder in (self.root, upper, work):
             folder.mkdir(parents=True)
@@ -84,9 +87,9 @@ class Machine:
             run("ip", "-n", self.name, "link", "set", link, "up")
 
     def shell(self, commands, may_fail=False):
-        enter = ["ip", "netns", "exec", self.name, "chroot", self.root]
+        enter = ["ip", "netns", "exec", self.name, "unshare", "--uts", "chroot", self.root]
         told = subprocess.run(
-            [*enter, "bash", "-euo", "pipefail", "-c", f"cd /root\n{commands}"], text=True, stdin=subprocess.DEVNULL,
+            [*enter, "bash", "-euo", "pipefail", "-c", f"hostname {self.name}\ncd /root\n{commands}"], text=True, stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
         )
         log = self.root / "var/log/rollcall.log"
@@ -96,23 +99,30 @@ class Machine:
 
 
 class Cluster:
-    def __init__(self, scratch, package):
+    def __init__(self, scratch, package, shards):
+        self.scratch = scratch
+        self.shards = shards
         self.procedures, self.done = procedures(MACHINES), set()
         run("mount", "-t", "tmpfs", "run", "/run")
         run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", "machines", "type", "bridge")
         run("ip", "link", "set", "machines", "up")
-        below = self.install(scratch, package)
-        self.machines = {NAMES[number]: Machine(scratch, number, below) for number in range(3)}
-        first = self.machines["a"]
-        for name in NAMES:
-            first.shell(f"rollcall certs --folder /etc/rollcall node {name}.example.com")
-        for machine in self.machines.values():
-            self.copy("a", "/etc/rollcall/ca.pem", machine.name, "/etc/rollcall/ca.pem")
-            self.give(machine.name, "/etc/rollcall")
-            (machine.root / "etc/rollcall/rollcall.toml").write_text(CONFIGURATION.format(name=machine.name))
+        self.below = self.install(scratch, package)
+        self.machines = {}
+        self.add(NAMES)
+        self.machines["a"].shell("rollcall ctl wait --nodes 3 --replicas 3 && rollcall ctl limits --max-connections 77")
+
+    def add(self, names):
+        """Starts a node on each of these new machines. The first machine issues the certificates."""
+        for name in names:
+            machine = Machine(self.scratch, len(self.machines), self.below)
+            self.machines[name] = machine
+            self.machines["a"].shell(f"rollcall certs --folder /etc/rollcall node {name}.example.com")
+            self.copy("a", "/etc/rollcall/ca.pem", name, "/etc/rollcall/ca.pem")
+            self.give(name, "/etc/rollcall")
+            peers = json.dumps([f"{peer}.example.com:7400" for peer in sorted({*NAMES, name})])
+            (machine.root / "etc/rollcall/rollcall.toml").write_text(CONFIGURATION.format(name=name, peers=peers, shards=self.shards))
             machine.shell("systemctl start rollcall")
-        first.shell("rollcall ctl wait --nodes 3 --replicas 3 && rollcall ctl limits --max-connections 77")
 
     @staticmethod
     def install(scratch, package):
@@ -128,7 +138,7 @@ class Cluster:
         for name, text in {"systemctl": SYSTEMCTL, "journalctl": JOURNAL, "sleep": SLEEP}.items():
             (root / "usr/local/bin" / name).write_text(text)
             (root / "usr/local/bin" / name).chmod(0o755)
-        hosts = [f"{BASE}.{number + 1} {name}.example.com" for number, name in enumerate(NAMES)]
+        hosts = [f"{BASE}.{number + 1} {name}.example.com" for number, name in enumerate([*NAMES, *MORE_NAMES])]
         (root / "etc/hosts").write_text("\n".join(["127.0.0.1 localhost", *hosts, ""]))
         # A layer below others must not change any more.
         run("umount", "--recursive", "--lazy", root)
@@ -155,6 +165,11 @@ class Cluster:
                 self.copy("a", f"/root/new/{file}", name, f"/root/new/{file}")
         self.machines["a"].shell("mkdir others; mv new/node-[bc]* others")
 
+    def share_reports(self, survivors):
+        for name in survivors:
+            for other in survivors:
+                self.copy(name, f"/root/report-{name}.json", other, f"/root/report-{name}.json")
+
     def follow(self, heading, *who, between=lambda: None):
         """Each block of a procedure, on the machines that it is for. `between` the first two, files are copied."""
         blocks = self.procedures[heading]
@@ -170,7 +185,7 @@ class Cluster:
 
     def is_whole(self):
         for machine in self.machines.values():
-            machine.shell("rollcall ctl wait --nodes 3 --replicas 3")
+            machine.shell(f"rollcall ctl wait --nodes {len(self.machines)} --replicas 3 --timeout 5m")
             assert "77" in machine.shell("rollcall ctl limits"), "it has forgotten its limits"
 
     def destroy(self, name):
@@ -187,7 +202,7 @@ def parts(cluster, is_short):
 
     cluster.destroy("b")
     cluster.destroy("c")
-    cluster.follow("The majority is lost", "a", "a", "bc", "a")
+    cluster.follow("One node survives", "a", "a", "bc", "a")
     cluster.is_whole()
     yield "the majority is lost"
     if is_short:
@@ -214,13 +229,34 @@ def parts(cluster, is_short):
     cluster.follow("Replace the nodes' certificates", *blocks, between=cluster.hand_out)
     cluster.machines["b"].shell("systemctl restart rollcall")
     cluster.is_whole()
+    assert not (cluster.machines["a"].root / "etc/rollcall/ca.key").exists(), "the old authority's key is still there"
+    cluster.machines["a"].shell("cp new/ca.key /etc/rollcall/; rollcall certs --folder /etc/rollcall renew --all; systemctl restart rollcall")
+    cluster.is_whole()
     yield "the nodes have another authority"
+
+    first = cluster.machines["a"]
+    first.shell("rollcall backup --out rollcall.backup; truncate --size=-1 rollcall.backup")
+    commands, _ = cluster.procedures["Restore a backup"][0]
+    first.shell(f"set +e\n{commands}", may_fail=True)
+    cluster.is_whole()
+    yield "a damaged backup stops no node"
 
     cluster.machines["c"].shell("rollcall backup --out /root/rollcall.backup && rollcall ctl limits --max-connections 1")
     cluster.copy("c", "/root/rollcall.backup", "a", "/root/rollcall.backup")
     cluster.follow("Restore a backup", "a", "bc", "abc", "a")
     cluster.is_whole()
     yield "a backup is restored"
+
+    cluster.add(MORE_NAMES)
+    cluster.is_whole()
+    first.shell("for n in {1..20}; do rollcall ctl publish --retain state/$n kept; done")
+    cluster.destroy("b")
+    cluster.destroy("c")
+    cluster.follow("Several nodes survive", "ade", "ade", "ade", "ade", "bc", "a", between=lambda: cluster.share_reports("ade"))
+    cluster.is_whole()
+    retained = cluster.machines["b"].shell("rollcall ctl retained list")
+    assert retained.count("state/") == 20, retained
+    yield "two disks of five are lost"
     assert cluster.done == set(cluster.procedures), set(cluster.procedures) - cluster.done
 
 
@@ -236,7 +272,8 @@ def main():
     run("mount", "-t", "tmpfs", "scratch", scratch)
     began = time.monotonic()
     passed = 0
-    for seen in parts(Cluster(scratch, package), "--short" in sys.argv):
+    is_short = "--short" in sys.argv
+    for seen in parts(Cluster(scratch, package, shards=2 if is_short else 5), is_short):
         passed += 1
         print(f"{time.monotonic() - began:5.1f} s  {seen}", flush=True)
     print(f"test result: ok. {passed} passed; 0 failed", flush=True)
