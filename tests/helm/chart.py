@@ -24,7 +24,7 @@ class Manifests:
     def __init__(self, rendered):
         self.notes = next(text for path, text in rendered.items() if path.endswith("NOTES.txt"))
         yamls = (text for path, text in sorted(rendered.items()) if path.endswith(".yaml"))
-        self.all = [manifest for text in yamls for manifest in yaml.safe_load_all(text) if manifest]
+        self.all = [manifest for text in yamls for manifest in yaml.load_all(text, yaml.CSafeLoader) if manifest]
 
     def find(self, kind, name=None):
         return next((m for m in self.all if m["kind"] == kind and name in (None, m["metadata"]["name"])), None)
