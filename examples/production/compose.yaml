@@ -2,7 +2,9 @@
 #
 # In the repository:             docker build -f packaging/Dockerfile -t rollcall .
 # After step 1 of the tutorial:  docker compose up -d
-# To restart a node:             docker compose restart node-1
+# To restart a node:             docker compose restart --timeout 45 node-1
+#
+# Without that option, podman kills the node at once, whatever stop_grace_period says.
 
 name: rollcall
 
