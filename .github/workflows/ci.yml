@@ -1,4 +1,4 @@
-# The same checks as .ci/run, and a build on macOS.
+# The same checks as .ci/run, the chart in a kind cluster, and a build on macOS.
 name: CI
 on:
   pull_request:
@@ -18,6 +18,11 @@ jobs:
     with:
       name: ci
       arguments: ci --base ${{ github.event.pull_request.base.sha || github.event.before }}
+
+  kind:
+    uses: ./.github/workflows/kind.yml
+    with:
+      group: short
 
   macos:
     runs-on: macos-15

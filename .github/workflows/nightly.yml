@@ -40,3 +40,14 @@ jobs:
     with:
       name: ${{ strategy.job-index }}
       arguments: ${{ matrix.arguments }}
+
+  kind:
+    strategy:
+      fail-fast: false
+      matrix:
+        group: [chart, recovery]
+        helm: [3.19.0, 4.2.0]
+    uses: ./.github/workflows/kind.yml
+    with:
+      group: ${{ matrix.group }}
+      helm: ${{ matrix.helm }}

@@ -1,41 +1,16 @@
 """MQTT clients that write down what was acknowledged and what came. They connect again wherever their Service sends them."""
-import random
 import threading
 import time
 
 import paho.mqtt.client as mqtt
 
 # Between two messages of one publisher, in seconds.
-PACE = 0.03
+PACE = 0.2
 INFLIGHT = 20
 
 
-class Service:
-    """A Service as clients see it: it learns of pods that come and go a little later than everybody else."""
-
-    LAG = 0.5
-
-    def __init__(self, kubelet, name, port):
-        self.kubelet = kubelet
-        self.service = kubelet.manifests.get("Service", name)
-        self.port = next(p["port"] for p in self.service["spec"]["ports"] if p["name"] == port)
-        self.known = []
-        threading.Thread(target=self.learn, daemon=True).start()
-
-    def learn(self):
-        while True:
-            now = [pod.address for pod in self.kubelet.endpoints(self.service)]
-            time.sleep(self.LAG)
-            self.known = now
-
-    def address(self):
-        while not self.known:
-            time.sleep(0.1)
-        return random.choice(self.known)
-
-
 class Device(threading.Thread):
-    """A client with a session that stays. `connects` is how often it was there before."""
+    """A client with a session that stays. `service` is a host and a port, and `connects` is how often it was there before."""
 
     def __init__(self, name, service, connects=0):
         super().__init__(name=name, daemon=True)
@@ -56,8 +31,8 @@ class Device(threading.Thread):
     def run(self):
         while not self.leaving:
             try:
-                self.mqtt.connect(self.service.address(), self.service.port, keepalive=10)
-                while not self.leaving and self.mqtt.loop(0.01) == mqtt.MQTT_ERR_SUCCESS:
+                self.mqtt.connect(*self.service, keepalive=10)
+                while not self.leaving and self.mqtt.loop(0.1) == mqtt.MQTT_ERR_SUCCESS:
                     # What is sent before the CONNACK would overtake what was not acknowledged.
                     if self.mqtt.is_connected():
                         self.work()
@@ -100,12 +75,17 @@ class Publisher(Device):
 class Subscriber(Device):
     """`earlier` is the same client, which had left."""
 
-    def __init__(self, topic, service, earlier=None):
-        super().__init__(f"subscriber-{topic}", service, earlier.connects if earlier else 0)
+    def __init__(self, topic, service, earlier=None, name=None):
+        super().__init__(name or f"subscriber-{topic}", service, earlier.connects if earlier else 0)
         self.topic, self.received = topic, earlier.received if earlier else []
         self.mqtt.on_message = lambda _client, _userdata, message: self.received.append(int(message.payload))
+        self.is_subscribed = earlier is not None
+        self.mqtt.on_subscribe = self.subscribed
         self.start()
 
+    def subscribed(self, *_):
+        self.is_subscribed = True
+
     def begin(self):
-        if self.connects == 1:
+        if not self.is_subscribed:
             self.mqtt.subscribe(self.topic, qos=1)

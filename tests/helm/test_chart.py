@@ -72,11 +72,16 @@ class Rendered(unittest.TestCase):
 
     def test_every_manifest_is_what_kubernetes_takes(self):
         custom = []
+        validated = set()
         for name, manifests in self.sets.items():
             for manifest in manifests.all:
                 if manifest["apiVersion"].startswith(CUSTOM):
                     custom.append(manifest)
                     continue
+                # Most manifests are the same in many sets.
+                if canonical(manifest) in validated:
+                    continue
+                validated.add(canonical(manifest))
                 for version in KUBERNETES:
                     with self.subTest(values=name, kind=manifest["kind"], kubernetes=version):
                         kubernetes_validate.validate(manifest, version, strict=True)
@@ -361,4 +366,4 @@ class Values(unittest.TestCase):
         self.assertEqual(told.returncode, 0, told.stderr)
 
 
-counted.main()
+counted.main(sys.argv[2:])

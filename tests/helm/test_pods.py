@@ -1,163 +1,122 @@
-"""The life of the chart's pods, for real and without Kubernetes: they start, are updated one after the other, become more and fewer,
-while devices publish to sessions that stay. What was acknowledged has to arrive.
+"""Pods are updated, added and removed while devices publish to persistent sessions. What was acknowledged arrives."""
 
-Usage: test_pods.py PROGRAM [--short]; PROGRAM is a built `rollcall`, and --short leaves out scaling. As root: it makes a network of
-its own, gone when it ends.
-"""
-import subprocess
-import sys
-import time
-from pathlib import Path
+import json
+import socket
 
-import yaml
+from chart import RELEASE
+from devices import Publisher, Subscriber
 
-import scratch
-from chart import CHART, ROOT, canonical, render
-from devices import Publisher, Service, Subscriber
-from kubelet import Kubelet, Pod, describe
+from cluster import ClusterTest, until
 
-SOON = 30
 TOPICS = 8
-# Every other subscriber is away while pods are restarted.
-AWAY = range(0, TOPICS, 2)
+# Every other subscriber is offline while pods are restarted.
+OFFLINE = range(0, TOPICS, 2)
+# With the chart's own `preStopSeconds`, which has to be enough for kube-proxy.
+SETTINGS = "--set=services.mqtt.type=NodePort,preStopSeconds=5"
 
 
-def until(what, holds, limit=SOON):
-    end = time.monotonic() + limit
-    while not holds():
-        assert time.monotonic() < end, f"{what}: not within {limit} s"
-        time.sleep(0.05)
+def accepts_connections(address):
+    with socket.socket() as probe:
+        return probe.connect_ex(address) == 0
 
 
-class Cluster:
-    """A release, and the controllers that make pods of it."""
+class Pods(ClusterTest):
+    def start_devices(self):
+        self.service = self.mqtt_address()
+        until("the Service has endpoints", lambda: accepts_connections(self.service))
+        self.publishers = []
+        self.subscribers = [Subscriber(f"t{number}", self.service) for number in range(TOPICS)]
+        self.addCleanup(self.stop_devices)
+        until("all have subscribed", lambda: all(subscriber.is_subscribed for subscriber in self.subscribers))
+        self.publishers = [Publisher(f"t{number}", self.service) for number in range(TOPICS)]
+        until("messages flow", lambda: all(len(subscriber.received) > 5 for subscriber in self.subscribers))
+        for number in OFFLINE:
+            self.subscribers[number].leave()
 
-    def __init__(self, folder, image):
-        self.kubelet = Kubelet(folder, image)
-        self.manifests = None
-        self.pods = []
+    def stop_devices(self):
+        for device in self.publishers + self.subscribers:
+            device.leave()
 
-    def apply(self, values, **how):
-        """What pods make of it is for the others here."""
-        self.manifests = render(values, **how)
-        self.kubelet.apply(self.manifests)
+    def assert_nothing_was_lost(self):
+        for number in OFFLINE:
+            self.subscribers[number] = Subscriber(f"t{number}", self.service, self.subscribers[number])
+        for publisher in self.publishers:
+            publisher.is_done = True
+        until("all is acknowledged", lambda: not any(publisher.numbers for publisher in self.publishers))
+        pairs = list(zip(self.publishers, self.subscribers, strict=True))
+        until("all has arrived", lambda: all(source.acknowledged <= set(target.received) for source, target in pairs))
+        for subscriber in self.subscribers:
+            first_deliveries = list(dict.fromkeys(subscriber.received))
+            self.assertEqual(first_deliveries, sorted(first_deliveries), subscriber.name)
+            self.assertEqual(subscriber.sessions_lost, 0, subscriber.name)
 
-    @property
-    def spec(self):
-        return self.manifests.get("StatefulSet")["spec"]
+    def assert_no_node_has_failed(self):
+        for ordinal in range(3):
+            self.assertEqual(self.pod(ordinal).container["restartCount"], 0)
+            self.assertTrue(self.pod(ordinal).log)
+        for pod in self.pods.all():
+            self.assertNotIn("declaring it down", pod.log, pod.name)
 
-    def start_pod(self, ordinal):
-        name = f"{self.manifests.get('StatefulSet')['metadata']['name']}-{ordinal}"
-        index = {"metadata.labels['apps.kubernetes.io/pod-index']": str(ordinal)}
-        return Pod(self.kubelet, name, self.spec["template"], self.spec["serviceName"], self.spec["volumeClaimTemplates"], **index)
+    def assert_three_nodes_tolerate_a_failure(self):
+        names = sorted(json.loads(line)["name"] for line in self.ctl("--json", "nodes").splitlines())
+        self.assertEqual(names, [f"{RELEASE}-{ordinal}" for ordinal in range(3)])
+        self.wait_for_nodes()
+        self.assertRegex(self.ctl("status"), r"Tolerated failures: +1")
 
-    def scale(self):
-        """All at once, as `podManagementPolicy: Parallel` has it."""
-        assert self.spec["podManagementPolicy"] == "Parallel"
-        count = self.spec["replicas"]
-        gone, self.pods = self.pods[count:], self.pods[:count]
-        self.pods += [self.start_pod(ordinal) for ordinal in range(len(self.pods), count)]
-        for pod in gone:
-            pod.terminate()
-        self.wait()
+    def grow_to_five(self):
+        self.upgrade("--set=replicaCount=5", "--wait")
+        self.wait_for_nodes(5)
 
-    def update(self):
-        """One after the other, the last first. Up to Kubernetes 1.33, the next goes as soon as one is ready."""
-        for ordinal in reversed(range(len(self.pods))):
-            self.pods[ordinal].terminate()
-            assert not self.pods[ordinal].was_killed, f"{self.pods[ordinal].name} took longer than its grace period"
-            self.pods[ordinal] = self.start_pod(ordinal)
-            self.wait()
+    def wait_for_three_pods(self):
+        until("two pods are gone", lambda: not any(self.pods.current(f"{RELEASE}-{ordinal}") for ordinal in (3, 4)))
 
-    def wait(self):
-        for pod in self.pods:
-            until(f"{pod.name} is ready", lambda pod=pod: pod.is_ready)
+    def test_configuration_changes_and_a_rolling_update_lose_nothing(self):
+        # Helm also waits for the claim of the backups, which is bound only once a pod uses it.
+        self.install(SETTINGS, "--set=backup.enabled=true", "--wait")
+        self.assertIn("the cluster is ready", self.helm("test", RELEASE, "--logs"))
+        self.start_devices()
+        old = [self.pod(ordinal) for ordinal in range(3)]
 
+        self.upgrade("--set=config.session.receive_maximum=7")
+        # A change to a pod makes the kubelet update its volumes now, instead of within a minute.
+        self.kubectl("annotate", "pod", *(pod.name for pod in old), "refresh=now")
+        until("all pods apply the key", lambda: all('"applied":"session.receive_maximum"' in pod.log for pod in old))
+        self.assertFalse(any(pod.is_terminating for pod in old), "this key needs no restart")
 
-def life(cluster, values, with_scaling):
-    """Yields what has been seen to work."""
-    service = lambda: Service(cluster.kubelet, "rollcall", "tcp")
-    cluster.apply(values)
-    cluster.scale()
-    test = cluster.manifests.get("Pod")
-    yield f"three pods form a cluster; helm test: {cluster.kubelet.run_once(test['metadata']['name'], test)}"
+        self.upgrade("--set=config.events.memory=1000")
+        self.wait_for_rollout()
+        self.assertEqual([pod.exit_code for pod in old], [0, 0, 0], "each pod stops within its grace period")
+        refused = [device.name for device in self.publishers + self.subscribers if device.closed_doors]
+        self.assertEqual(refused, [], "a pod has stopped while the Service still led to it")
+        self.assert_nothing_was_lost()
+        self.assert_no_node_has_failed()
 
-    subscribers = [Subscriber(f"t{number}", service()) for number in range(TOPICS)]
-    until("all have subscribed", lambda: all(subscriber.connects for subscriber in subscribers))
-    publishers = [Publisher(f"t{number}", service()) for number in range(TOPICS)]
-    until("messages flow", lambda: all(len(subscriber.received) > 5 for subscriber in subscribers))
-    for number in AWAY:
-        subscribers[number].leave()
+    def test_scaling_by_upgrade_and_by_rollback_removes_the_nodes_and_loses_nothing(self):
+        self.install(SETTINGS, "--wait")
+        self.start_devices()
+        self.grow_to_five()
+        self.upgrade("--set=replicaCount=3")
+        self.wait_for_three_pods()
+        self.assert_three_nodes_tolerate_a_failure()
 
-    before = cluster.spec["template"]
-    values["config"]["session"] = {"receive_maximum": 7}
-    cluster.apply(values)
-    assert canonical(before) == canonical(cluster.spec["template"]), "it needs no restart"
-    logs = [Path(pod.log.name) for pod in cluster.pods]
-    until("all pods have taken it up", lambda: all('"applied":"session.receive_maximum"' in log.read_text() for log in logs))
-    yield "a key that may change reaches running pods"
+        # Unlike the one before, this revision has no pod to remove when it is installed.
+        self.upgrade()
+        # The removed nodes come back on their old volumes.
+        self.grow_to_five()
+        self.helm("rollback", RELEASE, "--wait")
+        self.wait_for_three_pods()
+        self.assert_three_nodes_tolerate_a_failure()
+        self.assert_nothing_was_lost()
+        self.assert_no_node_has_failed()
 
-    values["config"]["events"] = {"memory": 1_000}
-    cluster.apply(values)
-    assert canonical(before) != canonical(cluster.spec["template"]), "it needs a restart"
-    cluster.update()
-    assert not any(device.closed_doors for device in publishers + subscribers), "a pod ends before clients are kept from it"
-    yield "a rolling update restarts pods one after the other, and no client is refused"
-
-    if with_scaling:
-        cluster.apply({**values, "replicaCount": 5})
-        cluster.scale()
-        yield "five pods"
-        cluster.apply(values)
-        cluster.scale()
-        yield "three pods again; the others had left the cluster before"
-    assert not any(pod.restarts for pod in cluster.pods), "nobody who stays has ended"
-
-    for number in AWAY:
-        subscribers[number] = Subscriber(f"t{number}", service(), subscribers[number])
-    for publisher in publishers:
-        publisher.is_done = True
-    until("all is acknowledged", lambda: not any(publisher.numbers for publisher in publishers))
-    for publisher, subscriber in zip(publishers, subscribers):
-        missing = lambda: publisher.acknowledged - set(subscriber.received)
-        until(f"{subscriber.name} has everything", lambda: not missing())
-        first = list(dict.fromkeys(subscriber.received))
-        assert first == sorted(first), f"{subscriber.name} got them out of order"
-        assert not subscriber.sessions_lost, f"{subscriber.name} has lost its session"
-    moves = sum(device.connects - 1 for device in publishers + subscribers)
-    yield f"{sum(publisher.sent for publisher in publishers)} messages acknowledged, none lost, over {moves} reconnects"
-
-    if with_scaling:
-        cluster.apply({**values, "replicaCount": 5})
-        cluster.scale()
-        yield "pods that had left come back on their old volumes"
-    logs = "".join(log.read_text() for log in cluster.kubelet.folder.glob("*.log"))
-    assert "declaring it down" not in logs, "somebody was taken for dead"
-    yield "no node was declared down"
-    for device in publishers + subscribers:
-        device.leave()
-
-
-def main():
-    program = Path(sys.argv[1]).resolve()
-    folder = scratch.enter(program, *sys.argv[2:])
-    passed, failed = 0, 0
-    image = folder / "image"
-    subprocess.run([ROOT / "packaging" / "rootfs", program, image], check=True)
-    cluster = Cluster(folder / "pods", image)
-    began = time.monotonic()
-    try:
-        values = yaml.safe_load((CHART / "ci" / "quick-values.yaml").read_text())
-        for seen in life(cluster, values, with_scaling="--short" not in sys.argv):
-            passed += 1
-            print(f"{time.monotonic() - began:5.1f} s  {seen}", flush=True)
-    except (AssertionError, OSError, subprocess.SubprocessError) as error:
-        failed = 1
-        print(f"{time.monotonic() - began:5.1f} s  FAILED: {error}")
-        for pod in cluster.kubelet.pods:
-            print(describe(pod), *Path(pod.log.name).read_text().splitlines()[-15:], sep="\n  ")
-    print(f"test result: {'FAILED' if failed else 'ok'}. {passed} passed; {failed} failed", flush=True)
-    sys.exit(failed)
-
-
-main()
+    def test_upgrade_first_removes_the_nodes_of_pods_that_were_deleted_without_the_hook(self):
+        self.install("--set=config.cluster.shards=1", "--wait")
+        self.grow_to_five()
+        self.helm("rollback", RELEASE, "--no-hooks", "--wait")
+        self.wait_for_three_pods()
+        self.wait_for_rollout()
+        self.assertIn(f"{RELEASE}-4", self.ctl("nodes"))
+        # The hook has to use the port of the running pods.
+        self.upgrade("--set=http.port=8081")
+        self.wait_for_rollout()
+        self.assert_three_nodes_tolerate_a_failure()

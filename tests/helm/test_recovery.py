@@ -1,217 +1,259 @@
-"""Does what docs/recovery.md says for Kubernetes, command by command, on a cluster to which that has happened.
+"""Runs the Kubernetes commands of docs/recovery.md, on clusters to which each accident has happened."""
 
-Usage: test_recovery.py PROGRAM [PART]; PROGRAM is a built `rollcall`, PART a heading of the document. As root: it makes a network and
-mounts of its own, gone when it ends.
-"""
 import contextlib
 import json
-import os
+import secrets
 import shutil
+import socket
 import subprocess
 import sys
 import time
 from pathlib import Path
 
 import paho.mqtt.client as mqtt
-import yaml
+from chart import RELEASE, ROOT
+from devices import Publisher, Subscriber
 
-import scratch
-from chart import CHART, ROOT
-from kubernetes import Cluster
+from cluster import DISKS, NODE_ADDRESS, ClusterTest, needs_node, until
 
 sys.path.insert(0, str(ROOT / "tests"))
-from recovery import KUBERNETES, complaint, is_refused, procedures  # noqa: E402
+from recovery import KUBERNETES, complaint, is_refused, procedures
 
-SOON = 60
+PROCEDURES = procedures(KUBERNETES)
 START = "Before you begin"
-SLEEP = "#!/bin/sh\n# Changes reach these pods at once.\nexec /bin/sleep $(($1 / 60))\n"
+FROM_SCHEDULE, FROM_FILE = PROCEDURES["Restore a backup"]
+# Longer than `kubectl run --stdin` and the probes of a node would wait.
+SLOW_RESTORE_SECONDS = 130
 
 
-class Operator:
-    """Somebody with the document, a clone of the repository and a shell."""
+def read_retained(address):
+    """Returns the retained messages that a device gets in one attempt."""
+    found = []
+    client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
+    client.on_connect = lambda client, *_: client.subscribe("state", qos=1)
+    client.on_message = lambda _client, _userdata, message: found.append(message.payload)
+    with contextlib.suppress(OSError):
+        client.connect(*address)
+        deadline = time.monotonic() + 5
+        while not found and time.monotonic() < deadline and client.loop(0.1) == mqtt.MQTT_ERR_SUCCESS:
+            pass
+        client.disconnect()
+    return found
 
-    def __init__(self, cluster):
-        self.cluster, self.procedures = cluster, procedures(KUBERNETES)
-        self.folder, self.namespace, self.done = cluster.folder / "operator", "mqtt", set()
-        self.folder.mkdir()
-        (self.folder / "helm").symlink_to(ROOT / "helm")
-        self.env = {**os.environ, **cluster.tools()}
-        sleep = cluster.folder / "tools" / "sleep"
-        sleep.write_text(SLEEP)
-        sleep.chmod(0o755)
 
-    def shell(self, commands, may_fail=False):
-        told = subprocess.run(
-            ["bash", "-euo", "pipefail", "-c", commands], cwd=self.folder, env=self.env, text=True, stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        )
-        assert (told.returncode == 0) != may_fail, f"{commands}\nended with {told.returncode}:\n{told.stdout}"
-        return told.stdout
+class Recovery(ClusterTest):
+    def shell(self, commands, succeeds=True):
+        """Runs commands after the document's beginning. Like an operator's shell, this one continues after errors."""
+        ((beginning, _),) = PROCEDURES[START]
+        script = (beginning + commands).replace("mqtt", self.namespace)
+        return self.execute("bash", "-c", script, succeeds=succeeds)
 
-    def prepared(self, commands):
-        """In a shell that has read the document's beginning."""
-        (beginning, _), = self.procedures[START]
-        return f"{beginning.replace('=mqtt', f'={self.namespace}')}\n{commands}"
+    def run_block(self, commands, expected):
+        is_error = is_refused(expected)
+        result = self.shell(commands, succeeds=not is_error)
+        output = result.stdout + result.stderr
+        self.assertIsNone(complaint(expected, output), output)
+        return output
 
     def follow(self, heading):
-        """What each block of a procedure has printed."""
-        self.done.add(heading)
-        seen = []
-        for commands, expected in self.procedures[heading]:
-            seen.append(self.shell(self.prepared(commands), is_refused(expected)))
-            missing = complaint(expected, seen[-1])
-            assert not missing, f"{heading}: this was not printed: {missing}\n{seen[-1]}"
-        return seen
+        return "".join(self.run_block(*block) for block in PROCEDURES[heading])
 
-    def ctl(self, *arguments):
-        return self.shell(f"kubectl exec rollcall-0 -- rollcall ctl {' '.join(arguments)}")
+    def install_with_data(self, *options, nodes=3):
+        self.install(f"--set=services.mqtt.type=NodePort,replicaCount={nodes}", "--wait", *options)
+        self.wait_for_nodes(nodes)
+        self.ctl("limits", "--max-connections=77")
+        self.ctl("publish", "--retain", "state", "kept")
 
-    def is_whole(self):
-        """Three nodes serve, and know what the cluster knew."""
-        self.ctl("wait", "--nodes", "3", "--replicas", "3")
-        limits = json.loads(self.ctl("--json", "limits"))
-        assert limits["max_connections"] == 77, limits
-        kept = retained(next(pod for pod in self.cluster.pods if pod.pod_name == "rollcall-1"))
-        assert kept == b"kept", kept
+    def change_data(self):
+        self.ctl("limits", "--max-connections=1")
+        self.ctl("publish", "--retain", "state", "lost")
 
+    def assert_has_data(self, nodes=3):
+        self.wait_for_nodes(nodes)
+        self.assertEqual(json.loads(self.ctl("--json", "limits", ordinal=1))["max_connections"], 77)
+        address = self.mqtt_address()
+        self.assertEqual(until("a device is served", lambda: read_retained(address)), [b"kept"])
 
-def retained(pod):
-    """What a device gets that connects to this pod. As devices do, it tries again while the node does not serve yet."""
-    found, end = [], time.monotonic() + SOON
-    while not found and time.monotonic() < end:
-        client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
-        client.on_connect = lambda client, *_: client.subscribe("state", qos=1)
-        client.on_message = lambda _client, _userdata, message: found.append(message.payload)
-        with contextlib.suppress(OSError):
-            client.connect(pod.address, 1883)
-            patience = time.monotonic() + 5
-            while not found and time.monotonic() < patience and client.loop(0.1) == mqtt.MQTT_ERR_SUCCESS:
-                pass
-            client.disconnect()
-        time.sleep(0.1)
-    return found[0] if found else None
+    def back_up_to_file(self):
+        self.shell('kubectl exec "$NODES-0" -- rollcall backup --out - > rollcall.backup')
+        return self.folder / "rollcall.backup"
 
+    def run_scheduled_backup(self):
+        self.kubectl("create", "job", "--from=cronjob/rollcall-backup", "now")
+        self.kubectl("wait", "--for=condition=complete", "job/now", "--timeout=5m")
 
-def until(what, holds):
-    end = time.monotonic() + SOON
-    while not holds():
-        assert time.monotonic() < end, f"{what}: not within {SOON} s"
-        time.sleep(0.1)
+    def pod_and_claim_ids(self):
+        found = self.get("pods,pvc", "--selector=app.kubernetes.io/component=node")["items"]
+        return [(item["metadata"]["uid"], item["metadata"].get("deletionTimestamp")) for item in found]
 
+    def assert_refused_without_changes(self, block):
+        before = self.pod_and_claim_ids()
+        commands, _ = block
+        self.assertRegex(self.shell(commands, succeeds=False).stderr, "rollcall: .*backup")
+        self.assertEqual(self.pod_and_claim_ids(), before)
 
-def install(operator):
-    values = yaml.safe_load((CHART / "ci" / "quick-values.yaml").read_text())
-    values["config"]["cluster"]["tls"] = {"reload": "1s"}
-    values |= {"persistence": {"size": "300Mi"}, "backup": {"enabled": True, "volume": {"size": "100Mi"}}}
-    (operator.folder / "first.yaml").write_text(yaml.safe_dump(values))
-    operator.shell("helm install rollcall helm/rollcall --values=first.yaml")
-    operator.shell("kubectl rollout status statefulset rollcall --timeout=60s")
-    operator.ctl("limits", "--max-connections", "77")
-    operator.ctl("publish", "--retain", "state", "kept")
-    operator.is_whole()
+    def disk(self, ordinal):
+        return DISKS / self.get("pvc", f"data-{RELEASE}-{ordinal}")["spec"]["volumeName"]
 
+    def test_every_procedure_has_a_test(self):
+        source = Path(__file__).read_text()
+        self.assertEqual([heading for heading in PROCEDURES if f'"{heading}"' not in source], [])
 
-# --- what happens, and what is to be true afterwards
+    def test_one_survivor_and_then_a_backup_file_restore_the_cluster(self):
+        self.install_with_data()
+        backup = self.back_up_to_file()
+        self.follow("One node survives")
+        self.assert_has_data()
 
+        self.change_data()
+        complete = backup.read_bytes()
+        backup.write_bytes(complete[:-1])
+        self.assert_refused_without_changes(FROM_FILE)
+        backup.write_bytes(complete)
+        self.run_block(*FROM_FILE)
+        self.assert_has_data()
 
-def majority(operator):
-    operator.follow("The majority is lost")
-    operator.is_whole()
+    def test_three_survivors_of_five_keep_the_messages_of_every_shard(self):
+        self.install_with_data("--set=config.cluster.shards=5", nodes=5)
+        address = self.mqtt_address()
+        subscribers = [Subscriber("queued", address, name=f"subscriber-{number}") for number in range(30)]
+        until("all have subscribed", lambda: all(subscriber.is_subscribed for subscriber in subscribers))
+        for subscriber in subscribers:
+            subscriber.leave()
+        publisher = Publisher("queued", address)
+        until("messages are queued", lambda: len(publisher.acknowledged) >= 20)
+        publisher.leave()
 
+        self.follow("Several nodes survive")
+        self.assert_has_data(nodes=5)
+        subscribers = [Subscriber("queued", address, earlier, earlier.name) for earlier in subscribers]
+        for subscriber in subscribers:
+            self.addCleanup(subscriber.leave)
+        until("all has arrived", lambda: all(publisher.acknowledged <= set(one.received) for one in subscribers))
 
-def stranger(operator):
-    """Somebody has mixed up two disks."""
-    operator.shell("kubectl scale statefulset rollcall --replicas=1 && kubectl wait --for=delete pod rollcall-1 rollcall-2")
-    disk, other = (operator.cluster.disks["mqtt", f"data-rollcall-{number}"].folder for number in (1, 2))
-    for path in disk.iterdir():
-        shutil.rmtree(path) if path.is_dir() else path.unlink()
-    subprocess.run(["cp", "--archive", f"{other}/.", disk], check=True)
-    operator.shell("kubectl scale statefulset rollcall --replicas=3")
-    until("it has ended", lambda: "rollcall: " in operator.shell("kubectl logs rollcall-1"))
-    operator.follow("A node does not join")
-    operator.follow("A disk is lost")
-    operator.is_whole()
+    def test_scheduled_backup_is_restored_and_a_missing_one_changes_nothing(self):
+        # A date that never comes, so that only the test makes a backup.
+        self.install_with_data("--set=backup.enabled=true,backup.schedule=0 0 31 2 *")
+        self.assert_refused_without_changes(FROM_SCHEDULE)
+        self.run_scheduled_backup()
+        self.change_data()
+        self.run_block(*FROM_SCHEDULE)
+        self.assert_has_data()
 
+    @needs_node
+    def test_backup_is_restored_from_object_storage(self):
+        key = secrets.token_hex()
+        with socket.create_server((NODE_ADDRESS, 0)) as unused:
+            address = f"{NODE_ADDRESS}:{unused.getsockname()[1]}"
+        (self.folder / "storage" / "backups").mkdir(parents=True)
+        env = self.env | {"MINIO_ROOT_USER": "backup", "MINIO_ROOT_PASSWORD": key, "MINIO_UPDATE": "off"}
+        command = ["minio", "server", "--quiet", f"--address={address}", self.folder / "storage"]
+        storage = self.enterContext(subprocess.Popen(command, env=env))
+        self.addCleanup(storage.kill)
+        keys = ["--from-literal=AWS_ACCESS_KEY_ID=backup", f"--from-literal=AWS_SECRET_ACCESS_KEY={key}"]
+        self.kubectl("create", "secret", "generic", "bucket", *keys)
+        s3 = {
+            "url": "s3://backups/all/",
+            "secretName": "bucket",
+            "region": "us-east-1",
+            "endpoint": f"http://{address}",
+        }
+        self.install_with_data(f"--set-json=backup={json.dumps({'enabled': True, 'schedule': '0 0 31 2 *', 's3': s3})}")
+        self.run_scheduled_backup()
+        self.change_data()
+        commands, expected = FROM_SCHEDULE
+        self.run_block(commands.replace("/backups/", s3["url"]), expected)
+        self.assert_has_data()
 
-def full(operator):
-    pods = operator.shell("kubectl get pods --output=jsonpath='{.items[*].metadata.uid}'")
-    disk = operator.cluster.disks["mqtt", "data-rollcall-0"].folder
-    filler = disk / "filler"
-    room = shutil.disk_usage(disk).free
-    filler.write_bytes(bytes(room - (8 << 20)))
-    until("the disk is full", lambda: "disk" in operator.ctl("health"))
-    operator.follow("A disk is full")
-    until("there is room", lambda: "disk" not in operator.ctl("health"))
-    sizes = operator.shell("kubectl get pvc --output=jsonpath='{.items[*].status.capacity.storage}'").split()
-    assert sizes.count("200Gi") == 3, sizes
-    assert "200Gi" in operator.shell("kubectl get statefulset rollcall --output=yaml")
-    filler.unlink()
-    operator.is_whole()
-    assert pods == operator.shell("kubectl get pods --output=jsonpath='{.items[*].metadata.uid}'"), "a pod was restarted"
+    def test_nodes_do_not_start_after_a_failed_restore_and_a_slow_one_finishes(self):
+        self.install_with_data()
+        self.back_up_to_file()
+        self.shell('stop_nodes && kubectl delete pvc --selector="$PODS"')
+        self.shell("head -c -1 rollcall.backup | on_volume 0 restore -", succeeds=False)
+        self.assertIn("has not succeeded", self.shell("start_nodes", succeeds=False).stderr)
+        self.assertEqual(self.get("statefulset", RELEASE)["spec"]["replicas"], 0)
 
+        self.shell('stop_nodes && kubectl delete pvc --selector="$PODS"')
+        self.shell(f"(sleep {SLOW_RESTORE_SECONDS}; cat rollcall.backup) | on_volume 0 restore - && start_nodes")
+        self.assert_has_data()
 
-def certificates(operator):
-    secret = "kubectl get secret rollcall-nodes --output='jsonpath={.data.ca\\.crt}'"
-    before = operator.shell(secret)
-    operator.follow("Replace the nodes' certificates")
-    assert before != operator.shell(secret)
-    # Whoever starts now knows only the new authority.
-    operator.shell("kubectl delete pod rollcall-1")
-    operator.is_whole()
+    def test_lost_disk_is_replaced_with_and_without_force(self):
+        self.install_with_data()
+        ((commands, expected),) = PROCEDURES["A disk is lost"]
+        for delete in ("delete pod", "delete pod --force"):
+            old_disk = self.disk(1)
+            self.run_block(commands.replace("delete pod", delete), expected)
+            self.assertNotEqual(self.disk(1), old_disk)
+            self.assert_has_data()
 
+    @needs_node
+    def test_node_on_the_disk_of_another_says_so_and_gets_an_empty_one(self):
+        self.install_with_data()
+        self.shell("stop_nodes")
+        self.execute("find", self.disk(1), "-mindepth", "1", "-delete")
+        self.execute("cp", "--archive", f"{self.disk(2)}/.", self.disk(1))
+        self.kubectl("scale", "statefulset", RELEASE, "--replicas=3")
+        until("the node keeps exiting", lambda: "CrashLoopBackOff" in str(self.pod(1).container["state"]))
+        self.assertIn("belongs to node", self.follow("A node does not join"))
+        self.follow("A disk is lost")
+        self.assert_has_data()
 
-def version(operator):
-    operator.shell("helm upgrade rollcall helm/rollcall --reuse-values --set image.tag=next --set config.events.memory=1000")
-    operator.shell("kubectl rollout status statefulset rollcall --timeout=120s")
-    operator.follow("Go back to the previous version")
-    assert ":next" not in operator.shell("kubectl get pods --output=yaml")
-    operator.is_whole()
+    @needs_node
+    def test_full_disks_are_enlarged_without_a_restart(self):
+        storage_class = {
+            "apiVersion": "storage.k8s.io/v1",
+            "kind": "StorageClass",
+            "metadata": {"name": self.namespace},
+            "provisioner": "kubernetes.io/no-provisioner",
+            "allowVolumeExpansion": True,
+        }
+        self.apply([storage_class])
+        for folder in self.create_volumes(self.namespace, 3, "300Mi"):
+            self.execute("mount", "-t", "tmpfs", "-o", "size=300M", "disk", folder)
+        self.install_with_data(f"--set=persistence.size=300Mi,persistence.storageClass={self.namespace}")
+        before = self.pod_and_claim_ids()
+        disk = self.disk(0)
+        (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - (8 << 20)))
+        until("the disk is full", lambda: "disk" in self.ctl("health"), interval=1)
 
+        self.follow("A disk is full")
+        claims = self.get("pvc")["items"] + self.get("statefulset", RELEASE)["spec"]["volumeClaimTemplates"]
+        self.assertEqual([claim["spec"]["resources"]["requests"]["storage"] for claim in claims], ["200Gi"] * 4)
+        # Local volumes have no driver that would do this.
+        for ordinal in range(3):
+            self.execute("mount", "-o", "remount,size=200G", self.disk(ordinal))
+        until("there is room", lambda: "disk" not in self.ctl("health"), interval=1)
+        self.assert_has_data()
+        self.assertEqual(self.pod_and_claim_ids(), before)
 
-def backup(operator):
-    operator.shell("kubectl create job --from=cronjob/rollcall-backup now && kubectl wait --for=condition=complete job/now --timeout=60s")
-    operator.ctl("limits", "--max-connections", "1")
-    operator.ctl("publish", "--retain", "state", "lost")
-    operator.follow("Restore a backup")
-    operator.is_whole()
+    def test_authority_of_the_nodes_is_replaced(self):
+        self.install_with_data()
+        before = self.get("secret", "rollcall-nodes")["data"]
+        self.follow("Replace the nodes' certificates")
+        after = self.get("secret", "rollcall-nodes")["data"]
+        self.assertEqual([name for name in before if before[name] == after[name]], [])
+        # A pod that starts now knows only the new authority.
+        old = self.pod(1)
+        self.kubectl("delete", "pod", old.name)
+        new = self.wait_for_replacement(old)
+        until("the new pod is ready", lambda: new.is_ready)
+        self.assert_has_data()
 
+    def test_previous_version_is_installed_again(self):
+        self.install_with_data()
+        first = self.pod(0).manifest["spec"]["containers"][0]["image"]
+        self.upgrade("--set=image.tag=next,config.events.memory=1000")
+        self.wait_for_rollout()
+        self.follow("Go back to the previous version")
+        self.assertEqual({pod["spec"]["containers"][0]["image"] for pod in self.get("pods")["items"]}, {first})
+        self.assert_has_data()
 
-def move(operator):
-    secret = "kubectl get secret rollcall-listeners rollcall-http --output=jsonpath='{.items[*].data}'"
-    before = operator.shell(secret)
-    operator.follow("Move to another place")
-    operator.namespace = "mqtt-2"
-    after = operator.shell(secret)
-    assert json.loads(before.split("} {")[0] + "}")["ca.crt"] == json.loads(after.split("} {")[0] + "}")["ca.crt"]
-    operator.is_whole()
-
-
-PARTS = [majority, stranger, full, certificates, version, backup, move]
-
-
-def main():
-    program, wanted = Path(sys.argv[1]).resolve(), sys.argv[2:]
-    folder = scratch.enter(program, *wanted)
-    image, began, passed, failed = folder / "image", time.monotonic(), 0, 0
-    subprocess.run([ROOT / "packaging" / "rootfs", program, image], check=True)
-    cluster = Cluster(folder / "pods", image)
-    operator = Operator(cluster)
-    try:
-        for part in [install, *(part for part in PARTS if not wanted or part.__name__ in wanted)]:
-            part(operator)
-            passed += 1
-            print(f"{time.monotonic() - began:5.1f} s  {part.__name__}", flush=True)
-        left = set(operator.procedures) - operator.done - {START}
-        assert wanted or not left, f"nobody has tried {left}"
-    except (AssertionError, OSError, subprocess.SubprocessError) as error:
-        failed = 1
-        print(f"{time.monotonic() - began:5.1f} s  FAILED: {error}\n{cluster.failure or ''}")
-        for log in cluster.folder.glob("*.log"):
-            print(log.name, *log.read_text().splitlines()[-8:], sep="\n  ")
-    with contextlib.suppress(OSError):
-        cluster.server.stop()
-    print(f"test result: {'FAILED' if failed else 'ok'}. {passed} passed; {failed} failed", flush=True)
-    sys.exit(failed)
-
-
-main()
+    def test_release_moves_to_another_namespace(self):
+        self.addCleanup(self.delete_namespace, f"{self.namespace}-2")
+        self.install_with_data()
+        before = self.get("secret", "rollcall-listeners")
+        self.follow("Move to another place")
+        after = self.get("secret", "rollcall-listeners")
+        self.assertEqual(after["metadata"]["namespace"], f"{self.namespace}-2")
+        self.assertEqual(after["data"]["ca.crt"], before["data"]["ca.crt"])
+        self.assert_has_data()

@@ -1,24 +1,16 @@
-"""Releases in a real Kubernetes API server, as Helm installs and upgrades them. Jobs run for real, on this machine.
+"""What the API server accepts, what the chart looks up there, and what its Jobs do."""
 
-Usage: test_releases.py PROGRAM; PROGRAM is a built `rollcall`.
-"""
 import base64
-import json
 import subprocess
-import sys
 import tempfile
-import threading
-import time
-import unittest
 from pathlib import Path
 
-import counted
-from api_server import PROGRAMS, ApiServer, until
-from chart import CHART, NAMESPACE, RELEASE, environment, render, value_sets
+import helm_python as helm
+from chart import CHART, RELEASE, render, value_sets
 
-PROGRAM = Path(sys.argv[1]).resolve()
+from cluster import ClusterTest, until
+
 CUSTOM = ("cert-manager.io/", "gateway.networking.k8s.io/", "monitoring.coreos.com/")
-KINDS = "statefulsets,jobs,cronjobs,pods,secrets,configmaps,services,networkpolicies,poddisruptionbudgets,serviceaccounts,roles,rolebindings"
 SECRETS = ["rollcall-http", "rollcall-listeners", "rollcall-nodes"]
 # What the values in `ci` expect to be there.
 AROUND = [
@@ -47,60 +39,17 @@ data: { token: {{ randAlphaNum 40 | b64enc }} }
 """
 
 
-class Machine(threading.Thread):
-    """Runs the pods of Jobs, as a kubelet would. Others wait for ever."""
+class Releases(ClusterTest):
+    def render(self, values=None, **options):
+        return render(values, namespace=self.namespace, **options)
 
-    def __init__(self, server, folder):
-        super().__init__(daemon=True)
-        self.server, self.folder = server, folder
-        self.is_over, self.said = False, []
-        self.start()
-
-    def run(self):
-        while not self.is_over:
-            for pod in self.server.get("pods")["items"]:
-                if "job-name" in pod["metadata"]["labels"] and pod["status"]["phase"] == "Pending":
-                    self.run_pod(pod)
-            time.sleep(0.1)
-
-    def run_pod(self, pod):
-        account = self.folder / pod["metadata"]["name"]
-        self.server.write_account(pod["spec"]["serviceAccountName"], account)
-        container, = pod["spec"]["containers"]
-        env = {**environment(container, {}, self.server.secret), **self.server.environment()}
-        command = [PROGRAM, *container["args"], "--service-account", account]
-        told = subprocess.run(command, env=env, capture_output=True, text=True)
-        self.said += told.stdout.splitlines() + told.stderr.splitlines()
-        path = f"/api/v1/namespaces/{NAMESPACE}/pods/{pod['metadata']['name']}/status"
-        phase = "Failed" if told.returncode else "Succeeded"
-        self.server.request("PATCH", path, {"status": {"phase": phase}}, "application/merge-patch+json")
-
-
-class Releases(unittest.TestCase):
-    @classmethod
-    def setUpClass(cls):
-        cls.server = ApiServer(controllers=True)
-        cls.addClassCleanup(cls.server.stop)
-        folder = tempfile.TemporaryDirectory()
-        cls.addClassCleanup(folder.cleanup)
-        cls.folder = Path(folder.name)
-
-    def setUp(self):
-        self.machine = Machine(self.server, self.folder)
-
-    def tearDown(self):
-        self.machine.is_over = True
-        self.machine.join()
-        self.server.kubectl("delete", "--all", "--force", KINDS)
-
-    def helm(self, *arguments, values=None):
-        command = [PROGRAMS / "helm", *arguments, f"--namespace={NAMESPACE}", f"--kubeconfig={self.server.kubeconfig}"]
-        text = json.dumps(values or {})
-        told = subprocess.run([*command, *(["--values=-"] if values else [])], input=text, capture_output=True, text=True)
-        self.assertEqual(told.returncode, 0, f"{told.stderr}{self.machine.said}")
+    def connect(self):
+        """Returns a connection for rendering with `lookup`."""
+        access = self.kubeconfig.read_text()
+        return helm.Config(kubeconfig_content=access, namespace=self.namespace, storage_driver="memory")
 
     def secrets(self):
-        return {name: (self.server.get("secrets", name) or {}).get("data") for name in SECRETS}
+        return {secret["metadata"]["name"]: secret["data"] for secret in self.get("secrets", *SECRETS)["items"]}
 
     def verify(self, secret, host):
         """What openssl says of a certificate."""
@@ -111,41 +60,49 @@ class Releases(unittest.TestCase):
             return subprocess.run(check, cwd=folder, capture_output=True, text=True).stdout
 
     def test_the_server_accepts_every_value_set_and_warns_of_nothing(self):
-        self.server.apply(AROUND)
+        self.apply(AROUND)
         for name, values in value_sets().items():
             with self.subTest(values=name):
-                manifests = [manifest for manifest in render(values).all if not manifest["apiVersion"].startswith(CUSTOM)]
+                manifests = [
+                    manifest for manifest in self.render(values).all if not manifest["apiVersion"].startswith(CUSTOM)
+                ]
                 # A pod is refused without its account, even if nothing is to be kept.
-                self.server.apply([manifest for manifest in [*AROUND, *manifests] if manifest["kind"] == "ServiceAccount"])
-                warning = self.server.apply(manifests, "--dry-run=server")
+                self.apply([manifest for manifest in [*AROUND, *manifests] if manifest["kind"] == "ServiceAccount"])
+                warning = self.apply(manifests, "--dry-run=server")
                 # The strictest rules know no exception for ports of the host.
                 self.assertIn("hostPort", warning) if name == "edge" else self.assertEqual(warning, "")
 
     def test_a_job_makes_what_pods_need_and_an_upgrade_keeps_it(self):
         self.helm("install", RELEASE, CHART)
         first = self.secrets()
-        self.assertEqual([sorted(first[name]) for name in SECRETS], [["metrics", "token", "viewer"], *[["ca.crt", "ca.key", "tls.crt", "tls.key"]] * 2])
-        self.assertIn("OK", self.verify("rollcall-nodes", "rollcall-7.rollcall-nodes.mqtt.svc.cluster.local"))
-        self.assertIn("OK", self.verify("rollcall-listeners", "rollcall.mqtt.svc"))
+        self.assertEqual(
+            [sorted(first[name]) for name in SECRETS],
+            [["metrics", "token", "viewer"], *[["ca.crt", "ca.key", "tls.crt", "tls.key"]] * 2],
+        )
+        self.assertIn(
+            "OK", self.verify("rollcall-nodes", f"rollcall-7.rollcall-nodes.{self.namespace}.svc.cluster.local")
+        )
+        self.assertIn("OK", self.verify("rollcall-listeners", f"rollcall.{self.namespace}.svc"))
         self.helm("upgrade", RELEASE, CHART)
         self.assertEqual(first, self.secrets())
         # Nobody keeps the right to read them.
-        for plural, group in (("roles", "apis/rbac.authorization.k8s.io/v1"), ("jobs", "apis/batch/v1")):
-            self.assertEqual(self.server.get(plural, group=group)["items"], [], plural)
+        self.assertEqual(self.get("roles,jobs")["items"], [])
 
-        self.helm("upgrade", RELEASE, CHART, values={"tls": {"listeners": {"dnsNames": ["mqtt.example.com"]}}})
+        self.helm("upgrade", RELEASE, CHART, "--set=tls.listeners.dnsNames={mqtt.example.com}")
         after = self.secrets()["rollcall-listeners"]
         self.assertEqual(first["rollcall-listeners"]["ca.crt"], after["ca.crt"])
         self.assertIn("OK", self.verify("rollcall-listeners", "mqtt.example.com"))
         self.helm("uninstall", RELEASE)
-        self.assertEqual(after, self.secrets()["rollcall-listeners"], "clients still trust it when the release comes back")
+        self.assertEqual(
+            after, self.secrets()["rollcall-listeners"], "clients still trust it when the release comes back"
+        )
         self.helm("install", RELEASE, CHART)
 
     def test_an_upgrade_from_a_chart_that_made_the_secrets_itself_keeps_them(self):
         earlier = self.folder / "earlier"
         (earlier / "templates").mkdir(parents=True)
         (earlier / "Chart.yaml").write_text((CHART / "Chart.yaml").read_text())
-        (earlier / "templates" / "secrets.yaml").write_text(EARLIER)
+        (earlier / "templates" / "secrets.yaml").write_text(EARLIER.replace("mqtt", self.namespace))
         self.helm("install", RELEASE, earlier)
         before = self.secrets()
         self.helm("upgrade", RELEASE, CHART)
@@ -154,44 +111,50 @@ class Releases(unittest.TestCase):
         self.assertEqual(before["rollcall-http"]["token"], after["rollcall-http"]["token"])
         self.assertEqual(before["rollcall-listeners"]["ca.key"], after["rollcall-listeners"]["ca.key"])
         # It has more names now, from the same authority.
-        self.assertIn("OK", self.verify("rollcall-listeners", "rollcall.mqtt.svc.cluster.local"))
+        self.assertIn("OK", self.verify("rollcall-listeners", f"rollcall.{self.namespace}.svc.cluster.local"))
 
     def test_the_first_sync_of_argo_cd_works_and_so_does_kubectl_apply(self):
         # Argo CD runs hooks of upgrades, too, before there is anything else.
-        is_hook = lambda manifest: "helm.sh/hook" in manifest["metadata"].get("annotations", {})
-        for values, chosen in (({}, is_hook), ({}, bool), ({"replicaCount": 5, "jobs": {"podLabels": {"changed": "yes"}}}, bool)):
+        changed = {"replicaCount": 5, "jobs": {"podLabels": {"changed": "yes"}}}
+        for values, chosen in (({}, is_hook), ({}, bool), (changed, bool)):
             # As `helm template --skip-tests` prints them.
-            self.server.apply([manifest for manifest in render(values).all if chosen(manifest) and manifest["kind"] != "Pod"])
-            jobs = lambda: self.server.get("jobs", group="apis/batch/v1")["items"]
-            until("all Jobs are done", lambda: all(job["status"].get("succeeded") for job in jobs()))
+            manifests = [manifest for manifest in self.render(values).all if manifest["kind"] != "Pod"]
+            self.apply(filter(chosen, manifests))
+            self.kubectl("wait", "--for=condition=complete", "jobs", "--all", "--timeout=5m")
             self.assertTrue(all(self.secrets().values()))
-        self.assertEqual([line for line in self.machine.said if "no node has to leave" in line], [
-            "rollcall has 0 pods and will have 3: no node has to leave",
-            "rollcall has 5 pods and will have 5: no node has to leave",
-        ])
+        jobs = [pod for pod in self.pods.all() if "scale-down" in pod.name]
+        until("their logs have arrived", lambda: all("\n" in pod.log for pod in jobs))
+        first, second = (pod.log for pod in jobs)
+        self.assertIn("rollcall has 0 pods and will have 3: no node has to leave", first)
+        self.assertIn("rollcall has 5 pods and will have 5: no node has to leave", second)
+        self.wait_for_rollout()
 
     def test_a_new_release_asks_for_credentials_and_one_that_did_not_stays_as_it_is(self):
         closed, how = "access.anonymous = false", {"is_upgrade": True, "is_install": False}
-        first, said = render(), render({"config": {"access": {"anonymous": True}}})
+        first, said = self.render(), self.render({"config": {"access": {"anonymous": True}}})
         self.assertIn(closed, first.toml())
         self.assertIn("rollcall ctl users set", first.notes)
-        with self.server.helm() as cluster:
-            for before, stays_closed in ((first, True), (said, True), (without(render(), closed), False)):
-                self.server.apply([before.get("ConfigMap")])
-                after = render(cluster=cluster, **how)
+        with self.connect() as cluster:
+            for before, stays_closed in ((first, True), (said, True), (without(self.render(), closed), False)):
+                self.apply([before.get("ConfigMap")])
+                after = self.render(cluster=cluster, **how)
                 self.assertEqual(closed in after.toml(), stays_closed)
                 self.assertEqual("config.access.anonymous" in after.notes, not stays_closed)
 
     def test_where_helm_sees_that_no_pod_goes_it_starts_no_job_for_that(self):
-        scales_down = lambda manifests: any("scale-down" in job["metadata"]["name"] for job in manifests.hooks("pre-upgrade"))
-        self.server.apply([render({"replicaCount": 5}).get("StatefulSet")])
-        with self.server.helm() as cluster:
+        self.apply([self.render({"replicaCount": 5}).get("StatefulSet")])
+        with self.connect() as cluster:
             for count, is_fewer in ((3, True), (5, False), (7, False), (1, True)):
-                self.assertEqual(scales_down(render({"replicaCount": count}, cluster=cluster, is_upgrade=True, is_install=False)), is_fewer)
+                self.assertEqual(
+                    scales_down(
+                        self.render({"replicaCount": count}, cluster=cluster, is_upgrade=True, is_install=False)
+                    ),
+                    is_fewer,
+                )
 
     def test_an_upgrade_does_not_raise_the_disruption_budget_for_replicas_that_may_not_exist(self):
         five = {"replicaCount": 5, "config": {"cluster": {"replicas": 5}}}
-        with self.server.helm() as cluster:
+        with self.connect() as cluster:
             for before, after, expected in [
                 ({"replicaCount": 5}, five, 1),
                 ({**five, "replicaCount": 3}, five, 1),
@@ -200,9 +163,19 @@ class Releases(unittest.TestCase):
                 (five, five, 2),
                 (five, {**five, "replicaCount": 2}, 0),
             ]:
-                self.server.apply([render(before).get("PodDisruptionBudget")])
-                upgraded = render(after, cluster=cluster, is_upgrade=True, is_install=False)
-                self.assertEqual(upgraded.get("PodDisruptionBudget")["spec"]["maxUnavailable"], expected, (before, after))
+                self.apply([self.render(before).get("PodDisruptionBudget")])
+                upgraded = self.render(after, cluster=cluster, is_upgrade=True, is_install=False)
+                self.assertEqual(
+                    upgraded.get("PodDisruptionBudget")["spec"]["maxUnavailable"], expected, (before, after)
+                )
+
+
+def is_hook(manifest):
+    return "helm.sh/hook" in manifest["metadata"].get("annotations", {})
+
+
+def scales_down(manifests):
+    return any("scale-down" in job["metadata"]["name"] for job in manifests.hooks("pre-upgrade"))
 
 
 def without(release, line):
@@ -210,6 +183,3 @@ def without(release, line):
     configuration = release.get("ConfigMap", "rollcall")
     configuration["data"]["rollcall.toml"] = release.toml().replace(line, "")
     return release
-
-
-counted.main()

@@ -1,106 +1,87 @@
-"""The pace of a rolling update, with a real StatefulSet controller that ignores `minReadySeconds` (up to 1.33).
+"""The pace of restarts, with a StatefulSet controller that ignores `minReadySeconds` (up to 1.33) and a DNS cache."""
 
-Usage: test_rollout.py PROGRAM; PROGRAM is a built `rollcall`. Needs root, for its own network and mount namespaces.
-"""
-
-import os
-import subprocess
-import sys
+import socket
+import struct
 import time
-import unittest
-import urllib.request
-from pathlib import Path
+from typing import NamedTuple
 
-import counted
-import scratch
-from api_server import until
-from chart import CHART, RELEASE, ROOT
-from kubernetes import Cluster
+from chart import RELEASE
 
-PROGRAM = Path(sys.argv[1]).resolve()
-FOLDER = scratch.enter(PROGRAM, *sys.argv[2:])
+from cluster import NODE_ADDRESS, ClusterTest, needs_node, until
+
 MIN_READY_SECONDS = 6
-HTTP_PORT = 8080
-QUICK_VALUES = f"--values={CHART / 'ci' / 'quick-values.yaml'}"
+DNS_CACHE_SECONDS = 30
 
 
-def is_serving(pod):
-    """Asks the node itself, whatever Kubernetes has concluded from its probes."""
-    try:
-        with urllib.request.urlopen(f"http://{pod.address}:{HTTP_PORT}/readyz", timeout=5):
-            return True
-    except OSError:
-        return False
+class DnsRecord(NamedTuple):
+    address: str | None
+    ttl: int
 
 
-class RollingUpdate(unittest.TestCase):
-    @classmethod
-    def setUpClass(cls):
-        image = FOLDER / "image"
-        subprocess.run([ROOT / "packaging" / "rootfs", PROGRAM, image], check=True)
-        cls.cluster = Cluster(FOLDER / "pods", image)
-        cls.addClassCleanup(cls.cluster.server.stop)
-        cls.env = {**os.environ, **cls.cluster.tools()}
+def resolve(name):
+    """Asks the cluster's DNS server for the only A record of a name."""
+    header = struct.pack("!6H", 1, 0x0100, 1, 0, 0, 0)
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in [*name.split("."), ""])
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.settimeout(30)
+        server.sendto(header + labels + struct.pack("!2H", 1, 1), (NODE_ADDRESS, 53))
+        response = server.recv(512)
+    record_counts = struct.unpack("!3H", response[6:12])
+    if record_counts != (1, 0, 0):
+        return DnsRecord(None, 0)
+    ttl, _, address = struct.unpack("!IH4s", response[-10:])
+    return DnsRecord(socket.inet_ntoa(address), ttl)
 
-    def tearDown(self):
-        self.run_command("helm", "uninstall", RELEASE)
-        until("all pods are gone", lambda: not self.cluster.server.get("pods")["items"])
 
-    def run_command(self, *command):
-        result = subprocess.run(command, env=self.env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-        self.assertEqual(result.returncode, 0, f"{command}: {result.stdout}")
-
-    def wait_for_rollout(self):
-        self.run_command("kubectl", "rollout", "status", "statefulset", RELEASE, "--timeout=120s")
-
-    def pod(self, ordinal):
-        return next((pod for pod in self.cluster.pods if pod.pod_name == f"{RELEASE}-{ordinal}"), None)
-
-    def wait_for_replacement(self, ordinal, old):
-        until(f"pod {ordinal} is replaced", lambda: self.pod(ordinal) not in (None, old))
-        return self.pod(ordinal)
-
+class RollingUpdate(ClusterTest):
     def assert_serves_before_next_is_deleted(self, new, following):
         last_failure_at = time.monotonic()
 
         def is_deleted():
             nonlocal last_failure_at
             asked_at = time.monotonic()
-            if not is_serving(new):
+            if not self.is_serving(new):
                 last_failure_at = asked_at
-            return following.terminating
+            return following.is_terminating
 
-        until(f"{following.pod_name} is deleted", is_deleted)
-        self.assertGreaterEqual(time.monotonic() - last_failure_at, MIN_READY_SECONDS, new.pod_name)
+        until(f"{following.name} is deleted", is_deleted)
+        self.assertGreaterEqual(time.monotonic() - last_failure_at, MIN_READY_SECONDS, new.name)
 
+    @needs_node
     def test_next_pod_is_deleted_only_after_the_new_one_has_served_for_min_ready_seconds(self):
-        self.run_command("helm", "install", RELEASE, CHART, QUICK_VALUES)
-        self.wait_for_rollout()
+        self.install("--wait")
         old = [self.pod(ordinal) for ordinal in range(3)]
-        update = ["--set=image.tag=next", f"--set=minReadySeconds={MIN_READY_SECONDS}"]
-        self.run_command("helm", "upgrade", RELEASE, CHART, QUICK_VALUES, *update)
+        self.upgrade("--set=image.tag=next", f"--set=minReadySeconds={MIN_READY_SECONDS}")
 
-        self.assert_serves_before_next_is_deleted(self.wait_for_replacement(2, old[2]), old[1])
+        self.assert_serves_before_next_is_deleted(self.wait_for_replacement(old[2]), old[1])
 
         # A version that crashes soon after its start must hold the update back.
-        crashing = self.wait_for_replacement(1, old[1])
-        until("pod 1 serves", lambda: is_serving(crashing))
+        crashing = self.wait_for_replacement(old[1])
+        until("pod 1 serves", lambda: self.is_serving(crashing))
         time.sleep(MIN_READY_SECONDS / 3)
-        crashing.process.kill()
+        container = crashing.container["containerID"].removeprefix("containerd://")
+        self.execute("ctr", "--namespace=k8s.io", "tasks", "kill", "--signal=SIGKILL", container)
         self.assert_serves_before_next_is_deleted(crashing, old[0])
 
         self.wait_for_rollout()
 
     def test_pod_without_a_volume_gets_its_replicas_before_the_next_is_deleted(self):
         # Copying this many shards takes longer than any of the fixed waits.
-        settings = "--set=persistence.enabled=false,config.cluster.shards=16,config.drain.timeout=2s"
-        self.run_command("helm", "install", RELEASE, CHART, QUICK_VALUES, settings)
-        self.wait_for_rollout()
+        self.install("--set=persistence.enabled=false,config.cluster.shards=16,config.drain.timeout=2s", "--wait")
         old = self.pod(1)
-        self.run_command("kubectl", "rollout", "restart", "statefulset", RELEASE)
-        self.wait_for_replacement(1, old)
-        ctl = ["kubectl", "exec", f"{RELEASE}-2", "--", "rollcall", "ctl"]
-        self.run_command(*ctl, "wait", "--nodes=3", "--replicas=3", "--timeout=60s")
+        self.kubectl("rollout", "restart", "statefulset", RELEASE)
+        self.wait_for_replacement(old)
+        self.wait_for_nodes(ordinal=2)
 
-
-counted.main()
+    @needs_node
+    def test_restarted_pod_rejoins_while_dns_still_has_its_old_address(self):
+        self.install("--wait")
+        self.wait_for_nodes()
+        old = self.pod(1)
+        name = f"{old.name}.{RELEASE}-nodes.{self.namespace}.svc.cluster.local"
+        until("the record has just been cached", lambda: resolve(name) == (old.address, DNS_CACHE_SECONDS))
+        self.kubectl("delete", "pod", old.name)
+        new = self.wait_for_replacement(old)
+        until("the new pod is ready", lambda: new.is_ready)
+        self.assertNotEqual(new.address, old.address)
+        self.assertEqual(resolve(name).address, old.address, "the pod was ready only after the record had expired")

@@ -7,7 +7,8 @@ use crate::suites::SUITES;
 
 const ENVIRONMENT_HELP: &str = "\
 Environment:
-  ROLLCALL_BIN  Test this broker binary instead of building one
+  ROLLCALL_BIN              Test this broker binary instead of building one
+  ROLLCALL_TEST_KUBECONFIG  Test the chart in this disposable cluster instead of starting a node
 
 Each step writes its output to target/xtask/logs/. The log of a failed step is printed in full.
 ";

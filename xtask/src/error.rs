@@ -45,6 +45,8 @@ pub enum Error {
     MutantsSurvived(Vec<String>),
     #[error("tests/lint/exempt.txt lists files that do not exist: {}", .0.join(", "))]
     StaleExemptions(Vec<String>),
+    #[error("this machine cannot run the step")]
+    NotRun,
     #[error("the step panicked")]
     Panicked,
     #[error("failed: {}", .0.join(", "))]

@@ -10,6 +10,7 @@ use crate::workspace::remove_dir;
 
 /// Debian packages that start a service of the same name, or `mariadb`. The tests start their own instances.
 const SERVICES: &[&str] = &[
+    "containerd",
     "docker-registry",
     "haproxy",
     "mariadb-server",
@@ -35,6 +36,15 @@ pub enum Requirement {
         prefix: &'static str,
         packages: &'static [&'static str],
     },
+}
+
+impl Requirement {
+    pub fn conda_prefix(self) -> Option<&'static str> {
+        match self {
+            Self::Conda { prefix, .. } => Some(prefix),
+            Self::Debian(_) | Self::Pip(_) | Self::Npm(_) => None,
+        }
+    }
 }
 
 /// Installs all requirements, and returns those that failed. The log has the reasons.
@@ -86,7 +96,8 @@ pub fn install_debian_packages(root: &Path, log: &JobLog, packages: &[&str]) -> 
         apt_get
     };
     log.run(apt_get().arg("update"))?;
-    log.run(apt_get().args(["install", "--yes", "--no-install-recommends"]).args(&missing))?;
+    // Debian's containerd and runc conflict with Docker's own packages, which apt would otherwise remove.
+    log.run(apt_get().args(["install", "--yes", "--no-remove", "--no-install-recommends"]).args(&missing))?;
     for &package in SERVICES.iter().filter(|package| missing.contains(*package)) {
         let service = if package == "mariadb-server" { "mariadb" } else { package };
         // This fails in containers, where the service was never started.

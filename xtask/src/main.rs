@@ -6,6 +6,7 @@
 
 mod cargo;
 mod cli;
+mod containers;
 mod context;
 mod error;
 mod install;

@@ -18,6 +18,8 @@ enum JobOutcome {
     Failed,
     /// An installation or a build that the step needs has failed. This counts as a failure.
     Blocked,
+    /// The machine cannot isolate the step. This is no failure, but the summary names it.
+    NotRun,
 }
 
 impl JobOutcome {
@@ -26,6 +28,7 @@ impl JobOutcome {
             Self::Passed => "ok",
             Self::Failed => "FAILED",
             Self::Blocked => "FAILED (not run: its installation or build failed)",
+            Self::NotRun => "NOT RUN",
         }
     }
 }
@@ -67,17 +70,22 @@ impl<'a> JobReporter<'a> {
             }
             println!("----- end of {job} -----");
         }
-        if let Err(error) = result {
-            println!("error: {error}");
-        }
-        self.record(job, duration, if result.is_ok() { JobOutcome::Passed } else { JobOutcome::Failed });
+        let outcome = match result {
+            Ok(()) => JobOutcome::Passed,
+            Err(Error::NotRun) => JobOutcome::NotRun,
+            Err(error) => {
+                println!("error: {error}");
+                JobOutcome::Failed
+            }
+        };
+        self.record(job, duration, outcome);
     }
 
     pub fn record_blocked(&mut self, job: &str) {
         self.record(job, Duration::ZERO, JobOutcome::Blocked);
     }
 
-    /// Prints the table of times, and fails unless every job passed.
+    /// Prints the table of times, and fails if a job has failed.
     pub fn finish(mut self) -> Result {
         self.rows.sort_by_key(|row| row.start);
         println!("\n{:<28}{:>7}{:>10}  result", "step", "start", "duration");
@@ -97,7 +105,11 @@ impl<'a> JobReporter<'a> {
         println!("{:<28}{:>17}", "building", format_minutes(busy_time(&builds)));
         println!("{:<28}{:>17}", "testing, partly meanwhile", format_minutes(busy_time(&tests)));
         println!("{:<28}{:>17}", "total", format_minutes(self.started.elapsed()));
-        let failed = self.rows.into_iter().filter(|row| row.outcome != JobOutcome::Passed);
+        for row in self.rows.iter().filter(|row| row.outcome == JobOutcome::NotRun) {
+            println!("warning: {} was NOT RUN, because this machine cannot isolate containers", row.job);
+        }
+        let failed =
+            self.rows.into_iter().filter(|row| matches!(row.outcome, JobOutcome::Failed | JobOutcome::Blocked));
         let failed: Vec<_> = failed.map(|row| row.job).collect();
         for job in &failed {
             print_log_excerpt(self.workspace, job);

@@ -13,6 +13,8 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
+pub const OBJECT_STORAGE: Requirement =
+    Requirement::Conda { prefix: "tests/clients/.storage", packages: &["minio-server=2025.01.20.14.49.07"] };
 pub const NPM: Requirement = Requirement::Npm("tests/clients");
 
 const REQUIREMENTS: &[Requirement] = &[
@@ -30,7 +32,7 @@ const REQUIREMENTS: &[Requirement] = &[
     NPM,
     Requirement::Pip("tests/devices"),
     Requirement::Npm("tests/devices"),
-    Requirement::Conda { prefix: "tests/clients/.storage", packages: &["minio-server=2025.01.20.14.49.07"] },
+    OBJECT_STORAGE,
 ];
 
 fn steps(form: SuiteForm) -> Vec<Step> {

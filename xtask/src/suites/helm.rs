@@ -1,7 +1,8 @@
-//! The Helm chart, against a real Kubernetes API server.
+//! The Helm chart, rendered and on a real Kubernetes node.
 
 use super::Suite;
 use crate::cargo::BuildTarget;
+use crate::containers;
 use crate::context::{RunAs, StepContext};
 use crate::error::Result;
 use crate::install::Requirement;
@@ -9,46 +10,72 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "helm",
-    about: "The rendered chart, an install, an upgrade, one of a degraded cluster, and a rolling update of real pods under load",
-    about_long: "all kinds of installs and upgrades, and scaling up and down",
+    about: "The rendered chart; under a real kubelet an install, a rolling update under load, a recovery and a restore",
+    about_long: "all kinds of installs and upgrades, scaling, rollbacks and the README, with Helm 3 and 4",
     steps,
 };
 
+/// Names the kubeconfig of a disposable cluster, which the tests then use instead of starting a node.
+const KUBECONFIG_VARIABLE: &str = "ROLLCALL_TEST_KUBECONFIG";
 const PYTHON: &str = "tests/helm/.venv/bin/python";
-pub const REQUIREMENTS: &[Requirement] = &[
-    Requirement::Debian(&["binutils", "ca-certificates", "iproute2", "openssl"]),
-    Requirement::Pip("tests/helm"),
-    Requirement::Npm("tests/helm"),
-    Requirement::Conda {
-        prefix: "tests/helm/.kubernetes",
-        // The last version whose StatefulSet controller ignores `minReadySeconds` for parallel pods.
-        packages: &["etcd=3.4.16", "kubernetes-server=1.33.4", "kubernetes-client=1.33.4", "kubernetes-helm=4.2.0"],
-    },
-];
-
-const SHORT_RELEASE_TESTS: &[&str] = &[
-    "Releases.test_the_server_accepts_every_value_set_and_warns_of_nothing",
-    "Releases.test_a_job_makes_what_pods_need_and_an_upgrade_keeps_it",
-    "Releases.test_an_upgrade_does_not_raise_the_disruption_budget_for_replicas_that_may_not_exist",
-];
+const PYTHON_PACKAGES: Requirement = Requirement::Pip("tests/helm");
+const KUBERNETES_PREFIX: &str = "tests/helm/.kubernetes";
+const KUBERNETES: Requirement = Requirement::Conda {
+    prefix: KUBERNETES_PREFIX,
+    // 1.33 is the last version whose StatefulSet controller ignores `minReadySeconds` for parallel pods.
+    packages: &[
+        "coredns=1.8.4",
+        "etcd=3.4.16",
+        "kubernetes-client=1.33.4",
+        "kubernetes-helm=4.2.0",
+        "kubernetes-node=1.33.4",
+        "kubernetes-server=1.33.4",
+    ],
+};
+const HELM_3_PREFIX: &str = "tests/helm/.helm3";
+const HELM_3: Requirement = Requirement::Conda { prefix: HELM_3_PREFIX, packages: &["kubernetes-helm=3.19.0"] };
+const NODE_PACKAGES: &[&str] = &["conntrack", "containerd", "containernetworking-plugins", "iptables"];
 
 fn steps(form: SuiteForm) -> Vec<Step> {
-    let steps = [
-        Step::new("pods", CpuLoad::Light, move |context| {
-            run_script(context, RunAs::Root, "test_pods.py", form.pick(&["--short"], &[]))
-        }),
-        Step::new("upgrade", CpuLoad::Light, |context| run_script(context, RunAs::Root, "test_upgrade.py", &[])),
-        Step::new("rollout", CpuLoad::Light, |context| run_script(context, RunAs::Root, "test_rollout.py", &[])),
-        Step::new("releases", CpuLoad::Heavy, move |context| {
-            run_script(context, RunAs::Current, "test_releases.py", form.pick(SHORT_RELEASE_TESTS, &[]))
-        }),
-        Step::new("chart", CpuLoad::Background, |context| run_script(context, RunAs::Current, "test_chart.py", &[])),
-    ];
-    steps.map(|step| step.installs(REQUIREMENTS).builds(&[BuildTarget::Broker(form.build_profile())])).into()
+    let mut steps = cluster_steps(form, form.pick("short", "chart"), &[]);
+    let chart = Step::new("chart", CpuLoad::Background, |context| {
+        context.run_main(context.command(context.path(PYTHON)).arg("tests/helm/test_chart.py").arg(context.broker()?))
+    });
+    let chart = chart.installs(&[PYTHON_PACKAGES, Requirement::Npm("tests/helm")]);
+    steps.push(chart.builds(&[BuildTarget::Broker(form.build_profile())]));
+    steps
 }
 
-/// Runs a test script of `tests/helm` against the broker.
-pub fn run_script(context: &StepContext<'_>, user: RunAs, script: &str, arguments: &[&str]) -> Result {
-    let mut python = context.command_as(user, context.path(PYTHON));
-    context.run_main(python.arg(format!("tests/helm/{script}")).arg(context.broker()?).args(arguments))
+/// Returns the steps that run a `group` of `tests/helm/run.py`: with Helm 4, and in the long form also with Helm 3.
+pub fn cluster_steps(form: SuiteForm, group: &'static str, programs: &[Requirement]) -> Vec<Step> {
+    let mut steps = vec![cluster_step("kubernetes", form, group, &[&[KUBERNETES], programs].concat())];
+    if form == SuiteForm::Long {
+        steps.push(cluster_step("kubernetes-helm3", form, group, &[&[HELM_3, KUBERNETES], programs].concat()));
+    }
+    steps
+}
+
+/// The `programs` are on the step's `PATH` in this order.
+fn cluster_step(name: &'static str, form: SuiteForm, group: &'static str, programs: &[Requirement]) -> Step {
+    let prefixes: Vec<_> = programs.iter().filter_map(|program| program.conda_prefix()).collect();
+    let step = Step::new(name, CpuLoad::Light, move |context| run_in_cluster(context, group, &prefixes));
+    let step = step.installs(programs).installs(&[PYTHON_PACKAGES, Requirement::Debian(&["openssl"])]);
+    if is_cluster_given() {
+        return step;
+    }
+    step.installs(&containers::requirements(&[Requirement::Debian(NODE_PACKAGES)]))
+        .builds(&[BuildTarget::Broker(form.build_profile())])
+}
+
+fn is_cluster_given() -> bool {
+    std::env::var_os(KUBECONFIG_VARIABLE).is_some_and(|path| !path.is_empty())
+}
+
+fn run_in_cluster(context: &StepContext<'_>, group: &str, prefixes: &[&str]) -> Result {
+    let user = if is_cluster_given() { RunAs::Current } else { RunAs::Root };
+    let mut command = containers::env_command(context, user, prefixes);
+    if !is_cluster_given() {
+        command.arg("tests/containers/kubernetes.sh").arg(context.broker()?);
+    }
+    containers::detect_not_run(context.run_main(command.args([PYTHON, "tests/helm/run.py", group])))
 }

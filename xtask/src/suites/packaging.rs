@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::Suite;
 use crate::cargo::BuildTarget;
+use crate::containers;
 use crate::context::{RunAs, StepContext};
 use crate::error::Result;
 use crate::install::Requirement;
@@ -12,24 +13,35 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 pub const SUITE: Suite = Suite {
     name: "packaging",
     about: "The image, pulled from a registry and run read-only; the Debian package and docs/server.md",
-    about_long: "with a release build",
+    about_long: "with a release build, and the Compose example under podman",
     steps,
 };
 
-const IMAGE_PACKAGES: &[&str] = &["binutils", "buildah", "ca-certificates", "docker-registry", "iproute2", "skopeo"];
+const IMAGE_PACKAGES: &[&str] =
+    &["binutils", "buildah", "ca-certificates", "docker-registry", "iproute2", "skopeo", "tzdata"];
 const DEB_PACKAGES: &[&str] = &["binutils", "ca-certificates", "curl", "iproute2", "mosquitto-clients", "systemd"];
+const COMPOSE_PREFIX: &str = "tests/containers/.compose";
+const COMPOSE_REQUIREMENTS: &[Requirement] = &[
+    Requirement::Debian(&["haproxy", "mosquitto-clients", "openssl", "podman", "prometheus", "python3"]),
+    Requirement::Conda { prefix: COMPOSE_PREFIX, packages: &["docker-compose=5.5.1"] },
+];
 const CHECKS: &str = "tests/package_checks.py";
 /// Arguments of `unshare`. All mounts and processes end with the command.
 const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let broker = [BuildTarget::Broker(form.build_profile())];
-    vec![
+    let mut steps = vec![
         Step::new("image", CpuLoad::Heavy, check_image)
             .installs(&[Requirement::Debian(IMAGE_PACKAGES)])
             .builds(&broker),
         Step::new("deb", CpuLoad::Light, check_deb).installs(&[Requirement::Debian(DEB_PACKAGES)]).builds(&broker),
-    ]
+    ];
+    if form == SuiteForm::Long {
+        let compose = Step::new("compose", CpuLoad::Light, check_compose);
+        steps.push(compose.installs(&containers::requirements(COMPOSE_REQUIREMENTS)).builds(&broker));
+    }
+    steps
 }
 
 /// Builds the Debian package as `target/xtask/<name>`.
@@ -44,6 +56,12 @@ fn check_image(context: &StepContext<'_>) -> Result {
     let sbom = context.output_path("rollcall.cdx.json");
     context.run(context.command("packaging/sbom").arg(architecture.trim()).arg(&sbom))?;
     context.run(context.command_as(RunAs::Root, "python3").args([CHECKS, "image"]).arg(context.broker()?).arg(sbom))
+}
+
+fn check_compose(context: &StepContext<'_>) -> Result {
+    let mut command = containers::env_command(context, RunAs::Root, &[COMPOSE_PREFIX]);
+    command.args(["tests/containers/isolated.sh", "/usr/bin/python3", "tests/containers/compose.py"]);
+    containers::detect_not_run(context.run(command.arg(context.broker()?)))
 }
 
 fn check_deb(context: &StepContext<'_>) -> Result {

@@ -1,6 +1,6 @@
 //! The procedures of `docs/recovery.md`, command by command.
 
-use super::{Suite, helm, packaging};
+use super::{Suite, clients, helm, packaging};
 use crate::cargo::BuildTarget;
 use crate::context::{RunAs, StepContext};
 use crate::error::Result;
@@ -9,19 +9,21 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "recovery",
-    about: "docs/recovery.md after the loss of the majority, on machines and on Kubernetes",
-    about_long: "every procedure",
+    about: "docs/recovery.md after the loss of the majority, on machines",
+    about_long: "every procedure, also on Kubernetes with Helm 3 and 4",
     steps,
 };
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let machines = Step::new("machines", CpuLoad::Light, move |context| test_on_machines(context, form));
-    let kubernetes = Step::new("kubernetes", CpuLoad::Heavy, move |context| {
-        helm::run_script(context, RunAs::Root, "test_recovery.py", form.pick(&["majority"], &[]))
-    });
     let broker = [BuildTarget::Broker(form.build_profile())];
     let packages = Requirement::Debian(&["binutils", "ca-certificates", "iproute2", "openssl", "systemd"]);
-    vec![machines.installs(&[packages]).builds(&broker), kubernetes.installs(helm::REQUIREMENTS).builds(&broker)]
+    let mut steps = vec![machines.installs(&[packages]).builds(&broker)];
+    // The short form on Kubernetes is part of `helm/kubernetes`, so that CI starts only one node.
+    if form == SuiteForm::Long {
+        steps.extend(helm::cluster_steps(form, "recovery", &[clients::OBJECT_STORAGE]));
+    }
+    steps
 }
 
 fn test_on_machines(context: &StepContext<'_>, form: SuiteForm) -> Result {
