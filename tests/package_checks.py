@@ -7,9 +7,9 @@ Usage:
 
 import errno
 import gzip
+import json
 import os
 import re
-import socket
 import subprocess
 import sys
 import tempfile
@@ -21,8 +21,6 @@ from pathlib import Path
 PROJECT = Path(__file__).resolve().parent.parent
 IMAGE_USER = 10001
 START_TIMEOUT_SECONDS = 60
-CONNECT = b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x00\x00\x01a"
-CONNACK = b"\x20\x02\x00\x00"
 NAMESPACES = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 
 
@@ -49,17 +47,16 @@ def check_loader_comes_from_base(program: Path, built: Path, work: Path) -> None
 
 
 def check_time_zones(chroot: list[str | Path]) -> None:
-    """Compares the time of an event in two zones."""
+    """Compares the time of a log line in two zones."""
+    ctl = [*chroot, "/usr/bin/rollcall", "ctl"]
+    node = json.loads(subprocess.check_output([*ctl, "--json", "nodes"]))["name"]
 
-    def first_event_time(zone: str) -> datetime:
-        command = [*chroot, "/usr/bin/rollcall", "ctl", "events"]
-        events = subprocess.check_output(command, env={**os.environ, "TZ": zone}, text=True)
-        return datetime.fromisoformat(re.findall(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", events)[0])
+    def start_time(zone: str) -> datetime:
+        command = [*ctl, "node", "log", node, "--search", "listening"]
+        log = subprocess.check_output(command, env={**os.environ, "TZ": zone}, text=True)
+        return datetime.fromisoformat(re.findall(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", log)[0])
 
-    with socket.create_connection(("127.0.0.1", 1883), START_TIMEOUT_SECONDS) as client:
-        client.sendall(CONNECT)
-        assert client.recv(4) == CONNACK
-        offset = first_event_time("Asia/Shanghai") - first_event_time("UTC")
+    offset = start_time("Asia/Shanghai") - start_time("UTC")
     assert offset == timedelta(hours=8), f"TZ=Asia/Shanghai is {offset} ahead of UTC"
 
 
