@@ -17,6 +17,7 @@ GROUPS = {
         "test_releases.Releases.test_the_server_accepts_every_value_set_and_warns_of_nothing",
         "test_releases.Releases.test_an_upgrade_does_not_raise_the_disruption_budget_for_replicas_that_may_not_exist",
         "test_pods.Pods.test_configuration_changes_and_a_rolling_update_lose_nothing",
+        "test_upgrade",
         "test_recovery.Recovery.test_one_survivor_and_then_a_backup_file_restore_the_cluster",
     ],
     "chart": ["test_releases", "test_readme", "test_pods", "test_upgrade", "test_rollout"],
