@@ -4581,7 +4581,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, from the most severe to the least.
          * @enum {string}
          */
-        About: "no_majority" | "shard_without_majority" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "too_few_shards";
+        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -5498,6 +5498,8 @@ export interface components {
              * @description The index of the last entry that this node has applied.
              */
             applied: number;
+            /** @description The names of the voters that are up and have just confirmed that they have caught up. Only these count as replicas. */
+            caught_up: string[];
             /** @description `roster`, or `shard-` and a number. */
             group: string;
             /** @description Whether the responding node has a replica of this group. If not, it only knows the members. */

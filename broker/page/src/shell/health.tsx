@@ -23,7 +23,7 @@ const CRITICAL_WARNINGS: Warning['about'][] = [
 const SINK_WARNINGS: Warning['about'][] = ['sink_failing', 'sink_filling', 'sink_lagging', 'dead_letters']
 const ACCESS_WARNINGS: Warning['about'][] = ['open_listener', 'client_id_unbound']
 /** These start with a node's name, whose case must be kept. */
-const NODE_WARNINGS: Warning['about'][] = ['node_silent', 'node_stopped']
+const NODE_WARNINGS: Warning['about'][] = ['node_rejected', 'node_silent', 'node_stopped']
 
 export const HealthIndicator = ({ health }: { health: Cluster['health'] }) => (
   <a class={`health-indicator badge ${HEALTH_TONES[health.state]}`} href="#/" title={health.text}>
