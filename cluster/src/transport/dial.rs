@@ -112,7 +112,8 @@ async fn connect_to_first_reachable(addresses: &[SocketAddr], max_wait: Duration
 mod tests {
     use std::future::{pending, ready};
 
-    use tokio::net::{TcpListener, TcpSocket};
+    use rollcall_util::net::TcpListener;
+    use tokio::net::TcpSocket;
     use tonic::metadata::MetadataMap;
 
     use super::super::identity::CALLER_HEADER;
@@ -123,7 +124,7 @@ mod tests {
         let stale = TcpSocket::new_v4().unwrap();
         stale.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let port = stale.local_addr().unwrap().port();
-        let moved = TcpListener::bind(("127.0.0.2", port)).await.unwrap();
+        let moved = TcpListener::bind(([127, 0, 0, 2], port).into()).unwrap();
         let moved_address = moved.local_addr().unwrap();
         let name = format!("localhost:{port}");
         let dialer = Dialer {
