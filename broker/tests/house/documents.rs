@@ -115,7 +115,10 @@ fn parse_commands(text: &str) -> Vec<Vec<String>> {
                 }
                 // Skip the file name of a redirection.
                 if matches!(c, '<' | '>') {
-                    while rest.next_if(|c| !matches!(c, '\n' | ')')).is_some() {}
+                    let mut is_quoted = false;
+                    while let Some(c) = rest.next_if(|c| *c != '\n' && (is_quoted || *c != ')')) {
+                        is_quoted ^= c == '"';
+                    }
                 }
             }
             (None, _) => word.push(c),
@@ -137,7 +140,7 @@ fn parse_commands(text: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn shell_text_is_split_into_commands() {
-    let text = "A=1 rollcall x --set \\\n  'a b' # more\n(cd proto && code=$(rollcall code) )\necho hi | rollcall y > file\n\
+    let text = "A=1 rollcall x --set \\\n  'a b' # more\n(cd proto && code=$(rollcall code) )\necho hi | rollcall y > \"$(a).b\"\n\
                 cat >>file <<'END'\nkey = 1\nEND\n";
     let expected = [
         &["rollcall", "x", "--set", "a b"][..],
