@@ -45,7 +45,9 @@ pub fn check(
         });
         // A socket stays open while its node is paused, but no connection outlasts a pause beyond the node lease.
         let is_long_pause = |span: &&FaultSpan| span.fault == FaultKind::LongPause && span.nodes.contains(&record.node);
-        let pauses = history.spans.iter().filter(is_long_pause).map(|span| span.started_at);
+        // Only a single server keeps those that are still open when it resumes.
+        let ends_connection = |span: &&FaultSpan| presence.mqtt_ports.len() > 1 || record.ended_at < span.healed_at;
+        let pauses = history.spans.iter().filter(is_long_pause).filter(ends_connection).map(|span| span.started_at);
         if let Some(paused_at) = pauses.filter(|paused_at| *paused_at >= granted_at).min() {
             verdict.expect(end <= paused_at + MAX_LATENESS, || {
                 format!("online until {end:.3?} on a node that was paused at {paused_at:.3?}: {disconnect:?}")

@@ -237,6 +237,7 @@ fn interval_that_includes_a_long_pause_of_its_node_is_a_violation() {
     let passes = |node, ended_at_ms| {
         passes_with(|history| {
             history.spans.push(fault_span(FaultKind::LongPause, &[node], 51, 60));
+            presence(history).mqtt_ports.push(PORT + 1);
             presence(history).events[12].ended_at_ms = ended_at_ms;
         })
     };
