@@ -38,7 +38,7 @@ const AWAITS_RECOVERY_ADVICE: &str = "the recovered cluster needs the data of th
 /// What the peers say about this node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MembershipStatus {
-    /// None denies it, or one with a majority confirms it.
+    /// No peer reports it as removed, or a peer that reaches a majority lists it as a member.
     Member,
     Removed,
     /// It is a survivor in a recovery, but has not carried out its part.

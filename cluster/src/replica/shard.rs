@@ -156,9 +156,12 @@ impl ShardReplica {
 
     /// Like [`Self::wait_applied`], but also returns false if this replica has not caught up. Read another one then.
     pub(crate) async fn wait_until_readable(&self, index: LogIndex) -> bool {
+        // The proposer of a batch gets its outcome before the entry is marked as applied.
+        let has_entry =
+            |applied: &LogIndex| *applied >= index || self.last_batch_index.load(Ordering::Acquire) >= index.0;
         let mut applied = self.applied();
-        let waiting = applied.wait_for(|applied| *applied >= index || self.is_closed() || !self.has_caught_up());
-        waiting.await.is_ok_and(|applied| *applied >= index) && !self.is_closed()
+        let waiting = applied.wait_for(|applied| has_entry(applied) || self.is_closed() || !self.has_caught_up());
+        waiting.await.is_ok_and(|applied| has_entry(&applied)) && !self.is_closed()
     }
 
     /// Records how far the leader, which may be this replica, has applied the log.

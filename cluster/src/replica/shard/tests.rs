@@ -1,4 +1,4 @@
-//! Tests when a shard replica spills message bodies.
+//! Tests when a shard replica spills message bodies, and when it can be read.
 
 use rollcall_schema::message::WireMessage;
 use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command};
@@ -80,4 +80,13 @@ fn shard_far_over_its_budget_spills_in_bounded_steps() {
         assert!(spilled_bytes <= MAX_EXTRA_SPILL_BYTES + 1_000, "{spilled_bytes}");
     }
     assert!(replica.shard().body_memory_bytes() <= BUDGET_BYTES);
+}
+
+#[tokio::test]
+async fn batch_is_readable_as_soon_as_its_proposer_has_the_outcome() {
+    let dir = TempDir::new().unwrap();
+    let replica = replica_with_budget(&dir, 1 << 20);
+    replica.apply(LogIndex(1), LogTime(1), &retain_batch(1, 1).encode_to_vec().into()).unwrap();
+    assert!(replica.wait_until_readable(LogIndex(1)).await);
+    assert!(!replica.wait_until_readable(LogIndex(2)).await, "no leader has been heard");
 }
