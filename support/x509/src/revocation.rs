@@ -15,7 +15,9 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _, ParsedExtens
 use crate::certificate::{Certificate, KeyId};
 use crate::error::ChainError;
 use crate::names::{NormalizedName, distinguished_name};
-use list::{RevocationList, directory_name, locations_of, minimal_serial};
+use list::{
+    RevocationList, authority_key_identifier, directory_name, locations_of, minimal_serial, unknown_critical_extension,
+};
 
 /// A file of certificate revocation lists is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +26,8 @@ pub enum RevocationError {
     Empty,
     #[error("it has a revocation list that cannot be parsed")]
     Malformed,
+    #[error("the revocation list of {issuer} has the unknown critical extension {oid}, so its meaning is not known")]
+    UnknownExtension { issuer: String, oid: String },
     #[error("the revocation list of {issuer} is not signed by that authority")]
     BadSignature { issuer: String },
     #[error(
@@ -39,6 +43,8 @@ pub struct IssuedSerial {
     pub(crate) issuer: NormalizedName,
     /// `None` if the issuer's certificate is not known.
     issuer_key: Option<KeyId>,
+    /// How the certificate refers to that key.
+    key_identifier: Option<Vec<u8>>,
     serial: Vec<u8>,
     pub(crate) is_authority: bool,
     pub(crate) has_name_constraints: bool,
@@ -56,6 +62,7 @@ impl IssuedSerial {
         IssuedSerial {
             issuer: NormalizedName::new(certificate.issuer()),
             issuer_key: None,
+            key_identifier: authority_key_identifier(certificate.extensions()),
             serial: minimal_serial(certificate.raw_serial()),
             is_authority: certificate.is_ca(),
             has_name_constraints: !matches!(certificate.name_constraints(), Ok(None)),
@@ -73,10 +80,11 @@ impl RevocationLists {
     /// Parses all revocation lists in a PEM text.
     ///
     /// A list's signature is verified if its issuer is among `authorities`. Other lists may belong to intermediates, which
-    /// only clients send. They are used unverified, which is safe because a list can only reject certificates.
+    /// only clients send. They are used unverified, because the operator has supplied them.
     ///
     /// # Errors
-    /// Fails if a list is malformed or has a bad signature, or if none is from one of `authorities`.
+    /// Fails if a list is malformed, has a bad signature or an unknown critical extension, or if none is from one of
+    /// `authorities`.
     pub fn parse(pem: &str, authorities: &[CertificateDer<'_>]) -> Result<Self, RevocationError> {
         let authorities: Vec<_> = authorities.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
         let mut lists = RevocationLists::default();
@@ -85,6 +93,9 @@ impl RevocationLists {
         for der in CertificateRevocationListDer::pem_slice_iter(pem.as_bytes()) {
             let der = der.map_err(|_| RevocationError::Malformed)?;
             let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| RevocationError::Malformed)?;
+            if let Some(oid) = unknown_critical_extension(&list) {
+                return Err(RevocationError::UnknownExtension { issuer: distinguished_name(list.issuer()), oid });
+            }
             let signed = X509Crl::from_der(&der);
             let has_signed = |authority: &&Certificate| match &signed {
                 Ok(signed) => authority.x509.public_key().and_then(|key| signed.verify(&key)).unwrap_or(false),
@@ -133,10 +144,10 @@ impl RevocationLists {
         let may_revoke =
             |list: &&RevocationList| list.delegate.as_ref().is_none_or(|name| certificate.list_issuers.contains(name));
         let mut lists: Vec<&RevocationList> = lists.iter().filter(may_revoke).collect();
-        let is_own = |list: &RevocationList| list.signer.is_some() && list.signer == certificate.issuer_key;
+        let is_own = |list: &RevocationList| list.has_same_key_as(certificate) == Some(true);
         if lists.iter().any(|list| is_own(list) && !list.is_delta && list.scope.covers(certificate)) {
             let is_of_other_key =
-                |list: &RevocationList| list.signer.is_some() && list.delegate.is_none() && !is_own(list);
+                |list: &RevocationList| list.delegate.is_none() && list.has_same_key_as(certificate) == Some(false);
             lists.retain(|list| !is_of_other_key(list) && !list.scope.excludes(certificate));
         }
         lists.iter().any(|list| list.revokes(&certificate.serial, &lists))

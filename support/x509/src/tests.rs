@@ -215,3 +215,29 @@ fn repeated_extension_is_refused_with_any_version_of_openssl() {
         Template { is_authority: true, extensions: &twice, ..Template::default() }.issue("issuing", Some(&root));
     assert!(verify(&[&root], &[&device(&issuing, &[]), &issuing], &[]).is_err());
 }
+
+#[test]
+fn list_with_an_unknown_critical_extension_is_refused() {
+    let root = authority("root", None);
+    let critical = sequence(&[&[6, 3, 0x55, 0x1D, 99], &[1, 1, 0xFF], &[4, 2, 5, 0]]);
+    let parse = |list: String| RevocationLists::parse(&list, &[root.der.clone().into()]);
+    assert!(parse(root.list(1, &extension(99, &[5, 0]), &[])).is_ok());
+    for list in [root.list(1, &critical, &[]), root.list(1, &[], &[(&[7], &critical)])] {
+        assert!(parse(list).unwrap_err().to_string().contains("critical extension 2.5.29.99"));
+    }
+}
+
+#[test]
+fn lists_of_unlisted_intermediates_with_one_name_are_told_apart_by_key() {
+    let root = authority("root", None);
+    let old = authority("factory", Some(&root));
+    let new = authority("factory", Some(&root));
+    let pump = device(&new, &[]);
+    let list_of = |issuer: &TestCertificate, serial: &[u8]| {
+        issuer.list(1, &extension(35, &sequence(&[&tlv(0x80, &[&issuer.key_id()])])), &[(serial, &[])])
+    };
+    let check = |lists: &[String]| verify(&[&root], &[&pump, &new], &[&[root.list(1, &[], &[])], lists].concat());
+    assert_eq!(check(&[list_of(&old, &pump.serial), list_of(&new, &[0])]), Ok(()));
+    assert_eq!(check(&[list_of(&old, &[0]), list_of(&new, &pump.serial)]), Err(ChainError::Revoked));
+    assert_eq!(check(&[list_of(&old, &pump.serial)]), Err(ChainError::Revoked), "one list may cover both keys");
+}

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use x509_parser::extensions::{DistributionPointName, ParsedExtension, SubjectAlternativeName};
+use x509_parser::extensions::{DistributionPointName, ParsedExtension, SubjectAlternativeName, X509Extension};
 use x509_parser::num_bigint::BigUint;
 use x509_parser::oid_registry::{OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER};
 use x509_parser::prelude::{
@@ -13,11 +13,18 @@ use super::IssuedSerial;
 use crate::certificate::KeyId;
 use crate::names::NormalizedName;
 
+/// The extensions of a list that are evaluated: its number, delta indicator, distribution point and key identifier.
+const KNOWN_LIST_EXTENSIONS: [&str; 4] = ["2.5.29.20", "2.5.29.27", "2.5.29.28", "2.5.29.35"];
+/// The extensions of an entry that are evaluated: its reason and its issuer.
+const KNOWN_ENTRY_EXTENSIONS: [&str; 2] = ["2.5.29.21", "2.5.29.29"];
+
 /// The entries of a list for the certificates of one issuer. An indirect list gives one of these for each issuer in it.
 #[derive(Debug)]
 pub(super) struct RevocationList {
     /// `None` if the signature could not be verified.
     pub signer: Option<KeyId>,
+    /// How the list refers to its signer's key.
+    key_identifier: Option<Vec<u8>>,
     /// The name of the list's own issuer, if that has not issued the certificates.
     pub delegate: Option<NormalizedName>,
     pub scope: ListScope,
@@ -81,6 +88,7 @@ impl RevocationList {
         let list_issuer = NormalizedName::new(list.issuer());
         let new_part = |issuer: &NormalizedName| RevocationList {
             signer,
+            key_identifier: authority_key_identifier(list.extensions()),
             delegate: (*issuer != list_issuer).then(|| list_issuer.clone()),
             scope: ListScope::new(list),
             is_delta: list.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_DELTA_CRL_INDICATOR),
@@ -108,6 +116,14 @@ impl RevocationList {
         parts
     }
 
+    /// Returns whether one key has signed both this list and the certificate, or `None` if that is not known.
+    pub fn has_same_key_as(&self, certificate: &IssuedSerial) -> Option<bool> {
+        if self.signer.is_some() {
+            return Some(self.signer == certificate.issuer_key);
+        }
+        Some(self.key_identifier.as_ref()? == certificate.key_identifier.as_ref()?)
+    }
+
     /// Returns whether this list revokes a serial number, and none of `others` has lifted its hold.
     pub fn revokes(&self, serial: &[u8], others: &[&RevocationList]) -> bool {
         let Some(&kind) = self.entries.get(serial) else { return false };
@@ -115,7 +131,9 @@ impl RevocationList {
             return kind == EntryKind::Revoked;
         }
         let mut later = others.iter().filter(|other| {
-            other.signer == self.signer && other.delegate == self.delegate && other.is_later_than(self)
+            let has_same_signer =
+                other.signer == self.signer && (self.signer.is_some() || other.key_identifier == self.key_identifier);
+            has_same_signer && other.delegate == self.delegate && other.is_later_than(self)
         });
         !later.any(|later| match later.entries.get(serial) {
             Some(later_kind) => *later_kind == EntryKind::Removed,
@@ -129,6 +147,24 @@ impl RevocationList {
             .zip(other.number.as_ref())
             .map_or(self.issued_at > other.issued_at, |(own, other)| own > other)
     }
+}
+
+/// Returns the OID of a critical extension that is not evaluated. Such a list must not be used [RFC 5280 §5.2, §5.3].
+pub(super) fn unknown_critical_extension(list: &CertificateRevocationList<'_>) -> Option<String> {
+    let find = |extensions: &[X509Extension<'_>], known: &[&str]| {
+        let critical = extensions.iter().filter(|extension| extension.critical);
+        critical.map(|extension| extension.oid.to_id_string()).find(|oid| !known.contains(&oid.as_str()))
+    };
+    find(list.extensions(), &KNOWN_LIST_EXTENSIONS).or_else(|| {
+        list.iter_revoked_certificates().find_map(|entry| find(entry.extensions(), &KNOWN_ENTRY_EXTENSIONS))
+    })
+}
+
+pub(super) fn authority_key_identifier(extensions: &[X509Extension<'_>]) -> Option<Vec<u8>> {
+    extensions.iter().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(authority) => Some(authority.key_identifier.as_ref()?.0.to_vec()),
+        _ => None,
+    })
 }
 
 fn named_issuer(entry: &RevokedCertificate<'_>) -> Option<NormalizedName> {

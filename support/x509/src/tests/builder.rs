@@ -106,7 +106,7 @@ impl TestCertificate {
         format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", openssl::base64::encode_block(&der))
     }
 
-    fn key_id(&self) -> [u8; 20] {
+    pub fn key_id(&self) -> [u8; 20] {
         openssl::sha::sha1(&self.key.public_key_to_der().unwrap())
     }
 
