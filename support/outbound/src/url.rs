@@ -41,7 +41,11 @@ impl fmt::Display for SecretUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (scheme, mut rest) = self.0.split_at(scheme_len(&self.0));
         f.write_str(scheme)?;
-        if let Some(at) = end_of_credentials(rest) {
+        if let Some(at) = end_of_possible_credentials(scheme, rest) {
+            // This `@` may also be inside a secret in the query.
+            if rest[..at].split_once('?').is_some_and(|(_, query)| query.contains('=')) {
+                return f.write_str(REDACTED_PLACEHOLDER);
+            }
             // In an HTTP URL, a username without a password is often a token. In a database URL it is just a name.
             let is_secret = !scheme.starts_with("postgres") || rest[..at].contains(':');
             write!(f, "{}@", if is_secret { REDACTED_PLACEHOLDER } else { &rest[..at] })?;
@@ -87,6 +91,20 @@ fn end_of_credentials(rest: &str) -> Option<usize> {
     authority.rfind('@').or_else(|| rest.rfind('@').filter(|_| is_cut))
 }
 
+/// Like [`end_of_credentials`], but also for a password such as `12/ab` or `a@b/c`, which leaves a URL that looks valid.
+fn end_of_possible_credentials(scheme: &str, rest: &str) -> Option<usize> {
+    let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
+    if !authority.contains(':') || rest.starts_with('[') {
+        return end_of_credentials(rest);
+    }
+    if !scheme.starts_with("http") {
+        return rest.rfind('@');
+    }
+    // In HTTP, an `@` is common in the query and at the start of a path segment.
+    let before_query = &rest[..rest.find('?').unwrap_or(rest.len())];
+    before_query.rfind('@').filter(|at| !rest[..*at].ends_with('/')).max(end_of_credentials(rest))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,6 +120,11 @@ mod tests {
             ("https://example.org/#hush", "https://example.org/#…"),
             ("ann:hush@example.org/?to=https://hush", "…@example.org/?…"),
             ("postgres://ann:hush@db/mqtt", "postgres://…@db/mqtt"),
+            ("postgres://ann:12/hush@db/mqtt", "postgres://…@db/mqtt"),
+            ("mysql://ann:a@hush/hush@db/mqtt", "mysql://…@db/mqtt"),
+            ("redis://:1/hush/@db", "redis://…@db"),
+            ("https://ann:12/hush@example.org/a", "https://…@example.org/a"),
+            ("postgres://db:5432/mqtt?password=a@hush", "postgres://…"),
         ] {
             let url = SecretUrl::from(url);
             assert_eq!(url.to_string(), displayed);
