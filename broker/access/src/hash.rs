@@ -1,6 +1,8 @@
-//! Parses and verifies password hashes: Rollcall's own argon2id, and the formats of Mosquitto and EMQX.
+//! Parses and verifies password hashes: Rollcall's own argon2id, and the formats of other brokers and of web frameworks.
 
 mod convert;
+mod crypt;
+mod frameworks;
 
 use std::ops::RangeInclusive;
 
@@ -9,25 +11,46 @@ use argon2::{Argon2, Params};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use pbkdf2::pbkdf2_hmac;
+use ring::hmac;
+use rollcall_state::roster::level::{FRAMEWORK_HASHES, MIGRATION};
 use sha2::Digest as _;
 use subtle::ConstantTimeEq as _;
 
 pub use convert::{EmqxHashAlgorithm, from_go_auth};
+use crypt::BcryptHash;
 
 // Anyone who knows a username can make a node compute its hash, so the cost of a hash is limited.
 const MAX_ARGON2_MEMORY_KIB: u32 = 256 << 10;
 const MAX_ARGON2_PASSES: u32 = 16;
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
 /// The limit for the iterations of all output blocks together.
-const MAX_PBKDF2_ITERATIONS: u32 = 1_000_000;
+const MAX_PBKDF2_ITERATIONS: u32 = 3_000_000;
+/// The same for nodes below the feature level `FRAMEWORK_HASHES`.
+const FORMER_MAX_PBKDF2_ITERATIONS: u32 = 1_000_000;
+/// The limit for the memory of all parallel passes together.
+const MAX_SCRYPT_MEMORY_MIB: u128 = 256;
 /// The allowed output lengths. A shorter hash would also match wrong passwords.
-const PBKDF2_BYTES: RangeInclusive<usize> = 16..=128;
+const DERIVED_KEY_BYTES: RangeInclusive<usize> = 16..=128;
 const MAX_HASH_TEXT_BYTES: usize = 1_024;
 /// The length from which a salt cannot be guessed.
 const MIN_STRONG_SALT_BYTES: usize = 12;
 
 const ARGON2ID_PREFIX: &str = "$argon2id$";
-const HASH_PREFIXES: [&str; 8] = [ARGON2ID_PREFIX, "$6$", "$7$", "$2a$", "$2b$", "$2y$", "$pbkdf2-", "$salted-"];
+const HASH_PREFIXES: [&str; 13] = [
+    ARGON2ID_PREFIX,
+    "$argon2i$",
+    "$argon2d$",
+    "$bcrypt-",
+    "$scrypt$",
+    "$5$",
+    "$6$",
+    "$7$",
+    "$2a$",
+    "$2b$",
+    "$2y$",
+    "$pbkdf2-",
+    "$salted-",
+];
 
 struct HashFunction {
     name: &'static str,
@@ -66,7 +89,10 @@ enum SaltScheme {
 
 enum ParsedHash {
     Argon2(Box<PasswordHash>),
-    Bcrypt,
+    Bcrypt(BcryptHash),
+    ShaCrypt,
+    HmacSha256 { salt: Vec<u8>, hash: Vec<u8> },
+    Scrypt { params: scrypt::Params, salt: Vec<u8>, hash: Vec<u8> },
     Salted { function: &'static HashFunction, salt_scheme: SaltScheme, salt: Vec<u8>, hash: Vec<u8> },
 }
 
@@ -77,7 +103,10 @@ const ARGON2_FORMAT_HINT: &str = "give argon2id as a PHC string, as $argon2id$v=
 pub enum HashError {
     #[error("a hash has at most {MAX_HASH_TEXT_BYTES} characters")]
     TooLong,
-    #[error("this is not a complete hash of a known kind; these begin with {}", HASH_PREFIXES.join(" "))]
+    #[error(
+        "this is not a complete hash of a known kind; these are from Django, Spring or Werkzeug, or begin with {}",
+        HASH_PREFIXES.join(" ")
+    )]
     UnknownFormat,
     #[error("the cost of bcrypt must be from {} to {}", BCRYPT_COSTS.start(), BCRYPT_COSTS.end())]
     BcryptCostOutOfRange,
@@ -91,14 +120,18 @@ pub enum HashError {
     IncompleteArgon2,
     #[error("m is at most {MAX_ARGON2_MEMORY_KIB} (KiB) and t at most {MAX_ARGON2_PASSES}: each login costs as much")]
     Argon2TooExpensive,
+    #[error(
+        "the parameters of scrypt are invalid, or need more than {MAX_SCRYPT_MEMORY_MIB} MiB: each login costs as much"
+    )]
+    InvalidScryptParameters,
     #[error("the hash function is not one of md5, sha1, sha224, sha256, sha384 and sha512")]
     UnknownFunction,
     #[error("the salt or the hash is cut off, or is not base64")]
     InvalidBase64,
     #[error("the hash has {actual_bytes} bytes, but {function} gives {expected_bytes}")]
     LengthMismatch { function: &'static str, expected_bytes: usize, actual_bytes: usize },
-    #[error("the hash must have {} to {} bytes", PBKDF2_BYTES.start(), PBKDF2_BYTES.end())]
-    Pbkdf2LengthOutOfRange,
+    #[error("the hash must have {} to {} bytes", DERIVED_KEY_BYTES.start(), DERIVED_KEY_BYTES.end())]
+    KeyLengthOutOfRange,
     #[error("the iterations of PBKDF2 must be a number")]
     MalformedIterations,
     #[error("the iterations must be from 1 to {max_iterations}: each login costs as much")]
@@ -110,12 +143,29 @@ pub enum HashError {
 /// # Errors
 /// Returns why it is not. The error never quotes the hash.
 pub fn check(text: &str) -> Result<(), HashError> {
-    parse(text).map(drop)
+    parse(&normalize(text)).map(drop)
+}
+
+/// Converts the hash of a web framework to the notation in which it is stored. Other text stays as it is.
+pub(super) fn normalize(text: &str) -> String {
+    frameworks::convert(text).unwrap_or_else(|| text.to_owned())
+}
+
+/// Returns the feature level from which all nodes can verify the hash, unless they always could.
+pub(super) fn required_level(text: &str) -> Option<u32> {
+    let is_from_broker = match parse(text) {
+        Ok(ParsedHash::Salted { function, salt_scheme: SaltScheme::Pbkdf2(iterations), hash, .. }) => {
+            iterations <= FORMER_MAX_PBKDF2_ITERATIONS / hash.len().div_ceil(function.bytes) as u32
+        }
+        parsed => matches!(parsed, Ok(ParsedHash::Salted { .. })) || algorithm(text) == "bcrypt",
+    };
+    (!is_argon2id(text)).then_some(if is_from_broker { MIGRATION } else { FRAMEWORK_HASHES })
 }
 
 /// Returns whether `text` starts like a hash, even a damaged one, as opposed to a plain password.
 pub fn has_hash_prefix(text: &str) -> bool {
     is_argon2id(text)
+        || frameworks::is_recognized(text)
         || HASH_PREFIXES.iter().any(|prefix| text.strip_prefix(prefix).is_some_and(|rest| rest.contains('$')))
 }
 
@@ -125,12 +175,21 @@ pub(super) fn is_argon2id(text: &str) -> bool {
 
 /// Returns false if the hash's salt is short enough to be guessed.
 pub(super) fn has_strong_salt(text: &str) -> bool {
-    !matches!(parse(text), Ok(ParsedHash::Salted { salt, .. }) if salt.len() < MIN_STRONG_SALT_BYTES)
+    match parse(text) {
+        Ok(ParsedHash::Salted { salt, .. } | ParsedHash::Scrypt { salt, .. } | ParsedHash::HmacSha256 { salt, .. }) => {
+            salt.len() >= MIN_STRONG_SALT_BYTES
+        }
+        Ok(ParsedHash::ShaCrypt) => text.rsplit('$').nth(1).is_some_and(|salt| salt.len() >= MIN_STRONG_SALT_BYTES),
+        Ok(ParsedHash::Argon2(_) | ParsedHash::Bcrypt(_)) | Err(_) => true,
+    }
 }
 
 /// Returns the name of the hash's algorithm, such as `pbkdf2-sha512`.
 pub fn algorithm(text: &str) -> &str {
     match text.split('$').nth(1).unwrap_or_default() {
+        "5" => "sha256-crypt",
+        // Mosquitto has the same prefix. But SHA-crypt always ends in one of these, and 64 bytes in base64 never do.
+        "6" if text.ends_with(['.', '/', '0', '1']) => "sha512-crypt",
         "6" => "salted-sha512",
         "7" => "pbkdf2-sha512",
         "2a" | "2b" | "2y" => "bcrypt",
@@ -142,7 +201,15 @@ pub fn algorithm(text: &str) -> &str {
 pub(super) fn verify(text: &str, password: &[u8]) -> bool {
     match parse(text) {
         Ok(ParsedHash::Argon2(hash)) => Argon2::default().verify_password(password, &*hash).is_ok(),
-        Ok(ParsedHash::Bcrypt) => bcrypt::verify(password, text).unwrap_or(false),
+        Ok(ParsedHash::Bcrypt(hash)) => hash.verify(password),
+        Ok(ParsedHash::ShaCrypt) => crypt::verify_sha_crypt(text, password),
+        Ok(ParsedHash::HmacSha256 { salt, hash }) => {
+            hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, &salt), password, &hash).is_ok()
+        }
+        Ok(ParsedHash::Scrypt { params, salt, hash }) => {
+            let mut computed = vec![0; hash.len()];
+            scrypt::scrypt(password, &salt, &params, &mut computed).is_ok() && computed.ct_eq(&hash).into()
+        }
         Ok(ParsedHash::Salted { function, salt_scheme, salt, hash }) => {
             let computed = match salt_scheme {
                 SaltScheme::SaltFirst => (function.digest)(&[&salt[..], password].concat()),
@@ -167,12 +234,18 @@ fn parse(text: &str) -> Result<ParsedHash, HashError> {
     let (scheme, function) = name.split_once('-').unwrap_or((name, ""));
     let parts: Vec<&str> = text.split('$').collect();
     match (scheme, &parts[..]) {
-        ("argon2id", ["", ..]) => parse_argon2(text),
-        ("bcrypt", ["", ..]) => match text.parse::<bcrypt::HashParts>() {
-            Ok(parts) if BCRYPT_COSTS.contains(&parts.get_cost()) => Ok(ParsedHash::Bcrypt),
-            Ok(_) => Err(HashError::BcryptCostOutOfRange),
-            Err(_) => Err(HashError::MalformedBcrypt),
-        },
+        ("argon2id" | "argon2i" | "argon2d", ["", ..]) if function.is_empty() => parse_argon2(text),
+        ("bcrypt", ["", ..]) => BcryptHash::parse(&parts).map(ParsedHash::Bcrypt),
+        ("sha256" | "sha512", ["", "5" | "6", ..]) => crypt::check_sha_crypt(&parts).map(|()| ParsedHash::ShaCrypt),
+        ("hmac", ["", "hmac-sha256", salt, hash]) => {
+            Ok(ParsedHash::HmacSha256 { salt: decode_base64(salt)?, hash: decode_base64(hash)? })
+        }
+        ("scrypt", ["", _, parameters, salt, hash]) => {
+            let params = parse_scrypt_parameters(parameters).ok_or(HashError::InvalidScryptParameters)?;
+            let hash = decode_base64(hash)?;
+            check_key_length(&hash)?;
+            Ok(ParsedHash::Scrypt { params, salt: decode_base64(salt)?, hash })
+        }
         ("salted", ["", "6", salt, hash] | ["", _, "suffix", salt, hash]) => {
             parse_salted(function, SaltScheme::SaltLast, salt, hash, true)
         }
@@ -187,7 +260,7 @@ fn parse(text: &str) -> Result<ParsedHash, HashError> {
 
 fn parse_argon2(text: &str) -> Result<ParsedHash, HashError> {
     let hash = PasswordHash::new(text).map_err(HashError::MalformedArgon2)?;
-    if !is_argon2id(text) || hash.salt.is_none() || hash.hash.is_none() {
+    if hash.salt.is_none() || hash.hash.is_none() {
         return Err(HashError::IncompleteArgon2);
     }
     let params = Params::try_from(&hash).map_err(HashError::InvalidArgon2Parameters)?;
@@ -195,6 +268,22 @@ fn parse_argon2(text: &str) -> Result<ParsedHash, HashError> {
         return Err(HashError::Argon2TooExpensive);
     }
     Ok(ParsedHash::Argon2(Box::new(hash)))
+}
+
+/// Parses `ln=…,r=…,p=…`. Returns `None` also if they cost too much.
+fn parse_scrypt_parameters(text: &str) -> Option<scrypt::Params> {
+    let value = |name: &str| text.split(',').find_map(|parameter| parameter.strip_prefix(name)?.parse::<u8>().ok());
+    let params = scrypt::Params::new(value("ln=")?, value("r=")?.into(), value("p=")?.into()).ok()?;
+    let bytes = 128 * u128::from(params.n()) * u128::from(params.r() * params.p());
+    (bytes <= MAX_SCRYPT_MEMORY_MIB << 20).then_some(params)
+}
+
+fn decode_base64(text: &str) -> Result<Vec<u8>, HashError> {
+    BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| HashError::InvalidBase64)
+}
+
+fn check_key_length(key: &[u8]) -> Result<(), HashError> {
+    if DERIVED_KEY_BYTES.contains(&key.len()) { Ok(()) } else { Err(HashError::KeyLengthOutOfRange) }
 }
 
 /// Parses the parts of a salted or PBKDF2 hash. With `is_one_block`, the hash must be exactly as long as the function's
@@ -208,12 +297,8 @@ fn parse_salted(
 ) -> Result<ParsedHash, HashError> {
     let function = HASH_FUNCTIONS.iter().find(|function| function.name == name);
     let function = function.ok_or(HashError::UnknownFunction)?;
-    let decoded = |text: &str| {
-        let bytes = BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('='));
-        bytes.map_err(|_| HashError::InvalidBase64)
-    };
-    let salt = decoded(salt)?;
-    let hash = decoded(hash)?;
+    let salt = decode_base64(salt)?;
+    let hash = decode_base64(hash)?;
     if is_one_block && hash.len() != function.bytes {
         return Err(HashError::LengthMismatch {
             function: function.name,
@@ -222,9 +307,7 @@ fn parse_salted(
         });
     }
     if let SaltScheme::Pbkdf2(iterations) = salt_scheme {
-        if !PBKDF2_BYTES.contains(&hash.len()) {
-            return Err(HashError::Pbkdf2LengthOutOfRange);
-        }
+        check_key_length(&hash)?;
         let max_iterations = MAX_PBKDF2_ITERATIONS / hash.len().div_ceil(function.bytes) as u32;
         if !(1..=max_iterations).contains(&iterations) {
             return Err(HashError::IterationsOutOfRange { max_iterations });
@@ -240,15 +323,18 @@ mod tests {
     #[test]
     fn only_complete_and_affordable_hashes_are_accepted() {
         let parts = "c2FsdHNhbHRzYWx0$MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE";
-        for good in ["$argon2id$v=19$m=19456,t=2,p=1", "$pbkdf2-sha256$1000000", "$salted-sha256$prefix"] {
+        for good in ["$argon2id$v=19$m=19456,t=2,p=1", "$pbkdf2-sha256$3000000", "$salted-sha256$prefix"] {
             assert_eq!(check(&format!("{good}${parts}")), Ok(()));
         }
         let prefixes = [
-            "$argon2i$v=19$m=19456,t=2,p=1",
+            "$argon2x$v=19$m=19456,t=2,p=1",
+            "$scrypt$ln=18,r=8,p=2",
+            "$scrypt$ln=200,r=8,p=1",
+            "$5$rounds=1000001",
             "$argon2id$v=19$m=4194304,t=2,p=1",
             "$argon2id$v=19$m=19456,t=99,p=1",
-            "$pbkdf2-sha256$1000001",
-            "$pbkdf2-sha1$500001",
+            "$pbkdf2-sha256$3000001",
+            "$pbkdf2-sha1$1500001",
             "$pbkdf2-sha256$0",
             "$pbkdf2-md4$1",
             "$salted-sha512$prefix",

@@ -2,7 +2,8 @@
 
 use argon2::Argon2;
 use argon2::password_hash::{Error, PasswordHasher as _};
-use serde::{Deserialize, Serialize};
+use rollcall_state::roster::level::MIGRATION;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::scram::ScramVerifier;
 use crate::certificate::fingerprint;
@@ -13,6 +14,7 @@ use crate::hash::{self, HashError};
 #[serde(deny_unknown_fields)]
 pub struct Account {
     /// The password hash, in one of the formats that [`hash`] supports.
+    #[serde(deserialize_with = "deserialize_hash")]
     password_hash: String,
     /// The verifier for clients that authenticate with SCRAM-SHA-256.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -25,6 +27,11 @@ pub struct Account {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "replaced")]
     replaced_hash_fingerprint: Option<String>,
+}
+
+/// A users file may have the hash of a web framework.
+fn deserialize_hash<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(hash::normalize(&String::deserialize(deserializer)?))
 }
 
 impl Account {
@@ -50,7 +57,7 @@ impl Account {
     pub fn with_hash(password_hash: &str) -> Result<Self, HashError> {
         hash::check(password_hash)?;
         Ok(Account {
-            password_hash: password_hash.to_owned(),
+            password_hash: hash::normalize(password_hash),
             scram: None,
             superuser: false,
             replaced_hash_fingerprint: None,
@@ -61,9 +68,10 @@ impl Account {
         &self.password_hash
     }
 
-    /// Returns whether the account uses features that nodes below the feature level `MIGRATION` cannot read.
-    pub fn needs_migration_level(&self) -> bool {
-        self.superuser || self.replaced_hash_fingerprint.is_some() || !hash::is_argon2id(&self.password_hash)
+    /// Returns the feature level from which all nodes can read the account, unless they always could.
+    pub fn required_level(&self) -> Option<u32> {
+        let has_imported_fields = self.superuser || self.replaced_hash_fingerprint.is_some();
+        hash::required_level(&self.password_hash).or(has_imported_fields.then_some(MIGRATION))
     }
 
     /// Returns whether a serialized account from the registry belongs to a superuser.

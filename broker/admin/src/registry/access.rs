@@ -296,8 +296,8 @@ pub async fn validate_and_upsert_block_rule(
 /// Creates or replaces an MQTT user's account in the registry, but keeps a stored password hash that is an upgrade of
 /// the given one. Returns whether the user existed before.
 pub async fn upsert_user_account(state: &AdminState, name: &str, mut account: Account) -> Result<bool, Problem> {
-    if account.needs_migration_level() {
-        require_cluster_feature_level(state, MIGRATION).await?;
+    if let Some(level) = account.required_level() {
+        require_cluster_feature_level(state, level).await?;
     }
     // Importing a user again must not restore a hash that was since upgraded to a stronger one.
     let stored = state.cluster()?.roster().registry_entry(USERS_SECTION, name).and_then(parse_value::<Account>);

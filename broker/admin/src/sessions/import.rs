@@ -197,6 +197,11 @@ impl ImportRequestItem {
             Self::User(ImportedUser { name, password_hash, superuser }) => {
                 let mut account = Account::with_hash(&password_hash).map_err(Problem::invalid)?;
                 account.superuser = superuser;
+                if account.required_level().is_some_and(|level| cluster.roster().level() < level) {
+                    return Err(Problem::conflict(format!(
+                        "not every node can read the user {name}: upgrade them all"
+                    )));
+                }
                 (USERS_SECTION, name, encode_entry(&account)?)
             }
             Self::Policy(ImportedPolicy { name, entry }) => {

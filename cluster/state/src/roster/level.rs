@@ -73,6 +73,10 @@ pub const RULES: u32 = 15;
 ///
 /// The recovery tool cannot wait for it, and all survivors run that tool's version. The level keeps older nodes from joining.
 pub const RECOVERY_PLANS: u32 = 16;
+/// The feature level from which any node can discard a will that is no longer allowed.
+pub const WILL_REVOCATION: u32 = RECOVERY_PLANS;
+/// The feature level from which accounts may have the password hashes of web frameworks.
+pub const FRAMEWORK_HASHES: u32 = RECOVERY_PLANS;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_PLANS;
 
