@@ -32,7 +32,7 @@ use super::files::stored::FILES_SECTION;
 use super::space::resolve_bindings;
 use super::{
     AccessRequest, Account, BLOCK_RULES_SECTION, BlockRule, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION,
-    CLIENTS_SECTION, ClientPermissions, CompiledRules, DEVICE_CERTIFICATES_SECTION, NO_ATTRIBUTES,
+    CLIENTS_SECTION, ClientPermissions, CompiledRules, DEVICE_CERTIFICATES_SECTION, LoginError, NO_ATTRIBUTES,
     PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, PeerCertificate, Policy, Principal, Proof, Refusal, RuleDecision,
     TOPIC_SPACES_SECTION, USERS_SECTION,
 };
@@ -83,6 +83,7 @@ pub struct AccessDirectory {
     rules_version: AtomicU64,
     /// Incremented whenever the rules are compiled. Until then, the previous rules stay in effect.
     generation: AtomicU64,
+    revocations: AtomicU64,
     last_compilation: Mutex<Option<LastCompilation>>,
     /// Built on demand, and reset to `None` when the certificate authorities change.
     trust_store: Mutex<Option<Arc<TrustStore>>>,
@@ -91,6 +92,7 @@ pub struct AccessDirectory {
     pub(super) devices: Option<Arc<dyn DeviceRegistry>>,
     changes: Mutex<AccessChanges>,
     changed: Notify,
+    changes_applied: Notify,
 }
 
 impl AccessDirectory {
@@ -105,12 +107,14 @@ impl AccessDirectory {
             rules: ArcSwap::default(),
             rules_version: AtomicU64::default(),
             generation: AtomicU64::default(),
+            revocations: AtomicU64::default(),
             last_compilation: Mutex::default(),
             trust_store: Mutex::default(),
             thumbprints: Mutex::default(),
             devices,
             changes: Mutex::default(),
             changed: Notify::new(),
+            changes_applied: Notify::new(),
         }
     }
 
@@ -122,6 +126,10 @@ impl AccessDirectory {
         let is_known = self.listeners.iter().any(|(_, listener_port)| Some(*listener_port) == port);
         let possible = self.listeners.iter().filter(|(_, listener_port)| !is_known || Some(*listener_port) == port);
         possible.map(|(name, _)| name.as_str()).collect()
+    }
+
+    pub(super) fn has_listener(&self, name: &str) -> bool {
+        self.listeners.iter().any(|(own, _)| own == name)
     }
 
     /// Records that a registry entry was written or removed.
@@ -150,6 +158,7 @@ impl AccessDirectory {
                     });
                 }
                 BLOCK_RULES_SECTION => {
+                    self.forget_cached_logins();
                     self.mark_rules_outdated();
                     values.for_each(|rule| {
                         changes.add_subject(parse_value(rule).as_ref().and_then(BlockRule::exact_subject))
@@ -171,6 +180,7 @@ impl AccessDirectory {
 
     /// Discards all derived state after the whole roster was replaced, for example by a snapshot.
     pub fn on_registry_replaced(&self) {
+        self.forget_cached_logins();
         *self.trust_store.lock() = None;
         *self.thumbprints.lock() = None;
         if let Some(devices) = &self.devices {
@@ -187,6 +197,17 @@ impl AccessDirectory {
         self.changed.notify_one();
     }
 
+    /// Has the next login of every client ask the database or HTTP server again. A device that was kicked or blocked can
+    /// return under any client id, and under any name that the server takes for its own.
+    pub fn forget_cached_logins(&self) {
+        self.revocations.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Returns how often [`Self::forget_cached_logins`] has been called.
+    pub(super) fn revocations(&self) -> u64 {
+        self.revocations.load(Ordering::Acquire)
+    }
+
     fn mark_rules_outdated(&self) {
         self.rules_version.fetch_add(1, Ordering::AcqRel);
     }
@@ -201,10 +222,22 @@ impl AccessDirectory {
                 changes.add_gateways(&**devices);
             }
             self.compile(|_| true);
+            self.changes_applied.notify_one();
             if !changes.is_empty() {
                 return changes;
             }
         }
+    }
+
+    /// Waits until [`Self::next_changes`] has applied changes since the last call. Only one task may call it.
+    pub async fn wait_for_applied_changes(&self) {
+        self.changes_applied.notified().await;
+    }
+
+    /// Like [`Self::rules`], but without the time budget.
+    pub(super) fn latest_rules(&self) -> Arc<CompiledRules> {
+        self.compile(|_| true);
+        self.rules.load_full()
     }
 
     /// Returns the compiled rules.
@@ -297,29 +330,29 @@ impl AccessDirectory {
     /// `is_proven` is set, that is, if the credentials in the CONNECT have proved the name.
     ///
     /// # Errors
-    /// Returns [`Refusal::Disabled`] for a disabled client, and [`Refusal::NotAuthenticated`] if the certificate does
+    /// Returns [`Refusal::Disabled`] for a disabled client, and [`LoginError::CertificateMismatch`] if the certificate does
     /// not match.
     pub fn authenticate_client(
         &self,
         name: Option<&str>,
         certificate: Option<&PeerCertificate>,
         is_proven: bool,
-    ) -> Result<Option<ClientEntry>, Refusal> {
+    ) -> Result<Option<ClientEntry>, LoginError> {
         // A certificate without a known issuer is only valid together with a client entry that lists it.
         let has_unknown_issuer = certificate.is_some_and(|certificate| certificate.is_trusted_by_thumbprint);
-        let no_entry = if has_unknown_issuer { Err(Refusal::NotAuthenticated) } else { Ok(None) };
+        let no_entry = if has_unknown_issuer { Err(LoginError::CertificateMismatch) } else { Ok(None) };
         let name = name.filter(|name| !name.is_empty()).or(certificate.map(|certificate| &*certificate.common_name));
         let Some(entry) = name.and_then(|name| self.entry::<ClientEntry>(CLIENTS_SECTION, &client_key(name))) else {
             return no_entry;
         };
         if entry.client.state == ClientState::Disabled {
-            return Err(Refusal::Disabled);
+            return Err(Refusal::Disabled.into());
         }
         match (&entry.client.certificate, certificate) {
             (Some(requirement), Some(certificate)) if requirement.is_satisfied_by(&entry.name, certificate) => {
                 Ok(Some(entry))
             }
-            (Some(_), _) => Err(Refusal::NotAuthenticated),
+            (Some(_), _) => Err(LoginError::CertificateMismatch),
             (None, _) if is_proven && !has_unknown_issuer => Ok(Some(entry)),
             (None, _) => no_entry,
         }
@@ -365,9 +398,9 @@ impl AccessDirectory {
     /// # Errors
     /// See [`CompiledRules::admit`]. Also returns [`Refusal::Busy`] while a configured users file or ACL file has never
     /// been loaded.
-    pub fn admit(&self, principal: Principal<'_>, allows_by_default: bool) -> Result<ClientPermissions, Refusal> {
+    pub fn admit(&self, principal: Principal<'_>, allows_by_default: bool) -> Result<ClientPermissions, LoginError> {
         if self.files.has_unavailable_file(&self.cluster) {
-            return Err(Refusal::Busy);
+            return Err(Refusal::Busy.into());
         }
         self.rules().admit(principal, allows_by_default, wall_ms())
     }

@@ -2,24 +2,20 @@
 //!
 //! Each online session is evaluated against the rules before and after the change.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rollcall_proto::packet::QoS;
 use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 
-use super::DeviceRegistry;
-use super::client::{ClientEntry, ClientState, client_key};
-use super::directory::compile_rules;
+use super::client::client_key;
+use super::snapshot::{RulesSnapshot, session_principal};
 use super::{
-    AccessDirectory, BLOCK_RULES_SECTION, BlockRule, CLIENTS_SECTION, CompiledRules, NO_ATTRIBUTES, POLICIES_SECTION,
-    Policy, PolicyEffect, Principal, USERS_SECTION,
+    AccessDirectory, BLOCK_RULES_SECTION, BlockRule, CLIENTS_SECTION, POLICIES_SECTION, Policy, PolicyEffect,
+    Principal, USERS_SECTION,
 };
-use crate::registry::{parse_entry, parse_value};
+use crate::registry::parse_value;
 
 /// A change to one registry entry, to be evaluated in a dry run.
 pub struct ProposedChange {
@@ -159,8 +155,8 @@ impl AffectedClients {
 /// Evaluates sessions against the registry before and after a change.
 struct ChangeEvaluator {
     affected: AffectedClients,
-    before: RegistrySnapshot,
-    after: RegistrySnapshot,
+    before: RulesSnapshot,
+    after: RulesSnapshot,
     /// Whether requests that match no policy are allowed.
     allows_by_default: bool,
 }
@@ -176,8 +172,8 @@ impl ChangeEvaluator {
         let after = roster.clone().preview_registry_change(change.section, &change.name, change.value);
         Some(ChangeEvaluator {
             affected,
-            before: RegistrySnapshot::new(roster.clone(), directory),
-            after: RegistrySnapshot::new(after, directory),
+            before: RulesSnapshot::new(roster.clone(), directory),
+            after: RulesSnapshot::new(after, directory),
             allows_by_default,
         })
     }
@@ -198,28 +194,14 @@ impl ChangeEvaluator {
         client_id: &str,
         session: &RosterSession,
     ) -> SessionImpact {
-        let peer = session.peer.peername().parse::<SocketAddr>();
-        let address = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip());
-        let username = session.peer.username();
-        let attributes = [&NO_ATTRIBUTES; 3];
-        let principal = Principal {
-            client_id,
-            username,
-            is_proven: true,
-            is_superuser: false,
-            address,
-            listener,
-            attributes,
-            client: None,
-            policies: &[],
-        };
+        let principal = session_principal(client_id, session, listener);
         if !self.affected.contains(principal, session) {
             return SessionImpact::Unaffected;
         }
         if matches!(self.affected, AffectedClients::User(_) | AffectedClients::Blocked(..)) {
             return SessionImpact::Disconnected;
         }
-        let principal = Principal { is_superuser: directory.is_superuser(listener, username), ..principal };
+        let principal = Principal { is_superuser: directory.is_superuser(listener, principal.username), ..principal };
         let allows_by_default = self.allows_by_default && !session.device;
         if self.after.allows_session(principal, session, allows_by_default) {
             SessionImpact::Unaffected
@@ -229,46 +211,5 @@ impl ChangeEvaluator {
             // The known rules do not explain why it is connected, so a token or a certificate must allow it.
             SessionImpact::Uncertain
         }
-    }
-}
-
-/// The registry and its compiled rules, either before or after the change.
-struct RegistrySnapshot {
-    roster: Roster,
-    rules: CompiledRules,
-    devices: Option<Arc<dyn DeviceRegistry>>,
-}
-
-impl RegistrySnapshot {
-    fn new(roster: Roster, directory: &AccessDirectory) -> Self {
-        let rules = compile_rules(&roster, &directory.files).without_warnings();
-        RegistrySnapshot { roster, rules, devices: directory.devices.clone() }
-    }
-
-    /// Returns whether the client may stay connected and keep all of its subscriptions.
-    fn allows_session(&self, principal: Principal<'_>, session: &RosterSession, allows_by_default: bool) -> bool {
-        let name = principal.username.unwrap_or_default();
-        let key = client_key(name);
-        let client = self
-            .roster
-            .registry_entry(CLIENTS_SECTION, &key)
-            .and_then(|value| parse_entry::<ClientEntry>(CLIENTS_SECTION, &key, value));
-        let is_disabled = client.as_ref().is_some_and(|entry| entry.client.state == ClientState::Disabled);
-        if is_disabled || session.registered && client.is_none() {
-            return false;
-        }
-        let client = client.filter(|_| session.registered);
-        let variables = client.as_ref().map(ClientEntry::variables).unwrap_or_default();
-        let device = self.devices.as_ref().filter(|_| session.device).and_then(|devices| devices.grants(name));
-        let (device_attributes, policies) = device
-            .as_ref()
-            .map_or((&NO_ATTRIBUTES, &[][..]), |(device_attributes, policies)| (device_attributes, &**policies));
-        let attributes = [&variables, device_attributes, &NO_ATTRIBUTES];
-        let principal = Principal { attributes, client: client.as_ref(), policies, ..principal };
-        let Ok(permissions) = self.rules.admit(principal, allows_by_default, wall_ms()) else { return false };
-        let may_subscribe =
-            |qos: u32, filter| permissions.may_subscribe(filter, QoS::from_bits(qos as u8).unwrap_or_default());
-        permissions.is_unrestricted()
-            || session.subscriptions.iter().all(|(filter, options)| may_subscribe(options.qos, filter))
     }
 }

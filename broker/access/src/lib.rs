@@ -1,6 +1,7 @@
 //! Authentication, authorization and rate limits for MQTT clients.
 //!
 //! - `authentication`: verifies passwords, tokens and signatures, or asks the operator's HTTP server or database
+//! - `identity`: the names that a client claims, and those that its login proves
 //! - `plugin`: the traits through which other crates add an [`Authenticator`], an [`Authorizer`] or a
 //!   [`DeviceRegistry`]
 //! - `certificate`: client certificates and the authorities that issue them
@@ -9,7 +10,7 @@
 //! - `directory`: this node's view of the registry's `sections`, and of changes to them
 //! - `hash`: password hashes, including those of other brokers; `mosquitto`: Mosquitto's password and ACL files
 //! - `files`: users and policies from files
-//! - `dry_run`: predicts which clients a registry change would disconnect
+//! - `dry_run`: predicts which clients a registry change would disconnect; `snapshot`: evaluates the sessions for that
 //! - `quota` and `buckets`: rate limits; `refusal_events`: events about refused connections
 //!
 //! A client is checked when it connects, and again whenever a registry change affects it.
@@ -24,6 +25,7 @@ mod dry_run;
 pub mod emqx;
 pub mod files;
 pub mod hash;
+mod identity;
 pub mod keys;
 mod login_error;
 pub mod mosquitto;
@@ -39,13 +41,15 @@ pub mod registry;
 mod request;
 mod rules;
 mod sections;
+mod snapshot;
 pub mod space;
 pub mod spreadsheet;
 
 pub use authentication::account::Account;
 pub use authentication::scram::ScramExchange;
 pub use authentication::{
-    AuthenticationBackends, AuthenticationOutage, AuthenticationSetupError, EnhancedAuthStep, ListenerAccessControl,
+    AuthenticationBackends, AuthenticationOutage, AuthenticationSetupError, DatabaseWeaknesses, EnhancedAuthStep,
+    ListenerAccessControl,
 };
 pub use block::{BlockRule, BlockRuleError};
 pub use certificate::PeerCertificate;
@@ -55,7 +59,8 @@ pub use certificate::verification::{
 pub use directory::changes::AccessChanges;
 pub use directory::{AccessDirectory, AssumedIdentity};
 pub use dry_run::{DisconnectEstimate, ProposedChange};
-pub use login_error::LoginError;
+pub use identity::{ClaimedIdentity, ProvedIdentity};
+pub use login_error::{ADDRESS_BLOCKED, LoginError};
 pub use mosquitto::{LineError, LineErrorKind};
 pub use permissions::ClientPermissions;
 pub use plugin::{AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, DeviceIdentity, DeviceRegistry, Login};

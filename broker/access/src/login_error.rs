@@ -1,15 +1,46 @@
 //! Why a login has failed, in more detail than the client is told.
 
+use std::sync::Arc;
+
 use crate::Refusal;
 
-/// A [`Refusal`], or its cause in `access.database`. The causes are no variants of `Refusal`, because programs that embed
-/// the broker may match that exhaustively.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+/// The `detail` of an event about a client whose address is blocked. Consumers compare it as a whole.
+pub const ADDRESS_BLOCKED: &str = "address blocked";
+
+/// A [`Refusal`], or its cause. The causes are no variants of `Refusal`, because programs that embed the broker may match
+/// that exhaustively.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
     #[error(transparent)]
     Refused(#[from] Refusal),
+    #[error("the client sent no credentials")]
+    NoCredentials,
+    #[error("the user is unknown")]
+    UnknownUser,
+    #[error("the password is wrong")]
+    WrongPassword,
+    #[error("the client sent no password")]
+    NoPassword,
+    #[error("the user has no SCRAM credentials")]
+    NoScramCredentials,
+    #[error("the token or signature is invalid, or is for another client id")]
+    InvalidToken,
+    #[error("the authentication server has not accepted the login (access.http.url)")]
+    DeniedByServer,
+    #[error("the client certificate is missing, or does not fit the username")]
+    CertificateMismatch,
+    #[error("the name belongs to a user of the broker, whose password the client has not proved")]
+    NameOfAnotherUser,
+    #[error("the client sent no username (client_id_from_username)")]
+    UsernameRequired,
+    #[error("blocked by the block rule {rule}")]
+    Blocked { rule: Arc<str>, is_by_address: bool },
     #[error("the database has no row for the client (access.database.password_query)")]
     RowMissing,
+    #[error("the name is another spelling of one in the database")]
+    OtherSpelling,
+    #[error("the username or clientid in the database's row is missing, or is not text")]
+    RowNameInvalid,
     #[error("the password differs from the hash in the database")]
     HashMismatch,
     #[error("the hash in the database is NULL, too expensive, or not of the kind in access.database.password_hash")]
@@ -23,23 +54,51 @@ pub enum LoginError {
 }
 
 impl LoginError {
-    /// Returns `cause` for a password that was refused as wrong, and any other refusal unchanged.
-    pub(crate) fn of_password_check(refusal: Refusal, cause: LoginError) -> Self {
-        if refusal == Refusal::NotAuthenticated { cause } else { refusal.into() }
+    /// Returns this cause for credentials that were refused as wrong, and any other refusal unchanged.
+    pub(crate) fn explaining(self, refusal: Refusal) -> Self {
+        if refusal == Refusal::NotAuthenticated { self } else { refusal.into() }
     }
 
     /// Returns what the client is told.
-    pub fn refusal(self) -> Refusal {
+    pub fn refusal(&self) -> Refusal {
         match self {
-            LoginError::Refused(refusal) => refusal,
-            LoginError::RowMissing | LoginError::HashMismatch | LoginError::HashInvalid => Refusal::NotAuthenticated,
-            LoginError::RulesInvalid => Refusal::NotAuthorized,
+            LoginError::Refused(refusal) => *refusal,
+            LoginError::NoCredentials
+            | LoginError::UnknownUser
+            | LoginError::WrongPassword
+            | LoginError::NoPassword
+            | LoginError::NoScramCredentials
+            | LoginError::InvalidToken
+            | LoginError::DeniedByServer
+            | LoginError::CertificateMismatch
+            | LoginError::NameOfAnotherUser
+            | LoginError::RowMissing
+            | LoginError::OtherSpelling
+            | LoginError::RowNameInvalid
+            | LoginError::HashMismatch
+            | LoginError::HashInvalid => Refusal::NotAuthenticated,
+            LoginError::Blocked { is_by_address: false, .. } => Refusal::Blocked,
+            LoginError::Blocked { is_by_address: true, .. } => Refusal::AddressBlocked,
+            LoginError::UsernameRequired | LoginError::RulesInvalid => Refusal::NotAuthorized,
             LoginError::QueryFailed | LoginError::PoolOverloaded => Refusal::Busy,
         }
     }
 
-    /// Returns the `detail` for the disconnect event, if the database has caused the refusal.
-    pub fn detail(self) -> Option<String> {
-        (!matches!(self, LoginError::Refused(_))).then(|| self.to_string())
+    /// Returns the `detail` for the disconnect event, unless its reason says as much.
+    pub fn detail(&self) -> Option<String> {
+        if self.refusal() == Refusal::AddressBlocked {
+            return Some(ADDRESS_BLOCKED.to_owned());
+        }
+        let is_general = matches!(
+            self,
+            LoginError::Refused(
+                Refusal::NotAuthenticated
+                    | Refusal::NotAuthorized
+                    | Refusal::WillNotAuthorized
+                    | Refusal::Expired
+                    | Refusal::ConnectRateExceeded
+            )
+        );
+        (!is_general).then(|| self.to_string())
     }
 }

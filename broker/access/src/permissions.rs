@@ -1,5 +1,6 @@
 //! The permissions of one client, which decide its publishes, subscriptions and deliveries.
 
+use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic::{DEAD_LETTER_PREFIX, TopicFilter};
 
@@ -53,6 +54,15 @@ impl ClientPermissions {
     /// Returns whether the deciding policy allows the request, or `None` if no policy matches.
     pub fn policy_decision(&self, request: AccessRequest<'_>) -> Option<bool> {
         self.deciding_policy(request).map(|policy| policy.effect == PolicyEffect::Allow)
+    }
+
+    /// Returns whether publishing the message is denied, whatever the values of the unresolved variables are.
+    pub(super) fn denies_for_any_attributes(&self, message: &Message) -> bool {
+        let deciding = self.policies.iter().find(|policy| match policy.unresolved_resource {
+            Some(_) => policy.publish && policy.effect == PolicyEffect::Allow,
+            None => policy.matches_publish(&message.topic, message.qos, message.retain),
+        });
+        deciding.map_or(!self.allows_by_default, |policy| policy.effect == PolicyEffect::Deny)
     }
 
     /// Describes the policy that denies the request, such as `the policy no-secrets`.

@@ -51,6 +51,12 @@ pub trait Authenticator: Send + Sync + 'static {
     /// # Errors
     /// The client is refused, and no further method is tried. With [`Refusal::Busy`], it should retry later.
     fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>>;
+
+    /// Returns whether the client id is a part of the credentials, so that it must be passed as the client has sent it.
+    /// Otherwise `client_id_from_username` replaces it first.
+    fn verifies_sent_client_id(&self) -> bool {
+        false
+    }
 }
 
 /// Decides the requests of a client that no policy allows or denies. It is not consulted for superusers.

@@ -1,6 +1,6 @@
 //! Evaluates policies, block rules and permission bindings for a client.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,7 +12,8 @@ use super::policy::resolved::ResolvedPolicy;
 use super::principal::RuleSubject;
 use super::space::ResolvedBinding;
 use super::{
-    AccessRequest, BLOCK_RULES_SECTION, BlockRule, ClientPermissions, Policy, PolicyEffect, Principal, Refusal,
+    AccessRequest, BLOCK_RULES_SECTION, BlockRule, ClientPermissions, LoginError, Policy, PolicyEffect, Principal,
+    Refusal,
 };
 
 /// All policies, block rules and permission bindings, prepared for evaluation.
@@ -90,6 +91,14 @@ impl CompiledRules {
         policies.chain(bindings).map(|(origin, policy)| (origin.to_string(), policy)).collect()
     }
 
+    /// Returns the names of the listeners that have policies of their own.
+    pub(super) fn named_listeners(&self) -> BTreeSet<&str> {
+        let names = self.policies.iter().flat_map(|(_, policy)| {
+            policy.listeners.iter().chain(policy.file.iter().flat_map(|file| &file.listeners_with_own_file))
+        });
+        names.map(String::as_str).collect()
+    }
+
     /// Returns the policies that apply to a client, in evaluation order.
     fn applicable_policies<'a>(&'a self, principal: Principal<'a>) -> Vec<ApplicablePolicy<'a>> {
         let named = principal.username.and_then(|name| self.by_username.get(name));
@@ -116,20 +125,20 @@ impl CompiledRules {
     /// no policy.
     ///
     /// # Errors
-    /// Returns [`Refusal::Blocked`] or [`Refusal::AddressBlocked`] if a block rule matches, and
+    /// Returns [`LoginError::Blocked`] if a block rule matches, and
     /// [`Refusal::NotAuthorized`] if connecting is not allowed.
     pub fn admit(
         &self,
         principal: Principal<'_>,
         allows_by_default: bool,
         now_ms: u64,
-    ) -> Result<ClientPermissions, Refusal> {
-        if let Some((_, block)) = self.matching_block_rule(principal, now_ms) {
-            return Err(if block.is_address_rule() { Refusal::AddressBlocked } else { Refusal::Blocked });
+    ) -> Result<ClientPermissions, LoginError> {
+        if let Some((name, block)) = self.matching_block_rule(principal, now_ms) {
+            return Err(LoginError::Blocked { rule: name.as_str().into(), is_by_address: block.is_address_rule() });
         }
         let applicable = self.applicable_policies(principal);
         if !may_connect(connect_policy(&applicable), principal, allows_by_default) {
-            return Err(Refusal::NotAuthorized);
+            return Err(Refusal::NotAuthorized.into());
         }
         if principal.is_superuser {
             return Ok(ClientPermissions::new(Vec::new(), true));
@@ -146,6 +155,14 @@ impl CompiledRules {
             );
         }
         Ok(ClientPermissions::new(policies, allows_by_default))
+    }
+
+    /// Returns a client's permissions on topics, whether or not it may connect.
+    pub fn permissions(&self, principal: Principal<'_>, allows_by_default: bool) -> ClientPermissions {
+        if principal.is_superuser {
+            return ClientPermissions::new(Vec::new(), true);
+        }
+        ClientPermissions::new(resolve_policies(self.applicable_policies(principal), principal), allows_by_default)
     }
 
     /// Returns whether a block rule matches the client, or a policy explicitly denies the request.

@@ -19,9 +19,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 pub use presence::{ErasedEventJson, OfflineEventJson, OnlineEventJson};
-
-/// The `detail` of a disconnect whose cause is a block rule for the client's address.
-pub const ADDRESS_BLOCKED: &str = "address blocked";
+pub use rollcall_access::ADDRESS_BLOCKED;
 
 /// Returns the topic on which an event is published.
 pub fn topic(event: &LifecycleEvent) -> &'static str {

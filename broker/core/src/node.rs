@@ -5,6 +5,7 @@ mod observer;
 mod redirect;
 mod settings;
 mod start;
+mod unattended_wills;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

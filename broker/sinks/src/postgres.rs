@@ -13,8 +13,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rollcall_outbound::SecretUrl;
-use rollcall_outbound::postgres::{PostgresConnector, describe_error, parse_url};
-use tokio_postgres::Error;
+use rollcall_outbound::postgres::{PostgresConnector, PostgresUrl, PostgresUrlError, describe_error};
 use tokio_postgres::config::SslMode;
 
 use super::definition::Sink;
@@ -31,8 +30,10 @@ use statement::TableMapping;
 pub enum PostgresDefinitionError {
     #[error("url: write it as postgres://USER@HOST:PORT/DATABASE")]
     InvalidScheme,
-    #[error("url: {}", describe_error(.0))]
-    InvalidUrl(Error),
+    #[error("url: {0}")]
+    InvalidUrl(#[from] PostgresUrlError),
+    #[error("url: a sink can run on any node, so give the content of sslrootcert as its ca")]
+    CaFileInUrl,
     #[error("url: give the password as the secret, where it is redacted")]
     PasswordInUrl,
     #[error(transparent)]
@@ -60,7 +61,10 @@ impl PostgresDestination {
         let url = sink.url.as_ref().map(SecretUrl::expose);
         let url = url.filter(|url| url.starts_with("postgres://") || url.starts_with("postgresql://"));
         let url = url.ok_or(PostgresDefinitionError::InvalidScheme)?;
-        let mut config = parse_url(url).map_err(PostgresDefinitionError::InvalidUrl)?;
+        let PostgresUrl { mut config, ca_file, skips_host_check } = PostgresUrl::parse(url)?;
+        if ca_file.is_some() {
+            return Err(PostgresDefinitionError::CaFileInUrl);
+        }
         if config.get_password().is_some() {
             return Err(PostgresDefinitionError::PasswordInUrl);
         }
@@ -73,7 +77,9 @@ impl PostgresDestination {
         if let Some(password) = &sink.secret {
             config.password(password);
         }
-        let connector = PostgresConnector::new(config, tls::client_config(sink)?, "sinks.timeout");
+        let verify_hostname = sink.verify_hostname.or(Some(!skips_host_check || sink.ca.is_none()));
+        let tls = tls::client_config(&Sink { verify_hostname, ..sink.clone() })?;
+        let connector = PostgresConnector::new(config, tls, "sinks.timeout");
         let mapping = TableMapping::new(sink)?;
         Ok(PostgresDestination { connector, mapping, connection: Mutex::default() })
     }

@@ -138,6 +138,9 @@ async fn assert_disconnected_event(cluster: &TestCluster, after: u64, client_id:
         assert!(u64_field(&event, own_field) <= u64_field(&event, "disconnected_at"), "{event}");
         expected[own_field] = event[own_field].clone();
     }
+    if reason == "not_authenticated" {
+        expected["detail"] = "the password is wrong".into();
+    }
     assert_eq!(event, expected);
     let node = cluster.nodes.iter().find(|node| node.event_name() == string_field(&event, "sockname"));
     if reason != "server_internal_error" {

@@ -35,6 +35,7 @@ async fn dry_run_predicts_exactly_which_clients_are_disconnected() {
     for number in 0..12 {
         let options = ClientOptions::v5(format!("pump-{number}"));
         let options = if number < 5 { options.credentials("ann", "secret") } else { options };
+        let options = if number < 2 { options.will("valves/1", b"open") } else { options };
         let mut client = RawClient::connect(cluster.nodes[number % 2].mqtt(), &options).await;
         client.subscribe(if number < 3 { "secret/plan" } else { "open/plan" }, QoS::AtMostOnce).await;
         clients.push(client);
@@ -50,6 +51,7 @@ async fn dry_run_predicts_exactly_which_clients_are_disconnected() {
         ("users", "ann", None, 5),
         ("policies", "everybody", None, 12),
         ("policies", "everybody", Some(json!({ "effect": "allow", "actions": ["connect"] })), 12),
+        ("policies", "closer", Some(json!({ "effect": "deny", "actions": ["pub"] })), 2),
         ("policies", "closer", Some(allowed), 0),
         ("policies", "closer", Some(elsewhere), 0),
         ("policies", "closer", Some(secret.clone()), 3),

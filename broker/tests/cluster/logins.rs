@@ -10,7 +10,9 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use jsonwebtoken::{EncodingKey, Header, encode};
 use reqwest::StatusCode;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_testkit::access::{BCRYPT_HASH, connack_reason, put, user_options, wait_until_accepted};
+use rollcall_testkit::access::{
+    BCRYPT_HASH, connack_reason, put, user_options, wait_for_disconnect_event, wait_until_accepted,
+};
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::http::spawn_http_server;
@@ -120,4 +122,45 @@ async fn node_whose_authentication_server_fails_is_unavailable() {
     wait_for_authentication_warning(&cluster, true).await;
     assert_eq!(connack_reason(&cluster, 0, &user_options("afterwards")).await, ReasonCode::Success);
     wait_for_authentication_warning(&cluster, false).await;
+}
+
+#[tokio::test]
+async fn refusal_tells_only_the_operator_its_cause_and_remedy() {
+    use ReasonCode::{BadUserNameOrPassword, Banned};
+    let cluster =
+        PROFILE.start_with(1, &["access.anonymous=false", "listeners.tcp.client_id_from_username=true"]).await;
+    for name in ["pump", "valve", "meter"] {
+        put(&cluster, &format!("users/{name}"), json!({ "password_hash": format!("{{bcrypt}}{BCRYPT_HASH}") })).await;
+    }
+    put(&cluster, "block-rules/stolen", json!({ "username": "valve" })).await;
+    put(&cluster, "block-rules/workshop", json!({ "ip": "127.0.0.1" })).await;
+    for (name, password, code, cause, remedy) in [
+        ("nobody", "secret", BadUserNameOrPassword, "the user is unknown", "add the user"),
+        ("pump", "guess", BadUserNameOrPassword, "the password is wrong", "correct the password"),
+        ("valve", "secret", Banned, "the block rule stolen", "delete the rule"),
+        ("meter", "secret", Banned, "the block rule workshop", "delete the rule"),
+    ] {
+        let options = ClientOptions::v5("random").credentials(name, password);
+        let (_, connack) = RawClient::try_connect(cluster.nodes[0].mqtt(), &options).await.unwrap();
+        assert_eq!((connack.reason, connack.properties.reason_string), (code, None));
+        wait_for_disconnect_event(&cluster, name).await;
+        until("the presence record explains the refusal", HANG_TIMEOUT, || async {
+            let text = String::from_utf8(cluster.ctl(0, &["presence", name], "").await.stdout).unwrap();
+            if text.contains(cause) && text.contains(remedy) { Ok(()) } else { Err(text) }
+        })
+        .await;
+    }
+}
+
+#[apply(simulated!)]
+async fn user_does_not_become_the_registered_client_of_one_that_differs_in_case() {
+    let cluster = PROFILE.start_with(1, &["listeners.tcp.client_id_from_username=true"]).await;
+    put(&cluster, "clients/backend", json!({})).await;
+    let mut clients = Vec::new();
+    for name in ["backend", "Backend"] {
+        put(&cluster, &format!("users/{name}"), json!({ "password_hash": BCRYPT_HASH })).await;
+        clients.push(RawClient::connect(cluster.nodes[0].mqtt(), &user_options(name)).await);
+        assert_eq!(cluster.nodes[0].api().session(name).await.expect("no session")["username"], name);
+    }
+    clients[0].ping().await;
 }

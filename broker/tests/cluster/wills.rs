@@ -3,12 +3,15 @@
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
+use rollcall_testkit::access::{delete, put};
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::{events_of_client, string_field};
 use rollcall_testkit::wait::until;
+use serde_json::json;
 
 use crate::PROFILE;
+use crate::credentials::{JWT_SECRET, sign_jwt};
 
 async fn subscribe_to_wills(cluster: &TestCluster, nodes: &[usize]) -> Vec<RawClient> {
     let mut subscribers = Vec::new();
@@ -143,4 +146,57 @@ async fn retained_wills_on_one_topic_do_not_wait_for_each_other() {
     }
     subscriber.subscribe("wills/shared", QoS::AtLeastOnce).await;
     assert_eq!(Some(subscriber.next_message(HANG_TIMEOUT).await.payload), last, "the last one is retained");
+}
+
+#[apply(simulated!)]
+async fn wills_that_a_change_of_policies_forbids_are_not_published() {
+    let mut cluster = PROFILE.start_with(3, &["access.default=deny", &format!("access.jwt.secret={JWT_SECRET}")]).await;
+    let allow = |topic: &str| json!({ "effect": "allow", "actions": ["pub"], "resources": [topic], "priority": 2 });
+    put(&cluster, "policies/listen", json!({ "effect": "allow", "actions": ["connect", "sub"], "priority": 2 })).await;
+    put(&cluster, "policies/kept", allow("wills/kept/#")).await;
+    put(&cluster, "policies/deleted", allow("wills/deleted/#")).await;
+    let mut subscriber = subscribe_to_wills(&cluster, &[0]).await.remove(0);
+    let mut clients = Vec::new();
+    for (node, id, topic, delay) in [
+        (2, "denied", "wills/kept/denied", 0),
+        (2, "deleted", "wills/deleted/1", 0),
+        (2, "barred", "wills/kept/barred", 0),
+        (1, "waiting-denied", "wills/kept/denied", 15),
+        (1, "waiting-deleted", "wills/deleted/2", 15),
+        (1, "waiting-allowed", "wills/kept/last", 20),
+    ] {
+        let options = ClientOptions::v5(id).persistent().will(topic, b"gone").will_delay(delay);
+        let client = RawClient::connect(cluster.nodes[node].mqtt(), &options).await;
+        if delay == 0 {
+            clients.push(client);
+        } else {
+            drop(client);
+            wait_for_disconnected_event(&cluster, 0, id).await;
+        }
+    }
+    let stranded = ClientOptions::v5("stranded").will("wills/kept/stranded", b"gone");
+    let _stranded = RawClient::connect(cluster.nodes[2].mqtt(), &stranded).await;
+    let token = sign_jwt(u32::MAX.into(), json!({ "policies": [allow("wills/#")] }));
+    let with_token = ClientOptions::v5("token").credentials("eve", &token).persistent();
+    drop(
+        RawClient::connect(cluster.nodes[1].mqtt(), &with_token.will("wills/deleted/token", b"gone").will_delay(15))
+            .await,
+    );
+    wait_for_disconnected_event(&cluster, 0, "token").await;
+    let by_topic = json!({ "effect": "deny", "actions": ["pub"], "resources": ["wills/kept/denied"], "priority": 1 });
+    let by_client = json!({ "effect": "deny", "actions": ["connect", "pub"], "client_id": "barred", "priority": 1 });
+    put(&cluster, "policies/by-topic", by_topic).await;
+    put(&cluster, "policies/by-client", by_client).await;
+    delete(&cluster, "policies/deleted").await;
+    for mut client in clients {
+        let reason = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
+        assert_eq!(reason, Some(ReasonCode::NotAuthorized));
+        wait_for_disconnected_event(&cluster, 0, client.client_id()).await;
+    }
+    cluster.nodes[2].kill();
+    put(&cluster, "policies/late", json!({ "effect": "deny", "actions": ["pub"], "client_id": "stranded" })).await;
+    assert_eq!(
+        receive_topics_until(&mut subscriber, "wills/kept/last").await,
+        ["wills/deleted/token", "wills/kept/last"]
+    );
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use rollcall_schema::ids::{Epoch, Seq};
 use rollcall_schema::roster::{
-    CertificateRejected, ConnectionRefused, KickSession, Release, SubscribeCommand, Subscription, UnsubscribeCommand,
-    roster_command, roster_outcome,
+    CertificateRejected, ConnectionRefused, KickSession, Release, RevokeWills, SubscribeCommand, Subscription,
+    UnsubscribeCommand, WillId, roster_command, roster_outcome,
 };
 use rollcall_state::roster::RosterSession;
-use rollcall_state::roster::level::REGISTRY;
+use rollcall_state::roster::level::{REGISTRY, WILL_REVOCATION};
 
 use super::Inboxes;
 use super::commands::{RosterCommands, unexpected_outcome};
@@ -153,6 +153,18 @@ impl Sessions {
             roster_outcome::Kind::Stale(_) => Err(ClusterError::Superseded),
             other => Err(unexpected_outcome(other)),
         }
+    }
+
+    /// Discards those of the wills that are not due yet.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if this node is declared down first, or a node is too old for it.
+    pub async fn revoke_wills(&self, wills: Vec<WillId>) -> Result<(), ClusterError> {
+        if !self.commands.wait_for_feature_level(WILL_REVOCATION).await {
+            return Err(ClusterError::FeatureLevelTooLow);
+        }
+        let command = roster_command::Kind::RevokeWills(RevokeWills { wills });
+        self.commands.proposals.propose_without_timeout(command).await.map(drop)
     }
 
     /// Closes a client's connection and, with `purge`, also ends its session. Returns whether the session existed.

@@ -218,6 +218,7 @@ impl Roster {
             Some(Kind::FireWills(fire)) => self.fire_wills(fire, effects),
             Some(Kind::MatchWills(committed)) => self.publish_committed_wills(committed, effects),
             Some(Kind::DeliveredWills(delivered)) => self.mark_wills_delivered(delivered),
+            Some(Kind::RevokeWills(revoke)) => self.revoke_wills(revoke),
             Some(Kind::DropWills(drop_wills)) => self.drop_wills(drop_wills),
             Some(Kind::PlaceShards(place_shards)) => self.place_shards(place_shards, effects),
             Some(Kind::SetLimits(limits)) => {

@@ -3,6 +3,8 @@
 //! The library's own `connect` would wait for a silent address until the attempt times out. It is also what applies the
 //! URL's options for hosts and sockets, so that is done here.
 
+mod url;
+
 use std::error::Error as _;
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +19,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_postgres::config::{Host, LoadBalanceHosts, SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{Host, LoadBalanceHosts, SslMode, SslNegotiation, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{Client, Config, Error, SimpleQueryMessage};
@@ -25,12 +27,10 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use tracing::Instrument as _;
 
 use crate::dial;
+pub use url::{PostgresUrl, PostgresUrlError};
 
 /// The length to which server errors are truncated. They quote the offending value, which may be a whole payload.
 const MAX_ERROR_CHARS: usize = 200;
-/// Values of `sslmode` that the library does not support, with their replacements. Here, `require` also verifies the
-/// certificate.
-const SSL_MODE_ALIASES: [(&str, &str); 3] = [("verify-full", "require"), ("verify-ca", "require"), ("allow", "prefer")];
 const DEFAULT_PORT: u16 = 5432;
 /// The fraction of the timeout that the hosts share. Connecting must end first, so that its error is reported.
 const CONNECT_TIMEOUT_RATIO: f64 = 0.9;
@@ -46,11 +46,33 @@ pub enum PostgresConnectError {
     #[error("error connecting to server: {0}")]
     Io(#[from] io::Error),
     #[error("{}", describe_error(.0))]
-    Login(#[from] Error),
+    Login(#[source] Error),
+    #[error(
+        "{}. Even sslmode=require verifies the certificate and the host name: set ca, and to skip the name also \
+         sslmode=verify-ca",
+        describe_error(.0)
+    )]
+    Certificate(#[source] Error),
+    #[error("{} (channel_binding=require needs TLS and a SCRAM password)", describe_error(.0))]
+    ChannelBinding(#[source] Error),
     #[error("the server does not match target_session_attrs")]
     SessionAttributes,
     #[error("it does not answer in time ({0})")]
     TimedOut(&'static str),
+}
+
+impl From<Error> for PostgresConnectError {
+    fn from(error: Error) -> Self {
+        let from_tls = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref());
+        if matches!(from_tls, Some(rustls::Error::InvalidCertificate(_))) {
+            PostgresConnectError::Certificate(error)
+        } else if describe_error(&error).contains("did not use channel binding") {
+            // The library has no error kind for this.
+            PostgresConnectError::ChannelBinding(error)
+        } else {
+            PostgresConnectError::Login(error)
+        }
+    }
 }
 
 /// Opens the connections to one database.
@@ -71,7 +93,12 @@ struct PostgresHost {
 impl PostgresConnector {
     /// Creates a connector. With `sslmode=prefer`, it does not verify the server's certificate.
     pub fn new(mut config: Config, mut tls: ClientConfig, timeout_key: &'static str) -> Self {
-        config.application_name("rollcall");
+        if config.get_application_name().is_none() {
+            config.application_name("rollcall");
+        }
+        if config.get_ssl_negotiation() == SslNegotiation::Direct {
+            tls.alpn_protocols = vec![b"postgresql".to_vec()];
+        }
         if config.get_ssl_mode() == SslMode::Prefer {
             // As in libpq: an attacker who could forge a certificate could just as well refuse TLS.
             let verifier = ServerVerifier { chain: ChainVerifier::default(), check: ServerCheck::Nothing };
@@ -198,18 +225,6 @@ impl PostgresConnector {
     }
 }
 
-/// Parses a `postgres://` URL, with any of libpq's values of `sslmode`.
-///
-/// # Errors
-/// Fails if the URL or one of its options is invalid.
-pub fn parse_url(url: &str) -> Result<Config, Error> {
-    let mut url = url.to_owned();
-    for (alias, mode) in SSL_MODE_ALIASES {
-        url = url.replace(&format!("sslmode={alias}"), &format!("sslmode={mode}"));
-    }
-    url.parse()
-}
-
 /// Returns the server's message, or the library's error with its cause.
 pub fn describe_error(error: &Error) -> String {
     match (error.as_db_error(), error.source()) {
@@ -228,6 +243,6 @@ async fn is_read_only(client: &Client) -> Result<bool, Error> {
 /// Returns whether libpq would fall back to plaintext: the handshake has failed, or pg_hba.conf only allows this client
 /// without TLS.
 fn may_work_without_tls(error: &PostgresConnectError) -> bool {
-    let PostgresConnectError::Login(error) = error else { return false };
+    let (PostgresConnectError::Login(error) | PostgresConnectError::Certificate(error)) = error else { return false };
     error.code().is_none_or(|code| *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
 }

@@ -22,9 +22,10 @@ impl<T: Clone> LoginCache<T> {
         LoginCache { ttl, secret: rand::random(), entries: Mutex::new(lru_cache(MAX_CACHED_LOGINS)) }
     }
 
-    /// Returns the key for a login. `parts` must be everything on which its result depends.
-    pub fn key(&self, parts: &[Option<&[u8]>]) -> [u8; 32] {
-        let mut digest = Sha256::new_with_prefix(self.secret);
+    /// Returns the key for a login. `parts` must be everything on which its result depends. Results from before the
+    /// last of the [`revocations`](crate::AccessDirectory::revocations) have other keys, even if they are stored after it.
+    pub fn key(&self, revocations: u64, parts: &[Option<&[u8]>]) -> [u8; 32] {
+        let mut digest = Sha256::new_with_prefix(self.secret).chain_update(revocations.to_le_bytes());
         for part in parts {
             // Prefix each part with its length, so that different requests never hash the same bytes.
             let length = part.map_or(u64::MAX, |part| part.len() as u64);

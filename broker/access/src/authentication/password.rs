@@ -19,9 +19,10 @@ use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::cache::{LruCache, lru_cache};
 use rollcall_util::clock::boottime;
 use sha2::{Digest as _, Sha256};
-use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep_until};
 
+use super::hashing_queue::{HashingPermit, HashingQueue};
 use crate::buckets::{BucketRate, RateSource as _, SourceRateLimiter};
 use crate::{Account, Refusal, hash};
 
@@ -51,13 +52,11 @@ pub struct PasswordVerifier {
     right: Mutex<LruCache<CacheKey, Option<IpAddr>>>,
     wrong: Mutex<LruCache<CacheKey, ()>>,
     /// Limits concurrent hashing to half of the CPUs.
-    hash_permits: Arc<Semaphore>,
-    /// The number of logins that wait for a permit.
-    waiting: AtomicUsize,
-    max_waiting: usize,
+    hashing_queue: Arc<HashingQueue>,
     /// Lets one login at a time wait for a permit. It holds the time at which the next one may go on.
     slow_queue: Arc<tokio::sync::Mutex<Instant>>,
     slow_queue_length: AtomicUsize,
+    max_slow_queue_length: usize,
     username_hasher: RandomState,
     failures_by_user: SourceRateLimiter<(IpAddr, u64)>,
     failures_by_address: SourceRateLimiter,
@@ -76,7 +75,7 @@ struct LoginAttempt {
 
 /// The right to compute one hash.
 struct HashingTurn {
-    _permit: OwnedSemaphorePermit,
+    _permit: HashingPermit,
     slow_queue: Option<OwnedMutexGuard<Instant>>,
 }
 
@@ -88,11 +87,10 @@ impl PasswordVerifier {
             cache_secret: rand::random(),
             right: Mutex::new(lru_cache(MAX_RIGHT_PASSWORDS)),
             wrong: Mutex::new(lru_cache(MAX_WRONG_PASSWORDS)),
-            hash_permits: Arc::new(Semaphore::new(processors.div_ceil(2))),
-            waiting: AtomicUsize::new(0),
-            max_waiting: config.max_pending_password_checks,
+            hashing_queue: HashingQueue::new(processors.div_ceil(2), config.max_pending_password_checks),
             slow_queue: Arc::new(Instant::now().into()),
             slow_queue_length: AtomicUsize::new(0),
+            max_slow_queue_length: config.max_pending_password_checks.div_ceil(SLOW_QUEUE_DIVISOR),
             username_hasher: RandomState::new(),
             failures_by_user: SourceRateLimiter::per_source_only(rate),
             failures_by_address: SourceRateLimiter::per_source_only(rate),
@@ -158,17 +156,15 @@ impl PasswordVerifier {
                 return Ok(HashingTurn { _permit: permit, slow_queue: None });
             }
         }
-        let max_length = self.max_waiting.div_ceil(SLOW_QUEUE_DIVISOR);
-        let _queued = WaitingGuard::try_new(&self.slow_queue_length, max_length).ok_or(Refusal::TooManyFailedLogins)?;
+        let _queued = WaitingGuard::try_new(&self.slow_queue_length, self.max_slow_queue_length)
+            .ok_or(Refusal::TooManyFailedLogins)?;
         let slow_queue = self.slow_queue.clone().lock_owned().await;
         sleep_until(*slow_queue).await;
         Ok(HashingTurn { _permit: self.wait_for_permit().await?, slow_queue: Some(slow_queue) })
     }
 
-    async fn wait_for_permit(&self) -> Result<OwnedSemaphorePermit, Refusal> {
-        let _waiting = WaitingGuard::try_new(&self.waiting, self.max_waiting).ok_or(Refusal::Busy)?;
-        // The semaphore is never closed.
-        self.hash_permits.clone().acquire_owned().await.map_err(|_| Refusal::Busy)
+    async fn wait_for_permit(&self) -> Result<HashingPermit, Refusal> {
+        self.hashing_queue.acquire().await.ok_or(Refusal::Busy)
     }
 
     /// Hashes the password, which blocks, and records the result.
@@ -211,7 +207,7 @@ impl PasswordVerifier {
     /// Rehashes `password` with argon2id and returns the new serialized account, for which the password is cached as
     /// right.
     pub async fn rehash(&self, account: Account, password: Vec<u8>) -> Option<Vec<u8>> {
-        let _permit = self.hash_permits.acquire().await.ok()?;
+        let _permit = self.hashing_queue.acquire().await?;
         let (account, password) = spawn_blocking(move || (account.into_rehashed(&password), password)).await.ok()?;
         let stored = serde_json::to_vec(&account.ok()?).ok()?;
         let right_key = self.cache_key(&stored, &password);

@@ -158,8 +158,8 @@ impl HttpAuthenticator {
     /// # Errors
     /// Returns [`Refusal::NotAuthenticated`] if the server denies the login, and [`Refusal::Busy`] if it is
     /// unavailable.
-    pub async fn authenticate(&self, login: HttpLoginRequest) -> HttpLoginResult {
-        let key = self.cache_key(&login);
+    pub async fn authenticate(&self, login: HttpLoginRequest, revocations: u64) -> HttpLoginResult {
+        let key = self.cache_key(&login, revocations);
         if let Some(decision) = self.cache.get(&key) {
             return decision;
         }
@@ -177,11 +177,11 @@ impl HttpAuthenticator {
         decision
     }
 
-    fn cache_key(&self, login: &HttpLoginRequest) -> [u8; 32] {
+    fn cache_key(&self, login: &HttpLoginRequest, revocations: u64) -> [u8; 32] {
         let HttpLoginRequest { client_id, username, password, address, subject, .. } = login;
         let address = address.to_string();
         let parts = [Some(client_id), username.as_ref(), password.as_ref(), subject.as_ref(), Some(&address)];
-        self.cache.key(&parts.map(|part| part.map(String::as_bytes)))
+        self.cache.key(revocations, &parts.map(|part| part.map(String::as_bytes)))
     }
 
     async fn request_native(
@@ -195,8 +195,9 @@ impl HttpAuthenticator {
             request = request.header("authorization", format!("Bearer {}", &**token));
         }
         let request = request.body(serde_json::to_vec(login).unwrap_or_default());
-        let request = request.map_err(|error| self.server.record_failure(URL_CONFIG_KEY, &error.into()))?;
-        let pending = self.server.request(URL_CONFIG_KEY, request, |reply| match reply.status {
+        let request =
+            request.map_err(|error| self.server.record_failure(URL_CONFIG_KEY, login.client_name(), &error.into()))?;
+        let pending = self.server.request(URL_CONFIG_KEY, login.client_name(), request, |reply| match reply.status {
             200 => serde_json::from_slice(&reply.body).map(Some).map_err(ResponseError::InvalidJson),
             status @ 400..500 => {
                 let error = AuthServerError::Response(ResponseError::Status(status));
@@ -210,7 +211,11 @@ impl HttpAuthenticator {
 
     async fn request_emqx(&self, template: &RequestTemplate, login: &HttpLoginRequest) -> HttpLoginResult {
         let request = login.to_http_request(template)?;
-        match self.server.request(URL_CONFIG_KEY, request, |reply| compat::parse_emqx_response(&reply)).await? {
+        match self
+            .server
+            .request(URL_CONFIG_KEY, login.client_name(), request, |reply| compat::parse_emqx_response(&reply))
+            .await?
+        {
             (Some(true), fields) => login.accept_proof(template, compat::build_proof(fields)),
             (Some(false), _) => Err(Refusal::NotAuthenticated),
             (None, _) => Ok(None),
@@ -227,12 +232,19 @@ impl HttpAuthenticator {
         let parse_response = |reply| compat::parse_go_auth_response(&reply, response_mode);
         // mosquitto-go-auth never sends a request without a username and a password, so its servers do not expect one.
         let has_both = login.username.is_some() && login.password.is_some();
-        if !has_both || !self.server.request(URL_CONFIG_KEY, login.to_http_request(user)?, parse_response).await? {
+        if !has_both
+            || !self
+                .server
+                .request(URL_CONFIG_KEY, login.client_name(), login.to_http_request(user)?, parse_response)
+                .await?
+        {
             return Err(Refusal::NotAuthenticated);
         }
         let is_superuser = match superuser.filter(|_| user.uses_placeholder("username")) {
             Some(template) => {
-                self.server.request(template.config_key, login.to_http_request(template)?, parse_response).await?
+                self.server
+                    .request(template.config_key, login.client_name(), login.to_http_request(template)?, parse_response)
+                    .await?
             }
             None => false,
         };
@@ -241,6 +253,10 @@ impl HttpAuthenticator {
 }
 
 impl HttpLoginRequest {
+    fn client_name(&self) -> &str {
+        self.username.as_deref().unwrap_or(&self.client_id)
+    }
+
     fn to_http_request(&self, template: &RequestTemplate) -> Result<Request<Vec<u8>>, Refusal> {
         let address = self.address.to_canonical().to_string();
         let request = template.render(&|name| match name {
@@ -321,7 +337,9 @@ mod tests {
                     text if text.contains("good") => ("200 OK", r#"{"result":"allow","attributes":{"site":"a"}}"#),
                     text if text.contains("bad") => ("200 OK", r#"{"result":"deny"}"#),
                     text if text.contains("other") => ("200 OK", r#"{"result":"ignore"}"#),
-                    _ => ("500 Broken", ""),
+                    text if text.contains("odd") => ("500 Exception", ""),
+                    text if text.contains("crash") => continue,
+                    _ => ("503 Unavailable", ""),
                 };
                 let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
                 stream.write_all((head + body).as_bytes()).expect("failed to write response");
@@ -352,20 +370,25 @@ mod tests {
         let remote = HttpAuthenticator::new(&config).expect("invalid settings").expect("a URL is configured");
         for _ in 0..3 {
             let proof = remote
-                .authenticate(login_request("good"))
+                .authenticate(login_request("good"), 0)
                 .await
                 .expect("login should succeed")
                 .expect("client should be authenticated");
             assert_eq!(proof.attributes["Claim.site"], "a");
-            assert_eq!(remote.authenticate(login_request("bad")).await.err(), Some(Refusal::NotAuthenticated));
-            assert!(remote.authenticate(login_request("other")).await.expect("login should be ignored").is_none());
+            assert_eq!(remote.authenticate(login_request("bad"), 0).await.err(), Some(Refusal::NotAuthenticated));
+            assert!(remote.authenticate(login_request("other"), 0).await.expect("login should be ignored").is_none());
         }
-        assert_eq!(request_count.load(Ordering::SeqCst), 3);
+        assert_eq!(request_count.swap(0, Ordering::SeqCst), 3);
+        for name in [["odd"; 10], ["crash"; 10]].concat() {
+            assert_eq!(remote.authenticate(login_request(name), 0).await.err(), Some(Refusal::Busy));
+        }
+        assert!(remote.authenticate(login_request("good"), 1).await.is_ok(), "one client has opened the breaker");
+        assert_eq!(request_count.swap(0, Ordering::SeqCst), 21);
         for _ in 0..10 {
-            assert_eq!(remote.authenticate(login_request("broken")).await.err(), Some(Refusal::Busy));
+            assert_eq!(remote.authenticate(login_request("broken"), 0).await.err(), Some(Refusal::Busy));
         }
-        assert_eq!(request_count.load(Ordering::SeqCst), 3 + MAX_CONSECUTIVE_FAILURES as usize);
-        assert_eq!(remote.server.outage().expect("missing outage").cause, "access.http.url answers 500");
-        assert!(remote.authenticate(login_request("good")).await.is_ok(), "cached results stay usable");
+        assert_eq!(request_count.load(Ordering::SeqCst), MAX_CONSECUTIVE_FAILURES as usize);
+        assert_eq!(remote.server.outage().expect("missing outage").cause, "access.http.url answers 503");
+        assert!(remote.authenticate(login_request("good"), 0).await.is_ok(), "cached results stay usable");
     }
 }

@@ -71,7 +71,8 @@ fn hmac_sha256(key: &[u8], text: &[u8]) -> Sha256Digest {
 /// The state of a SCRAM authentication between the server's challenge and the client's response.
 #[derive(Debug)]
 pub struct ScramExchange {
-    pub(super) username: String,
+    /// The user that the client claims to be.
+    pub username: String,
     /// The serialized account and its verifier, or `None` for an unknown user, which the client only learns at the end.
     account: Option<(Bytes, ScramVerifier)>,
     /// The header of the client's first message, in base64.

@@ -88,8 +88,11 @@ impl JwtVerifier {
             Some(policies) => parse_policies_claim(policies)?,
             None => Vec::new(),
         };
+        let username = text(&self.config.username_claim);
         Ok(Proof {
-            username: text(&self.config.username_claim).map(str::to_owned),
+            username: username.map(str::to_owned),
+            // With `client_id_from_username`, a name that is not proved must not replace an id that is.
+            client_id: text(&self.config.client_id_claim).filter(|_| username.is_none()).map(str::to_owned),
             attributes: claim_attributes(&by_path),
             policies: policies.into(),
             expires_at_ms: expires_at,

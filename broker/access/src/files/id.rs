@@ -69,7 +69,7 @@ impl fmt::Display for AccessFileId {
 pub struct PolicyFile {
     pub id: AccessFileId,
     /// The listeners that have an ACL file of their own.
-    pub(super) listeners_with_own_file: Vec<String>,
+    pub listeners_with_own_file: Vec<String>,
 }
 
 impl PolicyFile {

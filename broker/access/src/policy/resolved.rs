@@ -17,7 +17,7 @@ use crate::principal::{RuleSubject, matches_name_pattern};
 pub struct ResolvedPolicy {
     pub origin: PolicyOrigin,
     pub effect: PolicyEffect,
-    publish: bool,
+    pub publish: bool,
     subscribe: bool,
     pub receive: bool,
     matching: Option<ResourceMatch>,

@@ -109,7 +109,7 @@ fn default_applies_if_no_policy_matches() {
     );
     assert!(!permissions.may_subscribe("#", QoS::AtMostOnce) && !permissions.may_publish("t", QoS::AtMostOnce, false));
     let elsewhere = Principal { address: [10, 2, 0, 1].into(), ..proven_principal("c", None) };
-    assert_eq!(rules.admit(elsewhere, false, 0).err(), Some(Refusal::NotAuthorized));
+    assert_eq!(rules.admit(elsewhere, false, 0).err(), Some(Refusal::NotAuthorized.into()));
     assert!(rules.admit(elsewhere, true, 0).is_ok_and(|permissions| permissions.is_unrestricted()));
 }
 

@@ -217,7 +217,12 @@ pub async fn check_access(
     let database = DatabaseFinding::look_up(&state, identity).await;
     let granted = database.as_ref().map_or_else(|| Some(Proof::default()), |finding| finding.granted.clone());
     let RuleDecision { is_allowed, decided_by, entry } = match granted {
-        Some(granted) => directory.decide(identity, &granted, state.is_access_allowed_by_default(), request),
+        Some(granted) => {
+            let client_id = granted.client_id.as_deref().unwrap_or(identity.client_id);
+            let identity =
+                AssumedIdentity { client_id, username: granted.username.as_deref().or(identity.username), ..identity };
+            directory.decide(identity, &granted, state.is_access_allowed_by_default(), request)
+        }
         None => RuleDecision { is_allowed: false, decided_by: "the database".to_owned(), entry: None },
     };
     Ok(Json(AccessCheckResult {

@@ -46,6 +46,8 @@ pub struct ListenerAccessSettings {
     client_auth: ClientAuth,
     /// Whether every client must prove its client id, so that policies can rely on it.
     binds_client_id: bool,
+    #[serde(skip)]
+    client_id_from_username: bool,
     /// Whether `access.http.acl_url` is asked before `default` applies.
     http_authorization: bool,
     /// The file with further users. Null if there is none.
@@ -68,6 +70,14 @@ impl AccessSettings {
 
     pub(super) fn listener(&self, name: &str) -> Option<&ListenerAccessSettings> {
         self.listeners.iter().find(|listener| listener.name == name)
+    }
+
+    /// Returns a listener on which a client of the database can choose any client id.
+    pub(super) fn unbound_database_listener(&self, proves_no_name: bool) -> Option<&str> {
+        let mut listeners = self.listeners.iter().filter(|listener| listener.asks_database(false));
+        listeners
+            .find(|listener| proves_no_name || !listener.client_id_from_username)
+            .map(|listener| listener.name.as_str())
     }
 
     /// Returns the names of the listeners on which a client can choose any client id.
@@ -108,6 +118,7 @@ impl ListenerAccessSettings {
             unknown_username: listener.unknown_username,
             client_auth: if listener.r#type.is_encrypted() { listener.tls.client_auth } else { ClientAuth::None },
             binds_client_id: binds_client_id(listener, access),
+            client_id_from_username: listener.client_id_from_username,
             http_authorization: uses_http && access.http.acl_url.is_some() && !uses_only_policies,
             users_file: listener.users_file.as_ref().or(access.users_file.as_ref()).map(display),
             acl_file: listener.acl_file.as_ref().or(access.acl_file.as_ref()).map(display),
@@ -130,13 +141,17 @@ fn binds_client_id(listener: &ListenerSection, access: &AccessSection) -> bool {
         };
         return needs_credentials && methods.next().is_some_and(proves_client_id) && methods.all(proves_client_id);
     }
-    // A token that supplies no username leaves the one in the CONNECT.
-    if methods.any(|method| method == AuthenticationMethod::Jwt) {
+    // A token that supplies neither a username nor a client id leaves the username in the CONNECT.
+    if access.jwt.client_id_claim.is_none() && methods.any(|method| method == AuthenticationMethod::Jwt) {
         return false;
     }
     // So does a database that finds clients by something else.
     let ignores_username = access.database.format == DatabaseFormat::Emqx
-        && access.database.password_query.as_ref().is_some_and(|query| !query.contains("${username}"));
+        && access
+            .database
+            .password_query
+            .as_ref()
+            .is_some_and(|query| !query.contains("${username}") && !query.contains("${clientid}"));
     if ignores_username && listener.authentication.contains(&AuthenticationMethod::Database) {
         return false;
     }

@@ -1,4 +1,4 @@
-//! Warnings about policies that are valid, but protect less than they seem to.
+//! Warnings about policies and database queries that are valid, but protect less than they seem to.
 
 use axum::http::{HeaderMap, HeaderValue};
 use rollcall_access::Policy;
@@ -33,9 +33,35 @@ pub(super) fn policy_warning_headers(state: &AdminState, policy: &Policy) -> Hea
 fn unbound_listener_warning(state: &AdminState, subject: &str, policy: &Policy) -> Option<String> {
     let settings = state.access_settings.load();
     let listener = settings.listeners_with_unbound_client_ids().find(|name| policy.applies_on_listener(name))?;
-    Some(format!(
-        "{subject} relies on the client id, which clients of the listener {listener} can choose freely: use the username \
-         (${{Username}}) instead, or bind the id to a proved login (listeners.{listener}.client_id_from_username, or \
-         for tokens access.jwt.client_id_claim)"
+    Some(describe_unbound_client_id(subject, "${Username}", listener))
+}
+
+/// Returns a sentence if rows of the database rely on a client id which clients of this node can choose freely.
+pub(crate) fn unbound_rows_warning(state: &AdminState) -> Option<String> {
+    let weaknesses = state.authentication_backends()?.database_weaknesses();
+    let settings = state.access_settings.load();
+    let listener =
+        settings.unbound_database_listener(weaknesses.proves_no_name).filter(|_| weaknesses.trusts_client_id)?;
+    Some(describe_unbound_client_id(
+        "${clientid} in access.database.acl_query, its rows or superuser_query",
+        "${username}",
+        listener,
     ))
+}
+
+/// Returns a sentence if the database does not return the stored spelling of a client's name.
+pub(crate) fn name_spelling_warning(state: &AdminState) -> Option<String> {
+    let column = state.authentication_backends()?.database_weaknesses().missing_column?;
+    Some(format!(
+        "access.database.password_query does not return {column} as text. If the database ignores case, a device can \
+         evade block rules and policies with another spelling of its name: select the stored name AS {column}"
+    ))
+}
+
+fn describe_unbound_client_id(subject: &str, username_variable: &str, listener: &str) -> String {
+    format!(
+        "{subject} relies on the client id, which clients of the listener {listener} can choose freely: use the username \
+         ({username_variable}) instead, or bind the id to a proved login (listeners.{listener}.client_id_from_username, or \
+         for tokens access.jwt.client_id_claim)"
+    )
 }

@@ -133,6 +133,8 @@ warning_kinds! {
         "runbooks#rollcallneedsattention", ["NeedsAttention"];
     ClientIdUnbound: "client_id_unbound", "Serving, but a policy trusts an id that clients can choose",
         "access#client-ids", ["NeedsAttention"];
+    NameSpelling: "name_spelling", "Serving, but a device may log in under another spelling of its name",
+        "database-auth#using-your-own-tables", ["NeedsAttention"];
     TooFewShards: "too_few_shards", "Serving, but not every node can hold a shard",
         "capacity#shards", ["NeedsAttention"];
 }

@@ -53,7 +53,10 @@ impl AdminClient<'_> {
         self.show("reasons", |list| {
             for explanation in list["items"].as_array().into_iter().flatten() {
                 let text = |name: &str| explanation[name].as_str().unwrap_or_default().replace('`', "");
-                let detail = if explanation["with_detail"] == true { ", with a detail" } else { "" };
+                let any_detail = if explanation["with_detail"] == true { ", with a detail" } else { "" };
+                let detail = explanation["detail"]
+                    .as_str()
+                    .map_or_else(|| any_detail.to_owned(), |start| format!("{any_detail}: {start}"));
                 println!("{}{detail}\n  cause: {}\n  remedy: {}", text("reason"), text("why"), text("remedy"));
             }
         })

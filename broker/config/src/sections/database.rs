@@ -30,8 +30,8 @@ config_section! {
         /// Whether the queries and their results follow EMQX 5 or mosquitto-go-auth.
         #[config(choice(&["emqx", "go-auth"]), default = "emqx")]
         pub format: DatabaseFormat,
-        /// The SQL query or Redis command that returns `password_hash`, and optionally `salt` and `is_superuser`.
-        /// Placeholders such as `${username}` are bound as parameters.
+        /// The SQL query or Redis command that returns `username`, `password_hash`, and optionally `salt` and
+        /// `is_superuser`. Placeholders such as `${username}` are bound as parameters.
         #[config(ValueType::OptionalLines)]
         pub password_query: Option<String>,
         /// A query that returns true or a positive number for a superuser, instead of the column `is_superuser`.

@@ -36,12 +36,20 @@ pub(super) struct ClientAuthorization {
     enhanced_authentication: Option<Box<EnhancedAuthentication>>,
     /// The directory's generation at the time the permissions were resolved.
     directory_generation: u64,
-    /// Why this node refused the client or later disconnected it.
-    refusal: Option<LoginError>,
+    access_loss: Option<Box<AccessLoss>>,
     /// When the credentials expire. Boxed, because most never do.
     expires_at: Option<Box<BootTime>>,
     /// The subscriptions that were proposed and may not be in the roster yet, oldest first. A revocation covers them.
     pub proposed_subscriptions: LazyQueue<(ByteString, QoS)>,
+}
+
+/// What the end of a connection must report about the client's access.
+#[derive(Default)]
+struct AccessLoss {
+    /// Why this node refused the client or later disconnected it.
+    refusal: Option<LoginError>,
+    /// Whether a change of the rules has forbidden its will.
+    is_will_revoked: bool,
 }
 
 /// A client's registry entry.
@@ -49,6 +57,12 @@ struct RegisteredClient {
     entry: ClientEntry,
     /// The values for the variables in topic space templates.
     variables: ClientAttributes,
+}
+
+impl RegisteredClient {
+    fn new(entry: ClientEntry) -> Box<Self> {
+        Box::new(RegisteredClient { variables: entry.variables(), entry })
+    }
 }
 
 /// An enhanced authentication in progress [MQTT 5.0 §4.12].
@@ -81,7 +95,7 @@ impl ClientAuthorization {
             restrictions: None,
             enhanced_authentication: None,
             directory_generation: 0,
-            refusal: None,
+            access_loss: None,
             expires_at: None,
         }
     }
@@ -117,15 +131,15 @@ impl ClientAuthorization {
     }
 
     pub(super) fn set_refusal(&mut self, refusal: LoginError) {
-        self.refusal = Some(refusal);
+        self.access_loss.get_or_insert_default().refusal = Some(refusal);
     }
 
     pub(super) fn refusal(&self) -> Option<Refusal> {
-        self.refusal.map(LoginError::refusal)
+        self.access_loss.as_ref()?.refusal.as_ref().map(LoginError::refusal)
     }
 
     pub(super) fn refusal_detail(&self) -> Option<String> {
-        self.refusal?.detail()
+        self.access_loss.as_ref()?.refusal.as_ref()?.detail()
     }
 
     pub(super) fn expires_at(&self) -> Option<BootTime> {
@@ -284,29 +298,14 @@ impl ClientAuthorization {
         session: &mut Session,
         access: &ListenerAccessControl,
         source: IpAddr,
-    ) -> Result<(), Refusal> {
-        if let Some(username) = &proof.username {
-            session.set_username(Some(username.as_str().into()));
-        }
-        if access.client_id_from_username {
-            let username = session.username().filter(|name| !name.is_empty());
-            request.client_id = username.ok_or(Refusal::NotAuthorized)?.clone();
-            request.client_id_assigned = false;
-            session.set_client_id(request.client_id.clone());
-        }
-        if let Some(client_id) = &proof.client_id {
-            request.client_id = client_id.as_str().into();
-            request.client_id_assigned = false;
-            session.set_client_id(request.client_id.clone());
-        }
+    ) -> Result<(), LoginError> {
+        self.settle_identity(&proof, request, session, access, source)?;
         if proof.initial_message.is_some() && proof.device.is_none() {
             // The client connects only to receive that message, so it must not leave a session behind.
             request.clean_start = true;
             request.session_expiry_secs = 0;
         }
         self.set_proof(proof);
-        self.load_registered_client(session, access)?;
-        request.username = session.username().cloned();
         self.directory_generation = access.directory.generation();
         let (permissions, authorizer) = self.resolve_grants(session, access, source)?;
         let is_forbidden = |will: &Will| {
@@ -315,7 +314,46 @@ impl ClientAuthorization {
         };
         let has_forbidden_will = request.will.as_ref().is_some_and(is_forbidden);
         self.set_grants((permissions, authorizer));
-        if has_forbidden_will { access.handle_forbidden_will(request) } else { Ok(()) }
+        if has_forbidden_will { Ok(access.handle_forbidden_will(request)?) } else { Ok(()) }
+    }
+
+    /// Gives the session and the request their final client id and username, and loads the registry entry of that name.
+    fn settle_identity(
+        &mut self,
+        proof: &Proof,
+        request: &mut ConnectRequest,
+        session: &mut Session,
+        access: &ListenerAccessControl,
+        source: IpAddr,
+    ) -> Result<(), LoginError> {
+        let certificate = self.certificate.as_deref();
+        let claimed = access.claimed_identity(request, certificate, source);
+        // A username that is not proved stays with the session, because rules that deny apply to it.
+        let username = proof.username.as_deref().or(claimed.displayed_username());
+        let entry = access.registered_client(username, certificate, proof.username.is_some());
+        let registered_name = entry.as_ref().ok().and_then(Option::as_ref).map(|entry| entry.name.as_str());
+        let proved = claimed.settle(proof, registered_name)?;
+        rename_session(session, proved.client_id(), proved.username().or(username));
+        // The registry's refusal is returned only now, so that it is reported under these names.
+        self.registered_client = entry?.map(RegisteredClient::new);
+        request.client_id_assigned &= request.client_id == *session.client_id();
+        request.client_id = session.client_id().clone();
+        request.username = session.username().cloned();
+        Ok(())
+    }
+
+    /// Makes the release of the session discard the will.
+    pub(super) fn revoke_will(&mut self) {
+        self.access_loss.get_or_insert_default().is_will_revoked = true;
+    }
+
+    pub(super) fn is_will_revoked(&self) -> bool {
+        self.access_loss.as_ref().is_some_and(|loss| loss.is_will_revoked)
+    }
+
+    /// Returns whether the rules have changed since [`Self::admit`].
+    pub(super) fn have_rules_changed(&self, access: &ListenerAccessControl) -> bool {
+        self.directory_generation != access.directory.generation()
     }
 
     /// Checks the client again after its claim was granted. A registry change between [`Self::admit`] and the claim
@@ -330,14 +368,13 @@ impl ClientAuthorization {
         access: &ListenerAccessControl,
         cluster: &Cluster,
         source: IpAddr,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), LoginError> {
         self.check_device()?;
         self.load_registered_client(session, access)?;
-        let is_current = self.directory_generation == access.directory.generation();
-        if !is_current || self.certificate.is_some() {
+        if self.have_rules_changed(access) || self.certificate.is_some() {
             self.set_grants(self.resolve_grants(session, access, source)?);
         }
-        if self.forbidden_filters(session, cluster).is_empty() { Ok(()) } else { Err(Refusal::NotAuthorized) }
+        if self.forbidden_filters(session, cluster).is_empty() { Ok(()) } else { Err(Refusal::NotAuthorized.into()) }
     }
 
     /// Resolves the permissions again after a registry change.
@@ -350,15 +387,15 @@ impl ClientAuthorization {
         access: &ListenerAccessControl,
         cluster: &Cluster,
         source: IpAddr,
-    ) -> Result<LostSubscriptions, Refusal> {
+    ) -> Result<LostSubscriptions, LoginError> {
         if self.has_account_changed(session, access) && !self.adopt_changed_account(access) {
-            return Err(Refusal::NotAuthenticated);
+            return Err(Refusal::NotAuthenticated.into());
         }
         self.check_device()?;
         let was_registered = self.is_registered();
         self.load_registered_client(session, access)?;
         if was_registered && !self.is_registered() {
-            return Err(Refusal::Removed);
+            return Err(Refusal::Removed.into());
         }
         let (permissions, authorizer) = self.resolve_grants(session, access, source)?;
         let forbidden = self.subscriptions_forbidden_by(session, cluster, &permissions);
@@ -419,14 +456,17 @@ impl ClientAuthorization {
     }
 
     /// Loads the client's registry entry, and sets the session's username to the spelling used there.
-    fn load_registered_client(&mut self, session: &mut Session, access: &ListenerAccessControl) -> Result<(), Refusal> {
+    fn load_registered_client(
+        &mut self,
+        session: &mut Session,
+        access: &ListenerAccessControl,
+    ) -> Result<(), LoginError> {
         let name = session.username().map(|name| &**name);
-        let entry =
-            access.directory.authenticate_client(name, self.certificate.as_deref(), self.has_proven_username())?;
+        let entry = access.registered_client(name, self.certificate.as_deref(), self.has_proven_username())?;
         if let Some(entry) = &entry {
             session.set_username(Some(entry.name.as_str().into()));
         }
-        self.registered_client = entry.map(|entry| Box::new(RegisteredClient { variables: entry.variables(), entry }));
+        self.registered_client = entry.map(RegisteredClient::new);
         Ok(())
     }
 
@@ -450,14 +490,22 @@ impl ClientAuthorization {
         session: &Session,
         access: &ListenerAccessControl,
         source: IpAddr,
-    ) -> Result<AccessGrants, Refusal> {
-        let client_id = &**session.client_id();
-        let ClientAuthorization { certificate, proof, registered_client, .. } = self;
-        if let Some(presented) = certificate {
-            access.directory.revalidate_certificate(presented, client_id)?;
+    ) -> Result<AccessGrants, LoginError> {
+        if let Some(presented) = &self.certificate {
+            access.directory.revalidate_certificate(presented, session.client_id())?;
         }
-        let principal = Principal {
-            client_id,
+        access.admit(self.principal(session, access, source))
+    }
+
+    pub(super) fn principal<'a>(
+        &'a self,
+        session: &'a Session,
+        access: &'a ListenerAccessControl,
+        source: IpAddr,
+    ) -> Principal<'a> {
+        let ClientAuthorization { certificate, proof, registered_client, .. } = self;
+        Principal {
+            client_id: session.client_id(),
             username: session.username().map(|name| &**name),
             is_proven: self.is_proven(),
             is_superuser: self.is_superuser(),
@@ -470,8 +518,7 @@ impl ClientAuthorization {
             ],
             client: registered_client.as_ref().map(|client| &client.entry),
             policies: proof.as_ref().map_or(&[], |proof| &proof.policies),
-        };
-        access.admit(principal)
+        }
     }
 
     /// Stores the result of an authentication, and when it or the client certificate expires.
@@ -488,5 +535,15 @@ impl ClientAuthorization {
 
     fn set_grants(&mut self, grants: AccessGrants) {
         self.restrictions = AuthorizationState::new(grants, self.restrictions.take());
+    }
+}
+
+/// Sets a session's names. Most are as the client has sent them, and then nothing is allocated.
+pub(super) fn rename_session(session: &mut Session, client_id: &str, username: Option<&str>) {
+    if **session.client_id() != *client_id {
+        session.set_client_id(client_id.into());
+    }
+    if session.username().map(|name| &**name) != username {
+        session.set_username(username.map(Into::into));
     }
 }

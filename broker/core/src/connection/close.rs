@@ -23,7 +23,6 @@ use super::framed::FramedTransport;
 use super::requests::{ConnectionResponse, PendingRequests};
 use super::retained::OfflineSession;
 use super::{ConnectState, Connection, WakeReason};
-use crate::events::ADDRESS_BLOCKED;
 use crate::listener::open_sockets::OpenSocketGuard;
 use crate::listener::transport::{HasSocket as _, Transport};
 
@@ -280,7 +279,7 @@ impl Connection {
             detail: self.event_detail(close),
             session_expiry_secs: if is_removed { Some(0) } else { close.session_expiry_secs },
             // A will applies from the CONNACK until a normal DISCONNECT [MQTT-3.1.2-7], [MQTT-3.14.4-3].
-            discard_will: close.will.is_none(),
+            discard_will: close.will.is_none() || self.client.authorization.is_will_revoked(),
             last_seen_ms: Some(last_seen_ms),
             closed_at_ms: Some(closed_at_ms),
             node_unreachable: false,
@@ -317,10 +316,8 @@ impl Connection {
         if let Some(detail) = self.client.authorization.refusal_detail() {
             return detail;
         }
-        let is_address_blocked = self.client.authorization.refusal() == Some(Refusal::AddressBlocked);
         let detail = match close.reason {
             DisconnectReason::TcpClosed => close.detail,
-            DisconnectReason::NotAuthorized if is_address_blocked => Some(ADDRESS_BLOCKED),
             DisconnectReason::NotAuthorized | DisconnectReason::BadWillMessage => {
                 self.client.authorization.closing_denial()
             }

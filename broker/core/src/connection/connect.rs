@@ -13,12 +13,12 @@ use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::roster::{self, Claim};
 use rollcall_state::message::to_body;
-use rollcall_state::roster::level::ORDERED_CONNECTS;
+use rollcall_state::roster::level::{ORDERED_CONNECTS, WILL_REVOCATION};
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, timeout};
 
 use super::attempt::PendingConnect;
-use super::authorization::EnhancedAuthentication;
+use super::authorization::{EnhancedAuthentication, rename_session};
 use super::client_handle::automatic_subscriptions;
 use super::denial::record_denial;
 use super::inbox::InboxCursor;
@@ -87,7 +87,8 @@ impl Connection {
 
     /// Starts to handle a valid CONNECT: authenticates it now, waits until the node is ready, or refuses it.
     pub(super) fn handle_connect(&mut self, request: Box<ConnectRequest>) {
-        span::record_client_id(&request.client_id);
+        self.use_claimed_names(&request);
+        span::record_client_id(self.client.session.client_id());
         if let Some(state) = &mut self.connect_state {
             state.connect_received_at = Some(Instant::now());
             if !state.handshake_permit.protect() {
@@ -130,12 +131,17 @@ impl Connection {
         }
     }
 
+    /// Names the session as the client asks, so that a refusal is reported under the client id that it would have had.
+    fn use_claimed_names(&mut self, request: &ConnectRequest) {
+        let certificate = self.client.authorization.certificate();
+        let source = self.client.peername.ip();
+        let claimed = self.client.listener.access.claimed_identity(request, certificate.as_deref(), source);
+        rename_session(&mut self.client.session, claimed.client_id(), claimed.displayed_username());
+    }
+
     fn authenticate(&mut self, mut request: Box<ConnectRequest>) {
         if !self.client.listener.quotas.try_admit_connection(boottime()) {
             return self.refuse(Refusal::ConnectRateExceeded);
-        }
-        if self.client.listener.access.is_secret_username(request.username.as_deref()) {
-            self.client.session.set_username(None);
         }
         if let Some(detector) = &self.client.listener.loop_detector
             && let Some((name, value)) = detector.connack_property(&request)
@@ -143,15 +149,14 @@ impl Connection {
             self.client.session.add_connack_property(name, value);
         }
         if let Some(authentication) = request.authentication.take() {
-            let enhanced = Box::new(EnhancedAuthentication { request: Some(request), exchange: None });
-            let client_id = self.client.session.client_id();
             let source = self.client.peername.ip();
             let step = self.client.listener.access.begin_enhanced_auth(
                 &authentication.method,
                 &authentication.data,
-                client_id,
+                &request.client_id,
                 source,
             );
+            let enhanced = Box::new(EnhancedAuthentication { request: Some(request), exchange: None });
             return self.on_authentication_step(enhanced, step);
         }
         let listener = self.client.listener.clone();
@@ -178,7 +183,7 @@ impl Connection {
             Err(error) => return self.refuse(error),
         };
         let access = &self.client.listener.access;
-        let replaces_client_id = access.client_id_from_username || proof.client_id.is_some();
+        let claimed_client_id = self.client.session.client_id().clone();
         let admitted = self.client.authorization.admit(
             proof,
             &mut request,
@@ -186,19 +191,20 @@ impl Connection {
             access,
             self.client.peername.ip(),
         );
-        if replaces_client_id {
-            span::record_client_id(&request.client_id);
+        if *self.client.session.client_id() != claimed_client_id {
+            span::record_client_id(self.client.session.client_id());
         }
         match admitted {
             Ok(()) if self.client.authorization.has_external_authorizer() => self.authorize_will_externally(request),
             Ok(()) => self.claim(*request),
-            Err(refusal) => self.refuse_connect(&request, refusal),
+            Err(error) => self.refuse_connect(&request, error),
         }
     }
 
     /// Refuses a CONNECT, and records the denial if its will is the reason.
-    pub(super) fn refuse_connect(&mut self, request: &ConnectRequest, refusal: Refusal) {
-        self.refuse(refusal);
+    pub(super) fn refuse_connect(&mut self, request: &ConnectRequest, error: LoginError) {
+        let refusal = error.refusal();
+        self.refuse(error);
         if let Some(will) = request.will.as_ref().filter(|_| refusal == Refusal::WillNotAuthorized) {
             record_denial(&mut self.client, AccessRequest::to_publish_will(will));
         }
@@ -223,7 +229,13 @@ impl Connection {
         let inherited = inherited_subscriptions(&self.client, &request);
         let automatic = automatic_subscriptions(&self.client, &request);
         let username = self.client.authorization.proven_username(&self.client.session).unwrap_or_default();
-        let will = request.will.as_ref().map(|will| to_roster_will(will, request.client_id.clone(), username));
+        let will = request.will.as_ref().map(|will| {
+            let is_allowed_without_policy = self.allows_will_without_policy(will);
+            roster::SessionWill {
+                is_allowed_without_policy,
+                ..to_roster_will(will, request.client_id.clone(), username)
+            }
+        });
         let claim = Claim {
             client_id: request.client_id.to_string(),
             connection: self.client.connection_number,
@@ -253,6 +265,16 @@ impl Connection {
             claiming = automatic.subscribe_after_claim(claiming).boxed();
         }
         self.client.requests.push(claiming.map(ConnectionResponse::Claimed));
+    }
+
+    /// Returns what other nodes need to check the will against new rules, or `None` if they are not to check it.
+    fn allows_will_without_policy(&self, will: &Will) -> Option<bool> {
+        let listener = &self.client.listener;
+        let principal =
+            self.client.authorization.principal(&self.client.session, &listener.access, self.client.peername.ip());
+        // Older nodes would drop the field, and their rosters would differ.
+        let is_checked = !principal.is_superuser && listener.cluster.roster().level() >= WILL_REVOCATION;
+        is_checked.then(|| listener.access.allows_will_without_policy(principal, will))
     }
 
     pub(super) fn on_claim_response(&mut self, claimed: Result<ClaimOutcome, ClusterError>) {
@@ -347,7 +369,7 @@ impl Connection {
         let step = match (enhanced.exchange.take(), self.client.session.authentication_method()) {
             (Some(exchange), _) if !is_reauthentication => access.finish_enhanced_auth(*exchange, data, source),
             (_, Some(method)) => access.begin_enhanced_auth(method, data, self.client.session.client_id(), source),
-            (_, None) => Err(Refusal::UnsupportedMethod),
+            (_, None) => Err(Refusal::UnsupportedMethod.into()),
         };
         self.on_authentication_step(enhanced, step);
     }
@@ -355,7 +377,7 @@ impl Connection {
     pub(super) fn on_token_verified(
         &mut self,
         enhanced: Box<EnhancedAuthentication>,
-        proof: Result<Box<Proof>, Refusal>,
+        proof: Result<Box<Proof>, LoginError>,
     ) {
         self.on_authentication_step(enhanced, proof.map(|proof| EnhancedAuthStep::Authenticated(proof, None)));
     }
@@ -363,10 +385,14 @@ impl Connection {
     fn on_authentication_step(
         &mut self,
         mut enhanced: Box<EnhancedAuthentication>,
-        step: Result<EnhancedAuthStep, Refusal>,
+        step: Result<EnhancedAuthStep, LoginError>,
     ) {
         match step {
             Ok(EnhancedAuthStep::Challenge(exchange, data)) => {
+                if let Some(request) = &mut enhanced.request {
+                    request.username = Some(exchange.username.as_str().into());
+                    self.use_claimed_names(request);
+                }
                 enhanced.exchange = Some(exchange);
                 self.client.authorization.set_enhanced_authentication(enhanced);
                 self.client.session.send_challenge(data);
@@ -379,7 +405,9 @@ impl Connection {
             Ok(EnhancedAuthStep::Authenticated(proof, final_data)) => match enhanced.request {
                 Some(request) => {
                     self.client.session.complete_authentication(final_data);
-                    self.on_authenticated(request, Ok(*proof));
+                    let username = self.client.session.username().map(|name| &**name);
+                    let checked = self.client.listener.access.check_enhanced_proof(username, &proof);
+                    self.on_authenticated(request, checked.map(|()| *proof));
                 }
                 // An online client may re-authenticate only as the same user.
                 None if self.client.authorization.is_same_user(&proof) => {
@@ -389,8 +417,8 @@ impl Connection {
                 }
                 None => self.client.session.disconnect(DisconnectReason::NotAuthenticated, None),
             },
-            Err(refusal) if enhanced.request.is_some() => self.refuse(refusal),
-            Err(refusal) => self.client.session.disconnect(refusal.disconnect_reason(), None),
+            Err(error) if enhanced.request.is_some() => self.refuse(error),
+            Err(error) => self.client.session.disconnect(error.refusal().disconnect_reason(), None),
         }
     }
 
@@ -403,8 +431,8 @@ impl Connection {
         }
         let error = error.into();
         tracing::debug!(%error, "refused connection");
-        self.client.authorization.set_refusal(error);
         let refusal = error.refusal();
+        self.client.authorization.set_refusal(error);
         self.client.session.refuse_connection(refusal.disconnect_reason(), refusal.connack_reason_code(), None);
     }
 
@@ -434,7 +462,7 @@ impl Connection {
             if is_allowed { Ok(()) } else { self.client.listener.access.handle_forbidden_will(&mut request) }
         }) {
             Ok(()) => self.claim(*request),
-            Err(refusal) => self.refuse_connect(&request, refusal),
+            Err(refusal) => self.refuse_connect(&request, refusal.into()),
         }
     }
 }
@@ -448,5 +476,6 @@ fn to_roster_will(will: &Will, client_id: ByteString, username: ByteString) -> r
         retain: will.retain,
         delay_secs: will.properties.delay_interval.unwrap_or(0),
         expires_in_ms: will.properties.message_expiry.map(|seconds| u64::from(seconds) * 1000),
+        is_allowed_without_policy: None,
     }
 }

@@ -24,7 +24,7 @@ pub(super) enum ConnectionResponse {
     ReadinessWaitEnded(Box<ConnectRequest>),
     Authenticated(Box<ConnectRequest>, Result<Proof, LoginError>),
     /// The token of an enhanced authentication has been verified.
-    TokenVerified(Box<EnhancedAuthentication>, Result<Box<Proof>, Refusal>),
+    TokenVerified(Box<EnhancedAuthentication>, Result<Box<Proof>, LoginError>),
     /// The external authorizer has decided on the client's will.
     WillAuthorized(Box<ConnectRequest>, Result<bool, Refusal>),
     /// The external authorizer has decided on the first pending delivery.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_access::{AccessRequest, LoginError, PeerCertificate, Refusal};
+use rollcall_access::{AccessRequest, PeerCertificate, Refusal};
 use rollcall_cluster::NotReadyReason;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet};
@@ -61,9 +61,6 @@ impl SessionlessClient {
         let claim =
             actions.find_map(|action| if let SessionAction::Claim(request) = action { Some(request) } else { None });
         let mut request = claim.ok_or(AdmissionError::InvalidClientId)?;
-        if listener.access.is_secret_username(request.username.as_deref()) {
-            session.set_username(None);
-        }
         // Without a route lease, this node may not know a user that was just added.
         let lease =
             timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().wait_for_route_lease()).await;
@@ -72,9 +69,11 @@ impl SessionlessClient {
             .access
             .authenticate(&request, certificate.as_deref(), None, source)
             .await
-            .map_err(LoginError::refusal)?;
+            .map_err(|error| error.refusal())?;
         let mut authorization = ClientAuthorization::new(certificate);
-        authorization.admit(proof, &mut request, &mut session, &listener.access, source)?;
+        authorization
+            .admit(proof, &mut request, &mut session, &listener.access, source)
+            .map_err(|error| error.refusal())?;
         if authorization.is_expired() {
             return Err(Refusal::Expired.into());
         }

@@ -41,6 +41,9 @@ pub(super) struct NodeObserver {
 impl ClusterObserver for NodeObserver {
     fn on_roster_changed(&self, effects: &RosterEffects, epoch: NodeEpoch, is_own: bool) {
         let roster = self.cluster.roster();
+        if effects.has_kick {
+            self.directory.forget_cached_logins();
+        }
         let is_local = |owner: SessionOwner| (owner.node, owner.node_epoch) == (self.cluster.node_id(), epoch);
         for lost in effects.lost_connections.iter().filter(|lost| is_local(lost.owner)) {
             if let Some(mailbox) = self.router.mailbox_of_connection(lost.owner.connection) {

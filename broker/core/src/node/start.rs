@@ -26,6 +26,7 @@ use super::acceptor::ListenerAcceptor;
 use super::observer::NodeObserver;
 use super::redirect::Rebalancer;
 use super::settings::cluster_config;
+use super::unattended_wills::UnattendedWillChecker;
 use crate::listener::handshake::ListenerHandshake;
 use crate::listener::transport::tls::{self, TlsError};
 use crate::monitoring::NodeMonitoring;
@@ -107,6 +108,8 @@ impl<'a> JoinedNode<'a> {
         let supervisor = cluster.supervisor();
         // This task owns the observer, to which the cluster has only a weak reference.
         supervisor.spawn("registry", observer.watch_registry());
+        let will_checker = UnattendedWillChecker { directory: directory.clone(), router: router.clone() };
+        supervisor.spawn("will check", will_checker.run());
         supervisor.spawn("activity", monitoring.clone().run_activity_sampler(config.node.data_dir.join("activity")));
         supervisor.spawn("route cache", router.clone().trim_route_cache());
         supervisor.spawn("traffic accounting", monitoring.clone().run_accounting());

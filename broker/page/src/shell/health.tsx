@@ -21,7 +21,7 @@ const CRITICAL_WARNINGS: Warning['about'][] = [
   'data_damaged',
 ]
 const SINK_WARNINGS: Warning['about'][] = ['sink_failing', 'sink_filling', 'sink_lagging', 'dead_letters']
-const ACCESS_WARNINGS: Warning['about'][] = ['open_listener', 'client_id_unbound']
+const ACCESS_WARNINGS: Warning['about'][] = ['open_listener', 'client_id_unbound', 'name_spelling']
 /** These start with a node's name, whose case must be kept. */
 const NODE_WARNINGS: Warning['about'][] = ['node_rejected', 'node_silent', 'node_stopped']
 

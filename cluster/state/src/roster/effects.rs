@@ -100,6 +100,8 @@ pub struct RosterEffects {
     pub published_wills: Vec<Arc<PendingWill>>,
     /// Whether wills have become due, which the leader must now retain or add to inboxes.
     pub wills_fired: bool,
+    /// Whether a client was kicked, even one that is not connected.
+    pub has_kick: bool,
     /// Whether shard placements or the set of nodes have changed.
     pub placements_changed: bool,
     /// The registry entries that were created, changed or removed.

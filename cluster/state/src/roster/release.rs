@@ -34,6 +34,7 @@ impl Roster {
         kick: &KickSession,
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
+        effects.has_kick = true;
         let Some(session) = self.sessions.entry(&kick.client_id).cloned() else {
             return roster_outcome::Kind::NotFound(NotFound {});
         };

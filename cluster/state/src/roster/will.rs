@@ -3,7 +3,7 @@
 //! While its connection lasts, a will is part of the session. Afterwards it passes through these states, once each,
 //! however often commands are retried:
 //!
-//! 1. *Waiting*: its delay has not passed. Resuming the session cancels it.
+//! 1. *Waiting*: its delay has not passed. Resuming the session cancels it, and so does `RevokeWills`.
 //! 2. *Firing*: it is due, and its shard must first commit it as a retained message. Wills without RETAIN skip this
 //!    state.
 //! 3. *Matched*: it is numbered and published to the subscriptions that exist at this log entry. It is kept until

@@ -13,12 +13,13 @@ mod postgres;
 mod redis;
 
 use std::fmt::Display;
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use rollcall_config::database::DatabaseAuthSection;
 use rollcall_outbound::trust;
-use rollcall_x509::{ChainVerifier, ServerVerifier};
+use rollcall_x509::{CertificateProfile, ChainVerifier, ServerCheck, ServerVerifier};
 use rustls::{ClientConfig, DEFAULT_VERSIONS};
 
 use super::DatabaseConfigError;
@@ -61,11 +62,16 @@ impl DatabaseKind {
 }
 
 /// A query with the values of one client.
+#[derive(Clone)]
 pub struct BoundQuery {
     pub config_key: &'static str,
     /// SQL with parameter markers, or the name of a Redis command. It has no text from a client.
     pub statement: Arc<str>,
     pub parameters: Vec<String>,
+    /// The username or else the client id, which tells whether failures concern only one client.
+    pub client_name: String,
+    /// Whether it may be kept and run again, because it has no password and only reads.
+    pub is_repeatable: bool,
     /// The columns that a row must have, each with its alternative names.
     pub required_columns: &'static [&'static [&'static str]],
 }
@@ -76,6 +82,10 @@ pub struct DatabaseRow(Vec<(String, Option<Vec<u8>>)>);
 impl DatabaseRow {
     pub fn get(&self, name: &str) -> Option<&[u8]> {
         self.0[self.position(name)?].1.as_deref()
+    }
+
+    pub fn has_column(&self, name: &str) -> bool {
+        self.position(name).is_some()
     }
 
     pub fn first(&self) -> Option<&[u8]> {
@@ -113,12 +123,22 @@ pub enum DatabaseError {
     InvalidQuery(String),
     #[error("the result has no column {0}")]
     MissingColumn(&'static str),
-    /// The error with this code can be caused by one client's values.
+    #[error("the query failed with the error {0}")]
+    Failed(String),
+    /// A value does not fit its column or function.
     #[error("a value was rejected with the error {0}")]
     RejectedValue(String),
+    /// A stored function has raised an exception, as some do for an unknown name.
+    #[error("a function raised the error {0}")]
+    Raised(String),
 }
 
 impl DatabaseError {
+    /// Returns whether the server is unreachable or overloaded.
+    pub fn is_outage(&self) -> bool {
+        matches!(self, DatabaseError::Unavailable(_) | DatabaseError::TimedOut)
+    }
+
     fn unavailable(error: impl Display) -> Self {
         DatabaseError::Unavailable(error.to_string())
     }
@@ -126,9 +146,14 @@ impl DatabaseError {
     /// Classifies the error of a running statement. Its message is left out, because it can quote a client's password.
     fn from_sqlstate(code: &str) -> Self {
         match code.get(..2) {
-            // A subquery with several rows, bad data, a limit, or an exception that a function raises.
-            Some("21" | "22" | "45" | "54" | "P0") => DatabaseError::RejectedValue(code.to_owned()),
-            _ => DatabaseError::Unavailable(format!("the query failed with SQLSTATE {code}")),
+            // Bad data, or a violated domain.
+            Some("22" | "23") => DatabaseError::RejectedValue(code.to_owned()),
+            Some("45" | "P0") => DatabaseError::Raised(code.to_owned()),
+            // The connection, a prepared statement that is outdated or gone, resources, a cancellation, or I/O.
+            Some("08" | "0A" | "26" | "53" | "57" | "58" | "70") => {
+                DatabaseError::Unavailable(format!("the query failed with SQLSTATE {code}"))
+            }
+            _ => DatabaseError::Failed(code.to_owned()),
         }
     }
 }
@@ -143,6 +168,11 @@ pub fn connector(
     password: Option<&str>,
     config: &DatabaseAuthSection,
 ) -> Result<Box<dyn DatabaseConnector>, DatabaseConfigError> {
+    // These clients would take a part of such a password for the host or the database, which errors quote.
+    let credentials = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@')).unwrap_or_default().0;
+    if kind != DatabaseKind::Postgres && credentials.contains(['/', '?', '#']) {
+        return Err(DatabaseConfigError::UnescapedPassword);
+    }
     match kind {
         #[cfg(feature = "postgres")]
         DatabaseKind::Postgres => Ok(Box::new(self::postgres::PostgresDriver::new(url, password, config)?)),
@@ -169,8 +199,23 @@ pub fn read_password(config: &DatabaseAuthSection) -> Result<Option<String>, Dat
     Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
-fn tls_config(config: &DatabaseAuthSection) -> Result<ClientConfig, DatabaseConfigError> {
-    let trusted = trust::from_file(CA_CONFIG_KEY, config.ca.as_deref())?;
-    let builder = ServerVerifier::new(ChainVerifier::new(trusted)).into_client_config(DEFAULT_VERSIONS)?;
-    Ok(builder.with_no_client_auth())
+/// Returns the file of the private CA and the name of its setting. `in_url` is the value of the URL's `parameter`.
+fn ca_file<'a>(
+    config: &'a DatabaseAuthSection,
+    parameter: &'static str,
+    in_url: Option<&'a Path>,
+) -> (&'static str, Option<&'a Path>) {
+    if in_url.is_some() { (parameter, in_url) } else { (CA_CONFIG_KEY, config.ca.as_deref()) }
+}
+
+fn tls_config(
+    setting: &'static str,
+    ca: Option<&Path>,
+    skips_host_check: bool,
+) -> Result<ClientConfig, DatabaseConfigError> {
+    // The manuals of the databases create certificates of version 1, self-signed, or with only a common name.
+    let profile = CertificateProfile::from_setting(ca.is_some());
+    let chain = ChainVerifier { profile, ..ChainVerifier::new(trust::from_file(setting, ca)?) };
+    let check = if skips_host_check && ca.is_some() { ServerCheck::Chain } else { ServerCheck::ChainAndHost };
+    Ok(ServerVerifier { chain, check }.into_client_config(DEFAULT_VERSIONS)?.with_no_client_auth())
 }

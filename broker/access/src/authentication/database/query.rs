@@ -2,14 +2,15 @@
 //!
 //! An SQL string with placeholders, such as `'device-${username}'`, becomes one parameter as a whole.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use rollcall_config::database::DatabaseFormat;
 use rollcall_util::template::{Segment, segments};
 
-use super::DatabaseLogin;
 use super::driver::{BoundQuery, DatabaseKind};
 use crate::policy::expand_variables;
+use crate::{ClaimedIdentity, PeerCertificate, ProvedIdentity};
 
 /// The placeholders that every query may use.
 const COMMON_PLACEHOLDERS: [&str; 5] = ["username", "clientid", "peerhost", "cert_common_name", "cert_subject"];
@@ -72,6 +73,30 @@ impl QueryPurpose {
     }
 }
 
+/// The values of the placeholders.
+#[derive(Clone, Copy)]
+pub struct QueryValues<'a> {
+    pub client_id: &'a str,
+    pub username: Option<&'a str>,
+    pub password: Option<&'a [u8]>,
+    pub address: IpAddr,
+    pub certificate: Option<&'a PeerCertificate>,
+}
+
+impl<'a> QueryValues<'a> {
+    pub fn for_password_query(claimed: ClaimedIdentity<'a>, password: Option<&'a [u8]>) -> Self {
+        let ClaimedIdentity { username, address, certificate, .. } = claimed;
+        QueryValues { client_id: claimed.client_id(), username, password, address, certificate }
+    }
+}
+
+impl<'a> From<ProvedIdentity<'a>> for QueryValues<'a> {
+    fn from(client: ProvedIdentity<'a>) -> Self {
+        let ProvedIdentity { address, certificate, .. } = client;
+        QueryValues { client_id: client.client_id(), username: client.username(), password: None, address, certificate }
+    }
+}
+
 /// A validated query.
 pub struct QueryTemplate {
     purpose: QueryPurpose,
@@ -81,6 +106,7 @@ pub struct QueryTemplate {
     parameters: Vec<String>,
     /// The placeholders that the SQL uses elsewhere than on the right of an `=`.
     computed_placeholders: Vec<&'static str>,
+    is_write: bool,
 }
 
 impl QueryTemplate {
@@ -107,7 +133,8 @@ impl QueryTemplate {
         }
         let is_computed = |name: &&str| kind != DatabaseKind::Redis && is_more_than_compared(text, name);
         let computed_placeholders = COMMON_PLACEHOLDERS.into_iter().filter(is_computed).collect();
-        Ok(QueryTemplate { purpose, format, statement: statement.into(), parameters, computed_placeholders })
+        let is_write = has_word(&statement, &["into", "update", "delete", "call"]);
+        Ok(QueryTemplate { purpose, format, statement: statement.into(), parameters, computed_placeholders, is_write })
     }
 
     /// Returns whether the value of a placeholder is sent to the database.
@@ -116,21 +143,47 @@ impl QueryTemplate {
         parts.any(|part| part == Ok(Segment::Variable(placeholder)))
     }
 
+    /// Returns whether the result may have this column, judging by the text of the query.
+    pub fn may_return(&self, column: &str) -> bool {
+        let mut selected = words(&self.statement).take_while(|word| !word.eq_ignore_ascii_case("where"));
+        self.statement.contains('*')
+            || selected.any(|word| word.eq_ignore_ascii_case(column))
+            || self.parameters.iter().any(|field| field == column)
+    }
+
+    /// Returns whether a client could get the rows of another user by choosing its client id.
+    pub fn relies_on_client_id(&self) -> bool {
+        self.uses("clientid")
+            && (!self.uses("username") || self.has_alternatives() || self.computed_placeholders.contains(&"clientid"))
+    }
+
+    /// Returns whether it is SQL that only looks up rows. Without `WHERE` it calls a function, which may write.
+    pub fn is_plain_lookup(&self) -> bool {
+        !self.is_write && has_word(&self.statement, &["where"])
+    }
+
+    /// Returns whether a row may match without matching all placeholders.
+    pub fn has_alternatives(&self) -> bool {
+        has_word(&self.statement, &["or", "union", "sunion"])
+    }
+
     /// Fills in a client's values. `access` is the value of `${acc}`.
-    pub fn bind(&self, login: DatabaseLogin<'_>, access: &str) -> BoundQuery {
-        let value = |name: &str| Some(if name == "acc" { access.to_owned() } else { placeholder_value(login, name) });
+    pub fn bind(&self, values: QueryValues<'_>, access: &str) -> BoundQuery {
+        let value = |name: &str| Some(if name == "acc" { access.to_owned() } else { placeholder_value(values, name) });
         BoundQuery {
             config_key: self.purpose.config_key(),
             statement: self.statement.clone(),
             parameters: self.parameters.iter().map(|text| expand_variables(text, value).unwrap_or_default()).collect(),
+            client_name: values.username.unwrap_or(values.client_id).to_owned(),
+            is_repeatable: !self.is_write && !self.uses("password"),
             required_columns: self.purpose.required_columns(self.format),
         }
     }
 
     /// Returns whether a wildcard or a level of `topic` may come from the client. A query can build topics from its parameters.
-    pub fn may_have_injected_wildcard(&self, login: DatabaseLogin<'_>, topic: &str) -> bool {
+    pub fn may_have_injected_wildcard(&self, values: QueryValues<'_>, topic: &str) -> bool {
         COMMON_PLACEHOLDERS.into_iter().filter(|name| self.uses(name)).any(|name| {
-            let value = placeholder_value(login, name).trim().to_lowercase();
+            let value = placeholder_value(values, name).trim().to_lowercase();
             if self.computed_placeholders.contains(&name) {
                 // Any part of the value may be in the topic.
                 ['+', '#', '/'].into_iter().any(|special| value.contains(special) && topic.contains(special))
@@ -142,6 +195,14 @@ impl QueryTemplate {
     }
 }
 
+fn words(sql: &str) -> impl Iterator<Item = &str> {
+    sql.split(|character: char| !character.is_alphanumeric() && character != '_')
+}
+
+fn has_word(sql: &str, wanted: &[&str]) -> bool {
+    words(sql).any(|word| wanted.iter().any(|wanted| word.eq_ignore_ascii_case(wanted)))
+}
+
 /// Returns whether a placeholder appears in `sql` without an `=` before it.
 fn is_more_than_compared(sql: &str, name: &str) -> bool {
     let placeholder = format!("${{{name}}}");
@@ -150,14 +211,14 @@ fn is_more_than_compared(sql: &str, name: &str) -> bool {
 }
 
 /// Returns the client's value for a placeholder, or the empty string if it has none.
-fn placeholder_value(login: DatabaseLogin<'_>, name: &str) -> String {
+fn placeholder_value(values: QueryValues<'_>, name: &str) -> String {
     let value = match name {
-        "username" => login.username.map(str::to_owned),
-        "clientid" => Some(login.client_id.to_owned()),
-        "password" => login.password.map(|password| String::from_utf8_lossy(password).into_owned()),
-        "peerhost" => Some(login.address.to_canonical().to_string()),
-        "cert_common_name" => login.certificate.map(|peer| peer.common_name.clone()),
-        "cert_subject" => login.certificate.map(|peer| peer.subject().to_owned()),
+        "username" => values.username.map(str::to_owned),
+        "clientid" => Some(values.client_id.to_owned()),
+        "password" => values.password.map(|password| String::from_utf8_lossy(password).into_owned()),
+        "peerhost" => Some(values.address.to_canonical().to_string()),
+        "cert_common_name" => values.certificate.map(|peer| peer.common_name.clone()),
+        "cert_subject" => values.certificate.map(|peer| peer.subject().to_owned()),
         _ => None,
     };
     value.unwrap_or_default()
@@ -260,8 +321,7 @@ mod tests {
     #[test]
     fn client_text_is_only_in_parameters() {
         let address = [127, 0, 0, 1].into();
-        let login =
-            DatabaseLogin { client_id: "c", username: Some("a' b"), password: None, address, certificate: None };
+        let values = QueryValues { client_id: "c", username: Some("a' b"), password: None, address, certificate: None };
         for (kind, format, text, statement, parameters) in [
             (Postgres, Emqx, "${username}, 'it''s ${clientid}', 'é?'", "$1, $2, 'é?'", ["a' b", "it's c"]),
             (Postgres, Emqx, "\"${username}\" -- it's\n${peerhost}", "$1 -- it's\n$2", ["a' b", "127.0.0.1"]),
@@ -270,7 +330,7 @@ mod tests {
             (Mysql, GoAuth, "?, ?", "?, ?", ["a' b", "4"]),
             (Redis, GoAuth, "sunion u:${username} 'x y'", "SUNION", ["u:a' b", "x y"]),
         ] {
-            let query = QueryTemplate::parse(text, QueryPurpose::Acl, kind, format).unwrap().bind(login, "4");
+            let query = QueryTemplate::parse(text, QueryPurpose::Acl, kind, format).unwrap().bind(values, "4");
             assert_eq!(&*query.statement, statement);
             assert_eq!(query.parameters, parameters);
         }
@@ -287,9 +347,9 @@ mod tests {
             (stored, "site/pump+1", "public/+/#", false),
         ] {
             let address = [127, 0, 0, 1].into();
-            let login = DatabaseLogin { client_id, username: None, password: None, address, certificate: None };
+            let values = QueryValues { client_id, username: None, password: None, address, certificate: None };
             let query = QueryTemplate::parse(text, QueryPurpose::Acl, Postgres, Emqx).unwrap();
-            assert_eq!(query.may_have_injected_wildcard(login, topic), is_injected, "{client_id}");
+            assert_eq!(query.may_have_injected_wildcard(values, topic), is_injected, "{client_id}");
         }
     }
 

@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::DatabaseLogin;
 use super::driver::{DatabaseKind, DatabaseRow, MAX_ROWS};
 use super::pool::DatabasePool;
 use super::query::QueryTemplate;
 use crate::PolicyAction::{Publish, Receive, Subscribe};
 use crate::authentication::remote::compat::EmqxAclRule;
 use crate::mosquitto::pattern_resource;
-use crate::{LoginError, Policy, PolicyAction, PolicyEffect};
+use crate::{LoginError, Policy, PolicyAction, PolicyEffect, ProvedIdentity};
 
 /// The values of `${acc}` in go-auth's SQL queries, each with the actions that its topics allow.
 const SQL_ACCESS: &[(&str, &[PolicyAction])] = &[("1", &[Receive]), ("2", &[Publish]), ("4", &[Subscribe])];
@@ -25,12 +24,12 @@ const REDIS_ACCESS: &[(&str, &[PolicyAction])] =
 pub async fn read_emqx(
     pool: &Arc<DatabasePool>,
     query: &QueryTemplate,
-    login: DatabaseLogin<'_>,
+    client: ProvedIdentity<'_>,
 ) -> Result<Vec<Policy>, LoginError> {
     let mut policies = Vec::new();
-    for row in read_rows(pool, query, login, "").await? {
+    for row in read_rows(pool, query, client, "").await? {
         let topic = as_text(row.get("topic"))?;
-        if as_text(row.get("permission"))? == "allow" && query.may_have_injected_wildcard(login, topic) {
+        if as_text(row.get("permission"))? == "allow" && query.may_have_injected_wildcard(client.into(), topic) {
             continue;
         }
         let columns = ["permission", "action", "topic", "qos", "retain"].into_iter();
@@ -45,15 +44,15 @@ pub async fn read_emqx(
 pub async fn read_go_auth(
     pool: &Arc<DatabasePool>,
     query: &QueryTemplate,
-    login: DatabaseLogin<'_>,
+    client: ProvedIdentity<'_>,
     kind: DatabaseKind,
 ) -> Result<Vec<Policy>, LoginError> {
     let accesses = if kind == DatabaseKind::Redis { REDIS_ACCESS } else { SQL_ACCESS };
     let mut policies = Vec::new();
     for &(access, actions) in accesses {
-        for row in read_rows(pool, query, login, access).await? {
+        for row in read_rows(pool, query, client, access).await? {
             let topic = as_text(row.first())?;
-            if query.may_have_injected_wildcard(login, topic) {
+            if query.may_have_injected_wildcard(client.into(), topic) {
                 continue;
             }
             let policy = Policy::allowing(actions, vec![pattern_resource(topic)]);
@@ -68,10 +67,10 @@ pub async fn read_go_auth(
 async fn read_rows(
     pool: &Arc<DatabasePool>,
     query: &QueryTemplate,
-    login: DatabaseLogin<'_>,
+    client: ProvedIdentity<'_>,
     access: &str,
 ) -> Result<Vec<DatabaseRow>, LoginError> {
-    let rows = pool.run(query.bind(login, access)).await?;
+    let rows = pool.read_rights(query.bind(client.into(), access)).await?;
     if rows.len() > MAX_ROWS { Err(LoginError::RulesInvalid) } else { Ok(rows) }
 }
 

@@ -112,7 +112,8 @@ impl HttpClientAuthorizer {
         let request =
             template.render(&value).filter(|_| go_auth.is_none() || self.placeholders.contains_key("username"));
         let Some(request) = request else { return Ok(false) };
-        let pending = server.request(template.config_key, request, |reply| match go_auth {
+        let client_name = value("username").or(value("clientid")).unwrap_or_default();
+        let pending = server.request(template.config_key, client_name, request, |reply| match go_auth {
             Some(response) => compat::parse_go_auth_response(&reply, *response),
             None => compat::parse_emqx_response(&reply).map(|(result, _)| result.unwrap_or(self.allows_by_default)),
         });

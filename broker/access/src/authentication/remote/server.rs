@@ -1,5 +1,6 @@
 //! The HTTP client for the operator's authentication server, with a concurrency limit and a circuit breaker.
 
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -47,6 +48,21 @@ pub enum AuthServerError {
 }
 
 impl AuthServerError {
+    /// Returns whether the server is unreachable or overloaded. Any other error can come from an exception that one
+    /// client's name has caused: the server then answers 500 or closes the connection, and its proxy answers 502.
+    fn is_outage(&self) -> bool {
+        let AuthServerError::Web(error) = self else { return false };
+        match error {
+            WebError::Status { status, .. } => matches!(status, 503 | 504),
+            WebError::NoResponse { source, .. } | WebError::Unreadable { source, .. } => match &**source {
+                ureq::Error::Io(cause) => !matches!(cause.kind(), UnexpectedEof | ConnectionReset | BrokenPipe),
+                ureq::Error::Protocol(_) | ureq::Error::BodyExceedsLimit(_) => false,
+                _ => true,
+            },
+            WebError::InvalidJson { .. } => false,
+        }
+    }
+
     /// Describes the error without quoting the response, which may repeat what a client has sent.
     fn redacted(&self) -> String {
         if matches!(self, AuthServerError::Response(ResponseError::InvalidJson(_))) {
@@ -96,10 +112,11 @@ impl AuthServerClient {
     pub async fn request<T>(
         self: &Arc<Self>,
         config_key: &'static str,
+        client_name: &str,
         request: Request<Vec<u8>>,
         parse: impl FnOnce(AuthServerResponse) -> Result<T, ResponseError>,
     ) -> Result<T, Refusal> {
-        if self.breaker.is_open() {
+        if self.breaker.is_open_for(client_name) {
             return Err(Refusal::Busy);
         }
         // The semaphore is never closed.
@@ -107,15 +124,17 @@ impl AuthServerClient {
             return Err(Refusal::Busy);
         };
         let server = self.clone();
+        let owned_name = client_name.to_owned();
         let has_unusual_input = has_unusual_input(&request);
         // The caller is cancelled when its client disconnects. The request still counts towards the limit until it ends,
         // and its failure towards the circuit breaker.
         let sending = spawn_blocking(move || {
             let _permit = permit;
-            send_blocking(&server.agent, config_key, request)
-                .map_err(|error| server.on_error(config_key, &AuthServerError::Web(error), has_unusual_input))
+            send_blocking(&server.agent, config_key, request).map_err(|error| {
+                server.on_error(config_key, &owned_name, &AuthServerError::Web(error), has_unusual_input)
+            })
         });
-        let on_error = |error| self.on_error(config_key, &error, has_unusual_input);
+        let on_error = |error| self.on_error(config_key, client_name, &error, has_unusual_input);
         let response = sending.await.map_err(|error| on_error(AuthServerError::Task(error)))??;
         let status = response.status;
         if status == 429 {
@@ -135,14 +154,21 @@ impl AuthServerClient {
     }
 
     /// Records a failed request, and returns the refusal for the client.
-    fn on_error(&self, config_key: &'static str, error: &AuthServerError, has_unusual_input: bool) -> Refusal {
+    fn on_error(
+        &self,
+        config_key: &'static str,
+        client_name: &str,
+        error: &AuthServerError,
+        has_unusual_input: bool,
+    ) -> Refusal {
         // An unauthenticated client must not be able to open the circuit breaker for everyone by sending input that the
         // server cannot handle.
-        if has_unusual_input {
+        if has_unusual_input || !error.is_outage() {
+            self.breaker.record_doubtful_response(config_key, &error.redacted());
             self.log_client_error(config_key, error);
             return Refusal::Busy;
         }
-        self.record_failure(config_key, error)
+        self.record_failure(config_key, client_name, error)
     }
 
     /// Returns the outage, if the last request has failed.
@@ -158,8 +184,8 @@ impl AuthServerClient {
     }
 
     /// Logs a failure of the server and counts it towards the circuit breaker. Returns the refusal for the client.
-    pub fn record_failure(&self, config_key: &'static str, error: &AuthServerError) -> Refusal {
-        if let Some(pause) = self.breaker.record_failure(config_key, &error.redacted()) {
+    pub fn record_failure(&self, config_key: &'static str, client_name: &str, error: &AuthServerError) -> Refusal {
+        if let Some(pause) = self.breaker.record_failure(config_key, client_name, &error.redacted()) {
             tracing::warn!(
             key = config_key,
             %error,

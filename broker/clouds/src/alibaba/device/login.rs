@@ -233,6 +233,10 @@ impl DeviceDirectory {
 }
 
 impl Authenticator for DeviceDirectory {
+    fn verifies_sent_client_id(&self) -> bool {
+        true
+    }
+
     fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>> {
         Box::pin(async move {
             let Some(parameters) = &login.request.client_id_parameters else { return Ok(None) };

@@ -1,5 +1,8 @@
 //! `presence show`, which describes one client's presence record in words, and `presence retire`.
 
+use std::net::SocketAddr;
+
+use rollcall_access::{ADDRESS_BLOCKED, BLOCK_RULES_SECTION};
 use rollcall_util::percent;
 use serde_json::{Value, json};
 
@@ -25,10 +28,25 @@ impl AdminClient<'_> {
             let detail = self.find_disconnect_detail(&record["clientid"], &refusal["at"], &refusal["reason"]);
             record["last_refusal"]["detail"] = detail;
         }
+        if at.is_none() {
+            self.name_address_rule(client_id, &mut record);
+            self.name_address_rule(client_id, &mut record["last_refusal"]);
+        }
         // The explanations are optional, so that the exit code is that of `--json`.
         let reasons = self.get_or_warn("reasons", "explanations").unwrap_or_default();
         println!("{}", describe_record(&record, &reasons, at.is_some()).join("\n"));
         Ok(())
+    }
+
+    /// Adds the rule that blocks an address now to the `detail` of a disconnect or refusal, which does not name it.
+    fn name_address_rule(&self, client_id: &str, disconnect: &mut Value) {
+        let peer = disconnect["peername"].as_str().and_then(|peername| peername.parse::<SocketAddr>().ok());
+        let Some(peer) = peer.filter(|_| disconnect["detail"] == ADDRESS_BLOCKED) else { return };
+        let filter = query_suffix(&[("clientid", Some(client_id)), ("ip", Some(&peer.ip().to_string()))]);
+        let check = self.get_or_warn(&format!("access/check?action=connect{filter}"), "details").unwrap_or_default();
+        if check["rule"]["section"] == BLOCK_RULES_SECTION {
+            disconnect["detail"] = format!("{ADDRESS_BLOCKED} by {}", format_value(&check["decided_by"])).into();
+        }
     }
 
     pub(super) fn retire_client(&self, client_id: &str) -> Result<(), CtlError> {
@@ -96,7 +114,8 @@ fn describe_record(record: &Value, reasons: &Value, is_past: bool) -> Vec<String
 /// Returns indented lines with the cause and the remedy of the `reason` of a disconnect or refusal.
 fn explain_reason(disconnect: &Value, reasons: &Value) -> Vec<String> {
     let items = reasons["items"].as_array().into_iter().flatten();
-    let has_detail = |item: &&Value| item["detail"].is_null() || item["detail"] == disconnect["detail"];
+    let detail = disconnect["detail"].as_str().unwrap_or_default();
+    let has_detail = |item: &&Value| detail.starts_with(item["detail"].as_str().unwrap_or_default());
     let candidates = items.filter(|item| item["reason"] == disconnect["reason"]).filter(has_detail);
     // Some reasons have further explanations, which apply if there is a detail.
     let explanation = candidates.max_by_key(|item| item["with_detail"] == disconnect["detail"].is_string());

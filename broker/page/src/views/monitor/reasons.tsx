@@ -20,7 +20,7 @@ export const useReasons = () => {
 }
 
 export const findReason = (reasons: DisconnectReason[], reason: string, detail?: string | null) => {
-  const candidates = reasons.filter((known) => known.reason === reason && (!known.detail || known.detail === detail))
+  const candidates = reasons.filter((known) => known.reason === reason && (detail ?? '').startsWith(known.detail ?? ''))
   return candidates.find((known) => known.with_detail === Boolean(detail)) ?? candidates.at(0)
 }
 

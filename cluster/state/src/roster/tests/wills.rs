@@ -3,7 +3,7 @@
 use rollcall_schema::ids::{Epoch, LogTime};
 use rollcall_schema::roster::{
     Claim, DropWills, ExpireSessions, FireWills, KickSession, MatchWills, NodeDown, NodeDraining, NodeStopped,
-    ReapOrphans, SessionWill, WillId,
+    ReapOrphans, RevokeWills, SessionWill, WillId,
 };
 
 use super::*;
@@ -306,4 +306,19 @@ fn snapshot_keeps_wills_in_every_state() {
         published_wills(&copy.run(A, fire_wills_command(&[will_id("waiting", Epoch(1))])).1),
         [("waiting".into(), 1, 2)]
     );
+}
+
+#[test]
+fn revocation_discards_only_the_named_will_and_only_from_its_level() {
+    use crate::roster::level::WILL_REVOCATION;
+    for (level, epoch_offset, remaining) in
+        [(WILL_REVOCATION, 0, 0), (WILL_REVOCATION, 1, 1), (WILL_REVOCATION - 1, 0, 1)]
+    {
+        let mut harness = RosterHarness::at_level(level);
+        let epoch = harness.claim_granted(A, claim_with_will(60, persistent_claim("x")));
+        harness.release(A, "x", epoch);
+        let wills = vec![will_id("x", Epoch(epoch.0 + epoch_offset))];
+        harness.run(B, roster_command::Kind::RevokeWills(RevokeWills { wills }));
+        assert_eq!(count_wills_by_state(&harness.roster), (remaining, 0, 0));
+    }
 }

@@ -4,7 +4,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use rollcall_schema::ids::{Epoch, LogTime};
-use rollcall_schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, SessionWill, WillId, roster_outcome};
+use rollcall_schema::roster::{
+    DeliveredWills, DropWills, FireWills, MatchWills, RevokeWills, SessionWill, WillId, roster_outcome,
+};
 
 use super::{PendingWill, WillStore};
 use crate::roster::effects::{RosterEffects, done, unknown_command};
@@ -103,6 +105,22 @@ impl Roster {
         done()
     }
 
+    /// Discards those of the listed wills that are not due yet.
+    pub(in crate::roster) fn revoke_wills(&mut self, revoke: &RevokeWills) -> roster_outcome::Kind {
+        if self.level() < level::WILL_REVOCATION {
+            return unknown_command();
+        }
+        for id in &revoke.wills {
+            if self.wills.waiting.get(&*id.client_id).is_some_and(|will| will.epoch == id.epoch()) {
+                self.wills.take_waiting(&id.client_id);
+            }
+            if let Some(session) = self.sessions.get_mut(&id.client_id).filter(|session| session.epoch == id.epoch()) {
+                session.will = None;
+            }
+        }
+        done()
+    }
+
     /// Publishes the listed firing wills, which their shards have now committed as retained messages.
     pub(in crate::roster) fn publish_committed_wills(
         &mut self,
@@ -171,6 +189,11 @@ impl Roster {
         let WillStore { waiting, firing, matched, .. } = &self.wills;
         let early = waiting.iter().map(|(_, will)| will).chain(firing.iter().map(|(_, will)| will));
         early.chain(matched.iter().map(|(_, will)| will))
+    }
+
+    /// Iterates over the wills that are waiting for their delay.
+    pub fn waiting_wills(&self) -> impl Iterator<Item = &Arc<PendingWill>> {
+        self.wills.waiting.iter().map(|(_, will)| will)
     }
 
     /// Iterates over the retained wills that their shards have yet to commit, in client id order.

@@ -13,8 +13,8 @@ use serde_json::Value as Json;
 use tokio::task::JoinSet;
 
 use super::{
-    BoundQuery, ConnectResult, DatabaseConfigError, DatabaseConnection, DatabaseConnector, DatabaseError, DatabaseRow,
-    QueryResult, tls_config,
+    BoundQuery, CA_CONFIG_KEY, ConnectResult, DatabaseConfigError, DatabaseConnection, DatabaseConnector,
+    DatabaseError, DatabaseRow, QueryResult, tls_config,
 };
 
 /// Opens connections to Redis.
@@ -33,10 +33,13 @@ struct RedisSession {
 
 impl RedisDriver {
     pub fn new(url: &str, password: Option<&str>, config: &DatabaseAuthSection) -> Result<Self, DatabaseConfigError> {
-        // The dialer adds TLS, so the library is built without it. Its options would change the form of the replies.
+        // The library's options would change the form of the replies.
+        if let Some(name) = url.split_once('?').and_then(|(_, query)| query.split(['=', '&']).next()) {
+            return Err(DatabaseConfigError::UnsupportedParameter(name.to_owned()));
+        }
+        // The dialer adds TLS, so the library is built without it.
         let plain_url = url.replacen("rediss://", "redis://", 1);
-        let info = plain_url.parse::<ConnectionInfo>().ok().filter(|_| !url.contains('?'));
-        let info = info.ok_or(DatabaseConfigError::InvalidUrl)?;
+        let info = plain_url.parse::<ConnectionInfo>().map_err(|_| DatabaseConfigError::InvalidUrl)?;
         let ConnectionAddr::Tcp(host, port) = info.addr() else { return Err(DatabaseConfigError::InvalidUrl) };
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         let mut settings = info.redis_settings().clone().set_skip_set_lib_name();
@@ -44,7 +47,7 @@ impl RedisDriver {
             settings = settings.set_password(password);
         }
         let uses_tls = url.starts_with("rediss://") || config.ca.is_some();
-        let tls = if uses_tls { Some(Arc::new(tls_config(config)?)) } else { None };
+        let tls = if uses_tls { Some(Arc::new(tls_config(CA_CONFIG_KEY, config.ca.as_deref(), false)?)) } else { None };
         Ok(RedisDriver { address, tls, settings })
     }
 }
