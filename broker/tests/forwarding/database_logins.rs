@@ -2,7 +2,10 @@
 //!
 //! Starting a database is the slowest part, so each test runs all scenarios on one server.
 
+mod lying_client;
+mod names;
 mod servers;
+mod urls;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -46,7 +49,7 @@ const PASSWORD_HASH_CASES: [[&str; 4]; 7] = [
         "6e810de3c7ddb70c3b0cac9ec5370c5357079471a9e77d492bad9fbfc830e157",
     ],
 ];
-const URL_PASSWORD: &str = "only-in-the-url";
+const URL_PASSWORD: &str = "12/only-in-the-url";
 const SHA256_WITH_SUFFIX: &str = "f84fa2149dbb62ed4e0cf1f550d2949b33a6513d3a7707e08502511c79ccb0ee";
 const GO_AUTH_HASH: &str = "PBKDF2$sha512$10$c2FsdA==$8e8nbMl8TkPmlA3KlrndPb8DwxTpKp4NmFv5nmErH6o=";
 
@@ -110,10 +113,13 @@ async fn run_scenarios(backend: Backend) {
     Box::pin(each_hash_works_with_and_without_salt(&database)).await;
     Box::pin(wrong_column_is_reported_by_name(&database)).await;
     Box::pin(imported_go_auth_layout_works(&database)).await;
+    Box::pin(names::run_scenarios(&database)).await;
+    Box::pin(urls::run_scenarios(&database)).await;
     let machine = LegacyHost::new();
     let cluster = start_imported_from_emqx(&database, &machine).await;
     Box::pin(refusals_name_their_cause(&database, &cluster)).await;
     Box::pin(names_are_only_data(&database, &cluster)).await;
+    Box::pin(hashes_of_web_frameworks_work(&database, &cluster)).await;
     Box::pin(rows_allow_and_deny(&database, &cluster)).await;
     Box::pin(restart_during_storm_disconnects_nobody(&mut database, &cluster)).await;
 }
@@ -273,6 +279,18 @@ async fn names_are_only_data(database: &TestDatabase, cluster: &TestCluster) {
         let mut client = RawClient::connect(address, &options(name)).await;
         assert!(!may_publish(&mut client, "own/pump").await, "{name}");
         assert_eq!(client.subscribe(&format!("own/{name}"), QoS::AtMostOnce).await.is_error(), name == "#");
+    }
+}
+
+async fn hashes_of_web_frameworks_work(database: &TestDatabase, cluster: &TestCluster) {
+    let hashes = include_str!("database_logins/framework-hashes.txt").lines().filter(|line| !line.starts_with('#'));
+    // Each database takes a third, which stays below the limit of wrong passwords.
+    for (number, hash) in hashes.enumerate().skip(database.backend as usize).step_by(3) {
+        let name = format!("web-{number}");
+        add_user(database, &name, Some(hash), None).await;
+        assert_eq!(connack_reason(cluster, 0, &user_options(&name)).await, Success, "{hash}");
+        let wrong = ClientOptions::v5("guess").credentials(&name, hash);
+        assert_eq!(connack_reason(cluster, 0, &wrong).await, BadUserNameOrPassword, "{hash}");
     }
 }
 

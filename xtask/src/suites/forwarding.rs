@@ -28,6 +28,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         "mariadb-server",
         "mosquitto",
         "mosquitto-clients",
+        "pgbouncer",
         "postgresql",
         "redis-server",
     ]);

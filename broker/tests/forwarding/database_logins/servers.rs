@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 
 pub const DATABASE_PASSWORD: &str = TestPostgres::PASSWORD;
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Backend {
     Postgres,
     Mariadb,
