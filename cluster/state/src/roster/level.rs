@@ -77,8 +77,10 @@ pub const RECOVERY_PLANS: u32 = 16;
 pub const WILL_REVOCATION: u32 = RECOVERY_PLANS;
 /// The feature level from which accounts may have the password hashes of web frameworks.
 pub const FRAMEWORK_HASHES: u32 = RECOVERY_PLANS;
+/// The feature level from which nodes use data format 2, in which snapshots refer to files of message bodies.
+pub const BODY_FILES: u32 = 17;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
-pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_PLANS;
+pub const MAX_SUPPORTED_LEVEL: u32 = BODY_FILES;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";
