@@ -2,6 +2,7 @@
 //! repairing corruption.
 
 pub mod backup;
+pub(crate) mod body_repair;
 pub(crate) mod divergence;
 mod event_fetch;
 pub mod recover;

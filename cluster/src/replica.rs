@@ -3,6 +3,7 @@
 //!
 //! The submodules hold the local replicas of shards, the event log, and their helpers.
 
+pub(crate) mod body_storage;
 pub(crate) mod expiring_map;
 pub mod feed;
 pub mod link_message;
@@ -15,7 +16,7 @@ pub(crate) mod replicated;
 pub(crate) mod retained_watermarks;
 mod retained_writers;
 pub(crate) mod shard;
-pub(crate) mod spill;
+pub(crate) mod snapshot_import;
 pub(crate) mod ticker;
 
 use std::io::{self, Read, Write};

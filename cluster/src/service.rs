@@ -10,7 +10,7 @@ use prost::Message as _;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeId, Seq};
 use rollcall_schema::node as wire;
 use rollcall_schema::roster::NodeRecord;
-use rollcall_storage::{SnapshotStore, is_unreadable_content};
+use rollcall_storage::is_unreadable_content;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -31,9 +31,11 @@ use crate::node::config::ClusterNodeConfig;
 use crate::node::task::spawn_boxed;
 use crate::presence::transfer::serve_history;
 use crate::recovery::backup::part::serve_backup;
+use crate::recovery::body_repair::serve_bodies;
 use crate::recovery::{state_check, survey};
 use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
+use crate::replica::snapshot_import::SnapshotImport;
 use crate::shard::serve::{serve_inbox, serve_retained};
 use crate::shard::{ShardReplica, ShardRouter};
 use crate::shared_group::dispatcher::SharedGroupDispatchers;
@@ -147,6 +149,17 @@ impl Node for NodeService {
         let _permit = self.hash_permits.try_acquire().map_err(|_| Status::resource_exhausted("too many requests"))?;
         let hashed = state_check::hash_state_at(&group, LogTime(request.log_time_ms)).await;
         hashed.map(|(reply, _)| Response::new(reply)).ok_or_else(|| Status::unavailable("failed to capture the state"))
+    }
+
+    async fn read_bodies(
+        &self,
+        request: Request<wire::ReadBodiesRequest>,
+    ) -> Result<Response<wire::ReadBodiesReply>, Status> {
+        let request = request.into_inner();
+        self.check_recipient(NodeId(request.to))?;
+        let replica = self.groups.shard(GroupId(request.shard));
+        let replica = replica.ok_or_else(|| Status::unavailable("the shard is not on this node"))?;
+        serve_bodies(replica, request.ids).await.map(Response::new).map_err(internal_error)
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
@@ -281,9 +294,11 @@ impl Node for NodeService {
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let seq = wire_meta.seq;
         let length = header.size_bytes;
-        let file =
-            receive_snapshot(&group.snapshots, first, chunks, LogIndex(index), length, wire_meta.encode_to_vec())
-                .await?;
+        let snapshots = group.snapshots.clone();
+        let writer = run_blocking(move || snapshots.begin()).await.flatten().map_err(internal_error)?;
+        let bodies = self.groups.shard(group.group_id).and_then(|replica| replica.begin_body_import(length));
+        let import = SnapshotImport::new(writer, bodies);
+        let file = receive_snapshot(import, first, chunks, LogIndex(index), length, wire_meta.encode_to_vec()).await?;
         let Some(file) = file else {
             // This node has taken a newer snapshot meanwhile, which covers everything in this one.
             return Ok(Response::new(wire::SnapshotReply { vote: Some(encode_vote(&group.metrics().vote)) }));
@@ -580,18 +595,16 @@ impl NodeService {
     }
 }
 
-/// Writes a snapshot stream to a local file, which is committed only if it is complete. Returns `None` if a newer
+/// Stores a snapshot stream, which is committed only if it is complete. Returns `None` if a newer
 /// snapshot exists by then.
 async fn receive_snapshot(
-    snapshots: &SnapshotStore,
+    mut writer: SnapshotImport,
     first: wire::SnapshotChunk,
     mut chunks: Streaming<wire::SnapshotChunk>,
     index: LogIndex,
     expected_bytes: u64,
     encoded_meta: Vec<u8>,
 ) -> Result<Option<SnapshotFile>, Status> {
-    let snapshots = snapshots.clone();
-    let mut writer = run_blocking(move || snapshots.begin()).await.flatten().map_err(internal_error)?;
     let mut length = 0;
     let mut next = Some(first);
     while let Some(chunk) = next {

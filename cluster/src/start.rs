@@ -48,6 +48,7 @@ use crate::node::supervisor::NodeFailure;
 use crate::node::tls::{NodeTlsContext, NodeTlsError};
 use crate::presence::heartbeat::send_heartbeats;
 use crate::presence::indexer::PresenceIndexer;
+use crate::recovery::body_repair::{BodyRepairTask, scrub_body_files};
 use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, set_aside_if_replicated};
 use crate::recovery::scrub::{DiskScrubber, EVENT_LOG_LABEL};
 use crate::recovery::second_cluster::{discard_second_cluster, watch_for_other_clusters};
@@ -59,7 +60,6 @@ use crate::replica::feed::EventFeed;
 use crate::replica::observer::ClusterObserver;
 use crate::replica::presence_history::PresenceHistory;
 use crate::replica::retained_watermarks::RetainedWatermarks;
-use crate::replica::spill::SpillManager;
 use crate::service::NodeService;
 use crate::shard::ShardRouter;
 use crate::shard::wills::WillPublisher;
@@ -157,10 +157,8 @@ impl Cluster {
         connections: IncomingConnections,
     ) -> Result<OpenedCluster, ClusterStartError> {
         let config = Arc::new(config);
-        let NodeStorage { data_dir, replicated, spill_store, files, disk_space, former_cluster } = disk;
+        let NodeStorage { data_dir, replicated, bodies, files, disk_space, former_cluster } = disk;
         let ReplicatedStores { log, had_end_mark, snapshot_indexes, events } = replicated;
-        let disk_space = Arc::new(disk_space);
-        let spill = SpillManager::new(spill_store, log.clone(), config.meters.spilled.clone(), disk_space.clone());
         let log_sync = config.meters.log_sync.clone();
         log.on_sync(move |took| log_sync.record(took));
         let feed = EventFeed::new(events, config.max_cached_events, config.max_stored_events);
@@ -173,6 +171,7 @@ impl Cluster {
             me: replica.node_id(),
             log,
             snapshot_dir: data_dir.snapshots_dir(),
+            bodies,
             peers: peers.clone(),
             rpc_address: config.rpc_advertise.clone(),
             raft_config,
@@ -219,7 +218,7 @@ impl Cluster {
         let (may_register, surveyed) = watch::channel(false);
         let survey = SurveyTask { context: context.clone(), snapshot_indexes, may_register };
         context.config.supervisor.spawn("survey", survey.run());
-        Ok(Self::assemble(context, &roster, data_dir, spill, connections, surveyed))
+        Ok(Self::assemble(context, &roster, data_dir, connections, surveyed))
     }
 
     /// Builds the remaining components around the running roster group, and spawns the tasks that need no broker.
@@ -227,7 +226,6 @@ impl Cluster {
         context: Arc<NodeContext>,
         roster: &Arc<RaftGroup>,
         data_dir: DataDir,
-        spill: Arc<SpillManager>,
         connections: IncomingConnections,
         may_register: watch::Receiver<bool>,
     ) -> OpenedCluster {
@@ -276,7 +274,7 @@ impl Cluster {
         spawn_will_publisher(&context, &proposals, &shards, &barrier);
         supervisor.spawn("presence", PresenceIndexer::new(context.clone(), proposals.clone()).run());
         supervisor.spawn("presence heartbeat", send_heartbeats(context.clone(), proposals.clone()));
-        supervisor.spawn("shard manager", ShardManager::new(context.clone(), shards, spill, proposals).run());
+        supervisor.spawn("shard manager", ShardManager::new(context.clone(), shards, proposals).run());
         let roster = roster.clone();
         let spawn_remaining_tasks = Box::new(move || {
             spawn_servers(server, connections);
@@ -570,6 +568,9 @@ fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>) {
     supervisor.spawn("disk space", async move { space.run().await });
     supervisor.spawn("disk watchdog", DiskWatchdog(context.clone()).run());
     supervisor.spawn("scrubber", DiskScrubber::run(context.clone()));
+    supervisor.spawn("body scrubber", scrub_body_files(context.clone()));
+    supervisor.spawn("body repair", BodyRepairTask(context.clone()).run());
+    supervisor.spawn("body deletion", context.groups.bodies().clone().delete_unused_files());
     supervisor.spawn("other clusters", watch_for_other_clusters(context.clone()));
     supervisor.spawn("state check", StateChecker(context.clone()).run());
     supervisor.spawn("repair", RepairTask { context: context.clone(), shards: shards.clone() }.run());

@@ -5,7 +5,7 @@
 //! would have the same effect, because what it calls is compiled even if no test uses it.
 
 #[cfg(test)]
-pub(crate) mod spill;
+pub(crate) mod bodies;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -3,6 +3,7 @@
 
 mod discard;
 mod error;
+mod format;
 mod former_cluster;
 mod marker;
 mod meta;
@@ -17,9 +18,10 @@ use crate::set_aside::{SET_ASIDE_DIR, SetAsideDir};
 use discard::{DISCARD_MARKER_FILE, LOST_AND_FOUND, empty_if_discarded, mark_discarded};
 pub use discard::{discard_if_relocated, record_location};
 pub use error::{DataDirError, DataDirIdentity};
+pub use format::DataFormat;
 use former_cluster::FORMER_CLUSTER_FILE;
 pub use former_cluster::FormerCluster;
-use meta::DataDirMeta;
+use meta::{DataDirMeta, INITIAL_FORMAT};
 pub use repair::RepairMarker;
 
 const LOCK_FILE: &str = "lock";
@@ -36,6 +38,7 @@ const RAFT_LOG_DIR: &str = "raft-log";
 pub struct DataDir {
     path: PathBuf,
     node_id: u64,
+    format: DataFormat,
     created: bool,
     was_meta_corrected: bool,
     _lock: File,
@@ -59,7 +62,7 @@ impl DataDir {
         empty_if_discarded(path).map_err(io_error)?;
         let meta_path = path.join(META_FILE);
         let mut was_meta_corrected = false;
-        let (node_id, created) = match std::fs::read(&meta_path) {
+        let (node_id, format, created) = match std::fs::read(&meta_path) {
             Ok(bytes) => {
                 let meta = DataDirMeta::parse_correcting_one_bit(&meta_path, &bytes)?;
                 let node_id = check_identity(path, &meta, identity)?;
@@ -67,18 +70,22 @@ impl DataDir {
                 if was_meta_corrected {
                     write_meta(path, &meta).map_err(io_error)?;
                 }
-                (node_id, false)
+                (node_id, meta.format, false)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Another process may have filled the directory between the first check and the lock.
                 check_no_foreign_files(path)?;
-                write_meta(path, &DataDirMeta { node_id: new_node_id, identity: identity.clone() })
-                    .map_err(io_error)?;
-                (new_node_id, true)
+                write_meta(
+                    path,
+                    &DataDirMeta { format: INITIAL_FORMAT, node_id: new_node_id, identity: identity.clone() },
+                )
+                .map_err(io_error)?;
+                (new_node_id, INITIAL_FORMAT, true)
             }
             Err(source) => return Err(DataDirError::Io { path: meta_path, source }),
         };
-        Ok(DataDir { path: path.to_path_buf(), node_id, created, was_meta_corrected, _lock: lock })
+        let format = DataFormat::new(path, format);
+        Ok(DataDir { path: path.to_path_buf(), node_id, format, created, was_meta_corrected, _lock: lock })
     }
 
     /// Like [`DataDir::open`], but never initializes a directory.
@@ -111,7 +118,15 @@ impl DataDir {
         if path.join(META_FILE).try_exists().map_err(io_error)? {
             return Err(DataDirError::Occupied { path: path.to_path_buf() });
         }
-        Ok(DataDir { path: path.to_path_buf(), node_id: 0, created: true, was_meta_corrected: false, _lock: lock })
+        let format = DataFormat::new(path, INITIAL_FORMAT);
+        Ok(DataDir {
+            path: path.to_path_buf(),
+            node_id: 0,
+            format,
+            created: true,
+            was_meta_corrected: false,
+            _lock: lock,
+        })
     }
 
     /// Atomically rewrites the meta file with a new node id.
@@ -119,7 +134,7 @@ impl DataDir {
     /// # Errors
     /// If the disk fails. The directory then has either the old or the new id.
     pub fn change_node_id(&mut self, identity: &DataDirIdentity, node_id: u64) -> io::Result<()> {
-        write_meta(&self.path, &DataDirMeta { node_id, identity: identity.clone() })?;
+        write_meta(&self.path, &DataDirMeta { format: self.format.number(), node_id, identity: identity.clone() })?;
         self.node_id = node_id;
         Ok(())
     }
@@ -135,6 +150,10 @@ impl DataDir {
     /// Returns the node's random id, which stays the same for as long as the node keeps this directory.
     pub fn node_id(&self) -> u64 {
         self.node_id
+    }
+
+    pub fn format(&self) -> &DataFormat {
+        &self.format
     }
 
     /// Returns whether this open initialized the directory.
@@ -185,9 +204,15 @@ impl DataDir {
         self.path.join("presence")
     }
 
-    /// Returns the directory of the [`SpillStore`](crate::SpillStore).
-    pub fn spill_dir(&self) -> PathBuf {
+    /// Returns the directory of the [`BodyFileStore`](crate::BodyFileStore). Versions that know only format 1 empty it when
+    /// they start.
+    pub fn bodies_dir(&self) -> PathBuf {
         self.path.join("bodies")
+    }
+
+    /// Returns the directory of the index of the body files, which no restart needs.
+    pub fn body_index_dir(&self) -> PathBuf {
+        self.path.join("body-index")
     }
 
     /// Returns the directory of the [`FileStore`](crate::FileStore).
@@ -358,12 +383,25 @@ mod tests {
     }
 
     #[test]
+    fn format_rises_only_on_request_and_stays() {
+        let tmp = tempfile::tempdir().unwrap();
+        let open = || DataDir::open(tmp.path(), &identity(), 7).unwrap();
+        drop(open());
+        let mut dir = open();
+        assert_eq!(dir.format().number(), 1);
+        dir.format().enable_body_files().unwrap();
+        dir.change_node_id(&identity(), 9).unwrap();
+        drop(dir);
+        assert_eq!(open().format().number(), 2);
+    }
+
+    #[test]
     fn newer_format_is_rejected_without_changes() {
         let tmp = tempfile::tempdir().unwrap();
-        let newer = "rollcall data format 2\nwhatever comes then\n";
+        let newer = "rollcall data format 3\nwhatever comes then\n";
         std::fs::write(tmp.path().join(META_FILE), newer).unwrap();
         let error = DataDir::open(tmp.path(), &identity(), 8).unwrap_err();
-        assert!(matches!(error, DataDirError::NewerFormat { found: 2, known: 1, .. }), "{error}");
+        assert!(matches!(error, DataDirError::NewerFormat { found: 3, known: 2, .. }), "{error}");
         assert_eq!(std::fs::read_to_string(tmp.path().join(META_FILE)).unwrap(), newer);
     }
 

@@ -4,14 +4,15 @@
 //! - [`DataDir`]: the directory layout, the node's identity, and the lock against a second process
 //! - [`RaftLog`]: one write-ahead log for all Raft groups of the node, synced before a write is acknowledged
 //! - [`SnapshotStore`]: the latest snapshot of a Raft group
+//! - [`BodyFileStore`]: the message bodies that snapshots refer to
 //! - [`EventLog`]: the numbered lifecycle events
-//! - [`SpillStore`]: a disk cache for message bodies that do not fit in memory, and that are also stored elsewhere
 //! - [`FileStore`]: immutable files, named by their SHA-256
 //! - [`SetAsideDir`]: the files that a repair has replaced
 //! - [`DiskSpace`], [`DiskReserve`]: free disk space, and space set aside for emergencies
 //! - [`BackupWriter`], [`BackupReader`]: the framing of backup files
 
 mod backup;
+mod body_files;
 mod data_dir;
 mod disk;
 mod disk_space;
@@ -23,12 +24,15 @@ mod file_store;
 mod raft_log;
 mod set_aside;
 mod snapshot;
-mod spill;
 mod worker_signal;
 
 pub use backup::{BackupError, BackupReader, BackupWriter};
+pub use body_files::{
+    BODY_OVERHEAD_BYTES, BodyFile, BodyFileReader, BodyFileRef, BodyFileSet, BodyFileStore, BodyFileWriter,
+};
 pub use data_dir::{
-    DataDir, DataDirError, DataDirIdentity, FormerCluster, RepairMarker, discard_if_relocated, record_location,
+    DataDir, DataDirError, DataDirIdentity, DataFormat, FormerCluster, RepairMarker, discard_if_relocated,
+    record_location,
 };
 pub use disk::is_unreadable_content;
 pub use disk_space::{DiskReserve, DiskSpace};
@@ -37,4 +41,3 @@ pub use file_store::{FileStore, FileStoreError, PendingFile, is_sha256};
 pub use raft_log::{GroupState, MAX_PAYLOAD_BYTES, RaftLog, RaftLogError, RaftLogOptions, RaftLogStats, SegmentPin};
 pub use set_aside::SetAsideDir;
 pub use snapshot::{SnapshotReader, SnapshotStore, SnapshotStoreError, SnapshotWriter, StoredSnapshot};
-pub use spill::{SpillError, SpillOptions, SpillStats, SpillStore};

@@ -4,6 +4,12 @@
 //! magic [8] | version u32 | 0 u32 | data | meta | data length u64 | meta length u32 | data crc u32 | rest crc u32
 //! ```
 //!
+//! In version 2 the data lacks the message bodies, and `meta` begins with the list of the files that have them:
+//!
+//! ```text
+//! count u32 | (first body id u64 | file id u64 | file size u64) ...
+//! ```
+//!
 //! The last checksum covers `meta` and the three fields before it. A snapshot is written under a temporary name, and
 //! renamed to `<group>-<index>.snapshot` once it is complete and durable.
 
@@ -18,10 +24,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::body_files::{BodyFileRef, BodyFileSet};
 use crate::disk::{FieldReader, create_dir, is_unreadable_content, open_uncached, sync_dir};
 
 const SNAPSHOT_MAGIC: [u8; 8] = *b"rollcSNP";
-const FORMAT_VERSION: u32 = 1;
+/// The version of a snapshot that contains its whole state.
+const SELF_CONTAINED_VERSION: u32 = 1;
+/// The version of a snapshot that refers to body files.
+const BODY_FILES_VERSION: u32 = 2;
 const HEADER_BYTES: usize = 16;
 const TRAILER_BYTES: usize = 20;
 
@@ -36,6 +46,12 @@ pub enum SnapshotStoreError {
     )]
     Damaged { path: PathBuf },
     #[error(
+        "the file of messages {path} is missing or truncated; bring it back, restore this node from a backup, or let it rejoin \
+         with an empty data directory",
+        path = .path.display()
+    )]
+    BodyFileMissing { path: PathBuf },
+    #[error(
         "{path} is damaged, or was written by a newer program: it has format {found}, and this one knows formats up to {known}",
         path = .path.display()
     )]
@@ -47,7 +63,7 @@ impl SnapshotStoreError {
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Io { source, .. } => is_unreadable_content(source),
-            Self::Damaged { .. } | Self::NewerFormat { .. } => true,
+            Self::Damaged { .. } | Self::BodyFileMissing { .. } | Self::NewerFormat { .. } => true,
         }
     }
 }
@@ -90,6 +106,8 @@ pub struct StoredSnapshot {
     pub index: u64,
     /// The metadata that was passed to [`SnapshotWriter::finish`].
     pub meta: Bytes,
+    /// The files with its message bodies. `None` if the data contains them.
+    pub body_files: Option<Arc<[BodyFileRef]>>,
     /// Its file, which exists until a newer snapshot replaces it.
     pub path: PathBuf,
     /// The size of the data in bytes, without the metadata and framing.
@@ -151,9 +169,10 @@ impl SnapshotStore {
             path,
             crc: crc32fast::Hasher::new(),
             len: 0,
+            body_files: None,
             finished: false,
         };
-        writer.file.write_all(&encode_header())?;
+        writer.file.write_all(&encode_header(SELF_CONTAINED_VERSION))?;
         Ok(writer)
     }
 
@@ -196,19 +215,24 @@ impl SnapshotStore {
     /// # Errors
     /// If one is damaged or cannot be read.
     pub fn verify_all(dir: &Path) -> Result<BTreeMap<u32, u64>, SnapshotStoreError> {
-        let io_error = |source| SnapshotStoreError::Io { path: dir.to_path_buf(), source };
-        create_dir(dir).map_err(io_error)?;
-        let mut newest = BTreeMap::new();
-        for item in std::fs::read_dir(dir).map_err(io_error)? {
-            if let Some((group, index)) = item.map_err(io_error)?.file_name().to_str().and_then(parse_name) {
-                let known = newest.entry(group).or_default();
-                *known = index.max(*known);
-            }
-        }
+        let newest = newest_indexes(dir)?;
         for (group, index) in &newest {
             verify_file(&dir.join(file_name(*group, *index)), *index)?;
         }
         Ok(newest)
+    }
+
+    /// Returns the body files that the newest snapshot of any group in `dir` refers to. The groups may be in use.
+    ///
+    /// # Errors
+    /// If a snapshot is damaged, cannot be read, or is replaced during the call.
+    pub(crate) fn listed_body_files(dir: &Path) -> Result<Vec<BodyFileRef>, SnapshotStoreError> {
+        let mut listed = Vec::new();
+        for (group, index) in newest_indexes(dir)? {
+            let snapshot = StoredSnapshot::load(&dir.join(file_name(group, index)), index)?;
+            listed.extend_from_slice(snapshot.body_files.as_deref().unwrap_or_default());
+        }
+        Ok(listed)
     }
 
     /// Returns the newest complete snapshot.
@@ -225,10 +249,16 @@ pub struct SnapshotWriter {
     path: PathBuf,
     crc: crc32fast::Hasher,
     len: u64,
+    body_files: Option<BodyFileSet>,
     finished: bool,
 }
 
 impl SnapshotWriter {
+    /// States that the data lacks its message bodies, which are in `files`.
+    pub fn refer_to(&mut self, files: BodyFileSet) {
+        self.body_files = Some(files);
+    }
+
     /// Makes the snapshot durable as of log `index`, and deletes the older one. If a snapshot with a higher index
     /// exists, that one is kept and returned instead.
     ///
@@ -236,11 +266,17 @@ impl SnapshotWriter {
     /// If `meta` has 4 GiB or more, or the disk fails. Either the previous snapshot or this one is then the newest.
     pub fn finish(mut self, index: u64, meta: &[u8]) -> io::Result<StoredSnapshot> {
         let too_long = |_| io::Error::new(io::ErrorKind::InvalidInput, "a snapshot's meta must be less than 4 GiB");
-        let meta_len = u32::try_from(meta.len()).map_err(too_long)?;
+        let body_files: Option<Arc<[BodyFileRef]>> = self.body_files.as_ref().map(|files| files.to_refs().into());
+        let mut stored_meta = body_files.as_deref().map(encode_body_files).unwrap_or_default();
+        stored_meta.extend_from_slice(meta);
+        let meta_len = u32::try_from(stored_meta.len()).map_err(too_long)?;
         let data_crc = self.crc.clone().finalize();
-        self.file.write_all(meta)?;
-        self.file.write_all(&encode_trailer(meta, self.len, meta_len, data_crc))?;
+        self.file.write_all(&stored_meta)?;
+        self.file.write_all(&encode_trailer(&stored_meta, self.len, meta_len, data_crc))?;
         self.file.flush()?;
+        if body_files.is_some() {
+            self.file.get_ref().write_all_at(&encode_header(BODY_FILES_VERSION), 0)?;
+        }
         self.file.get_ref().sync_all()?;
 
         let inner = self.inner.clone();
@@ -252,7 +288,8 @@ impl SnapshotWriter {
         std::fs::rename(&self.path, &path)?;
         self.finished = true;
         sync_dir(&self.inner.dir)?;
-        let snapshot = StoredSnapshot { index, meta: Bytes::copy_from_slice(meta), path, len: self.len, data_crc };
+        let meta = Bytes::copy_from_slice(meta);
+        let snapshot = StoredSnapshot { index, meta, body_files, path, len: self.len, data_crc };
         let older = inner.newest.lock().replace(snapshot.clone());
         if let Some(older) = older.filter(|older| older.path != snapshot.path) {
             // The older file may be missing: taking a new snapshot is how that is repaired.
@@ -300,11 +337,11 @@ impl StoredSnapshot {
         let mut head = [0; HEADER_BYTES];
         file.read_exact_at(&mut head, 0).map_err(io_error)?;
         let version = FieldReader(&head[8..]).u32().ok_or_else(damaged)?;
-        if head[..8] == SNAPSHOT_MAGIC && version > FORMAT_VERSION {
+        if head[..8] == SNAPSHOT_MAGIC && version > BODY_FILES_VERSION {
             return Err(SnapshotStoreError::NewerFormat {
                 path: path.to_path_buf(),
                 found: version,
-                known: FORMAT_VERSION,
+                known: BODY_FILES_VERSION,
             });
         }
         let mut tail = [0; TRAILER_BYTES];
@@ -314,7 +351,7 @@ impl StoredSnapshot {
         let meta_len = fields.u32().ok_or_else(damaged)?;
         let data_crc = fields.u32().ok_or_else(damaged)?;
         let framed = (HEADER_BYTES as u64).checked_add(len).and_then(|end| end.checked_add(u64::from(meta_len)));
-        if head != encode_header() || framed != Some(trailer_at) {
+        if head != encode_header(version.max(SELF_CONTAINED_VERSION)) || framed != Some(trailer_at) {
             return Err(damaged());
         }
         let mut meta = vec![0; meta_len as usize];
@@ -322,7 +359,11 @@ impl StoredSnapshot {
         if encode_trailer(&meta, len, meta_len, data_crc) != tail {
             return Err(damaged());
         }
-        Ok(StoredSnapshot { index, meta: meta.into(), path: path.to_path_buf(), len, data_crc })
+        let mut rest = FieldReader(&meta);
+        let body_files = (version == BODY_FILES_VERSION).then(|| decode_body_files(&mut rest).ok_or_else(damaged));
+        let body_files = body_files.transpose()?;
+        let meta = Bytes::copy_from_slice(rest.0);
+        Ok(StoredSnapshot { index, meta, body_files, path: path.to_path_buf(), len, data_crc })
     }
 
     /// Opens the data for reading. The reader keeps working even if a newer snapshot replaces this one.
@@ -374,6 +415,20 @@ fn parse_name(name: &str) -> Option<(u32, u64)> {
     Some((group.parse().ok()?, index.parse().ok()?))
 }
 
+/// Returns the index of each group's newest snapshot in `dir`, creating the directory if necessary.
+fn newest_indexes(dir: &Path) -> Result<BTreeMap<u32, u64>, SnapshotStoreError> {
+    let io_error = |source| SnapshotStoreError::Io { path: dir.to_path_buf(), source };
+    create_dir(dir).map_err(io_error)?;
+    let mut newest = BTreeMap::new();
+    for item in std::fs::read_dir(dir).map_err(io_error)? {
+        if let Some((group, index)) = item.map_err(io_error)?.file_name().to_str().and_then(parse_name) {
+            let known = newest.entry(group).or_default();
+            *known = index.max(*known);
+        }
+    }
+    Ok(newest)
+}
+
 /// Reads a whole snapshot file and verifies its checksums. Returns the size of its data.
 fn verify_file(path: &Path, index: u64) -> Result<u64, SnapshotStoreError> {
     let io_error = |source: io::Error| match source.kind() {
@@ -390,10 +445,22 @@ fn ignore_not_found(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
 
-fn encode_header() -> [u8; HEADER_BYTES] {
+fn encode_body_files(files: &[BodyFileRef]) -> Vec<u8> {
+    let fields = files.iter().flat_map(|file| [file.first_body, file.id, file.size_bytes]);
+    (files.len() as u32).to_le_bytes().into_iter().chain(fields.flat_map(u64::to_le_bytes)).collect()
+}
+
+fn decode_body_files(fields: &mut FieldReader<'_>) -> Option<Arc<[BodyFileRef]>> {
+    let count = fields.u32()?;
+    (0..count)
+        .map(|_| Some(BodyFileRef { first_body: fields.u64()?, id: fields.u64()?, size_bytes: fields.u64()? }))
+        .collect()
+}
+
+fn encode_header(version: u32) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
     bytes[..8].copy_from_slice(&SNAPSHOT_MAGIC);
-    bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+    bytes[8..12].copy_from_slice(&version.to_le_bytes());
     bytes
 }
 

@@ -168,8 +168,8 @@ async fn data_directory_of_another_cluster_or_node_is_refused_untouched() {
 async fn data_directory_of_newer_format_is_refused_untouched() {
     let (cluster, spec) = create_used_data_dir().await;
     let meta = spec.data_dir.join("meta");
-    std::fs::write(&meta, "rollcall data format 2\nwhatever that will be\n").expect("failed to write meta file");
-    assert_refused_untouched(&spec, &[], "format 2").await;
+    std::fs::write(&meta, "rollcall data format 3\nwhatever that will be\n").expect("failed to write meta file");
+    assert_refused_untouched(&spec, &[], "format 3").await;
     drop(cluster);
 }
 

@@ -23,8 +23,8 @@ const KIND_UNLINK: u64 = 5;
 const KIND_MKDIR: u64 = 6;
 const KIND_RMDIR: u64 = 7;
 
-/// The subdirectory for spilled message bodies, which are never synced.
-const SPILL_DIR: &str = "bodies";
+/// The subdirectory for the index of the body files, which is never synced.
+const BODY_INDEX_DIR: &str = "body-index";
 
 /// A directory whose unsynced changes can be discarded, as in a power cut.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ impl PowerCut {
             ("LD_PRELOAD".into(), path_to_string(preload_library())),
             ("POWERCUT_DIR".into(), path_to_string(&self.dir)),
             ("POWERCUT_JOURNAL".into(), path_to_string(&self.journal)),
-            ("POWERCUT_SKIP".into(), SPILL_DIR.into()),
+            ("POWERCUT_SKIP".into(), BODY_INDEX_DIR.into()),
         ]
     }
 
@@ -79,12 +79,12 @@ impl PowerCut {
     /// Undoes every change that was not durable when the processes died. All of them must have been killed, rather than
     /// have exited.
     ///
-    /// Spilled message bodies are not journaled and promise no durability, so all of them are removed.
+    /// The index of the body files is not journaled and promises no durability, so it is removed.
     pub fn cut(&self) -> DiscardedChanges {
         let mut discarded = DiscardedChanges::default();
-        let bodies = self.dir.join(SPILL_DIR);
-        if bodies.exists() {
-            fs::remove_dir_all(bodies).expect("failed to remove the spilled messages");
+        let index = self.dir.join(BODY_INDEX_DIR);
+        if index.exists() {
+            fs::remove_dir_all(index).expect("failed to remove the index");
         }
         let journals = list_dir(&self.journal);
         for path in journals.iter().filter(|path| file_name(path).starts_with("data-")) {

@@ -38,6 +38,7 @@ use crate::node::blocking::run_blocking;
 use crate::node::clock::LogClock;
 use crate::node::damage::DamageTracker;
 use crate::node::supervisor::Supervisor;
+use crate::replica::body_storage::BodyStorage;
 use crate::replica::replicated::ReplicatedState;
 use crate::replica::shard::ShardReplica;
 use crate::transport::addresses::AddressBook;
@@ -85,6 +86,8 @@ pub(crate) struct RaftGroup {
     pub snapshots: SnapshotStore,
     pub state: Arc<dyn ReplicatedState>,
     pub capture: Arc<StateCapture>,
+    /// Held while the body files of `state` are changed.
+    pub file_lock: Arc<tokio::sync::Mutex<()>>,
     /// The term in which this node leads, or 0.
     leader_term: watch::Receiver<u64>,
     pub liveness: Arc<RaftGroupLiveness>,
@@ -320,6 +323,7 @@ pub(crate) struct RaftGroupEnvironment {
     pub log: RaftLog,
     /// The directory with the snapshots of all groups.
     pub snapshot_dir: PathBuf,
+    pub bodies: Arc<BodyStorage>,
     pub peers: PeerConnections,
     pub rpc_address: String,
     pub raft_config: Arc<openraft::Config>,
@@ -385,6 +389,10 @@ impl RaftGroups {
         &self.env.vote_guard
     }
 
+    pub(crate) fn bodies(&self) -> &Arc<BodyStorage> {
+        &self.env.bodies
+    }
+
     pub(crate) fn damage(&self) -> &DamageTracker {
         &self.env.damage
     }
@@ -446,6 +454,7 @@ impl RaftGroups {
         });
         let (snapshots, machine) = opening.await.map_err(RaftGroupError::ReadState)??;
         let capture = machine.capture.clone();
+        let file_lock = machine.file_lock.clone();
         let heartbeat_acks = Arc::new(HeartbeatAcks::default());
         let network =
             RaftGroupNetwork { group: group_id, env: self.env.clone(), heartbeat_acks: heartbeat_acks.clone() };
@@ -478,6 +487,7 @@ impl RaftGroups {
             snapshots,
             state,
             capture,
+            file_lock,
             leader_term,
             liveness,
             heartbeat_acks,

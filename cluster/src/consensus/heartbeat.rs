@@ -53,6 +53,13 @@ pub(crate) struct HeartbeatResponses {
     given: Mutex<BTreeMap<NodeId, (BootTime, HeartbeatReply)>>,
 }
 
+impl HeartbeatResponses {
+    /// Returns whether a peer has responded to this node within `max_age`.
+    pub(crate) fn has_responded_within(&self, peer: NodeId, max_age: Duration) -> bool {
+        self.received.lock().get(&peer).is_some_and(|response| boottime() < response.arrived_at + max_age)
+    }
+}
+
 /// The heartbeats to send in one tick.
 #[derive(Default)]
 struct HeartbeatRound {

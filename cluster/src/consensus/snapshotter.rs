@@ -26,6 +26,12 @@ const MAX_IDLE_LOG_BYTES: u64 = 1 << 20;
 const MAX_SNAPSHOT_SLACK_BYTES: u64 = 16 << 20;
 /// Replaces the thresholds for the log and snapshot sizes while the disk is almost full.
 const LOW_DISK_THRESHOLD_BYTES: u64 = 1 << 20;
+/// A snapshot is taken to free the space of deleted messages if that exceeds twice what it writes by this much.
+const MIN_RECLAIMED_BYTES: u64 = 1 << 20;
+/// The minimum time between two snapshots of a group that only free such space.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
+/// A leader keeps the entries that a follower lacks until it has been silent for this long, which covers a restart.
+const MAX_FOLLOWER_SILENCE: Duration = Duration::from_secs(60);
 /// How long a requested snapshot is waited for.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The minimum time between two attempts to purge the same entries. A follower may still be reading them.
@@ -94,6 +100,9 @@ impl SnapshotScheduler {
             {
                 return;
             }
+            if self.is_worth_reclaiming(group) && self.trigger_snapshot(group, 0).await {
+                return;
+            }
         }
     }
 
@@ -116,7 +125,7 @@ impl SnapshotScheduler {
         let latest = group.snapshots.latest().map_or(0, |snapshot| snapshot.index);
         if latest >= pending.index.0 {
             let kept = ENTRIES_KEPT_BEHIND_SNAPSHOT.min(self.snapshot_after_bytes / SMALL_ENTRY_BYTES);
-            purge_log(&group, pending.purge_to.max(latest.saturating_sub(kept))).await;
+            self.purge_log(&group, pending.purge_to.max(latest.saturating_sub(kept))).await;
             return true;
         }
         if group.snapshots.abandoned_snapshot_count() > pending.abandoned_count_before {
@@ -126,6 +135,8 @@ impl SnapshotScheduler {
             tracing::warn!(group = group_name(group.group_id), "timed out waiting for snapshot");
             return true;
         }
+        // Raft ignores a request while it builds a snapshot, which may be an earlier one. An error shows in the next request.
+        let _ = group.raft.trigger().snapshot().await;
         self.pending = Some(pending);
         false
     }
@@ -137,11 +148,12 @@ impl SnapshotScheduler {
         let applied = group.metrics().last_applied.map_or(0, |id| id.index);
         let uncovered_bytes = usage.size_bytes - usage.covered_bytes;
         let is_low_on_disk = self.disk_space.is_low();
+        let cost = group.state.snapshot_cost();
         // Scale the threshold with the state, so that a large state is not rewritten too often.
         let threshold_bytes = if is_low_on_disk {
             LOW_DISK_THRESHOLD_BYTES.max(snapshot_bytes / 4)
         } else {
-            self.snapshot_after_bytes.max(snapshot_bytes)
+            self.snapshot_after_bytes.max(snapshot_bytes).max(cost.min_log_bytes)
         };
         // A corrupt segment is replaced immediately, however small the log is.
         let max_log_bytes = if self.groups.log().has_retired_segment() { 0 } else { threshold_bytes };
@@ -151,7 +163,8 @@ impl SnapshotScheduler {
         if applied <= index {
             return None;
         }
-        if uncovered_bytes > threshold_bytes {
+        let is_due_early = cost.is_urgent && uncovered_bytes > snapshot_bytes.max(cost.min_log_bytes);
+        if uncovered_bytes > threshold_bytes || is_due_early {
             return Some(0);
         }
         let since = if is_low_on_disk { usage.requested_at } else { Some(usage.changed_at) };
@@ -161,10 +174,18 @@ impl SnapshotScheduler {
         // The group is idle, so reclaim disk space: from a log that a small snapshot can replace, or from a snapshot of
         // data that has been deleted.
         let state_bytes = group.state.estimated_snapshot_bytes();
-        let is_log_oversized = uncovered_bytes > MAX_IDLE_LOG_BYTES.max(state_bytes / 16);
+        let is_log_oversized = uncovered_bytes > MAX_IDLE_LOG_BYTES.max(cost.write_bytes / 16);
         let max_slack_bytes = if is_low_on_disk { LOW_DISK_THRESHOLD_BYTES } else { MAX_SNAPSHOT_SLACK_BYTES };
         let is_snapshot_oversized = snapshot_bytes > 4 * state_bytes + max_slack_bytes;
         (is_log_oversized || is_snapshot_oversized).then_some(applied)
+    }
+
+    /// Returns whether a snapshot would free much more than it writes. That needs neither a quiet log nor a new entry.
+    fn is_worth_reclaiming(&self, group: &RaftGroup) -> bool {
+        let cost = group.state.snapshot_cost();
+        let requested_at = self.log_usage.get(&group.group_id).and_then(|usage| usage.requested_at);
+        cost.reclaimable_bytes > 2 * cost.write_bytes + MIN_RECLAIMED_BYTES.min(self.snapshot_after_bytes)
+            && requested_at.is_none_or(|at| at.elapsed() >= RECLAIM_INTERVAL)
     }
 
     /// Returns the group's hold on the oldest log segment if the whole log is larger than `threshold_bytes`, unless
@@ -183,11 +204,17 @@ impl SnapshotScheduler {
         }
         let latest = group.snapshots.latest().map_or(0, |snapshot| snapshot.index);
         if purge_to != 0 && purge_to <= latest {
-            purge_log(group, purge_to).await;
+            self.purge_log(group, purge_to).await;
             return true;
         }
+        group.metrics().last_applied.is_some_and(|applied| applied.index > latest)
+            && self.trigger_snapshot(group, purge_to).await
+    }
+
+    /// Starts a snapshot, after which the log is purged at least up to `purge_to`. Returns false if there is no disk space.
+    async fn trigger_snapshot(&mut self, group: &RaftGroup, purge_to: u64) -> bool {
         let index = group.metrics().last_applied.map_or(0, |id| id.index);
-        if index <= latest || !self.disk_space.try_reserve_for_snapshot(group.state.estimated_snapshot_bytes()) {
+        if !self.disk_space.try_reserve_for_snapshot(group.state.snapshot_cost().write_bytes) {
             return false;
         }
         let requested_at = Instant::now();
@@ -209,13 +236,33 @@ impl SnapshotScheduler {
         }
         true
     }
-}
 
-async fn purge_log(group: &RaftGroup, up_to: u64) {
-    if up_to != 0
-        && let Err(fatal) = group.raft.trigger().purge_log(up_to).await
-    {
-        log_fatal(group, &fatal, "failed to purge log");
+    async fn purge_log(&self, group: &RaftGroup, up_to: u64) {
+        let up_to = up_to.min(self.last_index_that_followers_have(group).unwrap_or(u64::MAX));
+        if up_to != 0
+            && let Err(fatal) = group.raft.trigger().purge_log(up_to).await
+        {
+            log_fatal(group, &fatal, "failed to purge log");
+        }
+    }
+
+    /// Returns the index after which a leader should keep its log for followers that are behind, if it can afford that.
+    ///
+    /// They would otherwise need the whole backlog, and fall behind the purged log again while they receive it.
+    fn last_index_that_followers_have(&self, group: &RaftGroup) -> Option<u64> {
+        let log_bytes = self.groups.log().group_bytes(group.group_id.0);
+        let spare_bytes = self.disk_space.usage().free_bytes.saturating_sub(self.disk_space.min_free_bytes());
+        if log_bytes > group.state.estimated_snapshot_bytes().min(spare_bytes)
+            || self.groups.log().has_retired_segment()
+        {
+            return None;
+        }
+        let will_catch_up = |node| {
+            self.groups.heartbeat_responses().has_responded_within(node, MAX_FOLLOWER_SILENCE)
+                && !self.disk_space.is_low_on_any([node])
+        };
+        let followers = group.metrics().replication?.into_iter().filter(|(node, _)| will_catch_up(*node));
+        followers.map(|(_, matched)| matched.map_or(0, |id| id.index)).min()
     }
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use openraft::errors::{Fatal, RaftError};
 use rollcall_schema::roster::ShardPlacement;
 use rollcall_state::roster::Roster;
+use rollcall_state::roster::level::BODY_FILES;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -23,7 +24,6 @@ use crate::consensus::groups::{RaftGroup, RaftGroupError, always_enabled_group_s
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
-use crate::replica::spill::SpillManager;
 use crate::shard::cleanup::ShardCleanupTask;
 use crate::shard::handoff::HandoffTask;
 use crate::shard::{ShardReplica, ShardRouter};
@@ -49,7 +49,6 @@ fn raft_member(roster: &Roster, node: NodeId) -> Option<MemberInfo> {
 pub(crate) struct ShardManager {
     context: Arc<NodeContext>,
     shards: Arc<ShardRouter>,
-    spill: Arc<SpillManager>,
     proposals: RosterClient,
     /// The shards that are skipped until the given time.
     retry_at: BTreeMap<GroupId, Instant>,
@@ -58,18 +57,14 @@ pub(crate) struct ShardManager {
 }
 
 impl ShardManager {
-    pub(crate) fn new(
-        context: Arc<NodeContext>,
-        shards: Arc<ShardRouter>,
-        spill: Arc<SpillManager>,
-        proposals: RosterClient,
-    ) -> Self {
-        ShardManager { context, shards, spill, proposals, retry_at: BTreeMap::new(), absent: BTreeSet::new() }
+    pub(crate) fn new(context: Arc<NodeContext>, shards: Arc<ShardRouter>, proposals: RosterClient) -> Self {
+        ShardManager { context, shards, proposals, retry_at: BTreeMap::new(), absent: BTreeSet::new() }
     }
 
     pub(crate) async fn run(mut self) {
         let mut ticker = self.context.replica.ticker(PLACEMENT_POLL_INTERVAL);
         loop {
+            self.raise_data_format().await;
             let placements = self.context.replica.roster().placements().to_vec();
             let me = self.context.replica.node_id();
             self.retry_at.retain(|_, until| *until > Instant::now());
@@ -95,6 +90,17 @@ impl ShardManager {
         }
     }
 
+    /// Switches to data format 2 once the feature level allows it. Each shard then migrates with its next snapshot.
+    async fn raise_data_format(&self) {
+        let bodies = self.context.groups.bodies();
+        if !bodies.detaches_snapshots()
+            && self.context.replica.roster().level() >= BODY_FILES
+            && let Err(error) = bodies.raise_format().await
+        {
+            tracing::warn!(%error, "failed to raise data format; will retry");
+        }
+    }
+
     fn retry_later(&mut self, shard: GroupId) {
         self.retry_at.insert(shard, Instant::now() + START_RETRY_INTERVAL);
     }
@@ -112,7 +118,7 @@ impl ShardManager {
             shard,
             roster.node_id(),
             client,
-            self.spill.clone(),
+            self.context.groups.bodies().clone(),
             budget_bytes,
             roster.clock().clone(),
         );

@@ -17,10 +17,10 @@ use rollcall_schema::backup::{BackupEvents, BackupGroup, BackupHeader};
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node as wire;
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
+use rollcall_state::roster::level::{BODY_FILES, MAX_SUPPORTED_LEVEL};
 use rollcall_storage::{
-    DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, RaftLog, RaftLogError, SnapshotStore,
-    SnapshotStoreError, SnapshotWriter, StoredSnapshot,
+    BodyFileStore, DataDir, DataDirError, DiskSpace, EventLog, EventLogError, EventLogOptions, RaftLog, RaftLogError,
+    SnapshotStore, SnapshotStoreError, StoredSnapshot,
 };
 
 use super::stored_data::raft_log_options;
@@ -29,6 +29,8 @@ use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::wire::{decode_log_id, encode_membership};
 use crate::recovery::backup::{BackupReadError, BackupRecords};
 use crate::recovery::recover::{OfflineStorage, RecoverError, RecoveryTarget, data_dir_identity, random_node_id};
+use crate::replica::body_storage::max_file_bytes;
+use crate::replica::snapshot_import::{BodyImport, SnapshotImport};
 
 /// Why a backup could not be restored.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +76,8 @@ pub async fn restore<R: Read>(
 ) -> Result<(), RestoreError> {
     check_level(backup.header())?;
     let dir = DataDir::create_empty(&node.data_dir, &data_dir_identity(node))?;
-    let created_dirs = [dir.snapshots_dir(), dir.events_dir(), dir.raft_log_dir(), dir.presence_dir(), dir.spill_dir()];
+    let created_dirs =
+        [dir.snapshots_dir(), dir.events_dir(), dir.raft_log_dir(), dir.presence_dir(), dir.bodies_dir()];
     let restored = write_data_dir(dir, backup, node, shards, edit_roster).await;
     if restored.is_err() {
         created_dirs.iter().for_each(|path| remove_dir(path));
@@ -115,8 +118,14 @@ async fn write_data_dir<R: Read>(
     shards: Option<NonZeroU32>,
     edit_roster: RosterEditor<'_>,
 ) -> Result<(), RestoreError> {
+    if backup.header().feature_level >= BODY_FILES {
+        dir.format().enable_body_files()?;
+    }
     let mut snapshots = SnapshotImporter {
         dir: dir.snapshots_dir(),
+        body_files: BodyFileStore::open(&dir)?,
+        max_file_bytes: max_file_bytes(DiskSpace::query(dir.path())?),
+        detaches_shards: dir.format().has_body_files(),
         members: encode_membership(&placeholder_membership(node)?),
         current_group: None,
         finished_groups: vec![],
@@ -149,6 +158,7 @@ async fn write_data_dir<R: Read>(
         let mut roster = edited.unwrap_or(original);
         roster.set_shard_count(shards.get());
         reshard::reshard(&dir, &mut snapshots, &roster)?;
+        snapshots.body_files.delete_unused()?;
         replace_roster(&dir, &stored, &roster)?;
     } else if let Some(roster) = edited {
         replace_roster(&dir, &stored, &roster)?;
@@ -206,16 +216,22 @@ fn snapshot_log_id(group: &BackupGroup) -> wire::LogId {
 /// Writes the state of each group in a backup as a snapshot of the new node.
 struct SnapshotImporter {
     dir: PathBuf,
+    body_files: BodyFileStore,
+    max_file_bytes: u64,
+    /// Whether the message bodies go to files.
+    detaches_shards: bool,
     members: wire::RaftMembership,
-    current_group: Option<(BackupGroup, SnapshotWriter)>,
+    current_group: Option<(BackupGroup, SnapshotImport)>,
     finished_groups: Vec<BackupGroup>,
 }
 
 impl SnapshotImporter {
-    fn begin(&mut self, group: BackupGroup) -> Result<&mut SnapshotWriter, RestoreError> {
+    fn begin(&mut self, group: BackupGroup) -> Result<&mut SnapshotImport, RestoreError> {
         self.finish_current_group()?;
         let writer = SnapshotStore::open(&self.dir, group.number)?.begin()?;
-        let (_, writer) = self.current_group.insert((group, writer));
+        let has_bodies = self.detaches_shards && group.number != GroupId::ROSTER.0;
+        let bodies = has_bodies.then(|| BodyImport::new(self.body_files.empty_set(), self.max_file_bytes));
+        let (_, writer) = self.current_group.insert((group, SnapshotImport::new(writer, bodies)));
         Ok(writer)
     }
 

@@ -5,6 +5,8 @@
 //! | a snapshot | it is written again from memory |
 //! | a segment of the write-ahead log | snapshots replace it, and it is deleted |
 //! | a segment of the event log | it is written again from memory, or with the events of another node, or given up |
+//!
+//! The files of message bodies are many and large, so they have [a task of their own](super::body_repair).
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use crate::consensus::context::NodeContext;
 use crate::node::blocking::run_blocking;
 
 /// The shortest pause between two passes over all files.
-const PASS_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a pass that has found corruption. It doubles while some is left, up to [`PASS_INTERVAL`].
 const FIRST_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long damaged events are waited for while a node that may have them does not respond.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use rollcall_schema::ids::{GroupId, Seq};
 use rollcall_storage::{
-    DataDir, DataDirError, DataDirIdentity, DiskSpace, EventLog, EventLogError, EventLogOptions, FileStore,
-    FormerCluster, RaftLog, RaftLogError, RaftLogOptions, SnapshotStore, SnapshotStoreError, SpillError, SpillOptions,
-    SpillStore,
+    BodyFileStore, DataDir, DataDirError, DataDirIdentity, DiskSpace, EventLog, EventLogError, EventLogOptions,
+    FileStore, FormerCluster, RaftLog, RaftLogError, RaftLogOptions, SnapshotStore, SnapshotStoreError,
 };
 
 use super::recover::random_node_id;
@@ -16,6 +16,7 @@ use crate::consensus::groups::group_name;
 use crate::consensus::raft::machine::SnapshotFile;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::{DiskSpaceMonitor, free_reserve_if_full, log_segment_bytes};
+use crate::replica::body_storage::BodyStorage;
 
 /// Why a node's storage could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -26,8 +27,6 @@ pub enum DiskError {
     Log(#[from] RaftLogError),
     #[error(transparent)]
     Events(#[from] EventLogError),
-    #[error(transparent)]
-    Bodies(#[from] SpillError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotStoreError),
     #[error(
@@ -61,7 +60,6 @@ impl DiskError {
             | Self::Events(EventLogError::Io { .. })
             | Self::Snapshot(SnapshotStoreError::Io { .. })
             | Self::DataDir(_)
-            | Self::Bodies(_)
             | Self::SecondCluster { .. } => false,
             Self::Log(error) => error.is_damage(),
             Self::Events(error) => error.is_damage(),
@@ -86,7 +84,7 @@ pub(crate) enum StoredData {
 }
 
 impl StoredData {
-    /// Verifies the whole data directory. Nothing that a repair would replace is changed.
+    /// Verifies the data directory, except for the content of body files. Nothing that a repair would replace is changed.
     ///
     /// # Errors
     /// [`DiskError`] if the disk fails, or a resource or permission is lacking.
@@ -159,9 +157,10 @@ impl ReplicatedStores {
     }
 }
 
-/// Verifies each group's snapshot, and that the log continues it. Returns the snapshots' indexes by group id.
+/// Verifies each group's snapshot, that its body files are there, and that the log continues it. Returns the snapshots' indexes by group id.
 pub(crate) fn verify_snapshots(data_dir: &DataDir, log: &RaftLog) -> Result<BTreeMap<u32, u64>, DiskError> {
     let indexes = SnapshotStore::verify_all(&data_dir.snapshots_dir())?;
+    BodyFileStore::check(data_dir)?;
     for group in log.groups() {
         let first_needed = indexes.get(&group).map_or(0, |index| index + 1);
         if let Some(first) = log.first_index(group).filter(|first| *first > first_needed) {
@@ -176,9 +175,9 @@ pub(crate) fn verify_snapshots(data_dir: &DataDir, log: &RaftLog) -> Result<BTre
 pub(crate) struct NodeStorage {
     pub data_dir: DataDir,
     pub replicated: ReplicatedStores,
-    pub spill_store: SpillStore,
+    pub bodies: Arc<BodyStorage>,
     pub files: FileStore,
-    pub disk_space: DiskSpaceMonitor,
+    pub disk_space: Arc<DiskSpaceMonitor>,
     /// Set if the node has discarded a second cluster, and has not rejoined its former one yet.
     pub former_cluster: Option<FormerCluster>,
 }
@@ -186,11 +185,20 @@ pub(crate) struct NodeStorage {
 impl NodeStorage {
     fn open(data_dir: DataDir, replicated: ReplicatedStores, config: &ClusterNodeConfig) -> Result<Self, DiskError> {
         let io_error = |source| io_error_in(config, source);
-        let spill_store = SpillStore::open(&data_dir.spill_dir(), SpillOptions::default())?;
+        // This frees the space of unused files, so it comes before the disk is measured.
+        let body_files = BodyFileStore::open(&data_dir)?;
         let files = FileStore::open(data_dir.files_dir()).map_err(io_error)?;
-        let disk_space = DiskSpaceMonitor::open(&data_dir, config.disk_reserve_bytes).map_err(io_error)?;
+        let disk_space = Arc::new(DiskSpaceMonitor::open(&data_dir, config.disk_reserve_bytes).map_err(io_error)?);
+        let bodies = BodyStorage::new(
+            body_files,
+            data_dir.format().clone(),
+            replicated.log.clone(),
+            disk_space.clone(),
+            config.snapshot_after_bytes,
+            config.meters.spilled.clone(),
+        );
         let former_cluster = FormerCluster::read(data_dir.path()).map_err(io_error)?;
-        Ok(NodeStorage { data_dir, replicated, spill_store, files, disk_space, former_cluster })
+        Ok(NodeStorage { data_dir, replicated, bodies, files, disk_space, former_cluster })
     }
 }
 

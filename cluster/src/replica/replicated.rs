@@ -5,8 +5,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_schema::ids::{LogIndex, LogTime, Seq};
+use rollcall_storage::{BodyFileRef, SnapshotWriter};
 
 use crate::node::clock::LogClock;
+
+/// Estimates of what a snapshot would cost and gain now.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SnapshotCost {
+    /// The disk space that it needs.
+    pub write_bytes: u64,
+    /// The disk space of deleted messages that it would free, apart from the log.
+    pub reclaimable_bytes: u64,
+    /// How much the log must have grown to justify its CPU time.
+    pub min_log_bytes: u64,
+    /// Whether the bodies that it would save will soon exceed their memory, or the free space that saving them needs.
+    pub is_urgent: bool,
+}
 
 /// The local copy of the state that one Raft group replicates: the roster or a shard.
 pub(crate) trait ReplicatedState: Send + Sync + 'static {
@@ -27,8 +41,20 @@ pub(crate) trait ReplicatedState: Send + Sync + 'static {
     /// Returns the clock that estimates the log time between batches.
     fn clock(&self) -> &LogClock;
 
-    /// Returns roughly how large a snapshot of the state would be.
+    /// Returns roughly how large a self-contained snapshot of the state would be.
     fn estimated_snapshot_bytes(&self) -> u64;
+
+    fn snapshot_cost(&self) -> SnapshotCost {
+        SnapshotCost { write_bytes: self.estimated_snapshot_bytes(), ..SnapshotCost::default() }
+    }
+
+    /// Returns whether [`Self::spill`] must be called before the next entry is applied.
+    fn needs_spill(&self) -> bool {
+        false
+    }
+
+    /// Moves what exceeds the memory budget to files. It is called under the file lock, where blocking is allowed.
+    fn spill(&self) {}
 
     /// Panics if an invariant of the state is violated. It scans the whole state.
     fn check_invariants(&self);
@@ -37,11 +63,16 @@ pub(crate) trait ReplicatedState: Send + Sync + 'static {
     /// cheap.
     fn freeze(self: Arc<Self>) -> Box<dyn FrozenState>;
 
-    /// Replaces the state with a snapshot. It is called where blocking is allowed.
+    /// Replaces the state with a self-contained snapshot. It is called under the file lock, where blocking is allowed.
     ///
     /// The state must change only after `reader` has been read to its end without an error, because the checksum comes
     /// last.
     fn restore(&self, reader: &mut dyn Read, index: LogIndex) -> io::Result<()>;
+
+    /// Like [`Self::restore`], for a snapshot whose message bodies are in `files`.
+    fn restore_detached(&self, _reader: &mut dyn Read, _files: &[BodyFileRef], _index: LogIndex) -> io::Result<()> {
+        Err(io::Error::new(io::ErrorKind::InvalidData, "this state has no message bodies"))
+    }
 }
 
 /// An immutable copy of a group's state, for a snapshot or a backup.
@@ -49,9 +80,20 @@ pub(crate) trait FrozenState: Send + Sync {
     /// Returns the sequence number of the last event before this state, or 0 if the group has no events.
     fn seq(&self) -> Seq;
 
-    /// Serializes the state. It is called where blocking is allowed, and first syncs whatever must be durable before
+    /// Serializes the whole state. It is called where blocking is allowed, and first syncs whatever must be durable before
     /// the log is purged.
     fn write_to(&self, out: &mut dyn Write) -> io::Result<()>;
+
+    /// Writes and compacts the files that its snapshot will refer to. The file lock must have been held since the state was
+    /// frozen.
+    fn update_files(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Writes the snapshot for this node's own disk, after [`Self::update_files`].
+    fn write_snapshot(&self, writer: &mut SnapshotWriter) -> io::Result<()> {
+        self.write_to(writer)
+    }
 
     /// Writes bytes that are equal on all replicas with the same state. It leaves out message bodies, and uses no disk.
     fn write_fingerprint(&self, out: &mut dyn Write) -> io::Result<()>;

@@ -1,8 +1,11 @@
-//! The local replica of one shard. Applying an entry also completes pending proposals, wakes inbox readers and spills
-//! message bodies.
+//! The local replica of one shard. Applying an entry also completes pending proposals and wakes inbox readers.
+
+mod bodies;
+mod compaction;
+mod frozen;
 
 use std::collections::HashMap;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -10,21 +13,21 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message as _;
 use rollcall_proto::time::BootTime;
-use rollcall_schema::ids::{Epoch, GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
+use rollcall_schema::ids::{Epoch, GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_schema::node::RetainPredecessor;
 use rollcall_schema::shard::{ShardBatch, ShardOutcome, Stale, shard_outcome};
-use rollcall_state::inbox::{BodyRef, Shard, ShardEffects};
+use rollcall_state::inbox::{Shard, ShardEffects};
+use rollcall_storage::{BodyFileRef, BodyFileSet};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
+use super::body_storage::BodyStorage;
 use super::retained_writers::RetainedWriters;
-use super::spill::{SpillManager, SpillNamespace, SpillReadGuard};
 use crate::node::clock::LogClock;
 use crate::replica::progress::ReplicaProgress;
-use crate::replica::replicated::{FrozenState, ReplicatedState};
-
-/// How much more than its own size an entry spills. It is applied on a worker thread, which must not block for long.
-const MAX_EXTRA_SPILL_BYTES: u64 = 256 << 10;
+use crate::replica::replicated::{FrozenState, ReplicatedState, SnapshotCost};
+use bodies::ReplicaBodies;
+use frozen::FrozenShard;
 
 /// Receives the results of the batches that a shard replica applies.
 pub(crate) trait BatchListener: Send + Sync + 'static {
@@ -55,14 +58,7 @@ pub struct ShardReplica {
     roster_clock: Arc<LogClock>,
     /// The index of the last batch that was applied to `shard`. It is written under that lock.
     last_batch_index: AtomicU64,
-    spill: Arc<SpillManager>,
-    /// This shard's share of `inbox.max_memory`.
-    budget_bytes: u64,
-    /// Where the spilled bodies are stored. A snapshot changes it, but a body id that was looked up before still means
-    /// the same body.
-    namespace: Mutex<SpillNamespace>,
-    /// Whether the last attempt to spill has failed.
-    spill_failed: AtomicBool,
+    bodies: ReplicaBodies,
     /// Set when the shard has moved off this node. Nothing is applied after that.
     is_closed: AtomicBool,
     /// The index of the last applied entry.
@@ -106,7 +102,7 @@ impl ShardReplica {
         shard_id: GroupId,
         me: NodeId,
         listener: Arc<dyn BatchListener>,
-        spill: Arc<SpillManager>,
+        storage: Arc<BodyStorage>,
         budget_bytes: u64,
         roster_clock: Arc<LogClock>,
     ) -> Arc<Self> {
@@ -117,10 +113,7 @@ impl ShardReplica {
             clock: LogClock::default(),
             roster_clock,
             last_batch_index: AtomicU64::new(0),
-            namespace: Mutex::new(spill.new_namespace()),
-            spill,
-            budget_bytes,
-            spill_failed: AtomicBool::new(false),
+            bodies: ReplicaBodies::new(storage, budget_bytes),
             is_closed: AtomicBool::new(false),
             applied: watch::Sender::new(LogIndex(0)),
             progress: Mutex::default(),
@@ -195,6 +188,10 @@ impl ShardReplica {
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         self.applied.send_modify(|_| {});
+        self.wake_all_readers();
+    }
+
+    fn wake_all_readers(&self) {
         self.readers.lock().values().for_each(|filled| filled.notify_one());
     }
 
@@ -223,19 +220,6 @@ impl ShardReplica {
 
     pub(crate) fn record_overflowed(&self, client_id: Arc<str>, incarnation: Epoch) {
         self.overflowed.lock().push((client_id, incarnation));
-    }
-
-    /// Returns a message body from memory or from the spill store. Fails with `NotFound` if it was removed after it was
-    /// looked up.
-    pub(crate) fn load_body(&self, body: BodyRef) -> io::Result<Bytes> {
-        match body {
-            BodyRef::Memory(bytes) => Ok(bytes),
-            BodyRef::Spilled(id) => self.spill.get(self.namespace(), id),
-        }
-    }
-
-    fn namespace(&self) -> SpillNamespace {
-        *self.namespace.lock()
     }
 
     /// Returns the stored outcomes of an applied batch. If it is no longer its node's last batch, a later epoch has
@@ -267,62 +251,43 @@ impl ShardReplica {
         for (client_id, incarnation) in &effects.overflowed_sessions {
             self.record_overflowed(client_id.clone(), *incarnation);
         }
-        self.spill.release(self.namespace(), &effects.freed_spilled_bodies);
     }
 
-    /// Returns the oldest bodies that must be spilled for `shard` to be within its memory budget, but at most about
-    /// `max_bytes` of them.
-    fn excess_bodies(&self, shard: &Shard, max_bytes: u64) -> Vec<(u64, Bytes)> {
-        // The index cannot be spilled, so it reduces the budget for bodies. But the newest bodies keep a quarter, or
-        // every live message would be written to disk and read back.
-        let budget = self.budget_bytes.saturating_sub(shard.index_memory_bytes()).max(self.budget_bytes / 4);
-        match shard.body_memory_bytes().saturating_sub(budget) {
-            0 => Vec::new(),
-            excess_bytes => shard.spill_candidates(max_bytes.min(excess_bytes + budget / 16)),
-        }
-    }
-
-    /// Spills bodies, and then calls `mark_spilled` to drop them from memory. The shard must not be locked during the
-    /// write, because that would block every thread that reads it.
-    fn spill_bodies(
-        &self,
-        namespace: SpillNamespace,
-        bodies: &[(u64, Bytes)],
-        mark_spilled: impl FnOnce(&[u64]) -> Vec<u64>,
-    ) {
-        if !bodies.is_empty() && self.try_spill(namespace, bodies) {
-            let ids: Vec<u64> = bodies.iter().map(|(id, _)| *id).collect();
-            let gone = mark_spilled(&ids);
-            self.spill.release(namespace, &gone);
-        }
-    }
-
-    /// Writes bodies to the spill store, and returns whether that worked. If not, they stay in memory. Only the first
-    /// failure in a row is logged, because disk problems are reported elsewhere.
-    fn try_spill(&self, namespace: SpillNamespace, bodies: &[(u64, Bytes)]) -> bool {
-        let result = self.spill.put(namespace, bodies);
-        let failed_before = self.spill_failed.swap(result.is_err(), Ordering::Relaxed);
-        if let Err(error) = &result
-            && !failed_before
+    /// Replaces the state by that of a snapshot at `index`, once the rest of `reader` has shown that it is intact.
+    fn install(&self, shard: Shard, files: BodyFileSet, reader: &mut dyn Read, index: LogIndex) -> io::Result<()> {
+        io::copy(reader, &mut io::sink())?;
         {
-            tracing::error!(shard = self.shard_id.0, %error, "failed to spill messages; keeping them in memory");
+            let mut current = self.shard.write();
+            self.last_batch_index.store(index.0, Ordering::Release);
+            *current = shard;
+            self.clock.observe(current.time());
+            self.bodies.replace_files(&mut current, files, 0);
         }
-        result.is_ok()
+        self.bodies.kept_garbage_bytes.store(0, Ordering::Relaxed);
+        // The size of the index is known only now.
+        self.spill_excess();
+        // The snapshot may include this node's batch in flight.
+        if let Some((epoch, number, outcomes)) = self.shard().last_outcomes(self.me.0) {
+            self.listener.on_batch_applied(NodeEpoch(epoch), number, index, outcomes, &[]);
+        }
+        self.wake_all_readers();
+        self.handoffs.notify_one();
+        self.mark_applied(index);
+        Ok(())
     }
 }
 
 impl ReplicatedState for ShardReplica {
     fn apply(&self, index: LogIndex, time: LogTime, batch: &Bytes) -> io::Result<()> {
-        let max_spill_bytes = batch.len() as u64 + MAX_EXTRA_SPILL_BYTES;
         let batch = ShardBatch::decode(batch.clone()).map_err(io::Error::other)?;
-        let (effects, excess) = {
+        let effects = {
             let mut shard = self.shard.write();
             self.last_batch_index.store(index.0, Ordering::Release);
             let effects = shard.apply(time, &batch);
             self.clock.observe(shard.time());
-            (effects, self.excess_bodies(&shard, max_spill_bytes))
+            self.bodies.evict(&mut shard);
+            effects
         };
-        self.spill_bodies(self.namespace(), &excess, |ids| self.shard.write().mark_spilled(ids));
         self.apply_effects(&effects);
         if effects.has_undelivered() {
             self.listener.on_undelivered(batch.node(), batch.node_epoch(), &effects);
@@ -358,76 +323,37 @@ impl ReplicatedState for ShardReplica {
         self.shard().body_bytes()
     }
 
+    fn snapshot_cost(&self) -> SnapshotCost {
+        self.estimate_snapshot_cost()
+    }
+
+    fn needs_spill(&self) -> bool {
+        self.excess_memory_bytes().is_some()
+    }
+
+    fn spill(&self) {
+        self.spill_excess();
+    }
+
     fn check_invariants(&self) {
         self.shard().check_invariants();
     }
 
     fn freeze(self: Arc<Self>) -> Box<dyn FrozenState> {
-        // Take the guard first, so that bodies which are freed after the copy stay readable.
-        let read_guard = self.spill.read_guard();
-        let shard = self.shard().clone();
-        Box::new(FrozenShard { shard, namespace: self.namespace(), spill: self.spill.clone(), _read_guard: read_guard })
+        Box::new(FrozenShard::new(self))
     }
 
-    fn restore(&self, mut reader: &mut dyn Read, index: LogIndex) -> io::Result<()> {
-        let namespace = self.spill.new_namespace();
-        // The state that is being replaced stays in memory until the new one is complete.
-        let free_bytes = self.budget_bytes.saturating_sub(self.shard().body_memory_bytes()).max(self.budget_bytes / 8);
-        let shard = Shard::read_spilling(&mut reader, free_bytes, &mut |bodies| self.try_spill(namespace, bodies));
-        let read = shard.map_err(io::Error::other).and_then(|shard| {
-            io::copy(reader, &mut io::sink())?;
-            Ok(shard)
-        });
-        let mut shard = read.inspect_err(|_| self.spill.remove_namespace(namespace))?;
-        // The size of the index is known only now. This thread may block, unlike the one that applies the next entry.
-        let excess = self.excess_bodies(&shard, u64::MAX);
-        self.spill_bodies(namespace, &excess, |ids| shard.mark_spilled(ids));
-        let old = {
-            let mut current = self.shard.write();
-            self.last_batch_index.store(index.0, Ordering::Release);
-            *current = shard;
-            self.clock.observe(current.time());
-            std::mem::replace(&mut *self.namespace.lock(), namespace)
-        };
-        self.spill.remove_namespace(old);
-        // The snapshot may include this node's batch in flight.
-        if let Some((epoch, number, outcomes)) = self.shard().last_outcomes(self.me.0) {
-            self.listener.on_batch_applied(NodeEpoch(epoch), number, index, outcomes, &[]);
-        }
-        self.readers.lock().values().for_each(|filled| filled.notify_one());
-        self.handoffs.notify_one();
-        self.mark_applied(index);
-        Ok(())
-    }
-}
-
-impl Drop for ShardReplica {
-    fn drop(&mut self) {
-        self.spill.remove_namespace(self.namespace());
-    }
-}
-
-/// A copy of a shard for a snapshot or a backup.
-struct FrozenShard {
-    shard: Shard,
-    namespace: SpillNamespace,
-    spill: Arc<SpillManager>,
-    /// Keeps the spilled bodies readable while this copy exists.
-    _read_guard: SpillReadGuard,
-}
-
-impl FrozenState for FrozenShard {
-    /// Returns 0, because shards generate no events.
-    fn seq(&self) -> Seq {
-        Seq(0)
+    fn restore(&self, reader: &mut dyn Read, index: LogIndex) -> io::Result<()> {
+        let (shard, files) = self.read_self_contained(reader)?;
+        self.bodies.inline_bytes.store(shard.body_bytes(), Ordering::Relaxed);
+        self.install(shard, files, reader, index)
     }
 
-    fn write_to(&self, mut out: &mut dyn Write) -> io::Result<()> {
-        self.shard.write_to(&mut out, &|id| self.spill.get(self.namespace, id))
-    }
-
-    fn write_fingerprint(&self, mut out: &mut dyn Write) -> io::Result<()> {
-        self.shard.write_without_bodies_to(&mut out)
+    fn restore_detached(&self, mut reader: &mut dyn Read, files: &[BodyFileRef], index: LogIndex) -> io::Result<()> {
+        let files = self.bodies.storage.store.set_of(files)?;
+        let shard = Shard::read_detached(&mut reader)?;
+        self.bodies.inline_bytes.store(0, Ordering::Relaxed);
+        self.install(shard, files, reader, index)
     }
 }
 

@@ -24,6 +24,8 @@ impl ShardRouter {
     }
 
     async fn catch_up_with(&self, shard: GroupId) {
+        // Loading a large replica takes a while, and on a single node the shard has no leader until then.
+        self.wait_applied(shard, LogIndex(0)).await;
         if let Ok(index) = self.read_index(shard).await {
             self.wait_applied(shard, index).await;
         }

@@ -13,6 +13,7 @@ use rollcall_state::message::{self, QueueStamp};
 use rollcall_util::clock::boottime;
 use rollcall_util::retry::{Backoff, retry_blocking};
 
+use crate::replica::body_storage::is_damaged_body;
 use crate::replica::shard::ShardReplica;
 use crate::transport::peers::MAX_BATCH_BYTES;
 
@@ -117,10 +118,10 @@ impl ShardReplica {
     }
 
     /// Returns up to `limit` messages after the position `after`, and whether some were left out to limit the total
-    /// size.
+    /// size. The messages end before one whose file is damaged, and its repair wakes the reader.
     ///
     /// # Errors
-    /// If a spilled message cannot be read back.
+    /// If a message cannot be read from its file for another reason.
     pub(crate) fn read_inbox(
         &self,
         client_id: &str,
@@ -135,7 +136,10 @@ impl ShardReplica {
             let mut bytes = 0;
             let mut read = Vec::new();
             for waiting in waiting {
-                let message = self.inbox_message(waiting, clock)?;
+                let message = match self.inbox_message(waiting, clock) {
+                    Err(error) if is_damaged_body(&error) => return Ok((read, false)),
+                    message => message?,
+                };
                 bytes += message.message.as_ref().map_or(0, |message| message.memory_bytes());
                 read.push(message);
                 if bytes >= MAX_BATCH_BYTES {
@@ -165,7 +169,7 @@ impl ShardReplica {
     /// least one. With `before`, later writes are left out.
     ///
     /// # Errors
-    /// As [`Self::read_inbox`].
+    /// If a message cannot be read from its file.
     pub(crate) fn read_retained(
         &self,
         filter: &str,
@@ -193,7 +197,7 @@ impl ShardReplica {
     fn load_message(&self, body: BodyRef, expires_at: Option<BootTime>) -> io::Result<(Arc<Message>, QueueStamp)> {
         let bytes = self.load_body(body)?;
         let message = message::from_stamped_body(bytes, expires_at).map(|(message, stamp)| (Arc::new(message), stamp));
-        message.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "failed to decode stored message"))
+        message.ok_or_else(|| io::Error::other("failed to decode stored message"))
     }
 }
 

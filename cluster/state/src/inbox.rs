@@ -14,11 +14,12 @@
 //!
 //! [`Shard::apply`] is a pure function of the log: the same entries give the same state on every replica. It uses no
 //! clock (time comes with the entry), no random numbers and no hash order. Whether a message body is in memory or
-//! spilled to disk is local to each node, and is not part of that state.
+//! in a file is local to each node, and is not part of that state.
 //!
 //! The collections are copy-on-write, so cloning a shard for a snapshot copies only pointers.
 
 mod bodies;
+mod body_table;
 mod effects;
 mod entries;
 mod extras;
@@ -42,12 +43,12 @@ mod topics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rollcall_schema::shard::{
     DeadlineExceeded, Handoff, ProposerRecord, ShardBatch, ShardCommand, shard_command, shard_outcome,
 };
 
-pub use bodies::BodyRef;
+pub use bodies::{BodyRef, BodyStore, BodyTotals};
+pub use body_table::{AttachedSize, BodyAttacher, BodyDetacher, BodySink};
 pub use effects::ShardEffects;
 pub use origins::{OriginKey, OriginMark};
 pub use queue::{Inbox, InboxEntry, MAX_INBOX_PACKET_ID, packet_id};
@@ -55,7 +56,6 @@ pub use read::{PendingHandoff, QueuedMessage};
 pub use reshard::Resharded;
 pub use retained::{RetainedItem, RetainedPage};
 
-use bodies::BodyStore;
 use effects::{done, stale, wrap_outcome};
 use origins::HandoffDeduplicator;
 use retained_order::OutdatedRetainedDetector;
@@ -179,13 +179,13 @@ impl Shard {
             Some(Kind::Acknowledge(acknowledge)) => self.acknowledge(acknowledge, effects),
             Some(Kind::ReceiveQos2(receive)) => self.receive_qos2(receive, effects),
             Some(Kind::CompleteQos2(complete)) => self.complete_qos2(complete),
-            Some(Kind::ConfirmHandoffs(confirm)) => self.confirm_handoffs(confirm, effects),
+            Some(Kind::ConfirmHandoffs(confirm)) => self.confirm_handoffs(confirm),
             Some(Kind::Retain(retain)) => self.retain(retain, effects),
             Some(Kind::Close(close)) => self.close(close, effects),
             Some(Kind::Sweep(sweep)) => self.sweep(sweep, effects),
             Some(Kind::ForgetOrigins(forget)) => done(self.origins.forget(forget)),
             Some(Kind::TakeFromGroup(take)) => self.take_from_group(take, effects),
-            Some(Kind::PurgeGroup(purge)) => self.purge_group(purge, effects),
+            Some(Kind::PurgeGroup(purge)) => self.purge_group(purge),
             Some(Kind::ReleaseClaim(release)) => self.release_claim(release),
             Some(Kind::MoveDeadLetter(letter)) => self.move_dead_letter(letter, effects),
             Some(Kind::RetryDeadLetters(retry)) => self.retry_dead_letters(retry, effects),
@@ -200,34 +200,18 @@ impl Shard {
         expires_in_ms.map_or(LogTime::NEVER, |millis| self.time.after(millis).max(LogTime(1)))
     }
 
-    /// Returns the total size of all message bodies, in memory or spilled.
+    /// Returns the total size of all message bodies, in memory or in files.
     pub fn body_bytes(&self) -> u64 {
-        self.bodies.total_bytes()
+        self.bodies.totals().bytes
     }
 
-    /// Returns the size of the message bodies that are in memory.
-    pub fn body_memory_bytes(&self) -> u64 {
-        self.bodies.memory_bytes()
+    pub fn bodies(&self) -> &BodyStore {
+        &self.bodies
     }
 
-    /// Returns the memory used by inbox entries and by the index of bodies. It cannot be freed by spilling.
-    pub fn index_memory_bytes(&self) -> u64 {
-        self.bodies.index_memory_bytes()
-    }
-
-    /// Returns the oldest in-memory bodies with their ids, until they add up to `bytes`.
-    ///
-    /// The same bodies are returned again until they are passed to [`Self::mark_spilled`].
-    pub fn spill_candidates(&self, bytes: u64) -> Vec<(u64, Bytes)> {
-        self.bodies.spill_candidates(bytes)
-    }
-
-    /// Drops bodies from memory after the caller has written them to disk.
-    ///
-    /// Returns the ids of those that were freed in the meantime. The caller must delete these from disk, as they do not
-    /// appear in [`ShardEffects::freed_spilled_bodies`].
-    pub fn mark_spilled(&mut self, ids: &[u64]) -> Vec<u64> {
-        self.bodies.mark_spilled(ids)
+    /// Gives access to where the bodies are. The replicated state cannot be changed through it.
+    pub fn bodies_mut(&mut self) -> &mut BodyStore {
+        &mut self.bodies
     }
 }
 

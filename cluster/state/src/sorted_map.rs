@@ -160,6 +160,15 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         shrink_deque(&mut self.chunks);
     }
 
+    /// Removes all keys below `key`, and copies at most one chunk.
+    pub fn remove_below(&mut self, key: &K) {
+        let Some(chunk_index) = self.find_chunk(key) else { return };
+        self.len -= self.chunks.drain(..chunk_index).map(|chunk| chunk.items.len()).sum::<usize>();
+        while let Some(first) = self.first().map(|(first, _)| first.clone()).filter(|first| first < key) {
+            self.remove(&first);
+        }
+    }
+
     pub fn clear(&mut self) {
         *self = SortedMap::default();
     }

@@ -2,7 +2,7 @@
 //! to.
 //!
 //! ```text
-//! rollcall data format 1
+//! rollcall data format 2
 //! node-id 00000000000000f7
 //! cluster fleet
 //! node node-0
@@ -16,7 +16,10 @@ use std::path::Path;
 
 use super::error::{DataDirError, DataDirIdentity};
 
-const FORMAT_VERSION: u32 = 1;
+/// The format of a new directory. Every released version opens it.
+pub(super) const INITIAL_FORMAT: u32 = 1;
+/// The format in which snapshots may refer to body files, and the highest that this version knows.
+pub(super) const BODY_FILES_FORMAT: u32 = 2;
 const FORMAT_LINE_PREFIX: &str = "rollcall data format ";
 /// More than the size of the file with the longest names.
 const MAX_META_BYTES: usize = 1024;
@@ -24,6 +27,7 @@ const MAX_META_BYTES: usize = 1024;
 /// The contents of the meta file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct DataDirMeta {
+    pub(super) format: u32,
     pub(super) node_id: u64,
     pub(super) identity: DataDirIdentity,
 }
@@ -33,8 +37,8 @@ impl DataDirMeta {
     pub(super) fn render(&self) -> String {
         let DataDirIdentity { cluster, node } = &self.identity;
         let mut text = format!(
-            "{FORMAT_LINE_PREFIX}{FORMAT_VERSION}\nnode-id {:016x}\ncluster {cluster}\nnode {node}\n",
-            self.node_id
+            "{FORMAT_LINE_PREFIX}{}\nnode-id {:016x}\ncluster {cluster}\nnode {node}\n",
+            self.format, self.node_id
         );
         let crc = crc32fast::hash(text.as_bytes());
         text.push_str(&format!("crc32 {crc:08x}\n"));
@@ -62,19 +66,19 @@ impl DataDirMeta {
             .and_then(|line| line.strip_prefix(FORMAT_LINE_PREFIX))
             .and_then(|format| format.parse().ok())
             .ok_or_else(damaged)?;
-        if found > FORMAT_VERSION {
-            return Err(DataDirError::NewerFormat { path: path.to_path_buf(), found, known: FORMAT_VERSION });
+        if found > BODY_FILES_FORMAT {
+            return Err(DataDirError::NewerFormat { path: path.to_path_buf(), found, known: BODY_FILES_FORMAT });
         }
-        let meta = DataDirMeta::parse_fields(text).ok_or_else(damaged)?;
+        let meta = DataDirMeta::parse_fields(found, text).ok_or_else(damaged)?;
         // Comparing with a fresh rendering verifies the checksum and every other byte.
         if meta.render() == text { Ok(meta) } else { Err(damaged()) }
     }
 
-    fn parse_fields(text: &str) -> Option<DataDirMeta> {
+    fn parse_fields(format: u32, text: &str) -> Option<DataDirMeta> {
         let mut lines = text.lines().skip(1);
         let node_id = u64::from_str_radix(lines.next()?.strip_prefix("node-id ")?, 16).ok()?;
         let cluster = lines.next()?.strip_prefix("cluster ")?.to_owned();
         let node = lines.next()?.strip_prefix("node ")?.to_owned();
-        Some(DataDirMeta { node_id, identity: DataDirIdentity { cluster, node } })
+        Some(DataDirMeta { format, node_id, identity: DataDirIdentity { cluster, node } })
     }
 }

@@ -21,13 +21,18 @@ const DIVERGED_FILE: &str = "diverged";
 pub struct RepairMarker {
     dir: PathBuf,
     /// The directories whose contents other nodes also have, starting with the Raft log.
-    replicated_dirs: [PathBuf; 4],
+    replicated_dirs: [PathBuf; 5],
 }
 
 impl RepairMarker {
     pub(super) fn new(data_dir: &DataDir) -> Self {
-        let replicated_dirs =
-            [data_dir.raft_log_dir(), data_dir.snapshots_dir(), data_dir.events_dir(), data_dir.presence_dir()];
+        let replicated_dirs = [
+            data_dir.raft_log_dir(),
+            data_dir.snapshots_dir(),
+            data_dir.bodies_dir(),
+            data_dir.events_dir(),
+            data_dir.presence_dir(),
+        ];
         RepairMarker { dir: data_dir.path().to_owned(), replicated_dirs }
     }
 
@@ -81,7 +86,7 @@ impl RepairMarker {
         marker::remove(&self.dir.join(DIVERGED_FILE))
     }
 
-    /// Sets the Raft log, the snapshots, the event log and the presence history aside, and marks the node as being
+    /// Sets the Raft log, the snapshots, the body files, the event log and the presence history aside, and marks the node as being
     /// repaired. It keeps its identity and its other files.
     ///
     /// # Errors

@@ -25,9 +25,9 @@ use page_cache::PageCache;
 const DEFAULT_DISK_BYTES: u64 = 128 << 20;
 const MAX_SYNC_LATENCY_MS: u64 = 6;
 const HANG_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The directory of the spilled bodies, which need not survive a restart. sled's own threads write them at unpredictable
-/// times, so they neither take space nor fail.
-const SPILL_DIR: &str = "bodies";
+/// The directory of the index of the body files, which need not survive a restart. sled's own threads write it at
+/// unpredictable times, so it neither takes space nor fails.
+const BODY_INDEX_DIR: &str = "body-index";
 /// A file whose size depends on the real CPU time.
 const ACTIVITY_FILE: &str = "activity";
 
@@ -195,7 +195,7 @@ fn used_bytes(dir: &Path) -> io::Result<u64> {
     let mut sum = 0;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.file_name() != SPILL_DIR && entry.file_name() != ACTIVITY_FILE {
+        if entry.file_name() != BODY_INDEX_DIR && entry.file_name() != ACTIVITY_FILE {
             let metadata = entry.metadata()?;
             sum += if metadata.is_dir() { used_bytes(&entry.path())? } else { metadata.len() };
         }

@@ -11,14 +11,17 @@ use openraft::{EntryPayload, OptionalSend};
 use prost::Message as _;
 use rollcall_schema::ids::{GroupId, LogIndex};
 use rollcall_schema::node as wire;
+use rollcall_state::inbox::{AttachedSize, BodyAttacher};
 use rollcall_storage::{SnapshotStore, StoredSnapshot};
 use rollcall_util::open_files;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::state_capture::StateCapture;
 use super::types::{LogId, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig};
 use super::wire::{decode_snapshot_meta, encode_snapshot_meta};
 use crate::consensus::groups::group_name;
 use crate::node::blocking::run_blocking;
+use crate::replica::body_storage::BodyStorage;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 
 pub type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
@@ -34,13 +37,23 @@ impl SnapshotFile {
         SnapshotFile { stored }
     }
 
-    /// Returns the size of the serialized state in bytes.
-    pub(crate) fn size_bytes(&self) -> u64 {
-        self.stored.len
-    }
-
     pub fn open(&self) -> io::Result<impl Read + use<>> {
         self.stored.open()
+    }
+
+    /// Opens the snapshot in its self-contained form, and returns its size too. It does blocking I/O.
+    pub(crate) fn open_for_transfer(
+        &self,
+        bodies: Arc<BodyStorage>,
+    ) -> io::Result<(Box<dyn Read + Send>, AttachedSize)> {
+        let data = self.stored.open()?;
+        let Some(listed) = &self.stored.body_files else {
+            return Ok((Box::new(data), AttachedSize { total_bytes: self.stored.len, body_ranges: Vec::new() }));
+        };
+        let mut files = bodies.store.set_of(listed)?.reader();
+        let size = AttachedSize::of(self.stored.open()?)?;
+        let fetch = move |id| files.read(id).inspect_err(|error| bodies.report_read_error(error));
+        Ok((Box::new(BodyAttacher::new(data, fetch)?), size))
     }
 
     /// Returns the snapshot's metadata in its wire format.
@@ -53,8 +66,12 @@ impl SnapshotFile {
         decode_snapshot_meta(&self.wire_meta()?).map_err(io::Error::other)
     }
 
-    fn restore(&self, state: &dyn ReplicatedState, index: LogIndex) -> io::Result<()> {
-        state.restore(&mut BufReader::with_capacity(1 << 20, self.open()?), index)
+    pub(crate) fn restore(&self, state: &dyn ReplicatedState, index: LogIndex) -> io::Result<()> {
+        let mut reader = BufReader::with_capacity(1 << 20, self.open()?);
+        match &self.stored.body_files {
+            Some(files) => state.restore_detached(&mut reader, files, index),
+            None => state.restore(&mut reader, index),
+        }
     }
 }
 
@@ -63,6 +80,8 @@ pub struct RaftGroupStateMachine {
     group: GroupId,
     state: Arc<dyn ReplicatedState>,
     pub(crate) capture: Arc<StateCapture>,
+    /// Held while the body files of the state are changed: by a spill, a snapshot or a repair.
+    pub(crate) file_lock: Arc<Mutex<()>>,
     snapshots: SnapshotStore,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -86,6 +105,7 @@ impl RaftGroupStateMachine {
             group,
             state,
             capture,
+            file_lock: Arc::default(),
             snapshots,
             applied: None,
             membership,
@@ -167,6 +187,11 @@ impl RaftStateMachine<TypeConfig> for RaftGroupStateMachine {
             if let Some(responder) = responder {
                 responder.send(());
             }
+            if self.state.needs_spill() {
+                let _file_guard = self.file_lock.lock().await;
+                let state = self.state.clone();
+                run_blocking(move || state.spill()).await?;
+            }
         }
         // openraft's apply task outlives its shutdown, so it can read the log of a shard that has just been removed.
         // Success would claim that the entries were applied, which openraft asserts in debug builds.
@@ -174,9 +199,10 @@ impl RaftStateMachine<TypeConfig> for RaftGroupStateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> RaftGroupSnapshotBuilder {
+        let file_guard = self.file_lock.clone().lock_owned().await;
         RaftGroupSnapshotBuilder {
             group: self.group,
-            frozen: Arc::from(self.state.clone().freeze()),
+            frozen: Some((self.state.clone().freeze(), file_guard)),
             snapshots: self.snapshots.clone(),
             meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
         }
@@ -185,7 +211,9 @@ impl RaftStateMachine<TypeConfig> for RaftGroupStateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
         let state = self.state.clone();
         let index = last_index_of(meta);
+        let file_guard = self.file_lock.lock().await;
         run_blocking(move || snapshot.restore(&*state, LogIndex(index))).await??;
+        drop(file_guard);
         self.adopt_snapshot_meta(meta);
         Ok(())
     }
@@ -199,7 +227,8 @@ impl RaftStateMachine<TypeConfig> for RaftGroupStateMachine {
 /// Writes a frozen copy of the state as a snapshot, while further entries are applied.
 pub struct RaftGroupSnapshotBuilder {
     group: GroupId,
-    frozen: Arc<dyn FrozenState>,
+    /// The state, with the file lock. `None` once the snapshot has been built.
+    frozen: Option<(Box<dyn FrozenState>, OwnedMutexGuard<()>)>,
     snapshots: SnapshotStore,
     meta: SnapshotMeta,
 }
@@ -208,14 +237,18 @@ impl RaftSnapshotBuilder<TypeConfig> for RaftGroupSnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
-        let frozen = self.frozen.clone();
+        let (mut frozen, file_guard) =
+            self.frozen.take().ok_or_else(|| io::Error::other("the snapshot is built already"))?;
         let snapshots = self.snapshots.clone();
         let meta = self.meta.clone();
         let encoded_meta = encode_snapshot_meta(&meta, frozen.seq()).encode_to_vec();
         let index = last_index_of(&meta);
         let write = move || {
+            // The writer comes first, because the scheduler learns of a failure by its being dropped.
             let mut writer = snapshots.begin()?;
-            frozen.write_to(&mut writer)?;
+            frozen.update_files()?;
+            drop(file_guard);
+            frozen.write_snapshot(&mut writer)?;
             writer.finish(index, &encoded_meta)
         };
         match run_blocking(write).await? {

@@ -160,11 +160,20 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let wire_meta =
             snapshot.snapshot.wire_meta().map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
+        let bodies = self.env.bodies.clone();
+        let opened = run_blocking(move || snapshot.snapshot.open_for_transfer(bodies)).await.flatten();
+        let (reader, size) = opened.map_err(|error| {
+            self.env.damage.suspected.notify_one();
+            StreamingError::Network(NetworkError::new(&error))
+        })?;
+        let body_ranges =
+            size.body_ranges.into_iter().map(|(last_id, size_bytes)| wire::BodyRange { last_id, size_bytes });
         let header = wire::SnapshotTransferHeader {
             group: self.group.0,
             vote: Some(encode_vote(&vote)),
             meta: Some(wire_meta),
-            size_bytes: snapshot.snapshot.size_bytes(),
+            size_bytes: size.total_bytes,
+            body_ranges: body_ranges.collect(),
             event_source_address: self.env.rpc_address.clone(),
             to: self.id.0,
         };
@@ -176,7 +185,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         let (tx, rx) = tokio::sync::mpsc::channel(MAX_BUFFERED_SNAPSHOT_CHUNKS);
         let env = self.env.clone();
         let reading = tokio::spawn(async move {
-            send_chunks(snapshot.snapshot, header, tx).await.inspect_err(|_| env.damage.suspected.notify_one())
+            send_chunks(reader, header, tx).await.inspect_err(|_| env.damage.suspected.notify_one())
         });
         let sending = client.snapshot(ReceiverStream::new(rx));
         let reply = tokio::select! {
@@ -219,14 +228,13 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     }
 }
 
-/// Reads a snapshot file and sends it in chunks. The first one carries `header`, and an empty one ends the stream.
+/// Reads a snapshot and sends it in chunks. The first one carries `header`, and an empty one ends the stream.
 async fn send_chunks(
-    file: SnapshotFile,
+    mut reader: Box<dyn io::Read + Send>,
     header: wire::SnapshotTransferHeader,
     to: tokio::sync::mpsc::Sender<wire::SnapshotChunk>,
 ) -> io::Result<()> {
     let mut chunk = wire::SnapshotChunk { header: Some(header), data: bytes::Bytes::new() };
-    let mut reader = run_blocking(move || file.open()).await??;
     loop {
         let reading = move || {
             let mut data = vec![0; SNAPSHOT_CHUNK_BYTES];

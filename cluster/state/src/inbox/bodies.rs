@@ -1,33 +1,62 @@
 //! Reference-counted storage of a shard's message bodies.
 //!
 //! A body is an encoded message. It is stored once, however many inboxes, retained topics and handoffs refer to it.
+//!
+//! A new body is *unsaved*: only memory and the log have it. The node later saves bodies to files, oldest first, and may
+//! then evict them from memory. How far that has come is local to the node, and is not part of the replicated state.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 use rollcall_schema::ids::LogTime;
 
-use super::effects::ShardEffects;
 use super::entries::MemoryMeter;
 use crate::sorted_map::SortedMap;
+
+/// An allocator rounds a size up by at most this fraction (1/N) of it.
+const ALLOCATOR_ROUNDING_DIVISOR: u64 = 4;
 
 /// A message body as readers get it: either its bytes, or the id under which to load them from disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BodyRef {
     Memory(Bytes),
-    /// The id under which this node has spilled the bytes to disk.
+    /// The id under which this node has saved the bytes to a file.
     Spilled(u64),
 }
 
-/// Where the bytes of a body are. This is local to the node: it is neither compared between replicas nor written to
-/// snapshots.
-#[derive(Debug, Clone)]
-enum BodyLocation {
-    Memory(Bytes),
-    Spilled,
+/// The number and size of some bodies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct BodyTotals {
+    pub count: u64,
+    pub bytes: u64,
 }
 
-/// A message body with its expiry and reference count.
+impl BodyTotals {
+    fn add(&mut self, len: usize) {
+        self.count += 1;
+        self.bytes += len as u64;
+    }
+
+    fn subtract(&mut self, len: usize) {
+        self.count -= 1;
+        self.bytes -= len as u64;
+    }
+
+    /// Returns the memory that these bodies take at most while their bytes are in it.
+    pub fn memory_bytes(self) -> u64 {
+        self.bytes + self.bytes / ALLOCATOR_ROUNDING_DIVISOR + self.count * size_of::<(u64, Bytes)>() as u64
+    }
+}
+
+impl FromIterator<usize> for BodyTotals {
+    fn from_iter<I: IntoIterator<Item = usize>>(lens: I) -> Self {
+        let mut totals = BodyTotals::default();
+        lens.into_iter().for_each(|len| totals.add(len));
+        totals
+    }
+}
+
+/// What the replicated state knows about a body, apart from its bytes.
 #[derive(Debug, Clone)]
 pub(super) struct StoredBody {
     /// When the message expires, or [`LogTime::NEVER`].
@@ -36,21 +65,21 @@ pub(super) struct StoredBody {
     pub ref_count: u32,
     /// The size of the encoded message, in bytes.
     pub len: u32,
-    location: BodyLocation,
 }
 
 /// All message bodies of a shard, by id.
 #[derive(Debug, Clone)]
-pub(super) struct BodyStore {
+pub struct BodyStore {
     bodies: SortedMap<u64, StoredBody>,
+    /// The bytes of all unsaved bodies, and of the newest saved ones.
+    in_memory: SortedMap<u64, Bytes>,
     /// The id of the next body. Ids are consecutive, and the same on every replica.
     next_id: u64,
-    /// The size of all bodies, in memory or spilled.
-    total_bytes: u64,
-    /// The size of the bodies in memory.
-    memory_bytes: u64,
-    /// All bodies with a lower id are spilled, so the search for more starts here.
-    spill_cursor: u64,
+    /// All bodies with a lower id are saved.
+    first_unsaved_id: u64,
+    totals: BodyTotals,
+    memory_totals: BodyTotals,
+    unsaved_totals: BodyTotals,
     /// Counts the memory of the inbox entries that refer to the bodies.
     entry_memory: MemoryMeter,
 }
@@ -82,9 +111,9 @@ impl<'a> LazyBody<'a> {
     }
 
     /// Drops the temporary reference. The body is freed unless something else refers to it by now.
-    pub fn release(self, bodies: &mut BodyStore, effects: &mut ShardEffects) {
+    pub fn release(self, bodies: &mut BodyStore) {
         if let Some(body) = self.body_id {
-            bodies.release(body, &mut effects.freed_spilled_bodies);
+            bodies.release(body);
         }
     }
 }
@@ -94,10 +123,12 @@ impl Default for BodyStore {
         // Id 0 means "no body".
         BodyStore {
             bodies: SortedMap::default(),
+            in_memory: SortedMap::default(),
             next_id: 1,
-            total_bytes: 0,
-            memory_bytes: 0,
-            spill_cursor: 1,
+            first_unsaved_id: 1,
+            totals: BodyTotals::default(),
+            memory_totals: BodyTotals::default(),
+            unsaved_totals: BodyTotals::default(),
             entry_memory: MemoryMeter::default(),
         }
     }
@@ -112,147 +143,188 @@ impl StoredBody {
     pub fn is_expired(&self, now: LogTime) -> bool {
         self.expires_at != LogTime::NEVER && self.expires_at <= now
     }
-
-    /// Returns how a reader gets the bytes of this body, which has the given `id`.
-    pub fn to_ref(&self, id: u64) -> BodyRef {
-        match &self.location {
-            BodyLocation::Memory(bytes) => BodyRef::Memory(bytes.clone()),
-            BodyLocation::Spilled => BodyRef::Spilled(id),
-        }
-    }
 }
 
+/// The replicated part.
 impl BodyStore {
     /// Stores a body with one reference, which belongs to the caller, and returns its id.
     ///
     /// The bytes are copied, because `message` may be a slice of a whole log entry that would otherwise stay in memory.
-    pub fn store(&mut self, message: &[u8], expires_at: LogTime) -> u64 {
+    pub(super) fn store(&mut self, message: &[u8], expires_at: LogTime) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
-        self.insert_body(id, Bytes::copy_from_slice(message), expires_at, 1);
+        self.insert_unsaved(id, Bytes::copy_from_slice(message), expires_at, 1);
         id
     }
 
-    fn insert_body(&mut self, id: u64, message: Bytes, expires_at: LogTime, ref_count: u32) {
-        self.total_bytes += message.len() as u64;
-        self.memory_bytes += message.len() as u64;
-        let len = message.len() as u32;
-        self.bodies.insert(id, StoredBody { expires_at, ref_count, len, location: BodyLocation::Memory(message) });
+    fn insert_unsaved(&mut self, id: u64, message: Bytes, expires_at: LogTime, ref_count: u32) {
+        self.totals.add(message.len());
+        self.memory_totals.add(message.len());
+        self.unsaved_totals.add(message.len());
+        self.bodies.insert(id, StoredBody { expires_at, ref_count, len: message.len() as u32 });
+        self.in_memory.insert(id, message);
     }
 
-    pub fn get(&self, id: u64) -> Option<&StoredBody> {
+    pub(super) fn get(&self, id: u64) -> Option<&StoredBody> {
         self.bodies.get(&id)
     }
 
-    pub fn add_ref(&mut self, id: u64) {
-        if let Some(body) = self.bodies.get_mut(&id) {
-            body.ref_count += 1;
-        }
+    /// Returns how a reader gets the bytes of a body that exists.
+    pub fn to_ref(&self, id: u64) -> BodyRef {
+        self.in_memory.get(&id).map_or(BodyRef::Spilled(id), |bytes| BodyRef::Memory(bytes.clone()))
     }
 
-    /// Drops one reference. The last one frees the body, and adds its id to `freed` if it was spilled.
-    pub fn release(&mut self, id: u64, freed: &mut Vec<u64>) {
+    /// Adds a reference. Returns false if there is no such body.
+    pub(super) fn add_ref(&mut self, id: u64) -> bool {
+        self.bodies.get_mut(&id).map(|body| body.ref_count += 1).is_some()
+    }
+
+    /// Drops one reference. The last one frees the body.
+    pub(super) fn release(&mut self, id: u64) {
         let Some(body) = self.bodies.get_mut(&id) else { return };
         body.ref_count -= 1;
         if body.ref_count > 0 {
             return;
         }
-        let Some(body) = self.bodies.remove(&id) else { return };
-        self.total_bytes -= u64::from(body.len);
-        match body.location {
-            BodyLocation::Memory(bytes) => self.memory_bytes -= bytes.len() as u64,
-            BodyLocation::Spilled => freed.push(id),
+        let len = body.len as usize;
+        self.bodies.remove(&id);
+        self.totals.subtract(len);
+        if self.in_memory.remove(&id).is_some() {
+            self.memory_totals.subtract(len);
+        }
+        if id >= self.first_unsaved_id {
+            self.unsaved_totals.subtract(len);
         }
     }
 
-    pub fn len(&self) -> usize {
-        self.bodies.len()
+    pub fn contains(&self, id: u64) -> bool {
+        self.get(id).is_some()
     }
 
     pub fn next_id(&self) -> u64 {
         self.next_id
     }
 
-    /// Returns the size of all bodies, in memory or spilled.
-    pub fn total_bytes(&self) -> u64 {
-        self.total_bytes
+    /// Returns the totals of all bodies.
+    pub fn totals(&self) -> BodyTotals {
+        self.totals
     }
 
-    pub fn memory_bytes(&self) -> u64 {
-        self.memory_bytes
-    }
-
-    pub fn entry_memory(&self) -> &MemoryMeter {
+    pub(super) fn entry_memory(&self) -> &MemoryMeter {
         &self.entry_memory
     }
 
-    /// Returns the memory that is in use even if all bodies are spilled.
-    pub fn index_memory_bytes(&self) -> u64 {
-        (self.len() * size_of::<(u64, StoredBody)>()) as u64 + self.entry_memory.bytes()
-    }
-
-    /// Returns the oldest in-memory bodies with their ids, until they add up to `bytes`.
-    pub fn spill_candidates(&self, bytes: u64) -> Vec<(u64, Bytes)> {
-        let mut chosen = Vec::new();
-        let mut gathered = 0;
-        for (id, body) in self.bodies.range_from(Bound::Included(&self.spill_cursor)) {
-            if gathered >= bytes {
-                break;
-            }
-            if let BodyLocation::Memory(message) = &body.location {
-                gathered += message.len() as u64;
-                chosen.push((*id, message.clone()));
-            }
-        }
-        chosen
-    }
-
-    /// Drops the bytes of these bodies from memory. Returns the ids that no longer exist.
-    pub fn mark_spilled(&mut self, ids: &[u64]) -> Vec<u64> {
-        let mut already_freed = Vec::new();
-        for id in ids {
-            let Some(body) = self.bodies.get_mut(id) else {
-                already_freed.push(*id);
-                continue;
-            };
-            if let BodyLocation::Memory(bytes) = std::mem::replace(&mut body.location, BodyLocation::Spilled) {
-                self.memory_bytes -= bytes.len() as u64;
-            }
-        }
-        let rest = self.bodies.range_from(Bound::Included(&self.spill_cursor));
-        let first = rest.into_iter().find(|(_, body)| matches!(body.location, BodyLocation::Memory(_)));
-        self.spill_cursor = first.map_or(self.next_id, |(id, _)| *id);
-        already_freed
-    }
-
     /// Iterates over the bodies in id order.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &StoredBody)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &StoredBody)> {
         self.bodies.iter().map(|(id, body)| (*id, body))
     }
 
-    /// Adds a body from a snapshot. It has no references yet.
-    pub fn restore(&mut self, id: u64, message: Bytes, expires_at: LogTime) {
-        self.insert_body(id, message, expires_at, 0);
+    /// Iterates in order over the id and size of each body in a range of ids.
+    pub fn sizes_in(&self, ids: Range<u64>) -> impl Iterator<Item = (u64, usize)> {
+        let rest = self.bodies.range_from(Bound::Included(&ids.start));
+        rest.take_while(move |(id, _)| **id < ids.end).map(|(id, body)| (*id, body.len as usize))
     }
 
-    /// Adds a reference to a body of another store, copying it on the first call. Returns its id here, which is `offset`
-    /// higher, or 0 if there is no such body.
-    pub fn copy_from(&mut self, source: &BodyStore, source_id: u64, offset: u64) -> u64 {
+    /// Adds a body from a snapshot that contains its bytes. It has no references yet.
+    pub(super) fn restore_unsaved(&mut self, id: u64, message: Bytes, expires_at: LogTime) {
+        self.insert_unsaved(id, message, expires_at, 0);
+    }
+
+    /// Adds a body whose bytes are in a file, as are those of all earlier ones. It has no references yet.
+    pub(super) fn restore_saved(&mut self, id: u64, len: u32, expires_at: LogTime) {
+        self.totals.add(len as usize);
+        self.bodies.insert(id, StoredBody { expires_at, ref_count: 0, len });
+        self.first_unsaved_id = self.first_unsaved_id.max(id + 1);
+    }
+
+    /// Adds a reference to a body of another store, copying all but its bytes on the first call. Returns its id here, which
+    /// is `offset` higher, or 0 if there is no such body.
+    pub(super) fn copy_from(&mut self, source: &BodyStore, source_id: u64, offset: u64) -> u64 {
         let Some(body) = source.get(source_id) else { return 0 };
         let id = source_id + offset;
-        if self.get(id).is_none() {
-            self.total_bytes += u64::from(body.len);
-            if let BodyLocation::Memory(bytes) = &body.location {
-                self.memory_bytes += bytes.len() as u64;
-            }
-            self.bodies.insert(id, StoredBody { ref_count: 0, ..body.clone() });
+        if !self.contains(id) {
+            self.restore_saved(id, body.len, body.expires_at);
         }
         self.add_ref(id);
         id
     }
 
     /// Sets the next id from a snapshot.
-    pub fn restore_next_id(&mut self, next_id: u64) {
+    pub(super) fn restore_next_id(&mut self, next_id: u64) {
         self.next_id = next_id;
+    }
+}
+
+/// The local part: which bodies are in memory, and which in files.
+impl BodyStore {
+    /// Returns the totals of the bodies whose bytes are in memory.
+    pub fn memory_totals(&self) -> BodyTotals {
+        self.memory_totals
+    }
+
+    pub fn unsaved_totals(&self) -> BodyTotals {
+        self.unsaved_totals
+    }
+
+    pub fn first_unsaved_id(&self) -> u64 {
+        self.first_unsaved_id
+    }
+
+    /// Returns the memory that is in use even if all bodies are evicted, including that of the inbox entries.
+    pub fn index_memory_bytes(&self) -> u64 {
+        self.totals.count * size_of::<(u64, StoredBody)>() as u64 + self.entry_memory.bytes()
+    }
+
+    /// Iterates over the unsaved bodies, oldest first.
+    pub fn unsaved(&self) -> impl Iterator<Item = (u64, &Bytes)> {
+        self.in_memory.range_from(Bound::Included(&self.first_unsaved_id)).map(|(id, bytes)| (*id, bytes))
+    }
+
+    /// Returns the oldest unsaved bodies, until they add up to `bytes`.
+    pub fn oldest_unsaved(&self, bytes: u64) -> Vec<(u64, Bytes)> {
+        let mut gathered = 0;
+        let oldest = self.unsaved().take_while(|(_, body)| {
+            let is_needed = gathered < bytes;
+            gathered += body.len() as u64;
+            is_needed
+        });
+        oldest.map(|(id, body)| (id, body.clone())).collect()
+    }
+
+    /// Records that all bodies with an id below `end` are in files.
+    pub fn mark_saved(&mut self, end: u64) {
+        let saved: BodyTotals = self.unsaved().take_while(|(id, _)| *id < end).map(|(_, bytes)| bytes.len()).collect();
+        self.unsaved_totals.count -= saved.count;
+        self.unsaved_totals.bytes -= saved.bytes;
+        self.first_unsaved_id = self.first_unsaved_id.max(end);
+    }
+
+    /// Drops the bytes of the oldest saved bodies, until those in memory take at most `max_memory_bytes` or are all
+    /// unsaved. Returns how many it has dropped.
+    pub fn evict(&mut self, max_memory_bytes: u64) -> u64 {
+        let count_before = self.memory_totals.count;
+        while self.memory_totals.memory_bytes() > max_memory_bytes
+            && let Some((&id, bytes)) = self.in_memory.first().filter(|(id, _)| **id < self.first_unsaved_id)
+        {
+            self.memory_totals.subtract(bytes.len());
+            self.in_memory.remove(&id);
+        }
+        count_before - self.memory_totals.count
+    }
+
+    /// Drops the bytes of all saved bodies. It is cheap on a clone, which then keeps none of them from being freed.
+    pub fn evict_all_saved(&mut self) {
+        self.in_memory.remove_below(&self.first_unsaved_id);
+        self.memory_totals = self.unsaved_totals;
+    }
+
+    /// Panics if the totals are wrong, or an unsaved body is not in memory.
+    pub(super) fn check_invariants(&self) {
+        let totals_from = |first: u64| self.sizes_in(first..u64::MAX).map(|(_, len)| len).collect::<BodyTotals>();
+        assert_eq!(self.totals, totals_from(0));
+        assert_eq!(self.unsaved_totals, totals_from(self.first_unsaved_id));
+        assert_eq!(self.unsaved_totals, self.unsaved().map(|(_, bytes)| bytes.len()).collect());
+        assert_eq!(self.memory_totals, self.in_memory.iter().map(|(_, bytes)| bytes.len()).collect());
+        assert!(self.in_memory.iter().all(|(id, _)| self.contains(*id)));
     }
 }

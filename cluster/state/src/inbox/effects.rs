@@ -13,8 +13,6 @@ pub struct ShardEffects {
     pub outcomes: Vec<ShardOutcome>,
     /// The client ids of inboxes that have new messages. May contain duplicates.
     pub woken_inboxes: Vec<Arc<str>>,
-    /// The ids of spilled bodies that were freed and can be deleted from disk. This differs between replicas.
-    pub freed_spilled_bodies: Vec<u64>,
     /// Whether handoffs to other shards were queued.
     pub has_new_handoffs: bool,
     /// The topics whose retained message was set or removed, each with the index of its command in the batch.

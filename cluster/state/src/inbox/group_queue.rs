@@ -66,7 +66,7 @@ impl Shard {
             return done(1);
         }
         let mut body = LazyBody::of_stored(entry.body_id, &mut self.bodies);
-        inbox.remove_entry(take.position, &mut self.bodies, &mut effects.freed_spilled_bodies);
+        inbox.remove_entry(take.position, &mut self.bodies);
         if let Some(member) = &take.member {
             inbox.inbound_qos2_count += 1;
             let origin = HandoffOrigin {
@@ -77,7 +77,7 @@ impl Shard {
             };
             self.enqueue_or_hand_off(&mut body, origin, std::slice::from_ref(member), effects);
         }
-        body.release(&mut self.bodies, effects);
+        body.release(&mut self.bodies);
         done(1)
     }
 
@@ -143,20 +143,20 @@ impl Shard {
         let admission = self.enqueue_for_target(&mut body, &target, MessageOrigin::Refusable, None, effects);
         let is_moved = matches!(admission, Some(Admission::Accepted | Admission::Dropped));
         if is_moved && let Some(inbox) = self.inboxes.get_mut(inbox_id) {
-            inbox.remove_entry(position, &mut self.bodies, &mut effects.freed_spilled_bodies);
+            inbox.remove_entry(position, &mut self.bodies);
         }
-        body.release(&mut self.bodies, effects);
+        body.release(&mut self.bodies);
         is_moved
     }
 
     /// Removes one or all messages of a group's inbox. The outcome counts them.
-    pub(super) fn purge_group(&mut self, purge: &PurgeGroup, effects: &mut ShardEffects) -> shard_outcome::Kind {
+    pub(super) fn purge_group(&mut self, purge: &PurgeGroup) -> shard_outcome::Kind {
         self.start_counting_removals(&purge.inbox_id);
         let Some(inbox) = self.inboxes.get_mut(&purge.inbox_id) else { return done(0) };
         let len_before = inbox.len();
         match purge.position {
-            Some(position) => drop(inbox.remove_entry(position, &mut self.bodies, &mut effects.freed_spilled_bodies)),
-            None => inbox.clear(&mut self.bodies, &mut effects.freed_spilled_bodies),
+            Some(position) => drop(inbox.remove_entry(position, &mut self.bodies)),
+            None => inbox.clear(&mut self.bodies),
         }
         let count = (len_before - inbox.len()) as u64;
         inbox.count_removals(|counts| counts.purged += count);

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use rollcall_schema::ids::LogTime;
 
 use super::Shard;
-use super::bodies::BodyRef;
 use super::queue::{Inbox, expiry_of};
 
 impl Shard {
@@ -29,7 +28,7 @@ impl Shard {
         let refs: BTreeMap<u64, u32> = self.bodies.iter().map(|(id, body)| (id, body.ref_count)).collect();
         assert_eq!(refs, holders, "body reference counts are wrong");
         assert!(refs.keys().all(|id| *id < self.bodies.next_id()));
-        self.check_memory_accounting();
+        self.bodies.check_invariants();
         self.check_retained_topics();
         for (number, handoff) in self.handoffs.iter() {
             assert!(*number == handoff.number && *number < self.next_handoff_number);
@@ -59,17 +58,6 @@ impl Shard {
         for (position, _) in inbox.notes() {
             assert!(inbox.queue.get(position).is_some_and(|queued| queued.body_id != 0), "{client_id} {position}");
         }
-    }
-
-    fn check_memory_accounting(&self) {
-        let in_memory = self.bodies.iter().filter_map(|(id, body)| match body.to_ref(id) {
-            BodyRef::Memory(bytes) => Some((id, bytes)),
-            BodyRef::Spilled(_) => None,
-        });
-        let in_memory: Vec<_> = in_memory.collect();
-        assert_eq!(self.body_memory_bytes(), in_memory.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>());
-        assert_eq!(self.spill_candidates(u64::MAX), in_memory);
-        assert_eq!(self.body_bytes(), self.bodies.iter().map(|(_, body)| u64::from(body.len)).sum::<u64>());
     }
 
     fn check_retained_topics(&self) {

@@ -102,7 +102,7 @@ impl Inbox {
         }
         while !self.has_room_for(len) {
             let Some(position) = self.oldest_to_drop() else { return false };
-            self.remove_entry(position, bodies, &mut effects.freed_spilled_bodies);
+            self.remove_entry(position, bodies);
             self.count_dropped(1, effects);
         }
         true
@@ -124,7 +124,7 @@ impl Inbox {
         let positions = self.queue.iter().map(|(position, _)| position);
         let dropped: Vec<u64> = positions.filter(|position| self.return_target(*position).is_none()).collect();
         for position in &dropped {
-            self.remove_entry(*position, bodies, &mut effects.freed_spilled_bodies);
+            self.remove_entry(*position, bodies);
         }
         self.count_dropped(dropped.len() as u64, effects);
         self.overflowed = true;

@@ -37,7 +37,7 @@ impl Shard {
         };
         let mut lazy_body = LazyBody::new(&receive_qos2.message, self.expiry_time(receive_qos2.expires_in_ms));
         self.enqueue_or_hand_off(&mut lazy_body, origin, &receive_qos2.targets, effects);
-        lazy_body.release(&mut self.bodies, effects);
+        lazy_body.release(&mut self.bodies);
         done(1)
     }
 
@@ -79,17 +79,13 @@ impl Shard {
     }
 
     /// Removes the handoffs that their target shards have applied. The outcome counts them.
-    pub(super) fn confirm_handoffs(
-        &mut self,
-        confirm_handoffs: &ConfirmHandoffs,
-        effects: &mut ShardEffects,
-    ) -> shard_outcome::Kind {
+    pub(super) fn confirm_handoffs(&mut self, confirm_handoffs: &ConfirmHandoffs) -> shard_outcome::Kind {
         let mut removed = 0;
         while let Some((number, body)) = self.handoffs.first().map(|(number, handoff)| (*number, handoff.body_id))
             && number <= confirm_handoffs.up_to
         {
             self.handoffs.remove(&number);
-            self.bodies.release(body, &mut effects.freed_spilled_bodies);
+            self.bodies.release(body);
             removed += 1;
         }
         done(removed)

@@ -113,27 +113,27 @@ impl Inbox {
     }
 
     /// Removes the entry at `position` and releases its body. Returns whether it existed.
-    pub(super) fn remove_entry(&mut self, position: u64, bodies: &mut BodyStore, freed: &mut Vec<u64>) -> bool {
+    pub(super) fn remove_entry(&mut self, position: u64, bodies: &mut BodyStore) -> bool {
         let Some(queued) = self.queue.remove(position) else { return false };
         self.remove_note(position);
-        self.release_body(queued.body_id, bodies, freed);
+        self.release_body(queued.body_id, bodies);
         true
     }
 
     /// Records the PUBREC for the entry at `position`, and releases its body. Ignored unless the entry has QoS 2.
-    pub(super) fn mark_pubrec_received(&mut self, position: u64, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
+    pub(super) fn mark_pubrec_received(&mut self, position: u64, bodies: &mut BodyStore) {
         let queued =
             self.queue.get(position).filter(|queued| queued.qos == QoS::ExactlyOnce && !queued.pubrec_received);
         let Some(queued) = queued else { return };
         self.queue.mark_pubrec_received(position);
         self.remove_note(position);
-        self.release_body(queued.body_id, bodies, freed);
+        self.release_body(queued.body_id, bodies);
     }
 
-    fn release_body(&mut self, id: u64, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
+    fn release_body(&mut self, id: u64, bodies: &mut BodyStore) {
         let Some(body) = bodies.get(id) else { return };
         self.bytes -= u64::from(body.len);
-        bodies.release(id, freed);
+        bodies.release(id);
     }
 
     /// Records that messages up to `position` may have been sent. The position is capped at the last message.
@@ -151,7 +151,7 @@ impl Inbox {
     ) -> u64 {
         let expired: Vec<u64> = self.expired_positions(now, bodies).collect();
         for position in &expired {
-            self.remove_entry(*position, bodies, &mut effects.freed_spilled_bodies);
+            self.remove_entry(*position, bodies);
         }
         self.queue.update_next_expiry(now, expiry_of(self.sent_up_to, bodies));
         let count = expired.len() as u64;
@@ -169,15 +169,15 @@ impl Inbox {
     }
 
     /// Releases the bodies of all entries. Call it before the inbox is removed or emptied.
-    pub(super) fn release_all(&self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
+    pub(super) fn release_all(&self, bodies: &mut BodyStore) {
         for (_, queued) in self.queue.iter().filter(|(_, queued)| queued.body_id != 0) {
-            bodies.release(queued.body_id, freed);
+            bodies.release(queued.body_id);
         }
     }
 
     /// Removes all messages. Positions are not reused.
-    pub(super) fn clear(&mut self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
-        self.release_all(bodies, freed);
+    pub(super) fn clear(&mut self, bodies: &mut BodyStore) {
+        self.release_all(bodies);
         self.queue = PackedQueue::default();
         self.bytes = 0;
         if let Some(extras) = &mut self.extras {

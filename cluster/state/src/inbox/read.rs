@@ -59,7 +59,7 @@ impl Shard {
 
     /// Returns the number of stored message bodies. A body that several inboxes share counts once.
     pub fn body_count(&self) -> usize {
-        self.bodies.len()
+        self.bodies.totals().count as usize
     }
 
     /// Returns up to `limit` messages of an inbox after position `after`. Returns none if the inbox belongs to another
@@ -87,7 +87,7 @@ impl Shard {
         let body = self.bodies.get(entry.body_id);
         QueuedMessage {
             position,
-            body: body.map(|body| body.to_ref(entry.body_id)),
+            body: body.map(|_| self.bodies.to_ref(entry.body_id)),
             entry,
             expires_at: body.map_or(LogTime::NEVER, |body| body.expires_at),
         }
@@ -100,7 +100,7 @@ impl Shard {
             let body = self.bodies.get(handoff.body_id)?;
             Some(PendingHandoff {
                 handoff: handoff.clone(),
-                body: body.to_ref(handoff.body_id),
+                body: self.bodies.to_ref(handoff.body_id),
                 expires_at: body.expires_at,
             })
         })

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rollcall_schema::ids::{GroupId, LogTime};
 use rollcall_schema::shard::{ConfirmHandoffs, Enqueue, ShardTargets, entry_note};
 
-use super::bodies::BodyRef;
+use super::bodies::{BodyRef, BodyStore};
 use super::entries::{BlockInterner, PackedQueue};
 use super::queue::Inbox;
 use super::read::PendingHandoff;
@@ -25,8 +25,8 @@ pub type FetchBody<'a> = dyn Fn(GroupId, u64) -> io::Result<Bytes> + 'a;
 #[derive(Debug)]
 pub struct Resharded {
     shards: Vec<Shard>,
-    /// Each old shard, with what was added to the ids of its bodies to make them unique. The offsets ascend.
-    body_offsets: Vec<(GroupId, u64)>,
+    /// The bodies of each old shard, with what was added to their ids to make them unique. The offsets ascend.
+    old_bodies: Vec<(GroupId, BodyStore, u64)>,
 }
 
 impl Resharded {
@@ -46,7 +46,7 @@ impl Resharded {
         }
 
         let shards = (1..=roster.shard_count()).map(|id| Shard { time, ..Shard::new(GroupId(id)) }).collect();
-        let mut resharded = Resharded { shards, body_offsets: Vec::new() };
+        let mut resharded = Resharded { shards, old_bodies: Vec::new() };
         let mut next_body_id = 0;
         for source in old {
             resharded.add_contents(&source, next_body_id, roster);
@@ -64,14 +64,15 @@ impl Resharded {
     /// If the output or `fetch` fails.
     pub fn write_to(&self, shard: GroupId, out: &mut impl Write, fetch: &FetchBody<'_>) -> io::Result<()> {
         self.shards[index_of(shard)].write_to(out, &|id| {
-            let (source, offset) = self.body_offsets[self.body_offsets.partition_point(|(_, offset)| *offset < id) - 1];
-            fetch(source, id - offset)
+            let index = self.old_bodies.partition_point(|(_, _, offset)| *offset < id) - 1;
+            let (source, bodies, offset) = &self.old_bodies[index];
+            load_body(*source, bodies.to_ref(id - offset), fetch)
         })
     }
 
     /// Copies the inboxes and retained messages of `source`, adding `offset` to the ids of their bodies.
     fn add_contents(&mut self, source: &Shard, offset: u64, roster: &Roster) {
-        self.body_offsets.push((source.group_id, offset));
+        self.old_bodies.push((source.group_id, source.bodies.clone(), offset));
         let mut pool = BlockInterner::default();
         for entry in source.inboxes.iter() {
             let shard = &mut self.shards[index_of(shard_of_inbox(roster, &entry.key))];
@@ -98,6 +99,13 @@ impl Resharded {
     }
 }
 
+fn load_body(shard: GroupId, body: BodyRef, fetch: &FetchBody<'_>) -> io::Result<Bytes> {
+    match body {
+        BodyRef::Memory(bytes) => Ok(bytes),
+        BodyRef::Spilled(id) => fetch(shard, id),
+    }
+}
+
 fn index_of(shard: GroupId) -> usize {
     shard.0 as usize - 1
 }
@@ -119,10 +127,7 @@ fn apply_handoff(
     fetch: &FetchBody<'_>,
 ) -> io::Result<()> {
     let PendingHandoff { handoff, body, expires_at } = pending;
-    let message = match body {
-        BodyRef::Memory(bytes) => bytes.clone(),
-        BodyRef::Spilled(id) => fetch(source, *id)?,
-    };
+    let message = load_body(source, body.clone(), fetch)?;
     // Nobody has to be woken, and each inbox counts what it drops.
     let mut effects = ShardEffects::default();
     for targets in &handoff.targets {
@@ -136,6 +141,6 @@ fn apply_handoff(
         };
         shard.enqueue(&enqueue, &mut effects);
     }
-    shards[index_of(source)].confirm_handoffs(&ConfirmHandoffs { up_to: handoff.number }, &mut effects);
+    shards[index_of(source)].confirm_handoffs(&ConfirmHandoffs { up_to: handoff.number });
     Ok(())
 }

@@ -59,7 +59,7 @@ impl Shard {
         }
         // The outcomes so far are those of the earlier commands, so their count is this command's index.
         effects.retained_changes.push((effects.outcomes.len() as u32, topic.clone()));
-        self.retained_topics.remove(&topic, &mut self.bodies, &mut effects.freed_spilled_bodies);
+        self.retained_topics.remove(&topic, &mut self.bodies);
         if !removes {
             let expires_at = self.expiry_time(retain.expires_in_ms);
             let body = self.bodies.store(&retain.message, expires_at);
@@ -79,11 +79,11 @@ impl Shard {
     }
 
     /// Removes the topic's retained message if it has expired, and returns whether it did.
-    pub(super) fn drop_if_expired(&mut self, topic: &str, effects: &mut ShardEffects) -> bool {
+    pub(super) fn drop_if_expired(&mut self, topic: &str) -> bool {
         let body = self.retained_topics.body_ids.get(topic).and_then(|body| self.bodies.get(*body));
         let expired = body.is_some_and(|body| body.is_expired(self.time));
         if expired {
-            self.retained_topics.remove(&topic.into(), &mut self.bodies, &mut effects.freed_spilled_bodies);
+            self.retained_topics.remove(&topic.into(), &mut self.bodies);
         }
         expired
     }
@@ -129,7 +129,7 @@ impl Shard {
 
     fn retained_item(&self, topic: &Arc<str>, id: u64, now: LogTime) -> Option<RetainedItem> {
         let body = self.bodies.get(id).filter(|body| !body.is_expired(now))?;
-        Some(RetainedItem { topic: topic.clone(), body: body.to_ref(id), expires_at: body.expires_at })
+        Some(RetainedItem { topic: topic.clone(), body: self.bodies.to_ref(id), expires_at: body.expires_at })
     }
 
     /// Returns up to `limit` topics whose retained message has expired at `now`, earliest first, for a `SweepExpired`.

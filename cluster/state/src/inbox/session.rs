@@ -51,7 +51,7 @@ impl Shard {
         let mut lazy_body = LazyBody::new(&enqueue.message, self.expiry_time(enqueue.expires_in_ms));
         let origin = if enqueue.origin.is_none() { MessageOrigin::Refusable } else { MessageOrigin::Accepted };
         let outcome = self.enqueue_for_targets(&mut lazy_body, &enqueue.targets, origin, effects);
-        lazy_body.release(&mut self.bodies, effects);
+        lazy_body.release(&mut self.bodies);
         outcome
     }
 
@@ -127,10 +127,10 @@ impl Shard {
         }
         let Some(inbox) = self.inboxes.get_mut(&acknowledge.client_id) else { return stale() };
         for position in &acknowledge.completed {
-            inbox.remove_entry(*position, &mut self.bodies, &mut effects.freed_spilled_bodies);
+            inbox.remove_entry(*position, &mut self.bodies);
         }
         for position in &acknowledge.pubrec_received {
-            inbox.mark_pubrec_received(*position, &mut self.bodies, &mut effects.freed_spilled_bodies);
+            inbox.mark_pubrec_received(*position, &mut self.bodies);
         }
         inbox.mark_sent(acknowledge.sent_up_to);
         inbox.events_acked_up_to = inbox.events_acked_up_to.max(acknowledge.events_acked_up_to);
@@ -161,7 +161,7 @@ impl Shard {
             }
         }
         for topic in &sweep.topics {
-            expired += u64::from(self.drop_if_expired(topic, effects));
+            expired += u64::from(self.drop_if_expired(topic));
         }
         done(expired)
     }
@@ -186,10 +186,10 @@ impl Shard {
             if let Some((queued, return_to)) = inbox.queue.get(position).zip(inbox.return_target(position)) {
                 let mut body = LazyBody::of_stored(queued.body_id, &mut self.bodies);
                 self.return_to_group(&mut body, return_to, effects);
-                body.release(&mut self.bodies, effects);
+                body.release(&mut self.bodies);
             }
         }
-        inbox.release_all(&mut self.bodies, &mut effects.freed_spilled_bodies);
+        inbox.release_all(&mut self.bodies);
         if !inbox.is_empty() && subscription_of_inbox(key).is_some() {
             effects.deleted_queues.push((key.clone(), inbox.len() as u64));
         }

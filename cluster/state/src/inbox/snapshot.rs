@@ -1,7 +1,8 @@
 //! Serialization of a shard for snapshots and backups.
 //!
-//! A snapshot is a header followed by one record per body, inbox, retained topic, handoff, origin and recently enqueued
-//! retained message. Equal states give equal bytes, whether or not their bodies are spilled.
+//! A snapshot is a header followed by the bodies, and one record per inbox, retained topic, handoff, origin and recently
+//! enqueued retained message. It has [two forms](super::body_table). In each, equal states give equal bytes, wherever their
+//! bodies are.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use rollcall_schema::ids::{GroupId, LogTime};
 use rollcall_schema::shard::{self as wire, ShardSnapshotHeader};
 
 use super::Shard;
-use super::bodies::{BodyRef, BodyStore, StoredBody};
+use super::bodies::{BodyRef, BodyStore};
+use super::body_table::{TableReader, TableRow, TableWriter};
 use super::entries::BlockInterner;
 use super::extras::InboxExtras;
 use super::origins::HandoffDeduplicator;
@@ -26,36 +28,50 @@ const MAX_ENTRIES_PER_RECORD: usize = 65_536;
 /// A callback that writes bodies to disk under their ids, and returns whether it succeeded.
 pub type SpillBodies<'a> = dyn FnMut(&[(u64, Bytes)]) -> bool + 'a;
 
+/// How the entries of a queue are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EntryEncoding {
+    /// One record each, which every version can read.
+    Single,
+    /// One record for each run of entries that differ only in their bodies.
+    Runs,
+}
+
 impl Shard {
-    /// Writes a snapshot of the shard. `fetch` loads a spilled body by its id.
+    /// Writes a self-contained snapshot that every version can read. `fetch` loads a body that is not in memory.
     pub fn write_to(&self, out: &mut impl Write, fetch: &dyn Fn(u64) -> io::Result<Bytes>) -> io::Result<()> {
-        self.write_records(out, &|id, body| match body.to_ref(id) {
-            BodyRef::Memory(bytes) => Ok(bytes),
-            BodyRef::Spilled(id) => fetch(id),
-        })
-    }
-
-    /// Writes a snapshot in which each message body is replaced by its length. It cannot be restored: its hash is for
-    /// comparing replicas without reading spilled bodies.
-    pub fn write_without_bodies_to(&self, out: &mut impl Write) -> io::Result<()> {
-        self.write_records(out, &|_, body| Ok(Bytes::copy_from_slice(&body.len.to_le_bytes())))
-    }
-
-    /// Writes all records. `message_of` supplies the bytes that stand for each body.
-    fn write_records(
-        &self,
-        out: &mut impl Write,
-        message_of: &dyn Fn(u64, &StoredBody) -> io::Result<Bytes>,
-    ) -> io::Result<()> {
         let mut buffer = Vec::new();
         write_record(&self.snapshot_header(), &mut buffer, out)?;
         for (id, body) in self.bodies.iter() {
-            let record = wire::BodyRecord { id, message: message_of(id, body)?, expires_at_ms: body.expires_at.0 };
-            write_record(&record, &mut buffer, out)?;
+            let message = match self.bodies.to_ref(id) {
+                BodyRef::Memory(bytes) => bytes,
+                BodyRef::Spilled(id) => fetch(id)?,
+            };
+            write_record(&wire::BodyRecord { id, message, expires_at_ms: body.expires_at.0 }, &mut buffer, out)?;
         }
+        self.write_other_records(out, EntryEncoding::Single)
+    }
+
+    /// Writes a detached snapshot, which lacks the bytes of the bodies. It takes about four bytes per queued message.
+    pub fn write_detached_to(&self, out: &mut impl Write) -> io::Result<()> {
+        write_record(&self.snapshot_header(), &mut Vec::new(), out)?;
+        let mut table = TableWriter::default();
+        for (id, body) in self.bodies.iter() {
+            table.push(TableRow { id, len: body.len, expires_at: body.expires_at }, out)?;
+        }
+        table.flush(out)?;
+        self.write_other_records(out, EntryEncoding::Runs)
+    }
+
+    /// Writes the records that follow the bodies.
+    fn write_other_records(&self, out: &mut impl Write, encoding: EntryEncoding) -> io::Result<()> {
+        let mut buffer = Vec::new();
         for entry in self.inboxes.iter() {
-            for part in 0..entry.value.record_count() {
-                write_record(&entry.value.to_wire(&entry.key, part), &mut buffer, out)?;
+            let inbox = &entry.value;
+            let mut entries = inbox.queue.iter();
+            for part in 0..inbox.record_count() {
+                let queue = inbox.encode_entries(entries.by_ref().take(MAX_ENTRIES_PER_RECORD), encoding);
+                write_record(&inbox.to_wire(&entry.key, part, queue), &mut buffer, out)?;
             }
         }
         for (topic, body) in self.retained_topics.body_ids.iter() {
@@ -80,7 +96,7 @@ impl Shard {
             next_body_id: self.bodies.next_id(),
             next_handoff_number: self.next_handoff_number,
             nodes: self.proposers.values().cloned().collect(),
-            body_count: self.bodies.len() as u64,
+            body_count: self.bodies.totals().count,
             inbox_record_count: self.inboxes.iter().map(|entry| entry.value.record_count() as u64).sum(),
             retained_count: self.retained_topics.body_ids.len() as u64,
             handoff_count: self.handoffs.len() as u64,
@@ -90,35 +106,57 @@ impl Shard {
         }
     }
 
-    /// Reads a snapshot, keeping all bodies in memory.
+    /// Reads a self-contained snapshot, keeping all bodies in memory.
     pub fn read_from(input: &mut impl Read) -> Result<Shard, SnapshotDecodeError> {
         Self::read_spilling(input, u64::MAX, &mut |_| true)
     }
 
-    /// Reads a snapshot, passing bodies to `spill` whenever they exceed `max_memory_bytes`. If `spill` fails, the
-    /// remaining bodies stay in memory.
+    /// Reads a self-contained snapshot, passing bodies to `spill` whenever they exceed `max_memory_bytes`. If `spill` fails,
+    /// the remaining bodies stay in memory.
     pub fn read_spilling(
         input: &mut impl Read,
         max_memory_bytes: u64,
         spill: &mut SpillBodies<'_>,
     ) -> Result<Shard, SnapshotDecodeError> {
         let header: ShardSnapshotHeader = read_record(input)?;
+        let bodies = read_bodies(&header, input, max_memory_bytes, spill)?;
+        Self::read_other_records(&header, bodies, input)
+    }
+
+    /// Reads a detached snapshot. All its bodies count as saved.
+    pub fn read_detached(input: &mut impl Read) -> Result<Shard, SnapshotDecodeError> {
+        let header: ShardSnapshotHeader = read_record(input)?;
+        let mut bodies = BodyStore::default();
+        let mut table = TableReader::new(&header);
+        while let Some(row) = table.next(input)? {
+            bodies.restore_saved(row.id, row.len, row.expires_at);
+        }
+        bodies.mark_saved(header.next_body_id);
+        Self::read_other_records(&header, bodies, input)
+    }
+
+    fn read_other_records(
+        header: &ShardSnapshotHeader,
+        bodies: BodyStore,
+        input: &mut impl Read,
+    ) -> Result<Shard, SnapshotDecodeError> {
         let mut shard = Shard::new(GroupId(header.number));
         shard.time = LogTime(header.log_time_ms);
         shard.next_handoff_number = header.next_handoff_number;
         shard.proposers = header.nodes.iter().map(|node| (node.id, node.clone())).collect();
-        shard.bodies = read_bodies(&header, input, max_memory_bytes, spill)?;
+        shard.bodies = bodies;
+        shard.bodies.restore_next_id(header.next_body_id);
         let mut pool = BlockInterner::default();
         for _ in 0..header.inbox_record_count {
             shard.restore_inbox(read_record(input)?, &mut pool)?;
         }
-        shard.retained_topics = read_retained_topics(&header, &mut shard.bodies, input)?;
+        shard.retained_topics = read_retained_topics(header, &mut shard.bodies, input)?;
         for _ in 0..header.handoff_count {
             let handoff: wire::Handoff = read_record(input)?;
             add_body_ref(&mut shard.bodies, handoff.body_id)?;
             shard.handoffs.insert(handoff.number, Arc::new(handoff));
         }
-        shard.origins = read_origins(&header, input)?;
+        shard.origins = read_origins(header, input)?;
         shard.retained_order.period_start = LogTime(header.recent_retained_since_ms);
         for _ in 0..header.recent_retained_count {
             shard.retained_order.restore(&read_record(input)?);
@@ -132,11 +170,11 @@ impl Shard {
     /// Adds an inbox record. Further records with the same client id only continue its queue.
     fn restore_inbox(
         &mut self,
-        record: wire::InboxRecord,
+        mut record: wire::InboxRecord,
         pool: &mut BlockInterner,
     ) -> Result<(), SnapshotDecodeError> {
         let client_id = record.client_id.clone();
-        let queue = record.queue.clone();
+        let queue = std::mem::take(&mut record.queue);
         if self.inboxes.get(&client_id).is_none() {
             self.inboxes.insert(&client_id, Inbox::from_wire(record));
         }
@@ -145,11 +183,15 @@ impl Shard {
             if let Some(note) = record.note.take().and_then(|note| note.kind) {
                 inbox.extras_mut().notes.insert(record.position, note);
             }
-            if record.body_id != 0 {
-                add_body_ref(&mut self.bodies, record.body_id)?;
+            let mut entry = InboxEntry::from_wire(&record);
+            for (position, body_step) in (record.position..).zip([0].into_iter().chain(record.body_id_steps)) {
+                entry.body_id = entry.body_id.wrapping_add_signed(body_step);
+                if entry.body_id != 0 {
+                    add_body_ref(&mut self.bodies, entry.body_id)?;
+                }
+                inbox.append(position, entry.clone(), &self.bodies);
+                inbox.queue.share_last_block(pool);
             }
-            inbox.append(record.position, InboxEntry::from_wire(record), &self.bodies);
-            inbox.queue.share_last_block(pool);
         }
         Ok(())
     }
@@ -164,19 +206,16 @@ fn read_bodies(
     let mut bodies = BodyStore::default();
     for _ in 0..header.body_count {
         let record: wire::BodyRecord = read_record(input)?;
-        bodies.restore(record.id, record.message, LogTime(record.expires_at_ms));
-        if bodies.memory_bytes() > max_memory_bytes {
-            // Spill down to half of the limit, so that not every record causes a write.
-            let chosen = bodies.spill_candidates(bodies.memory_bytes() - max_memory_bytes / 2);
-            if spill(&chosen) {
-                let ids: Vec<u64> = chosen.iter().map(|(id, _)| *id).collect();
-                bodies.mark_spilled(&ids);
+        bodies.restore_unsaved(record.id, record.message, LogTime(record.expires_at_ms));
+        if bodies.memory_totals().memory_bytes() > max_memory_bytes {
+            if spill(&bodies.oldest_unsaved(u64::MAX)) {
+                bodies.mark_saved(record.id + 1);
+                bodies.evict_all_saved();
             } else {
                 max_memory_bytes = u64::MAX;
             }
         }
     }
-    bodies.restore_next_id(header.next_body_id);
     Ok(bodies)
 }
 
@@ -209,8 +248,7 @@ fn read_origins(
 
 /// Adds a reference to a body, which must exist.
 fn add_body_ref(bodies: &mut BodyStore, id: u64) -> Result<(), SnapshotDecodeError> {
-    bodies.add_ref(id);
-    bodies.get(id).map(drop).ok_or(SnapshotDecodeError::Inconsistent("reference to a missing message body"))
+    bodies.add_ref(id).then_some(()).ok_or(SnapshotDecodeError::Inconsistent("reference to a missing message body"))
 }
 
 impl Inbox {
@@ -219,10 +257,31 @@ impl Inbox {
         self.queue.len().div_ceil(MAX_ENTRIES_PER_RECORD).max(1)
     }
 
+    fn encode_entries(
+        &self,
+        entries: impl Iterator<Item = (u64, InboxEntry)>,
+        encoding: EntryEncoding,
+    ) -> Vec<wire::InboxEntryRecord> {
+        let mut records: Vec<wire::InboxEntryRecord> = Vec::new();
+        let mut previous: Option<(u64, InboxEntry)> = None;
+        for (position, entry) in entries {
+            let note = self.note(position);
+            let may_join_run = encoding == EntryEncoding::Runs && note.is_none();
+            match records.last_mut().zip(previous) {
+                Some((run, (last_position, last)))
+                    if may_join_run && position == last_position + 1 && entry.differs_only_in_body(&last) =>
+                {
+                    run.body_id_steps.push(entry.body_id.wrapping_sub(last.body_id) as i64);
+                }
+                Some(_) | None => records.push(entry.to_wire(position, note)),
+            }
+            previous = Some((position, entry));
+        }
+        records
+    }
+
     /// Returns snapshot record number `part`. Only the first one has the fields other than the queue.
-    fn to_wire(&self, client_id: &str, part: usize) -> wire::InboxRecord {
-        let queue = self.queue.iter().skip(part * MAX_ENTRIES_PER_RECORD).take(MAX_ENTRIES_PER_RECORD);
-        let queue = queue.map(|(position, queued)| queued.to_wire(position, self.note(position))).collect();
+    fn to_wire(&self, client_id: &str, part: usize, queue: Vec<wire::InboxEntryRecord>) -> wire::InboxRecord {
         if part > 0 {
             return wire::InboxRecord { client_id: client_id.into(), queue, ..wire::InboxRecord::default() };
         }
@@ -275,6 +334,12 @@ impl Inbox {
 }
 
 impl InboxEntry {
+    fn differs_only_in_body(&self, other: &InboxEntry) -> bool {
+        let InboxEntry { body_id: _, subscription_ids, qos, retain, pubrec_received } = self;
+        (qos, retain, pubrec_received, subscription_ids)
+            == (&other.qos, &other.retain, &other.pubrec_received, &other.subscription_ids)
+    }
+
     fn to_wire(&self, position: u64, note: Option<&wire::entry_note::Kind>) -> wire::InboxEntryRecord {
         wire::InboxEntryRecord {
             position,
@@ -284,10 +349,11 @@ impl InboxEntry {
             pubrec_received: self.pubrec_received,
             subscription_ids: self.subscription_ids.as_slice().to_vec(),
             note: note.map(|note| wire::EntryNote { kind: Some(note.clone()) }),
+            body_id_steps: Vec::new(),
         }
     }
 
-    fn from_wire(record: wire::InboxEntryRecord) -> InboxEntry {
+    fn from_wire(record: &wire::InboxEntryRecord) -> InboxEntry {
         InboxEntry {
             body_id: record.body_id,
             subscription_ids: record.subscription_ids.as_slice().into(),

@@ -26,7 +26,9 @@ use rollcall_schema::shard::{
     shard_command, shard_outcome,
 };
 
-use super::{BodyRef, QueuedMessage, Shard, ShardEffects};
+use super::{
+    AttachedSize, BodyAttacher, BodyDetacher, BodyRef, BodySink, BodyTotals, QueuedMessage, Shard, ShardEffects,
+};
 
 pub(super) const STALE: shard_outcome::Kind = shard_outcome::Kind::Stale(Stale {});
 /// The group id of the shard under test.

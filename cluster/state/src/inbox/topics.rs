@@ -31,7 +31,7 @@ impl RetainedTopics {
     }
 
     /// Removes the retained message of a topic, if there is one, and releases its body.
-    pub fn remove(&mut self, topic: &Arc<str>, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
+    pub fn remove(&mut self, topic: &Arc<str>, bodies: &mut BodyStore) {
         let Some(body) = self.body_ids.remove(topic) else { return };
         if let Some(StoredBody { expires_at, len, .. }) = bodies.get(body) {
             self.bytes -= u64::from(*len);
@@ -39,6 +39,6 @@ impl RetainedTopics {
                 self.expiring.remove(&(*expires_at, topic.clone()));
             }
         }
-        bodies.release(body, freed);
+        bodies.release(body);
     }
 }

@@ -10,7 +10,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use super::{ACTIVITY_FILE, SPILL_DIR};
+use super::{ACTIVITY_FILE, BODY_INDEX_DIR};
 
 /// A disk writes whole sectors, or nothing of them.
 const SECTOR_BYTES: u64 = 512;
@@ -70,11 +70,11 @@ fn link_to(file: BorrowedFd<'_>) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// Returns the names in a directory with their paths, without the spilled bodies.
+/// Returns the names in a directory with their paths, without the index of the body files.
 fn list(dir: &Path) -> io::Result<BTreeMap<OsString, PathBuf>> {
     let entries = fs::read_dir(dir)?.map(|entry| entry.map(|entry| (entry.file_name(), entry.path())));
     let mut entries = entries.collect::<io::Result<BTreeMap<_, _>>>()?;
-    entries.retain(|name, _| name != SPILL_DIR);
+    entries.retain(|name, _| name != BODY_INDEX_DIR);
     Ok(entries)
 }
 
@@ -90,10 +90,10 @@ impl PageCache {
         })
     }
 
-    /// Returns the path of a file, unless it holds spilled bodies.
+    /// Returns the path of a file, unless it belongs to the index of the body files.
     pub fn durable_path_of(&mut self, file: BorrowedFd<'_>) -> Option<PathBuf> {
         let path = &self.inode(file).path;
-        path.iter().all(|part| part != SPILL_DIR).then(|| path.clone())
+        path.iter().all(|part| part != BODY_INDEX_DIR).then(|| path.clone())
     }
 
     pub fn record_write(&mut self, file: BorrowedFd<'_>, offset: u64, length: usize) {

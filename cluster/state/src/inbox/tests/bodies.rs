@@ -1,69 +1,68 @@
-//! Tests of storing, spilling and freeing message bodies.
+//! Tests of storing, saving, evicting and freeing message bodies.
 
 use rollcall_schema::ids::Epoch;
 
 use super::*;
 
-fn body_ids(chosen: &[(u64, Bytes)]) -> Vec<u64> {
-    chosen.iter().map(|(id, _)| *id).collect()
+fn unsaved_ids(harness: &ShardHarness, bytes: u64) -> Vec<u64> {
+    harness.shard.bodies().oldest_unsaved(bytes).iter().map(|(id, _)| *id).collect()
 }
 
 #[test]
-fn oldest_bodies_are_spilled_first() {
+fn oldest_bodies_are_saved_first_and_stay_in_memory_until_evicted() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
     for _ in 0..4 {
         harness.enqueue(&["x"], "0123456789");
     }
-    let size = harness.shard.body_memory_bytes() / 4;
-    let chosen = harness.shard.spill_candidates(size + 1);
-    assert_eq!(body_ids(&chosen), [1, 2]);
-    assert_eq!(body_ids(&harness.shard.spill_candidates(1)), [1], "bodies are returned again until marked as spilled");
-    assert!(harness.shard.spill_candidates(0).is_empty());
-    assert!(harness.shard.mark_spilled(&body_ids(&chosen)).is_empty());
-    harness.shard.check_invariants();
-    assert_eq!(harness.shard.body_memory_bytes(), 2 * size);
+    let size = harness.shard.body_bytes() / 4;
+    assert_eq!(unsaved_ids(&harness, size + 1), [1, 2]);
+    assert_eq!(unsaved_ids(&harness, 1), [1], "bodies are returned again until marked as saved");
+    assert!(unsaved_ids(&harness, 0).is_empty());
+    harness.shard.bodies_mut().mark_saved(3);
+    assert_eq!(unsaved_ids(&harness, u64::MAX), [3, 4]);
+    let memory_bytes = harness.shard.bodies().memory_totals().memory_bytes();
+    assert_eq!(harness.shard.bodies_mut().evict(memory_bytes), 0);
+    assert_eq!(harness.shard.bodies_mut().evict(memory_bytes - 1), 1);
+    assert_eq!(harness.describe_inbox("x"), ["1:spilled 1", "2:0123456789", "3:0123456789", "4:0123456789"]);
+    assert_eq!(harness.shard.bodies_mut().evict(0), 1, "unsaved bodies have no other copy to read");
     assert_eq!(harness.describe_inbox("x"), ["1:spilled 1", "2:spilled 2", "3:0123456789", "4:0123456789"]);
-    assert_eq!(body_ids(&harness.shard.spill_candidates(u64::MAX)), [3, 4]);
+    harness.shard.check_invariants();
 }
 
 #[test]
-fn out_of_order_spill_does_not_skip_older_bodies() {
-    let mut harness = ShardHarness::with_inboxes(&["x"]);
-    for _ in 0..4 {
-        harness.enqueue(&["x"], "m");
-    }
-    harness.shard.mark_spilled(&[2, 4]);
-    assert_eq!(body_ids(&harness.shard.spill_candidates(u64::MAX)), [1, 3]);
-    harness.shard.mark_spilled(&[1, 3]);
-    harness.enqueue(&["x"], "m");
-    assert_eq!(body_ids(&harness.shard.spill_candidates(u64::MAX)), [5]);
-}
-
-#[test]
-fn spilled_body_is_reported_freed_after_last_reference() {
+fn saved_body_is_freed_after_last_reference() {
     let mut harness = ShardHarness::with_inboxes(&["x", "y"]);
     harness.enqueue(&["x", "y"], "a");
     harness.enqueue(&["x"], "b");
-    harness.shard.mark_spilled(&[1]);
-    let freed_by_ack = |harness: &mut ShardHarness, client_id, positions: &[u64]| {
-        let acknowledge = Acknowledge { completed: positions.into(), ..ack_command(client_id, Epoch(1), Epoch(1)) };
-        harness.run(shard_command::Kind::Acknowledge(acknowledge)).1.freed_spilled_bodies
-    };
-    assert!(
-        freed_by_ack(&mut harness, "x", &[1, 2]).is_empty(),
-        "y still refers to body 1, and body 2 was never spilled"
-    );
-    assert_eq!(freed_by_ack(&mut harness, "y", &[1]), [1]);
+    harness.shard.bodies_mut().mark_saved(2);
+    harness.acknowledge("x", &[1, 2], &[], 2);
+    assert_eq!([1, 2].map(|id| harness.shard.bodies().contains(id)), [true, false]);
+    harness.acknowledge("y", &[1], &[], 1);
+    assert_eq!(harness.shard.bodies().totals(), BodyTotals::default());
 }
 
 #[test]
-fn body_freed_during_spill_is_returned() {
+fn body_may_be_freed_while_it_is_being_saved() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
     harness.enqueue(&["x"], "a");
     harness.enqueue(&["x"], "b");
-    let chosen = harness.shard.spill_candidates(u64::MAX);
     harness.acknowledge("x", &[1], &[], 1);
-    assert_eq!(harness.shard.mark_spilled(&body_ids(&chosen)), [1]);
+    harness.shard.bodies_mut().mark_saved(3);
+    assert_eq!(harness.shard.bodies().unsaved_totals(), BodyTotals::default());
+    harness.shard.check_invariants();
+}
+
+#[test]
+fn clone_can_drop_its_saved_bodies_without_affecting_the_original() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
+    for number in 0..300 {
+        harness.enqueue(&["x"], &number.to_string());
+    }
+    harness.shard.bodies_mut().mark_saved(201);
+    let mut clone = harness.shard.clone();
+    clone.bodies_mut().evict_all_saved();
+    assert_eq!([&clone, &harness.shard].map(|shard| shard.bodies().memory_totals().count), [100, 300]);
+    clone.check_invariants();
 }
 
 #[test]

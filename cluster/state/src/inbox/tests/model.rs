@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::round_trip::{round_trip, snapshot_bytes};
+use super::round_trip::{assert_survives_transfer, round_trip, snapshot_bytes};
 use super::*;
 use naive::NaiveShard;
 use rollcall_schema::ids::{Epoch, LogTime};
 use rollcall_schema::shard::ShardOutcome;
 use strategies::{CLIENT_IDS, FILTERS, ModelStep, any_step, to_command};
 
-/// A replica of the shard, with a map as its spill store.
+/// A replica of the shard, with a map as its files.
 struct TestReplica {
     shard: Shard,
     disk: BTreeMap<u64, Bytes>,
@@ -24,30 +24,28 @@ struct TestReplica {
 impl TestReplica {
     /// Reads a snapshot under a memory limit that forces spilling.
     fn from_snapshot(snapshot: &[u8]) -> TestReplica {
-        const MAX_MEMORY_BYTES: u64 = 60;
+        const MAX_MEMORY_BYTES: u64 = 200;
         let mut disk = BTreeMap::new();
         let mut spill = |bodies: &[(u64, Bytes)]| {
             disk.extend(bodies.iter().cloned());
             true
         };
         let shard = Shard::read_spilling(&mut &*snapshot, MAX_MEMORY_BYTES, &mut spill).unwrap();
-        assert!(shard.body_memory_bytes() <= MAX_MEMORY_BYTES);
+        assert!(shard.bodies().memory_totals().memory_bytes() <= MAX_MEMORY_BYTES);
         TestReplica { shard, disk }
     }
 
     fn apply(&mut self, now: u64, batch: &ShardBatch) -> ShardEffects {
-        let effects = self.shard.apply(LogTime(now), batch);
-        for id in &effects.freed_spilled_bodies {
-            assert!(self.disk.remove(id).is_some(), "{id} was not spilled, or was freed twice");
-        }
-        effects
+        self.shard.apply(LogTime(now), batch)
     }
 
+    /// Saves about `bytes` of bodies, and leaves about as much in memory.
     fn spill(&mut self, bytes: u64) {
-        let chosen = self.shard.spill_candidates(bytes);
-        let ids: Vec<u64> = chosen.iter().map(|(id, _)| *id).collect();
+        let bodies = self.shard.bodies_mut();
+        let chosen = bodies.oldest_unsaved(bytes);
+        bodies.mark_saved(chosen.last().map_or(0, |(id, _)| id + 1));
+        bodies.evict(bytes);
         self.disk.extend(chosen);
-        assert!(self.shard.mark_spilled(&ids).is_empty());
     }
 
     fn to_snapshot(&self) -> Vec<u8> {
@@ -145,10 +143,7 @@ fn check_steps_against_model(steps: &[ModelStep]) {
                 expected.assert_matches(&effects);
                 assert_matches_model(&plain.shard, &naive);
                 for other in [Some(&mut spilling), copy.as_mut()].into_iter().flatten() {
-                    assert_eq!(
-                        other.apply(log_builder.now, &batch).without_freed_bodies(),
-                        effects.without_freed_bodies()
-                    );
+                    assert_eq!(other.apply(log_builder.now, &batch), effects);
                 }
             }
         }
@@ -159,25 +154,7 @@ fn check_steps_against_model(steps: &[ModelStep]) {
     assert!(expected == spilling.to_snapshot(), "spilling changed the snapshot");
     assert!(copy.is_none_or(|copy| copy.to_snapshot() == expected), "the restored replica diverged");
     assert!(snapshot_bytes(&round_trip(&plain.shard)) == expected);
-}
-
-impl ShardEffects {
-    fn without_freed_bodies(&self) -> ShardEffects {
-        ShardEffects {
-            outcomes: self.outcomes.clone(),
-            woken_inboxes: self.woken_inboxes.clone(),
-            freed_spilled_bodies: Vec::new(),
-            has_new_handoffs: self.has_new_handoffs,
-            retained_changes: self.retained_changes.clone(),
-            dropped_messages: self.dropped_messages,
-            full_inboxes: self.full_inboxes.clone(),
-            overflowed_sessions: self.overflowed_sessions.clone(),
-            expired_messages: self.expired_messages,
-            expired_inboxes: self.expired_inboxes.clone(),
-            stored_dead_letters: self.stored_dead_letters,
-            deleted_queues: self.deleted_queues.clone(),
-        }
-    }
+    assert_survives_transfer(&plain.shard);
 }
 
 proptest! {

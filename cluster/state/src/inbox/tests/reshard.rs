@@ -50,14 +50,9 @@ impl OldCluster {
     /// Spills all bodies, reshards, and reads the snapshots of the new shards.
     fn reshard(&self, count: u32) -> NewCluster {
         let mut old: Vec<Shard> = self.shards.iter().map(|harness| harness.shard.clone()).collect();
-        let mut spilled = BTreeMap::new();
-        for shard in &mut old {
-            for (id, body) in shard.spill_candidates(u64::MAX) {
-                shard.mark_spilled(&[id]);
-                spilled.insert((shard.group_id(), id), body);
-            }
-        }
-        let fetch = |shard: GroupId, id: u64| Ok(spilled[&(shard, id)].clone());
+        let spilled: BTreeMap<_, _> =
+            old.iter_mut().map(|shard| (shard.group_id(), super::round_trip::spill_all(shard))).collect();
+        let fetch = |shard: GroupId, id: u64| Ok(spilled[&shard][&id].clone());
         let roster = roster_with(count);
         let resharded = Resharded::new(old, &roster, &fetch).unwrap();
         let read = |id| {

@@ -4,7 +4,7 @@ use std::io;
 
 use rollcall_schema::ids::{Epoch, LogTime};
 
-use super::round_trip::{round_trip, snapshot_bytes};
+use super::round_trip::{assert_survives_transfer, round_trip, snapshot_bytes, spill_all};
 use super::*;
 use crate::snapshot_records::SnapshotDecodeError;
 
@@ -37,6 +37,8 @@ fn snapshot_round_trips_whole_state() {
     assert_eq!(copy.inbox("y").unwrap().events_acked_up_to(), Some(0));
     assert_eq!(copy.last_outcomes(1), harness.shard.last_outcomes(1));
     assert_eq!(copy.expired_topics(LogTime(u64::MAX), 9), ["t/1"]);
+    assert_survives_transfer(&harness.shard);
+    assert_survives_transfer(&Shard::new(THIS_SHARD));
 }
 
 #[test]
@@ -46,19 +48,18 @@ fn spilling_does_not_change_snapshot() {
     let mut without_bodies = Vec::new();
     let mut after = Vec::new();
     let mut without_bodies_after = Vec::new();
-    harness.shard.write_without_bodies_to(&mut without_bodies).unwrap();
-    let disk = harness.shard.spill_candidates(20);
-    harness.shard.mark_spilled(&disk.iter().map(|(id, _)| *id).collect::<Vec<_>>());
-    let fetch = |id| Ok(disk.iter().find(|(known, _)| *known == id).unwrap().1.clone());
+    harness.shard.write_detached_to(&mut without_bodies).unwrap();
+    let disk = spill_all(&mut harness.shard);
+    let fetch = |id| Ok(disk[&id].clone());
     harness.shard.write_to(&mut after, &fetch).unwrap();
-    harness.shard.write_without_bodies_to(&mut without_bodies_after).unwrap();
+    harness.shard.write_detached_to(&mut without_bodies_after).unwrap();
     assert!(before == after && without_bodies == without_bodies_after);
 }
 
 #[test]
 fn unreadable_spilled_body_fails_snapshot() {
     let mut harness = populated_harness();
-    harness.shard.mark_spilled(&[1, 2, 3, 4]);
+    spill_all(&mut harness.shard);
     let result = harness.shard.write_to(&mut Vec::new(), &|_| Err(io::ErrorKind::NotFound.into()));
     assert_eq!(result.unwrap_err().kind(), io::ErrorKind::NotFound);
 }
@@ -75,6 +76,11 @@ fn long_queue_is_split_into_records() {
     assert_eq!(copy.inbox("x").unwrap().len(), 139_998);
     assert_eq!(copy.read_inbox("x", Epoch(1), 139_999, 9)[0].position, 140_000);
     assert!(snapshot_bytes(&copy) == snapshot_bytes(&harness.shard));
+    assert_survives_transfer(&harness.shard);
+    let mut detached = Vec::new();
+    harness.shard.write_detached_to(&mut detached).unwrap();
+    let outcomes_bytes = 140_000 * 6;
+    assert!(detached.len() < 140_000 * 4 + outcomes_bytes, "{}", detached.len());
 }
 
 #[test]
@@ -90,4 +96,15 @@ fn truncated_or_inconsistent_snapshot_is_rejected() {
     let mut other = whole.clone();
     other[id] = 2;
     assert!(matches!(Shard::read_from(&mut other.as_slice()), Err(SnapshotDecodeError::Inconsistent(_))));
+}
+
+#[test]
+fn snapshot_that_ends_within_its_bodies_cannot_be_detached() {
+    let whole = snapshot_bytes(&populated_harness().shard);
+    let last_body = whole.windows(3).position(|bytes| bytes == b"t/2").unwrap();
+    for len in [0, 2, last_body] {
+        let mut detacher = BodyDetacher::new(Vec::new(), std::collections::BTreeMap::new());
+        io::Write::write_all(&mut detacher, &whole[..len]).unwrap();
+        assert!(detacher.finish().is_err(), "{len}");
+    }
 }

@@ -1,0 +1,116 @@
+//! The body files of a node, and what all its shards need to write them.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::Counter;
+use rollcall_storage::{BodyFileStore, DataFormat, DiskSpace, RaftLog};
+use tokio::sync::Notify;
+
+use crate::node::blocking::run_blocking;
+use crate::node::clock::next_tick;
+use crate::node::disk_space::{DiskSpaceMonitor, log_segment_bytes};
+
+/// A segment of the log, or the growth of a log between two snapshots, fills this many files.
+const FILES_PER_SEGMENT: u64 = 4;
+/// Files are made larger, up to their maximum size, so that a shard has about this many.
+const PREFERRED_MAX_FILE_COUNT: u64 = 256;
+/// How often unused files are searched for, in addition to after each snapshot.
+const DELETION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The files with the message bodies of all local shards.
+pub(crate) struct BodyStorage {
+    pub store: BodyFileStore,
+    pub disk: Arc<DiskSpaceMonitor>,
+    /// Counts the messages that were evicted from memory.
+    pub evicted: Counter,
+    /// Notified when a shard has stopped using files.
+    pub files_released: Notify,
+    /// Notified when a read has found a damaged file.
+    pub damage_found: Notify,
+    format: DataFormat,
+    log: RaftLog,
+    /// `cluster.snapshot_threshold`
+    snapshot_after_bytes: u64,
+}
+
+impl BodyStorage {
+    pub(crate) fn new(
+        store: BodyFileStore,
+        format: DataFormat,
+        log: RaftLog,
+        disk: Arc<DiskSpaceMonitor>,
+        snapshot_after_bytes: u64,
+        evicted: Counter,
+    ) -> Arc<Self> {
+        let files_released = Notify::new();
+        let damage_found = Notify::new();
+        Arc::new(BodyStorage { store, disk, evicted, files_released, damage_found, format, log, snapshot_after_bytes })
+    }
+
+    /// Returns whether snapshots refer to the files, as in data format 2. Until then they contain all bodies, and the files
+    /// only relieve the memory.
+    pub(crate) fn detaches_snapshots(&self) -> bool {
+        self.format.has_body_files()
+    }
+
+    /// Raises the data format to 2. Call it once the cluster's feature level rules older versions out.
+    ///
+    /// # Errors
+    /// If the disk fails or is full.
+    pub(crate) async fn raise_format(&self) -> io::Result<()> {
+        let format = self.format.clone();
+        run_blocking(move || format.enable_body_files()).await??;
+        tracing::info!(data_format = self.format.number(), "raised data format");
+        Ok(())
+    }
+
+    /// Returns the size of the new files of a shard that has `body_bytes`.
+    pub(crate) fn file_bytes(&self, body_bytes: u64) -> u64 {
+        let preferred = (self.snapshot_after_bytes / FILES_PER_SEGMENT).max(body_bytes / PREFERRED_MAX_FILE_COUNT);
+        preferred.min(max_file_bytes(self.disk.usage()))
+    }
+
+    /// Starts the repair of a file whose read has failed with `error`, if that shows damage.
+    pub(crate) fn report_read_error(&self, error: &io::Error) {
+        if !is_damaged_body(error) {
+            return;
+        }
+        if self.detaches_snapshots() {
+            self.damage_found.notify_one();
+        } else {
+            // The snapshot and the log have the body, so a restart rebuilds the file.
+            self.log.mark_failed("reading a spilled message", error);
+        }
+    }
+
+    /// Deletes the files that nothing refers to any more, for ever.
+    pub(crate) async fn delete_unused_files(self: Arc<Self>) {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.files_released.notified() => {}
+                () = next_tick(DELETION_INTERVAL) => {}
+            }
+            if !self.store.has_files_without_handle() {
+                continue;
+            }
+            let store = self.store.clone();
+            if let Err(error) = run_blocking(move || store.delete_unused()).await.flatten() {
+                // The scrubber reports a damaged snapshot, and the log a failing disk.
+                tracing::debug!(%error, "failed to delete unused files of messages");
+            }
+        }
+    }
+}
+
+/// Returns the maximum size of a body file. Space is freed in whole files, so a small disk needs small ones.
+pub(crate) fn max_file_bytes(disk: DiskSpace) -> u64 {
+    log_segment_bytes(disk) / FILES_PER_SEGMENT
+}
+
+/// Returns whether reading a body has failed because its file is damaged.
+pub(crate) fn is_damaged_body(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
+}

@@ -1,0 +1,302 @@
+//! Where a shard replica keeps its message bodies: the newest in memory, and the others in files.
+//!
+//! Every saved body of the current state is in the current files. Whoever changes them holds the group's
+//! [file lock](crate::consensus::raft::machine::RaftGroupStateMachine), so they never change between the moment at which a
+//! state is frozen for a snapshot and the moment at which its bodies are saved.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rollcall_proto::time::BootTime;
+use rollcall_state::inbox::{BodyRef, BodyStore, BodyTotals, Shard};
+use rollcall_storage::{BODY_OVERHEAD_BYTES, BodyFileSet};
+use rollcall_util::clock::boottime;
+
+use super::ShardReplica;
+use super::compaction::CompactionPolicy;
+use crate::replica::body_storage::{BodyStorage, is_damaged_body};
+use crate::replica::replicated::SnapshotCost;
+use crate::replica::snapshot_import::BodyImport;
+
+/// A spill writes at most this much more than it must. The shard applies nothing meanwhile.
+const MAX_EXTRA_SPILL_BYTES: u64 = 4 << 20;
+/// The pause after a spill has failed.
+const SPILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The usual size of a queued message in a detached snapshot.
+const SNAPSHOT_BYTES_PER_BODY: u64 = 4;
+/// The usual size of an inbox in a snapshot, without its queue.
+const SNAPSHOT_BYTES_PER_INBOX: u64 = 64;
+/// Between two snapshots, the log grows by at least this much per stored body. So scanning them all for a snapshot costs
+/// each new message about the same, however large the backlog is.
+const MIN_LOG_BYTES_PER_BODY: u64 = 32;
+
+/// The files of one shard replica, and its limit on memory.
+pub(super) struct ReplicaBodies {
+    pub storage: Arc<BodyStorage>,
+    /// This shard's share of `inbox.max_memory`.
+    budget_bytes: u64,
+    /// Replaced only under the shard's write lock.
+    files: Mutex<BodyFileSet>,
+    /// The garbage that the last compaction has left in the files.
+    pub kept_garbage_bytes: AtomicU64,
+    /// The size of the bodies that the latest snapshot contains itself.
+    pub inline_bytes: AtomicU64,
+    /// When the last spill has failed, unless one has succeeded since.
+    spill_failed_at: Mutex<Option<BootTime>>,
+}
+
+impl ReplicaBodies {
+    pub fn new(storage: Arc<BodyStorage>, budget_bytes: u64) -> ReplicaBodies {
+        ReplicaBodies {
+            files: Mutex::new(storage.store.empty_set()),
+            storage,
+            budget_bytes,
+            kept_garbage_bytes: AtomicU64::new(0),
+            inline_bytes: AtomicU64::new(0),
+            spill_failed_at: Mutex::default(),
+        }
+    }
+
+    pub fn files(&self) -> BodyFileSet {
+        self.files.lock().clone()
+    }
+
+    /// Returns the memory that the bytes of the bodies may take.
+    fn max_memory_bytes(&self, bodies: &BodyStore) -> u64 {
+        // The index cannot be evicted, so it reduces the budget. But the newest bodies keep a quarter, or every live message
+        // would be written to a file and read back.
+        self.budget_bytes.saturating_sub(bodies.index_memory_bytes()).max(self.budget_bytes / 4)
+    }
+
+    /// Evicts saved bodies until the bodies take half of their memory, or only unsaved ones are left. The other half is for
+    /// bursts, and for the bodies that a snapshot in progress keeps after they were freed.
+    pub fn evict(&self, shard: &mut Shard) {
+        let max_memory_bytes = self.max_memory_bytes(shard.bodies()) / 2;
+        match shard.bodies_mut().evict(max_memory_bytes) {
+            0 => {}
+            count => self.storage.evicted.increment(count),
+        }
+    }
+
+    /// Makes `files` the current ones. They must have every body of `shard` below `end_of_saved`.
+    pub fn replace_files(&self, shard: &mut Shard, files: BodyFileSet, end_of_saved: u64) {
+        *self.files.lock() = files;
+        shard.bodies_mut().mark_saved(end_of_saved);
+        self.evict(shard);
+    }
+
+    pub fn compaction_policy(&self, bodies: &BodyStore) -> CompactionPolicy {
+        CompactionPolicy { file_bytes: self.file_bytes(bodies), is_disk_low: self.storage.disk.is_low() }
+    }
+
+    pub fn file_bytes(&self, bodies: &BodyStore) -> u64 {
+        self.storage.file_bytes(bodies.totals().bytes)
+    }
+
+    /// Returns `files` with those for the body ids `ids` replaced by new ones that have only the live bodies. `supplied`
+    /// has the bodies that cannot be read from the old files.
+    pub fn rewrite(
+        &self,
+        files: &BodyFileSet,
+        bodies: &BodyStore,
+        ids: Range<u64>,
+        supplied: &BTreeMap<u64, Bytes>,
+    ) -> io::Result<BodyFileSet> {
+        let mut reader = files.reader();
+        let mut others = files.clone();
+        others.remove(ids.clone());
+        let mut writer = others.writer(self.file_bytes(bodies));
+        for (id, _) in bodies.sizes_in(ids) {
+            let body = supplied.get(&id).cloned().map_or_else(|| reader.read(id), Ok)?;
+            writer.append(id, &body)?;
+        }
+        writer.finish()
+    }
+}
+
+/// Returns the space that bodies take in files.
+pub(super) fn disk_bytes(bodies: BodyTotals) -> u64 {
+    bodies.bytes + bodies.count * BODY_OVERHEAD_BYTES
+}
+
+/// Returns the space of the saved bodies, and that of the others in `files`, which nothing needs any more.
+pub(super) fn live_and_garbage_bytes(bodies: &BodyStore, files: &BodyFileSet) -> (u64, u64) {
+    let live_bytes = disk_bytes(bodies.totals()) - disk_bytes(bodies.unsaved_totals());
+    (live_bytes, files.content_bytes().saturating_sub(live_bytes))
+}
+
+impl ShardReplica {
+    /// Returns a message body from memory or from its file.
+    ///
+    /// # Errors
+    /// `NotFound` if it was removed after it was looked up. `InvalidData` if its file is damaged, which starts the repair.
+    pub(crate) fn load_body(&self, body: BodyRef) -> io::Result<Bytes> {
+        let id = match body {
+            BodyRef::Memory(bytes) => return Ok(bytes),
+            BodyRef::Spilled(id) => id,
+        };
+        // Files may lack a body that was freed, and asking them for it would mark one as damaged.
+        let shard = self.shard();
+        let files = shard.bodies().contains(id).then(|| self.bodies.files());
+        drop(shard);
+        let read = files.ok_or(io::ErrorKind::NotFound)?.read(id);
+        read.inspect_err(|error| self.bodies.storage.report_read_error(error))
+    }
+
+    /// Returns a consistent view of the bodies and their files, in which only the unsaved bodies are in memory.
+    pub(super) fn clone_with_files(&self) -> (Shard, BodyFileSet) {
+        let current = self.shard();
+        let files = self.bodies.files();
+        let mut shard = current.clone();
+        drop(current);
+        shard.bodies_mut().evict_all_saved();
+        (shard, files)
+    }
+
+    /// Returns by how much the unsaved bodies exceed the budget, unless a spill has just failed.
+    pub(super) fn excess_memory_bytes(&self) -> Option<u64> {
+        let shard = self.shard();
+        let bodies = shard.bodies();
+        let excess = bodies.unsaved_totals().memory_bytes().saturating_sub(self.bodies.max_memory_bytes(bodies));
+        let may_retry = || self.bodies.spill_failed_at.lock().is_none_or(|at| boottime() >= at + SPILL_RETRY_INTERVAL);
+        (excess > 0 && may_retry()).then_some(excess)
+    }
+
+    /// Saves and evicts the oldest bodies if the shard is over its budget.
+    pub(super) fn spill_excess(&self) {
+        let Some(excess_bytes) = self.excess_memory_bytes() else { return };
+        let extra_bytes = MAX_EXTRA_SPILL_BYTES.min(self.bodies.budget_bytes / 8);
+        let oldest = self.shard().bodies().oldest_unsaved(excess_bytes + extra_bytes);
+        if let Some((last_id, _)) = oldest.last()
+            && let Some(files) = self.try_spill(&self.bodies.files(), &oldest)
+        {
+            self.bodies.replace_files(&mut self.shard.write(), files, last_id + 1);
+        }
+    }
+
+    /// Returns `files` with `bodies` added, unless the disk fails or is almost full. Only the first failure in a row is
+    /// logged, because disk problems are reported elsewhere.
+    fn try_spill(&self, files: &BodyFileSet, bodies: &[(u64, Bytes)]) -> Option<BodyFileSet> {
+        let write = || {
+            if !self.bodies.storage.disk.try_reserve(disk_bytes(bodies.iter().map(|(_, body)| body.len()).collect())) {
+                return Err(io::Error::from(io::ErrorKind::StorageFull));
+            }
+            let mut writer = files.writer(self.bodies.storage.file_bytes(files.content_bytes()));
+            bodies.iter().try_for_each(|(id, body)| writer.append(*id, body))?;
+            writer.finish()
+        };
+        let written = write();
+        let failed_before =
+            std::mem::replace(&mut *self.bodies.spill_failed_at.lock(), written.is_err().then(boottime));
+        if let (Err(error), None) = (&written, failed_before) {
+            tracing::error!(shard = self.shard_id.0, %error, "failed to spill messages; keeping them in memory");
+        }
+        written.ok()
+    }
+
+    /// Reads a snapshot that contains its bodies, and writes those that exceed the budget to new files.
+    pub(super) fn read_self_contained(&self, mut reader: &mut dyn Read) -> io::Result<(Shard, BodyFileSet)> {
+        // The state that is being replaced stays in memory until the new one is complete.
+        let used_bytes = self.shard().bodies().memory_totals().memory_bytes();
+        let free_bytes = self.bodies.budget_bytes.saturating_sub(used_bytes).max(self.bodies.budget_bytes / 8);
+        let mut files = self.bodies.storage.store.empty_set();
+        let mut spill = |bodies: &[(u64, Bytes)]| self.try_spill(&files, bodies).map(|more| files = more).is_some();
+        let shard = Shard::read_spilling(&mut reader, free_bytes, &mut spill)?;
+        Ok((shard, files))
+    }
+
+    /// Prepares to store the bodies of a leader's snapshot of `size_bytes`. Returns `None` if the data format keeps them in
+    /// the snapshot.
+    pub(crate) fn begin_body_import(&self, size_bytes: u64) -> Option<BodyImport> {
+        let storage = &self.bodies.storage;
+        storage.detaches_snapshots().then(|| BodyImport::new(self.bodies.files(), storage.file_bytes(size_bytes)))
+    }
+
+    /// Returns the id below which a leader's snapshot brings no body that must be written.
+    pub fn end_of_reusable_bodies(&self) -> u64 {
+        if self.bodies.storage.detaches_snapshots() { self.shard().bodies().first_unsaved_id() } else { 0 }
+    }
+
+    pub(super) fn estimate_snapshot_cost(&self) -> SnapshotCost {
+        let shard = self.shard();
+        let bodies = shard.bodies();
+        let (live_bytes, garbage_bytes) = live_and_garbage_bytes(bodies, &self.bodies.files());
+        let max_garbage_bytes = self.bodies.compaction_policy(bodies).max_garbage_bytes(live_bytes);
+        // What has died since the last compaction may well fill whole files, which cost nothing to delete.
+        let kept_garbage_bytes = self.bodies.kept_garbage_bytes.load(Ordering::Relaxed).min(max_garbage_bytes);
+        let reclaimable_garbage = garbage_bytes.saturating_sub(kept_garbage_bytes);
+        let inline_bytes = self.bodies.inline_bytes.load(Ordering::Relaxed);
+        let BodyTotals { count, bytes } = bodies.totals();
+        let state_bytes = count * SNAPSHOT_BYTES_PER_BODY + shard.inbox_count() as u64 * SNAPSHOT_BYTES_PER_INBOX;
+        if !self.bodies.storage.detaches_snapshots() {
+            let reclaimable_bytes = reclaimable_garbage + inline_bytes.saturating_sub(bytes);
+            return SnapshotCost { write_bytes: state_bytes + bytes, reclaimable_bytes, ..SnapshotCost::default() };
+        }
+        let unsaved = bodies.unsaved_totals();
+        let is_memory_short = unsaved.memory_bytes() > self.bodies.max_memory_bytes(bodies) / 2;
+        // No file can be deleted without a snapshot, so there must always be room for one.
+        let is_space_short = unsaved.bytes > self.bodies.storage.disk.usage().free_bytes / 4;
+        SnapshotCost {
+            write_bytes: state_bytes + disk_bytes(unsaved),
+            reclaimable_bytes: reclaimable_garbage + inline_bytes,
+            min_log_bytes: count * MIN_LOG_BYTES_PER_BODY,
+            is_urgent: is_memory_short || is_space_short,
+        }
+    }
+
+    /// Returns the body ids that the first damaged file from the id `from` on covers.
+    pub(crate) fn next_damaged_range(&self, from: u64) -> Option<Range<u64>> {
+        let shard = self.shard();
+        let files = self.bodies.files();
+        let mut ranges = files.ranges(shard.bodies().first_unsaved_id());
+        ranges.find(|(ids, file)| ids.start >= from && file.is_damaged()).map(|(ids, _)| ids)
+    }
+
+    /// Returns the id and size of each live body among `ids` that its file has lost. It does blocking I/O.
+    pub(crate) fn unreadable_bodies(&self, ids: Range<u64>) -> BTreeMap<u64, usize> {
+        let (shard, files) = self.clone_with_files();
+        let mut reader = files.reader();
+        shard.bodies().sizes_in(ids).filter(|(id, _)| reader.read(*id).is_err_and(|e| is_damaged_body(&e))).collect()
+    }
+
+    /// Returns those of the bodies `ids` that this replica has and can read, until they add up to `max_bytes`. It does
+    /// blocking I/O.
+    pub(crate) fn read_bodies(&self, ids: &[u64], max_bytes: usize) -> Vec<(u64, Bytes)> {
+        let mut found = Vec::new();
+        let mut found_bytes = 0;
+        for &id in ids {
+            let body = self.shard().bodies().to_ref(id);
+            let Ok(body) = self.load_body(body) else { continue };
+            found_bytes += body.len();
+            found.push((id, body));
+            if found_bytes >= max_bytes {
+                break;
+            }
+        }
+        found
+    }
+
+    /// Replaces the damaged file that begins at `first_id`, if there still is one. `supplied` has the bodies that it has lost.
+    /// The caller holds the file lock, and may block.
+    ///
+    /// # Errors
+    /// If a live body is neither readable nor supplied, or the disk fails or is almost full.
+    pub(crate) fn repair_file(&self, first_id: u64, supplied: &BTreeMap<u64, Bytes>) -> io::Result<()> {
+        let Some(ids) = self.next_damaged_range(first_id).filter(|ids| ids.start == first_id) else { return Ok(()) };
+        let (shard, files) = self.clone_with_files();
+        let live: BodyTotals = shard.bodies().sizes_in(ids.clone()).map(|(_, len)| len).collect();
+        if !self.bodies.storage.disk.try_reserve(disk_bytes(live)) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let repaired = self.bodies.rewrite(&files, shard.bodies(), ids, supplied)?;
+        self.bodies.replace_files(&mut self.shard.write(), repaired, shard.bodies().first_unsaved_id());
+        self.wake_all_readers();
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+//! A copy of a shard, and how it becomes a snapshot, a backup or a fingerprint.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use rollcall_schema::ids::Seq;
+use rollcall_state::inbox::Shard;
+use rollcall_storage::{BodyFileSet, SnapshotWriter};
+
+use super::ShardReplica;
+use super::bodies::{disk_bytes, live_and_garbage_bytes};
+use super::compaction::FileUsage;
+use crate::replica::body_storage::is_damaged_body;
+use crate::replica::replicated::FrozenState;
+
+/// A shard at one log index, with the files that have its saved bodies.
+pub(super) struct FrozenShard {
+    replica: Arc<ShardReplica>,
+    shard: Shard,
+    files: BodyFileSet,
+    /// Whether its snapshot refers to the files. It is decided once, because the data format may rise at any moment.
+    is_detached: bool,
+}
+
+impl FrozenShard {
+    pub fn new(replica: Arc<ShardReplica>) -> FrozenShard {
+        let (shard, files) = replica.clone_with_files();
+        let is_detached = replica.bodies.storage.detaches_snapshots();
+        FrozenShard { replica, shard, files, is_detached }
+    }
+
+    /// Writes all unsaved bodies to new files.
+    fn save_bodies(&mut self) -> io::Result<()> {
+        let bodies = self.shard.bodies_mut();
+        let mut writer = self.files.writer(self.replica.bodies.file_bytes(bodies));
+        bodies.unsaved().try_for_each(|(id, body)| writer.append(id, body))?;
+        self.files = writer.finish()?;
+        bodies.mark_saved(bodies.next_id());
+        bodies.evict_all_saved();
+        self.publish_files();
+        Ok(())
+    }
+
+    /// Stops using the files without live bodies, and returns the usage of the others, except for damaged ones.
+    fn drop_dead_files(&mut self) -> Vec<FileUsage> {
+        let bodies = self.shard.bodies();
+        let mut usage: Vec<FileUsage> = Vec::new();
+        for (ids, file) in self.files.clone().ranges(bodies.first_unsaved_id()) {
+            let live_bytes = disk_bytes(bodies.sizes_in(ids.clone()).map(|(_, len)| len).collect());
+            if live_bytes == 0 {
+                self.files.remove(ids.start..=ids.start);
+                // The previous file covers these ids now.
+                if let Some(previous) = usage.last_mut().filter(|previous| previous.ids.end == ids.start) {
+                    previous.ids.end = ids.end;
+                }
+            } else if !file.is_damaged() {
+                usage.push(FileUsage {
+                    ids,
+                    live_bytes,
+                    garbage_bytes: file.content_bytes().saturating_sub(live_bytes),
+                });
+            }
+        }
+        usage
+    }
+
+    /// Drops the dead files, and rewrites sparse ones as far as the disk has room for that.
+    fn compact(&mut self) -> io::Result<()> {
+        let usage = self.drop_dead_files();
+        let replica_bodies = &self.replica.bodies;
+        let bodies = self.shard.bodies();
+        for (ids, copied_bytes) in replica_bodies.compaction_policy(bodies).plan(&usage) {
+            // The reservation for this snapshot is made already, so compaction cannot take its space.
+            if !replica_bodies.storage.disk.try_reserve_for_snapshot(copied_bytes) {
+                break;
+            }
+            match replica_bodies.rewrite(&self.files, bodies, ids, &BTreeMap::new()) {
+                Ok(files) => self.files = files,
+                Err(error) if is_damaged_body(&error) => replica_bodies.storage.report_read_error(&error),
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => break,
+                Err(error) => return Err(error),
+            }
+        }
+        let (_, garbage_bytes) = live_and_garbage_bytes(bodies, &self.files);
+        replica_bodies.kept_garbage_bytes.store(garbage_bytes, Ordering::Relaxed);
+        self.publish_files();
+        Ok(())
+    }
+
+    /// Makes the replica use these files. A body that is live there and older than this copy is live here too.
+    fn publish_files(&self) {
+        let end_of_saved = self.shard.bodies().first_unsaved_id();
+        self.replica.bodies.replace_files(&mut self.replica.shard.write(), self.files.clone(), end_of_saved);
+    }
+}
+
+impl FrozenState for FrozenShard {
+    /// Returns 0, because shards generate no events.
+    fn seq(&self) -> Seq {
+        Seq(0)
+    }
+
+    fn write_to(&self, mut out: &mut dyn Write) -> io::Result<()> {
+        let reader = RefCell::new(self.files.reader());
+        let storage = &self.replica.bodies.storage;
+        let fetch = |id| reader.borrow_mut().read(id).inspect_err(|error| storage.report_read_error(error));
+        self.shard.write_to(&mut out, &fetch)
+    }
+
+    fn update_files(&mut self) -> io::Result<()> {
+        if self.is_detached {
+            self.save_bodies()?;
+        }
+        self.compact()
+    }
+
+    fn write_snapshot(&self, writer: &mut SnapshotWriter) -> io::Result<()> {
+        let inline_bytes = if self.is_detached {
+            self.shard.write_detached_to(writer)?;
+            writer.refer_to(self.files.clone());
+            0
+        } else {
+            self.write_to(writer)?;
+            self.shard.body_bytes()
+        };
+        self.replica.bodies.inline_bytes.store(inline_bytes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn write_fingerprint(&self, mut out: &mut dyn Write) -> io::Result<()> {
+        self.shard.write_detached_to(&mut out)
+    }
+}
+
+impl Drop for FrozenShard {
+    fn drop(&mut self) {
+        let storage = &self.replica.bodies.storage;
+        // Release the files before the task that deletes them wakes up.
+        self.files = storage.store.empty_set();
+        storage.files_released.notify_one();
+    }
+}
