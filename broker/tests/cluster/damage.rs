@@ -124,7 +124,8 @@ async fn running_leader_repairs_corrupt_files_and_new_node_gets_its_data() {
         client.subscribe(&format!("{number:0200}"), QoS::AtMostOnce).await;
     }
     cluster.wait_for_same_seq().await;
-    for dir in damage::REPLICATED_DIRS {
+    // No message is stored here. The module `body_files` damages those files.
+    for dir in damage::REPLICATED_DIRS.into_iter().filter(|dir| *dir != damage::BODIES_DIR) {
         assert!(
             damage::flip_bit(&cluster.nodes[leader].spec.data_dir.join(dir)).expect("failed to corrupt file"),
             "{dir}"

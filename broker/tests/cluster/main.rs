@@ -32,6 +32,7 @@ mod backlog;
 mod backup;
 mod bad_input;
 mod batch_interval;
+mod body_files;
 mod certificates;
 mod clients;
 #[cfg(target_os = "linux")]
@@ -117,7 +118,6 @@ mod slow_copies;
 mod slow_devices;
 mod small_machines;
 mod snapshot_install;
-mod spilling;
 mod startup_errors;
 mod suback;
 mod subscription_list;

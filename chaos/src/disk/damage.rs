@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 
 /// The subdirectory of a data directory that holds the Raft log.
 pub const LOG_DIR: &str = "raft-log";
+/// The subdirectory that holds the files of message bodies.
+pub const BODIES_DIR: &str = "bodies";
 /// The subdirectories of a data directory whose content is replicated on other nodes.
-pub const REPLICATED_DIRS: [&str; 3] = [LOG_DIR, "snapshots", "events"];
+pub const REPLICATED_DIRS: [&str; 4] = [LOG_DIR, "snapshots", BODIES_DIR, "events"];
 
 /// Flips a bit in the middle of the largest file in `dir`. Returns whether there is a file.
 pub fn flip_bit(dir: &Path) -> io::Result<bool> {

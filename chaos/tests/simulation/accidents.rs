@@ -39,6 +39,7 @@ const EXPLANATIONS: [&str; 4] = [
 ];
 const NO_MAJORITY_REPORT: &str = "this node reaches no majority of the cluster";
 const DIVERGENCE_REPORT: &str = "the cluster has lost what only this node has";
+const LOST_BODIES_REPORT: &str = "no other replica has sent";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Accident {
@@ -122,7 +123,7 @@ impl<'a> AccidentRun<'a> {
         publisher.abort();
 
         let lost = run.find_lost_messages().await?;
-        let is_reported = logs::count(DIVERGENCE_REPORT) > 0;
+        let is_reported = logs::count(DIVERGENCE_REPORT) + logs::count(LOST_BODIES_REPORT) > 0;
         run.check_loss(lost.as_deref(), has_intact_majority, is_reported || may_lose_silently, acknowledged_before)?;
         let compared_events = run.compare_idle_nodes(has_intact_majority).await?;
         let ready_nodes = run.poll().await?.ready_nodes;

@@ -7,13 +7,16 @@ use rand::seq::IndexedRandom as _;
 use rollcall_simulator::disk::copy_volume;
 
 /// The files and folders at the top of a data directory. Those that matter most are listed more often.
-const TARGETS: [&str; 12] = [
+const TARGETS: [&str; 15] = [
     "raft-log",
     "raft-log",
     "raft-log",
     "snapshots",
     "snapshots",
     "snapshots",
+    "bodies",
+    "bodies",
+    "bodies",
     "events",
     "events",
     "events",
@@ -35,7 +38,7 @@ pub enum FileAccident {
 /// What an accident has done to a node's copy of the data, from harmless to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DataCondition {
-    /// The log and the snapshots are untouched.
+    /// The log, the snapshots and the body files are untouched.
     #[default]
     Intact,
     Damaged,
@@ -69,7 +72,7 @@ impl FileAccident {
         let condition = match (target, self) {
             ("meta", Self::Missing | Self::Truncated | Self::Flipped) => DataCondition::Unidentified,
             ("raft-log", Self::RolledBack) => DataCondition::Forgotten,
-            ("raft-log" | "snapshots", _) => DataCondition::Damaged,
+            ("raft-log" | "snapshots" | "bodies", _) => DataCondition::Damaged,
             _ => DataCondition::Intact,
         };
         Ok((path, condition))

@@ -12,13 +12,14 @@ use tokio::time::timeout;
 use super::clients::AcknowledgedNumbers;
 use crate::logs;
 
-const CUTS_PER_SEED: usize = 3;
+const CUTS_PER_SEED: usize = 4;
 /// How long to wait for the chosen moment.
 const MOMENT_TIMEOUT: Duration = Duration::from_secs(4);
 const MOMENT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Makes a sync take longer than a PUBACK needs to reach its client.
 const SLOW_SYNCS: DiskCondition = DiskCondition::Slow(Duration::from_millis(100));
 const SNAPSHOT_FOLDER: &str = "snapshots";
+const BODIES_FOLDER: &str = "bodies";
 const OTHER_FOLDERS: [&str; 3] = ["raft-log", "events", "presence"];
 /// A crash point is among this many next operations in its folder.
 const CRASH_POINT_RANGE: u32 = 6;
@@ -29,12 +30,14 @@ pub enum PowerCutMoment {
     Acknowledgement,
     /// A node is between two steps of storing a snapshot. The others may lose power too.
     Snapshot,
+    /// The same for a file of message bodies.
+    BodyFile,
     /// The same for its log, its events or its presence history.
     OtherWrite,
 }
 
-pub const POWER_CUT_MOMENTS: [PowerCutMoment; 3] =
-    [PowerCutMoment::Acknowledgement, PowerCutMoment::Snapshot, PowerCutMoment::OtherWrite];
+pub const POWER_CUT_MOMENTS: [PowerCutMoment; 4] =
+    [PowerCutMoment::Acknowledgement, PowerCutMoment::Snapshot, PowerCutMoment::BodyFile, PowerCutMoment::OtherWrite];
 
 /// Cuts the power several times, and checks that the nodes return without a repair. Returns the moments that were hit.
 pub async fn cause(
@@ -48,6 +51,7 @@ pub async fn cause(
         let is_hit = match moment {
             PowerCutMoment::Acknowledgement => wait_for_acknowledgement(cluster, acknowledged).await?,
             PowerCutMoment::Snapshot => crash_in(cluster, SNAPSHOT_FOLDER).await,
+            PowerCutMoment::BodyFile => crash_in(cluster, BODIES_FOLDER).await,
             PowerCutMoment::OtherWrite => crash_in(cluster, OTHER_FOLDERS.choose(&mut rand::rng()).unwrap()).await,
         };
         if !is_hit {
