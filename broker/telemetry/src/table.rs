@@ -99,7 +99,7 @@ table! {
     DISK_FAILED: "rollcall_disk_failed", Gauge, "", [],
         "1 after a disk failure. The node serves no clients, and exits after `node.exit_delay`.";
     DAMAGED: "rollcall_damaged_parts", Gauge, "parts", [],
-        "How many of this node's log, event log and snapshots are corrupt and not yet repaired.";
+        "How many of this node's log, event log, snapshots and message files are corrupt and not yet repaired.";
     DAMAGE_FOUND: "rollcall_damage_found_timestamp_seconds", Gauge, "seconds", [],
         "Unix time when this node last found corrupt or missing data, or 0 if it has not since startup.";
     REPAIRS: "rollcall_repairs_total", Counter, "times", [], "Repairs of corrupt or missing data.";
@@ -272,7 +272,7 @@ table! {
     RAFT_SNAPSHOT: "rollcall_raft_snapshot_index", Gauge, "entries", [RAFT_GROUP_LABEL],
         "Index of the last entry in this node's newest snapshot.";
     RAFT_SNAPSHOT_BYTES: "rollcall_raft_snapshot_bytes", Gauge, "bytes", [RAFT_GROUP_LABEL],
-        "Size of the newest snapshot on disk.";
+        "Size of the newest snapshot on disk, without the files of messages that it refers to.";
     RAFT_COMMIT_SECONDS: "rollcall_raft_commit_seconds", LATENCY_HISTOGRAM, "seconds", [RAFT_LOG_LABEL],
         "Time from sending a batch to the leader until it is durable on a majority and applied.";
     RAFT_BATCH_COMMANDS: "rollcall_raft_batch_commands", BATCH_SIZE_HISTOGRAM, "commands", [RAFT_LOG_LABEL],
