@@ -20,7 +20,7 @@ mod peer_calls;
 pub(crate) mod peer_monitor;
 pub(crate) mod peer_server;
 pub(crate) mod propose;
-mod quorum;
+pub(crate) mod quorum;
 pub(crate) mod raft;
 mod registration;
 pub(crate) mod snapshotter;

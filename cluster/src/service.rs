@@ -28,6 +28,7 @@ use crate::handle::files;
 use crate::membership::join::JoinHandler;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
+use crate::node::low_disk::NoRoom;
 use crate::node::task::spawn_boxed;
 use crate::presence::transfer::serve_history;
 use crate::recovery::backup::part::serve_backup;
@@ -286,6 +287,7 @@ impl Node for NodeService {
         if !group.may_follow(&vote, meta.last_log_id.into_iter()) {
             return Err(Status::failed_precondition("the sender's log contradicts entries that this node has applied"));
         }
+        let _permit = self.context.admit_snapshot(group.group_id, header.size_bytes).await?;
         group.prepare_to_catch_up(&vote, meta.last_log_id);
         if group.group_id == GroupId::ROSTER {
             // Fetch the events first, because a snapshot on this disk implies that all earlier events are here too.
@@ -629,6 +631,12 @@ fn reject_conflicting_snapshot(group: &RaftGroup, last: Option<&LogId>) -> Resul
             Err(Status::invalid_argument("the snapshot contradicts the committed log"))
         }
         _ => Ok(()),
+    }
+}
+
+impl From<NoRoom> for Status {
+    fn from(refusal: NoRoom) -> Self {
+        Status::resource_exhausted(refusal.to_string())
     }
 }
 

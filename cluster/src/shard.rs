@@ -25,9 +25,9 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use rollcall_schema::node::{OrderingPermitId, OrderingPermitRequest};
+use rollcall_schema::roster::ShardPlacement;
 use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
 use rollcall_state::inbox::Inbox;
-use rollcall_state::roster::Roster;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -193,19 +193,29 @@ impl ShardRouter {
         self.replica(shard).map_or(0, backlog) > BACKLOG_THRESHOLD
     }
 
-    /// Returns whether a node that holds the shard has an almost full disk. Writes that can be rejected should be.
+    /// Returns whether the shard needs a node that has an almost full disk. Writes that can be rejected should be.
     pub fn is_low_on_disk(&self, shard: GroupId) -> bool {
-        let space = &self.context.disk_space;
-        let is_low =
-            |roster: &Roster| roster.placement(shard).is_some_and(|placement| space.is_low_on_any(placement.members()));
-        space.is_low_anywhere() && is_low(&self.context.replica.roster())
+        let NodeContext { disk_space, replica, .. } = &*self.context;
+        disk_space.is_low_anywhere()
+            && replica.roster().placement(shard).is_some_and(|placement| self.needs_low_disk(placement))
     }
 
-    /// Waits until no node that holds the shard has an almost full disk.
+    /// Returns whether [`Self::is_low_on_disk`] is true for any shard.
+    pub fn is_any_low_on_disk(&self) -> bool {
+        let NodeContext { disk_space, replica, .. } = &*self.context;
+        disk_space.is_low_anywhere()
+            && replica.roster().placements().iter().any(|placement| self.needs_low_disk(placement))
+    }
+
+    fn needs_low_disk(&self, placement: &ShardPlacement) -> bool {
+        self.context.admission.needs_low_disk(placement.shard(), placement.members())
+    }
+
+    /// Waits until [`Self::is_low_on_disk`] is false.
     pub async fn wait_for_disk_space(&self, shard: GroupId) {
         let mut low_nodes = self.context.disk_space.watch();
         while self.is_low_on_disk(shard) {
-            // Check periodically too, because the shard may move to other nodes.
+            // Check periodically too, because the shard may move to other nodes, or stop needing the low one.
             drop(timeout(PLACEMENT_POLL_INTERVAL, low_nodes.changed()).await);
         }
     }
@@ -241,9 +251,10 @@ impl ShardRouter {
         timeout(self.context.config.claim_timeout, client.read_index()).await.map_err(|_| ClusterError::Timeout)?
     }
 
-    /// Returns the local replica of the shard, which may still be catching up.
+    /// Returns the local replica of the shard, which may still be catching up. One that is paused for lack of disk space
+    /// is outdated, and counts as absent.
     pub fn replica(&self, shard: GroupId) -> Option<Arc<ShardReplica>> {
-        self.groups().shard(shard)
+        self.groups().shard(shard).filter(|replica| !replica.is_paused() || self.is_leader(shard))
     }
 
     pub fn is_leader(&self, shard: GroupId) -> bool {

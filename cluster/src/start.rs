@@ -35,6 +35,7 @@ use crate::handle::{
 };
 use crate::membership::bootstrap::{ClusterBootstrap, peers_hash};
 use crate::membership::join::JoinHandler;
+use crate::membership::low_disk::LowDiskTask;
 use crate::membership::maintenance::{MaintenanceTask, fence_on_lease_expiry, wait_for_presence_grace};
 use crate::membership::outage_log::log_outages;
 use crate::membership::placement::{PlacementController, ShardManager};
@@ -44,6 +45,7 @@ use crate::membership::watchdog::DiskWatchdog;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::DamageTracker;
 use crate::node::downtime::DowntimeClock;
+use crate::node::low_disk::ReplicaAdmission;
 use crate::node::supervisor::NodeFailure;
 use crate::node::tls::{NodeTlsContext, NodeTlsError};
 use crate::presence::heartbeat::send_heartbeats;
@@ -207,6 +209,7 @@ impl Cluster {
             presence,
             relay: RelayService::default(),
             downtime_clock,
+            admission: ReplicaAdmission::new(disk_space.clone()),
             disk_space,
             disk_health: watch::Sender::default(),
             repair_marker: data_dir.repair_marker(),
@@ -420,6 +423,7 @@ fn spawn_liveness_tasks(context: &Arc<NodeContext>, peer_monitor: PeerMonitor, b
         HeartbeatSender::new(groups.clone(), peers.clone(), config.heartbeat_interval, config.election_timeout);
     supervisor.spawn("heartbeats", heartbeats.run());
     supervisor.spawn("pings", peer_monitor.clone().run(context.clone()));
+    supervisor.spawn("low disk", LowDiskTask { context: context.clone(), peer_monitor: peer_monitor.clone() }.run());
     let barrier_service = leader_service.clone();
     let announce_barrier = async move { barrier_service.run_barrier_announcer().await };
     supervisor.spawn("barrier", announce_barrier.instrument(group_span(GroupId::ROSTER)));

@@ -78,7 +78,8 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["disk.reserve"],
-        effect: "`disk.low_space_action` applies, a CONNECT with a will above 4 KiB is refused, and snapshots wait.",
+        effect: "The node's shard replicas pause, or `disk.low_space_action` applies if a majority needs them. A CONNECT \
+                 with a will above 4 KiB is refused, and snapshots wait.",
         signals: "`rollcall_disk_low`; `rollcall_messages_dropped_total` and `rollcall_publishes_held_total` with \
                   `disk_low`; alerts `RollcallDiskFilling` and `RollcallDiskLow`",
     },

@@ -37,6 +37,7 @@ fields! {
     node::PeerRequest { to: NodeId }
     node::Heartbeat { from: NodeId }
     node::GroupTerm { group: GroupId }
+    node::ShardSummary { shard: GroupId }
     node::VoteRequest { group: GroupId, to: NodeId }
     node::TransferLeaderRequest { group: GroupId, to: NodeId }
     node::SnapshotMeta { seq: Seq }

@@ -1,10 +1,11 @@
 //! The components that the background tasks of a node share.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rollcall_schema::ids::GroupId;
-use rollcall_schema::node::{GroupList, PingReply};
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::{GroupList, PingReply, ShardSummary, VoterSet};
 use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::sync::watch;
@@ -17,6 +18,7 @@ use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::downtime::DowntimeClock;
+use crate::node::low_disk::{NoRoom, ReplicaAdmission, SnapshotPermit};
 use crate::replica::RosterReplica;
 use crate::replica::presence_history::PresenceHistory;
 use crate::replica::progress::MAX_REPLICA_LAG;
@@ -39,6 +41,7 @@ pub(crate) struct NodeContext {
     pub relay: RelayService,
     pub downtime_clock: Arc<DowntimeClock>,
     pub disk_space: Arc<DiskSpaceMonitor>,
+    pub admission: ReplicaAdmission,
     pub disk_health: watch::Sender<DiskHealth>,
     pub repair_marker: RepairMarker,
     /// The cluster that this node must rejoin, as of its start.
@@ -68,12 +71,43 @@ impl NodeContext {
         has_caught_up && self.groups.get(group).is_some_and(|group| group.voters().contains(&self.replica.node_id()))
     }
 
+    /// Checks whether a group may store `bytes` of entries, and pauses or resumes its replica. The roster always may.
+    pub(crate) fn admit_entries(&self, group: GroupId, bytes: u64, is_backlog: bool) -> Result<(), NoRoom> {
+        let Some(replica) = self.groups.shard(group) else { return Ok(()) };
+        let admitted = self.admission.admit_entries(group, bytes, is_backlog);
+        replica.set_paused(admitted.is_err());
+        admitted
+    }
+
+    /// Like [`Self::admit_entries`], for a snapshot. A refusal is delayed, so that the leader does not retry in a loop.
+    pub(crate) async fn admit_snapshot(&self, group: GroupId, bytes: u64) -> Result<SnapshotPermit, NoRoom> {
+        let Some(replica) = self.groups.shard(group) else { return Ok(SnapshotPermit::default()) };
+        let admitted = self.admission.admit_snapshot(group, bytes);
+        replica.set_paused(admitted.is_err());
+        match admitted {
+            Ok(permit) => Ok(permit),
+            Err(refusal) => Err(refusal.delayed().await),
+        }
+    }
+
+    fn shard_summary(&self, shard: GroupId) -> Option<ShardSummary> {
+        let stored_bytes = self.groups.shard(shard)?.shard().body_bytes();
+        let encode = |voters: &BTreeSet<NodeId>| VoterSet { ids: voters.iter().map(|voter| voter.0).collect() };
+        let voter_sets = self.groups.get(shard)?.voter_sets().iter().map(encode).collect();
+        Some(ShardSummary { shard: shard.0, voter_sets, stored_bytes })
+    }
+
     /// Returns this node's status, with which it responds to a ping.
     pub(crate) fn ping_reply(&self) -> PingReply {
         let groups = self.groups.all().into_iter().map(|group| group.group_id);
-        let caught_up = groups.filter(|group| self.is_caught_up_voter(*group)).map(|group| group.0);
+        let caught_up: Vec<GroupId> = groups.filter(|group| self.is_caught_up_voter(*group)).collect();
+        let is_low = self.disk_space.is_low();
+        let dispensable =
+            if is_low { self.admission.dispensable_shards(self.replica.node_id()) } else { BTreeSet::new() };
         PingReply {
-            caught_up: Some(GroupList { groups: caught_up.collect() }),
+            caught_up: Some(GroupList { groups: caught_up.iter().map(|group| group.0).collect() }),
+            shards: caught_up.iter().filter_map(|group| self.shard_summary(*group)).collect(),
+            dispensable_in: dispensable.iter().map(|shard| shard.0).collect(),
             max_feature_level: announced_feature_level(),
             fenced: !self.may_lead(),
             instance_id: self.instance_id,
@@ -82,7 +116,7 @@ impl NodeContext {
             log_time_ms: self.replica.clock().now().max(self.downtime_clock.now()).0,
             wall_clock_ms: wall_ms(),
             is_stopping: self.is_stopping.load(Ordering::Acquire),
-            low_disk_space: self.disk_space.is_low(),
+            low_disk_space: is_low,
             moved_callers: self.callers.moved(),
             lacks_peers: self.config.lacks_peers(),
         }

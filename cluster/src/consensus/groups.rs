@@ -275,6 +275,11 @@ impl RaftGroup {
         self.raft.metrics().borrow_watched().membership_config.voter_ids().collect()
     }
 
+    /// Returns the sets of voters that each need a majority. There are two during joint consensus.
+    pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
+        self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone()
+    }
+
     /// Returns the voters, or an empty set while a membership change is in progress or there are learners.
     pub(crate) fn stable_voters(&self) -> BTreeSet<NodeId> {
         let metrics = self.raft.metrics();

@@ -3,7 +3,7 @@
 //!
 //! A ping is sent on a tick of the heartbeats and on their stream, so both share a wakeup and a write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::node::clock::next_tick;
 use crate::node::task::spawn_boxed;
 
 /// How often each peer is pinged per route lease, so that a lost ping does not make it count as unreachable.
-const PINGS_PER_LEASE: u32 = 2;
+pub(crate) const PINGS_PER_LEASE: u32 = 2;
 /// A ping that takes longer than this fraction (1/N) of a route lease does not update the offset of the wall clock.
 const MAX_CLOCK_ROUND_TRIP_DIVISOR: u32 = 4;
 
@@ -118,6 +118,14 @@ impl PeerMonitor {
         self.0.lock().current_reply(node).is_some_and(|reply| reply.has_caught_up(group))
     }
 
+    /// Returns the last response of each peer that is up and has responded within `max_silence`.
+    pub(crate) fn recent_replies(&self, max_silence: Duration) -> BTreeMap<NodeId, PingReply> {
+        let now = boottime();
+        let results = self.0.lock();
+        let recent = results.last_response_at.iter().filter(|(_, responded_at)| now <= **responded_at + max_silence);
+        recent.filter_map(|((node, _), _)| Some((*node, results.current_reply(*node)?.clone()))).collect()
+    }
+
     /// Pings the peers that are up and reachable, and returns the responses that arrive within `max_wait`.
     pub(crate) async fn ping_now(&self, context: &NodeContext, max_wait: Duration) -> BTreeMap<NodeId, PingReply> {
         let mut peers = self.refresh_peers(context);
@@ -162,6 +170,7 @@ impl PeerMonitor {
             if !is_up {
                 // It will report its disk space again when it is back.
                 context.disk_space.set_low(known.0, false);
+                context.admission.set_dispensable(known.0, BTreeSet::new());
             }
             is_up
         });
@@ -192,6 +201,10 @@ impl PeerMonitor {
         }
         if let Some(last) = results.last_response_at.get_mut(&(node, epoch)) {
             *last = boottime();
+            // A node with room lists no shards. Its last list stays, so that it is never seen as low without one.
+            if reply.low_disk_space {
+                context.admission.set_dispensable(node, reply.dispensable_in.iter().copied().map(GroupId).collect());
+            }
             context.disk_space.set_low(node, reply.low_disk_space);
         }
     }

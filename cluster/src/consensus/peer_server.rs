@@ -1,7 +1,7 @@
 //! The receiving end of a [peer stream](crate::transport::peer_stream): passes each request to its Raft group or to the
 //! leader's service, and returns the responses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{Stream, StreamExt as _};
+use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use rollcall_schema::ids::GroupId;
 use rollcall_schema::node::{LogMatch, PeerReply, PeerRequest, peer_reply, peer_request, propose_reply};
@@ -24,6 +25,7 @@ use super::heartbeat::handle_heartbeat;
 use super::leader_rpc::{serve_proposal, serve_read_index};
 use super::raft::wire::{WireError, decode_entry, decode_log_id, decode_vote, encode_log_id, encode_vote};
 use super::raft::{LogId, TypeConfig};
+use crate::node::low_disk::NoRoom;
 use crate::transport::peer_stream::LANE_BUFFER_SIZE;
 use crate::transport::peers::timeout_for_size;
 
@@ -54,7 +56,13 @@ enum DispatchError {
 
 /// Serves one peer's stream, in the task that polls the returned responses.
 pub(crate) fn serve_peer(context: Arc<NodeContext>, requests: Streaming<PeerRequest>) -> impl Stream<Item = PeerReply> {
-    let server = PeerServer { context, requests, append_lanes: BTreeMap::new(), replies: SelectAll::new() };
+    let server = PeerServer {
+        context,
+        requests,
+        append_lanes: BTreeMap::new(),
+        refused_lanes: BTreeSet::new(),
+        replies: SelectAll::new(),
+    };
     stream::unfold(Box::new(server), |mut server| async move { Some((server.next_reply().await?, server)) })
 }
 
@@ -63,6 +71,8 @@ struct PeerServer {
     context: Arc<NodeContext>,
     requests: Streaming<PeerRequest>,
     append_lanes: BTreeMap<u64, mpsc::Sender<RaftAppendRequest>>,
+    /// The lanes whose entries had no room on the disk. Their further requests are dropped until the sender closes them.
+    refused_lanes: BTreeSet<u64>,
     /// The future responses of each lane.
     replies: SelectAll<BoxStream<'static, PeerReply>>,
 }
@@ -88,6 +98,10 @@ impl PeerServer {
         let lane = request.lane;
         if request.vote.is_none() && request.heartbeat.is_none() && request.call.is_none() {
             self.append_lanes.remove(&lane);
+            self.refused_lanes.remove(&lane);
+            return Ok(());
+        }
+        if self.refused_lanes.contains(&lane) {
             return Ok(());
         }
         if request.to() != self.context.groups.node_id() {
@@ -112,6 +126,12 @@ impl PeerServer {
         if !group.may_follow(&append.vote, log_ids) {
             return Err(DispatchError::Contradiction);
         }
+        if let Err(refusal) = self.admit(group_id, &append) {
+            self.append_lanes.remove(&lane);
+            self.refused_lanes.extend((!closes_lane).then_some(lane));
+            let reply = async move { peer_reply::Result::Failed(refusal.delayed().await.to_string()) };
+            return self.add_lane(lane, stream::once(reply));
+        }
         group.prepare_to_catch_up(&append.vote, append.leader_commit);
         if let Some(appends) = self.append_lanes.get(&lane) {
             return appends.try_send(append).map_err(|_| DispatchError::LaneUnavailable);
@@ -130,6 +150,17 @@ impl PeerServer {
         self.add_lane(lane, replies)?;
         self.append_lanes.insert(lane, appends);
         Ok(())
+    }
+
+    /// Checks that the disk has room for the entries of an append. A heartbeat always passes.
+    fn admit(&self, group_id: GroupId, append: &RaftAppendRequest) -> Result<(), NoRoom> {
+        let Some(last) = append.entries.last() else { return Ok(()) };
+        let is_backlog = append.leader_commit.is_some_and(|committed| last.log_id.index <= committed.index);
+        let sizes = append.entries.iter().map(|entry| match &entry.payload {
+            EntryPayload::Normal(stamped) => stamped.batch.len() as u64,
+            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+        });
+        self.context.admit_entries(group_id, sizes.sum(), is_backlog)
     }
 
     /// Sends `results` as the responses of `lane`.

@@ -48,8 +48,8 @@ impl RetainedStore {
         self.shards.retain(self.context.replica.shard_of(&message.topic), retain, connection)
     }
 
-    /// Returns whether a message cannot be retained now, because a replica of its shard is low on disk space. An empty
-    /// payload, which deletes the retained message, is always allowed.
+    /// Returns whether a message cannot be retained now, because its shard needs a node that is low on disk space. An
+    /// empty payload, which deletes the retained message, is always allowed.
     pub fn is_disk_too_full_to_retain(&self, message: &Message) -> bool {
         let space = &self.context.disk_space;
         space.is_low_anywhere()

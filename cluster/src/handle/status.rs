@@ -236,13 +236,21 @@ impl ClusterStatus {
     }
 
     /// Returns the names of the shards in which this node votes and is known not to have caught up, and for how long.
+    /// Those in [`Self::paused_replicas`] are left out.
     pub fn lagging_replicas(&self) -> Vec<(String, Duration)> {
         let groups = &self.context.groups;
         let lag = |group: &Arc<RaftGroup>| {
-            let since = groups.shard(group.group_id)?.behind_since()?;
+            let since = groups.shard(group.group_id).filter(|replica| !replica.is_paused())?.behind_since()?;
             group.voters().contains(&groups.node_id()).then(|| (group_name(group.group_id), boottime().since(since)))
         };
         groups.all().iter().filter_map(lag).collect()
+    }
+
+    /// Returns the names of the shards whose local replicas refuse entries for lack of disk space.
+    pub fn paused_replicas(&self) -> Vec<String> {
+        let groups = &self.context.groups;
+        let is_paused = |id: &GroupId| groups.shard(*id).is_some_and(|replica| replica.is_paused());
+        groups.all().iter().map(|group| group.group_id).filter(is_paused).map(group_name).collect()
     }
 
     /// Sums up the contents of the shards that this node leads.

@@ -123,7 +123,7 @@ fn is_majority(nodes: &BTreeSet<NodeId>, group: &RaftGroup) -> bool {
 ///
 /// It does nothing unless they are a majority. An election needs a quorum that can save its votes, or the group would
 /// be left without a leader.
-async fn transfer_to_fast_node(group: &RaftGroup, fast: &BTreeSet<NodeId>) {
+pub(super) async fn transfer_to_fast_node(group: &RaftGroup, fast: &BTreeSet<NodeId>) {
     if group.leader_term().is_none_or(|term| group.liveness.is_transferring(term)) || !is_majority(fast, group) {
         return;
     }

@@ -1,7 +1,7 @@
 //! Monitors the free space on the local disk, and tracks which nodes are low on it.
 //!
-//! While a node is low, optional writes to it, such as new retained messages, are rejected or held back. Everything
-//! else continues.
+//! While a shard [needs](super::low_disk) a node that is low, optional writes to it, such as new retained messages, are
+//! rejected or held back. Everything else continues.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -122,7 +122,7 @@ impl DiskSpaceMonitor {
     }
 
     /// Stores a measurement, updates whether the disk is low, and deletes or recreates the reserve file.
-    fn record_measurement(&self, usage: DiskSpace) {
+    pub(super) fn record_measurement(&self, usage: DiskSpace) {
         *self.usage.lock() = usage;
         let was_low = self.is_low();
         let needed = self.min_free_bytes + if was_low { self.min_free_bytes / HYSTERESIS_DIVISOR } else { 0 };
@@ -132,7 +132,7 @@ impl DiskSpaceMonitor {
             (false, true) => tracing::warn!(
                 free_bytes = usage.free_bytes,
                 min_free_bytes = self.min_free_bytes,
-                "the disk is almost full: publishes that would be stored are refused or held back until there is room"
+                "the disk is almost full: this node stores no new messages until there is room"
             ),
             (true, false) => tracing::info!(free_bytes = usage.free_bytes, "the disk has room again"),
             (true, true) | (false, false) => {}

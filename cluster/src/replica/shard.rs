@@ -61,6 +61,8 @@ pub struct ShardReplica {
     bodies: ReplicaBodies,
     /// Set when the shard has moved off this node. Nothing is applied after that.
     is_closed: AtomicBool,
+    /// Set while the replica refuses its leader's entries, because the disk has no room for them.
+    is_paused: AtomicBool,
     /// The index of the last applied entry.
     applied: watch::Sender<LogIndex>,
     progress: Mutex<ReplicaProgress>,
@@ -115,6 +117,7 @@ impl ShardReplica {
             last_batch_index: AtomicU64::new(0),
             bodies: ReplicaBodies::new(storage, budget_bytes),
             is_closed: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
             applied: watch::Sender::new(LogIndex(0)),
             progress: Mutex::default(),
             listener,
@@ -169,7 +172,25 @@ impl ShardReplica {
 
     /// Returns whether this replica [keeps up](super::progress) with its leader.
     pub(crate) fn has_caught_up(&self) -> bool {
-        self.progress.lock().has_caught_up()
+        !self.is_paused() && self.progress.lock().has_caught_up()
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Acquire)
+    }
+
+    /// Records whether the replica refuses entries. If so, its readers are woken so that they switch to another one.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        if self.is_paused.swap(is_paused, Ordering::AcqRel) == is_paused {
+            return;
+        }
+        if is_paused {
+            tracing::warn!(shard = self.shard_id.0, "pausing shard replica for lack of disk space");
+            self.applied.send_modify(|_| {});
+            self.readers.lock().values().for_each(|filled| filled.notify_one());
+        } else {
+            tracing::info!(shard = self.shard_id.0, "resuming shard replica");
+        }
     }
 
     pub(crate) fn leader_observed_at(&self) -> Option<BootTime> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_schema::ids::{GroupId, LogIndex};
+use rollcall_util::retry::wait_until;
 use tokio::time::sleep;
 
 use super::ShardRouter;
@@ -15,7 +16,8 @@ impl ShardRouter {
     /// Waits until each local shard has applied everything that was committed before the call, so that a rolling
     /// restart can move on to the next node.
     ///
-    /// A shard whose leader does not respond is skipped, because it may need this node for a quorum.
+    /// A shard whose leader does not respond is skipped, because it may need this node for a quorum. So is one that
+    /// has no room on the disk, which clients then read on other nodes.
     pub(crate) async fn catch_up(&self) {
         let me = self.context.replica.node_id();
         let placements = self.context.replica.roster().placements().to_vec();
@@ -25,9 +27,13 @@ impl ShardRouter {
 
     async fn catch_up_with(&self, shard: GroupId) {
         // Loading a large replica takes a while, and on a single node the shard has no leader until then.
-        self.wait_applied(shard, LogIndex(0)).await;
-        if let Ok(index) = self.read_index(shard).await {
-            self.wait_applied(shard, index).await;
+        wait_until(REPLICA_POLL_INTERVAL, || self.groups().shard(shard).is_some() || !self.is_placed_here(shard)).await;
+        let Ok(index) = self.read_index(shard).await else { return };
+        let is_paused = || self.groups().shard(shard).is_some_and(|replica| replica.is_paused());
+        tokio::select! {
+            biased;
+            () = self.wait_applied(shard, index) => {}
+            () = wait_until(REPLICA_POLL_INTERVAL, is_paused) => {}
         }
     }
 

@@ -47,7 +47,7 @@ pub struct InboxReader {
     locator: InboxLocator,
     state: InboxState,
     source: InboxSource,
-    /// Used to switch to a remote replica when the shard moves off this node.
+    /// Used to switch to a remote replica when the shard moves off this node, or the local one is paused.
     failover: Option<Arc<ShardRouter>>,
     /// The position of the last message that was read.
     position: u64,
@@ -93,7 +93,7 @@ impl Drop for AbortOnDrop {
 
 impl InboxReader {
     /// Creates a reader on a local replica that has applied the opening, or returns `None` if the inbox has been closed
-    /// since. Without `failover`, reads fail once the replica is closed.
+    /// since. Without `failover`, reads fail once the replica is closed or paused.
     pub(crate) fn local(
         replica: Arc<ShardReplica>,
         locator: InboxLocator,
@@ -139,10 +139,10 @@ impl InboxReader {
     /// If a spilled message cannot be read back.
     pub fn read(&mut self, limit: usize) -> io::Result<Vec<InboxMessage>> {
         if let InboxSource::Local { replica, .. } = &self.source
-            && replica.is_closed()
+            && (replica.is_closed() || replica.is_paused())
         {
             let Some(shards) = self.failover.take() else {
-                return Err(io::Error::other("the shard has moved off this node"));
+                return Err(io::Error::other("the shard has moved off this node, or its replica is paused"));
             };
             // The delivery state is known already, so ignore the one that the stream sends.
             let (opened, _) = oneshot::channel();

@@ -29,6 +29,7 @@ pub(super) fn collect_node_warnings(state: &AdminState, cluster: &Cluster) -> Ve
     }
     warnings.extend(second_cluster_warning(cluster));
     warnings.extend(lagging_replicas_warning(cluster));
+    warnings.extend(paused_replicas_warning(cluster));
     warnings.extend(clock_warnings(cluster));
     warnings.extend(state.authentication_outages().into_iter().map(authentication_warning));
     warnings.extend(unbound_rows_warning(state).map(|text| ClusterWarning::new(WarningKind::ClientIdUnbound, text)));
@@ -62,6 +63,15 @@ fn lagging_replicas_warning(cluster: &Cluster) -> Option<ClusterWarning> {
     let (shards, lags): (Vec<String>, Vec<Duration>) = lagging.unzip();
     let text = format!("this node is catching up with {}. Stop no other node until then", shards.join(", "));
     Some(ClusterWarning::new(WarningKind::ReplicaBehind, text).since(wall_ms_ago(lags.into_iter().max()?)))
+}
+
+fn paused_replicas_warning(cluster: &Cluster) -> Option<ClusterWarning> {
+    let shards = cluster.status().paused_replicas();
+    let text = format!(
+        "this node has no room to store {}, and catches up once it has. Stop no other node until then",
+        shards.join(", ")
+    );
+    (!shards.is_empty()).then(|| ClusterWarning::new(WarningKind::ReplicaBehind, text))
 }
 
 fn second_cluster_warning(cluster: &Cluster) -> Option<ClusterWarning> {

@@ -29,7 +29,7 @@ const MAX_PING_WAIT_WITHOUT_KEEP_ALIVE: Duration = Duration::from_secs(5);
 const MAX_CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// How long the input before the end of the stream may stand still until it is discarded. It outlasts a failover.
 const MAX_STALL: Duration = Duration::from_secs(5);
-/// The same while a disk is almost full, which does not pass in seconds.
+/// The same while an almost full disk holds publishes back, which does not pass in seconds.
 const MAX_STALL_ON_LOW_DISK: Duration = Duration::from_secs(2);
 
 impl Connection {
@@ -226,7 +226,7 @@ impl Connection {
         let will_advance = self.may_pop_backlog()
             || (self.publishes.queue.is_idle()
                 && (self.publishes.queue.is_rate_limited() || self.client.session.has_pending_requests()));
-        let is_disk_low = self.client.listener.cluster.disk_space().is_low_anywhere();
+        let is_disk_low = self.client.listener.cluster.shards().is_any_low_on_disk();
         let max_stall = if is_disk_low { MAX_STALL_ON_LOW_DISK } else { MAX_STALL };
         if will_advance || stalled_for < max_stall {
             return;

@@ -91,7 +91,7 @@ pub enum Backpressure {
     Link { link: Arc<NodeLink>, may_be_dropped: bool },
     /// The queue of a shard is full.
     Shard(Cluster, GroupId),
-    /// One of the shard's replicas has an almost full disk.
+    /// The shard needs a replica that has an almost full disk.
     Disk(Cluster, GroupId),
     /// The backlog of the group's queue with this inbox must be read first.
     UnknownBacklog(Cluster, GroupId, String),

@@ -141,8 +141,10 @@ impl ShardMembership {
             return true;
         }
         let me = self.context.replica.node_id();
+        let has_room = |node: NodeId| !self.context.disk_space.is_low_on_any([node]);
         if !wanted.contains(&me)
-            && let Some(next) = wanted.iter().find(|next| voters.contains(next) && is_caught_up(&metrics, **next))
+            && let Some(next) =
+                wanted.intersection(&voters).find(|next| is_caught_up(&metrics, **next) && has_room(**next))
             && self.may_transfer()
         {
             // Avoid removing the leader itself: transfer the leadership first, if possible.
@@ -170,11 +172,14 @@ impl ShardMembership {
         }
     }
 
-    /// Probes whether a node has a lease and a fast disk. Otherwise it would only have to give up the leadership again.
+    /// Probes whether a node has a lease, and a fast disk with room for its replica. Otherwise it would only have to give
+    /// up the leadership again.
     async fn probe_lease_and_disk(&self, node: NodeId) -> bool {
         let Some(member) = raft_member(&self.context.replica.roster(), node) else { return false };
         let response = self.context.peers.probe_disk(node, &member.rpc_address, PROBE_TIMEOUT).await;
-        response.is_some_and(|reply| !reply.fenced && !reply.unhealthy_disk)
+        response.is_some_and(|reply| {
+            !reply.fenced && !reply.unhealthy_disk && !reply.low_disk_space && reply.has_caught_up(self.group.group_id)
+        })
     }
 
     /// Transfers the leadership to any voter that is ready. This node has no lease, so others may be unable to reach

@@ -79,6 +79,8 @@ pub const WILL_REVOCATION: u32 = RECOVERY_PLANS;
 pub const FRAMEWORK_HASHES: u32 = RECOVERY_PLANS;
 /// The feature level from which nodes use data format 2, in which snapshots refer to files of message bodies.
 pub const BODY_FILES: u32 = 17;
+/// The feature level from which a node with an almost full disk withdraws from the shards that can do without it.
+pub const LOW_DISK_WITHDRAWAL: u32 = BODY_FILES;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = BODY_FILES;
 
