@@ -11,6 +11,7 @@ mod membership;
 pub(crate) mod monitor;
 pub(crate) mod node;
 mod presence;
+mod queue_limits;
 mod rates;
 mod sinks;
 mod trends;

@@ -91,7 +91,7 @@ async fn cause_disk_alerts(prometheus: &Prometheus, disk: &SmallDisk, fault: &Fa
     disk.fill(50 << 20);
     wait_for_alerts(prometheus, &["RollcallDiskLow"]).await;
 
-    // Nothing is stored while a disk is low, so the failing node could not fall behind.
+    // With one disk low and another failing, nothing would be stored, so the failing node could not fall behind.
     disk.remove_filler();
     fault.hang();
     wait_for_alerts(prometheus, &["RollcallDiskStalled"]).await;

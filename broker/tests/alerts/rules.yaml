@@ -169,7 +169,7 @@ tests:
           - exp_labels: { instance: a, job: r, severity: critical }
             exp_annotations:
               summary: The disk of a is almost full
-              description: Publishes that would be stored on it are refused or held back, in the whole cluster, until there is room. Everything else goes on.
+              description: It stores no new messages until there is room. Publishes are refused or held back if their shard has no majority without it.
               runbook: docs/runbooks.md#rollcalldisklow
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldisklow
 

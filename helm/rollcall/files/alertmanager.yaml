@@ -32,7 +32,7 @@ inhibit_rules:
   - source_matchers: ['alertname =~ "Rollcall(DiskFailed|Down|NodeMissing|NotReady)"']
     target_matchers: ['alertname =~ "Rollcall(PeerSilent|ReplicaBehind)"']
     equal: [namespace, job]
-  # A disk that is almost full refuses messages, from publishers on any node.
+  # A disk that is almost full can make any node refuse messages.
   - source_matchers: ['alertname = "RollcallDiskLow"']
     target_matchers: ['alertname = "RollcallMessagesDropped"', 'reason = "disk_low"']
     equal: [namespace, job]

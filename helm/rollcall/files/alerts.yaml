@@ -71,8 +71,8 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} is almost full
           description: >-
-            Publishes that would be stored on it are refused or held back, in the whole cluster, until there is room. Everything else
-            goes on.
+            It stores no new messages until there is room. Publishes are refused or held back if their shard has no majority
+            without it.
           runbook: docs/runbooks.md#rollcalldisklow
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldisklow
       - alert: RollcallDiskFilling
@@ -365,7 +365,7 @@ groups:
         # The conditions of docs/health.md that have no alert of their own.
         expr: |
           max by (namespace, job, about) (
-            rollcall_health_warnings{about=~"link_stalled|authentication_unavailable|handshakes_failing|sink_lagging|access_file"}
+            rollcall_health_warnings{about=~"link_stalled|authentication_unavailable|handshakes_failing|sink_lagging|access_file|disk_too_small"}
               or rollcall_health_warnings{about=~"client_dropping|client_id_shared|certificate_invalid|presence_retention|zone_at_risk"}
               or rollcall_health_warnings{about=~"peers_missing|open_listener|client_id_unbound|name_spelling|too_few_shards|second_cluster"}
           ) > 0

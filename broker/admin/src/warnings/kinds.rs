@@ -111,6 +111,8 @@ warning_kinds! {
         "runbooks#rollcallfilesnearlimit", ["FilesNearLimit"];
     DiskFilling: "disk_filling", "Serving, but the disk of a node is filling up",
         "runbooks#rollcalldiskfilling", ["DiskFilling"];
+    DiskTooSmall: "disk_too_small", "Serving, but full queues would not fit on the disk of a node",
+        "runbooks#queues-exceed-the-disk", ["NeedsAttention"];
     CertificateInvalid: "certificate_invalid", "Serving, but new certificate files cannot be loaded",
         "runbooks#rollcallcertificateexpiring", ["NeedsAttention"];
     CertificateExpiring: "certificate_expiring", "Serving, but a certificate expires soon",

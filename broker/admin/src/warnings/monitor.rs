@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::group_baseline::GroupBaselines;
 use super::rates::CounterHistory;
 use super::trends::{FreeSpaceHistory, StatusHistory, StatusSample};
-use super::{ClusterWarning, NODE_REPORT_QUERY, NodeReport, WarningKind, node};
+use super::{ClusterWarning, NODE_REPORT_QUERY, NodeReport, WarningKind, node, queue_limits};
 use crate::state::AdminState;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -60,6 +60,7 @@ pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
         about_node.extend(node::open_files_warning());
         about_node.extend(statuses.node_warnings());
         about_node.extend(free_space.filling_warning());
+        about_node.extend(queue_limits::queue_limits_warning(&cluster));
         state.monitor_findings.store(Arc::new(MonitorFindings { about_node, about_cluster }));
     }
 }
