@@ -1,15 +1,21 @@
 //! A client that fills the disks of all nodes is refused before they are full, while other clients are still served.
+//! A single full disk stops nobody.
 
+use std::ops::Range;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rollcall_chaos::disk::SmallDisk;
 use rollcall_proto::packet::{Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_testkit::access::put;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::{event_summary, events_of_client};
+use rollcall_testkit::node::NodeSpec;
 use rollcall_testkit::wait::until;
+use serde_json::{Value, json};
 
 use crate::PROFILE;
 
@@ -61,6 +67,117 @@ async fn assert_disconnect_is_processed(cluster: &TestCluster) {
     assert_eq!(events.iter().map(event_summary).collect::<Vec<_>>(), [ends, ends].concat());
 }
 
+async fn wait_until_disk_is_low(cluster: &TestCluster, node: usize) {
+    until("the node sees that its disk is low", HANG_TIMEOUT, || async {
+        let is_low = cluster.nodes[node].api().metric("rollcall_disk_low").await > 0.0;
+        if is_low { Ok(()) } else { Err("not yet".to_owned()) }
+    })
+    .await;
+}
+
+async fn status_of(cluster: &TestCluster, node: usize) -> Value {
+    cluster.nodes[node].api().get("cluster?hash=false").await.expect("failed to get the status")
+}
+
+/// Waits until health has a warning of this kind that contains `text`.
+async fn wait_for_warning(cluster: &TestCluster, about: &str, text: &str) {
+    until(about, HANG_TIMEOUT, || async {
+        let warnings = status_of(cluster, 0).await["warnings"].take();
+        let matches = |warning: &Value| warning["about"] == about && warning["text"].to_string().contains(text);
+        if warnings.as_array().expect("no warnings").iter().any(matches) { Ok(()) } else { Err(warnings.to_string()) }
+    })
+    .await;
+}
+
+async fn wait_until_all_have_caught_up(cluster: &TestCluster) {
+    until("all replicas have caught up", SPACE_RECLAIM_TIMEOUT, || async {
+        let groups = status_of(cluster, 0).await["groups"].take();
+        let is_complete = |group: &Value| group["caught_up"].as_array().is_some_and(|nodes| nodes.len() == 3);
+        if groups.as_array().expect("no groups").iter().all(is_complete) { Ok(()) } else { Err(groups.to_string()) }
+    })
+    .await;
+}
+
+/// Starts three nodes, of which the last has a small disk.
+async fn start_with_one_small_disk() -> (TestCluster, SmallDisk) {
+    let disk = Mutex::new(None);
+    let started = AtomicUsize::new(0);
+    let mount = |spec: &mut NodeSpec| {
+        if started.fetch_add(1, Ordering::Relaxed) == 2 {
+            let small = SmallDisk::mount(&spec.data_dir, DISK_SIZE_MIB).expect("mounting a small disk needs root");
+            *disk.lock().expect("mutex poisoned") = Some(small);
+        }
+    };
+    let cluster = PROFILE.start_customized(3, &["cluster.shards=3"], mount).await;
+    (cluster, disk.into_inner().expect("mutex poisoned").expect("the third node has started"))
+}
+
+async fn retain_all(client: &mut RawClient, numbers: Range<usize>, payload: &[u8]) {
+    for number in numbers {
+        let reason = client.publish_with(retained_message(number, payload)).await;
+        assert!(matches!(reason, ReasonCode::Success | ReasonCode::NoMatchingSubscribers), "{number}: {reason:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backlog_outgrows_the_smallest_disk_which_catches_up_after_the_purge() {
+    let (mut cluster, _disk) = start_with_one_small_disk().await;
+    let mut reader = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("reader").persistent()).await;
+    reader.subscribe("stored", QoS::AtLeastOnce).await;
+    let mut filler = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("filler")).await;
+    retain_all(&mut filler, 0..MAX_MESSAGES, PAYLOAD).await;
+    wait_for_warning(&cluster, "replica_behind", "no room to store shard-1, shard-2, shard-3").await;
+    filler.publish("stored", b"read on another node", QoS::AtLeastOnce).await;
+    assert_eq!(reader.next_message(HANG_TIMEOUT).await.payload, "read on another node");
+
+    cluster.nodes[2].assert_alive();
+    cluster.nodes[2].kill();
+    cluster.nodes[2].spawn();
+    cluster.wait_until_ready(2).await;
+    let mut late = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("late")).await;
+    late.subscribe(&retained_message(MAX_MESSAGES - 1, b"").topic, QoS::AtMostOnce).await;
+    assert_eq!(late.next_message(HANG_TIMEOUT).await.payload, PAYLOAD);
+
+    retain_all(&mut filler, 0..MAX_MESSAGES, b"").await;
+    wait_until_all_have_caught_up(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn low_replica_takes_part_again_when_another_node_fails() {
+    let (mut cluster, disk) = start_with_one_small_disk().await;
+    wait_until_all_have_caught_up(&cluster).await;
+    disk.fill(24 << 20);
+    wait_for_warning(&cluster, "replica_behind", "no room to store shard-1, shard-2, shard-3").await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("writer")).await;
+    retain_all(&mut client, 0..20, PAYLOAD).await;
+
+    cluster.nodes[1].kill();
+    retain_all(&mut client, 0..20, b"").await;
+    let client = tokio::sync::Mutex::new(client);
+    let wait_for_refusal = async |is_refused: bool| {
+        until("the publish gets the expected response", HANG_TIMEOUT, || async {
+            let reason = client.lock().await.publish_with(retained_message(0, b"x")).await;
+            if (reason == ReasonCode::QuotaExceeded) == is_refused { Ok(()) } else { Err(format!("{reason:?}")) }
+        })
+        .await;
+    };
+    wait_for_refusal(true).await;
+    disk.remove_filler();
+    wait_for_refusal(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_warns_when_the_limits_of_queues_exceed_a_disk() {
+    let (cluster, _disk) = start_with_one_small_disk().await;
+    let group = json!({"filter": "jobs/#", "max_bytes": "100MiB"});
+    assert!(put(&cluster, "shared-groups/jobs", group).await.is_success());
+    wait_for_warning(&cluster, "disk_too_small", "may grow to 100 MiB, which needs a disk of 413 MiB, but it has 128")
+        .await;
+    let sink = json!({"type": "file", "messages": ["jobs/#"]});
+    assert!(put(&cluster, "sinks/archive", sink).await.is_success());
+    wait_for_warning(&cluster, "disk_too_small", "may grow to 1124 MiB").await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_filling_disks_is_refused_while_others_are_served() {
     let disks = Mutex::new(Vec::new());
@@ -93,12 +210,11 @@ async fn client_filling_disks_is_refused_while_others_are_served() {
     }
     assert!((100..MAX_MESSAGES).contains(&kept.len()), "{} were kept", kept.len());
     assert!(cluster.nodes[0].api().metric("rollcall_messages_dropped_total{reason=\"disk_low\"}").await > 0.0);
-    // Also fill one disk from outside, so that no snapshot frees enough space.
-    disks[2].fill(8 << 20);
-    until("the node sees that its disk is low", HANG_TIMEOUT, || async {
-        if cluster.nodes[2].api().metric("rollcall_disk_low").await > 0.0 { Ok(()) } else { Err("not yet".to_owned()) }
-    })
-    .await;
+    // Also fill a majority of the disks from outside, so that no snapshot frees enough space.
+    for node in [1, 2] {
+        disks[node].fill(8 << 20);
+        wait_until_disk_is_low(&cluster, node).await;
+    }
     for node in &cluster.nodes {
         until("the node refuses what it would have to store", HANG_TIMEOUT, || async {
             let mut probe = RawClient::connect(node.mqtt(), &ClientOptions::v5("probe")).await;
@@ -122,7 +238,7 @@ async fn client_filling_disks_is_refused_while_others_are_served() {
     cluster.kill_all();
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
     cluster.wait_until_all_ready().await;
-    disks[2].remove_filler();
+    disks[1..].iter().for_each(SmallDisk::remove_filler);
     let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &filler).await;
     for number in &kept {
         client.publish_with(retained_message(*number, b"")).await;

@@ -87,6 +87,11 @@ fn slow_copies_drills_and_two_lost_disks_lose_nothing() {
 }
 
 #[test]
+fn one_almost_full_disk_stops_no_publisher() {
+    run_procedures("grow-to-five,fill-one-disk,shrink-with-starved-first-node,fill-one-disk", 0).unwrap();
+}
+
+#[test]
 fn same_seed_gives_same_history() {
     assert_eq!(run_in_subprocess(RunKind::Faults, 1).unwrap(), run_in_subprocess(RunKind::Faults, 1).unwrap());
 }

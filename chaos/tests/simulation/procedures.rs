@@ -6,6 +6,7 @@
 
 mod certificates;
 mod disturbance;
+mod low_disk;
 mod messages;
 mod nodes;
 mod recovery;
@@ -35,7 +36,7 @@ use nodes::ManagedNodes;
 use steps::PROCEDURE_WEIGHTS;
 pub use steps::Procedure;
 
-pub const DISK_RESERVE_BYTES: u64 = 64 << 10;
+pub const DISK_RESERVE_BYTES: u64 = 1 << 20;
 const PROCEDURES_PER_SEED: usize = 4;
 /// How often the cluster begins as a single node without `cluster.peers`, and not as three nodes.
 const SINGLE_NODE_PROBABILITY: f64 = 0.7;

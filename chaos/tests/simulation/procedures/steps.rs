@@ -48,6 +48,7 @@ pub enum Procedure {
     /// Like `ReplaceDisk`, but the other nodes cannot reach the empty one at first.
     ReplaceDiskInIsolation,
     EnlargeFullDisks,
+    FillOneDisk,
     RepairLog,
     Recover,
     Restore,
@@ -67,7 +68,7 @@ impl Procedure {
 }
 
 /// Each procedure with its weight.
-pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 25] = [
+pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 26] = [
     (Procedure::Grow, 5),
     (Procedure::Shrink, 5),
     (Procedure::GrowToFive, 3),
@@ -84,6 +85,7 @@ pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 25] = [
     (Procedure::ReplaceDisk, 3),
     (Procedure::ReplaceDiskInIsolation, 2),
     (Procedure::EnlargeFullDisks, 1),
+    (Procedure::FillOneDisk, 3),
     (Procedure::RepairLog, 3),
     (Procedure::Recover, 1),
     (Procedure::Restore, 1),
@@ -121,6 +123,7 @@ impl ProcedureRun<'_> {
             | Procedure::RestartWithSlowCopies => size >= 3,
             Procedure::Upgrade => self.old_level.is_some(),
             Procedure::RollBack => self.old_level.is_some() && size > 1,
+            Procedure::FillOneDisk => self.old_level.is_none() && size >= 3,
             Procedure::ReplaceCertificates => self.certificates.is_some() && size > 1,
             Procedure::RollingRestart
             | Procedure::ReloadConfiguration
@@ -162,6 +165,7 @@ impl ProcedureRun<'_> {
             Procedure::ReplaceDisk => self.replace_disk(false).await,
             Procedure::ReplaceDiskInIsolation => self.replace_disk(true).await,
             Procedure::EnlargeFullDisks => self.fill_and_enlarge_disks().await,
+            Procedure::FillOneDisk => self.fill_one_disk().await,
             Procedure::RepairLog => self.damage_log().await,
             Procedure::Recover => self.recover().await,
             Procedure::Restore => self.restore(false).await,

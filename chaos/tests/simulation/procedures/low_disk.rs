@@ -1,0 +1,80 @@
+//! The disk of one node is almost full, while the others have room.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use rollcall_chaos::mqtt::link::MqttConnection;
+use rollcall_chaos::mqtt::wire::{self, AckReply, ConnectPacket, InboundPacket, MqttVersion, PublishPacket};
+use rollcall_simulator::disk;
+use tokio::time::{sleep, timeout};
+
+use super::{DISK_RESERVE_BYTES, ProcedureRun};
+use crate::accidents::clients::{connect_packet, publish_and_wait, qos1_message};
+use crate::logs;
+
+const TOPIC: &str = "low-disk";
+/// Long enough for the nodes to exchange their status twice, and for a leader to be replaced.
+const REACTION_TIME: Duration = Duration::from_secs(5);
+/// How long a sick minority may delay a client.
+const MAX_DELAY: Duration = Duration::from_secs(10);
+
+impl ProcedureRun<'_> {
+    /// Fails unless stored messages reach a client of the low node without being stored there, and unless that node takes
+    /// part again when another one fails.
+    pub(super) async fn fill_one_disk(&mut self) -> anyhow::Result<()> {
+        let members = self.some_members(2);
+        let low = members[0];
+        let other = members[1];
+        let connect = ConnectPacket { clean_start: true, ..connect_packet("low-disk-reader".into(), true) };
+        let mut subscriber = MqttConnection::connect(self.nodes.mqtt_port(low), &connect).await?;
+        wire::subscribe(subscriber.output(), MqttVersion::V5, 1, TOPIC, 1);
+        subscriber.flush().await?;
+        subscriber.receive().await?;
+        sleep(REACTION_TIME).await;
+
+        disk::limit_free_bytes(low, Some(DISK_RESERVE_BYTES - 1));
+        sleep(REACTION_TIME).await;
+        let before = self.shard_log_ends(low).await?;
+        for node in self.nodes.members.clone() {
+            let payload = vec![node as u8];
+            self.retain(node, payload.clone()).await.context("P14: one low disk stops a stored publish")?;
+            let received =
+                timeout(MAX_DELAY, subscriber.receive()).await.context("the low node delivers nothing")??;
+            let InboundPacket::Publish(message) = received else { bail!("the subscriber has received {received:?}") };
+            ensure!(message.payload == payload, "P4: {message:?} has arrived in place of {payload:?}");
+            wire::reply(subscriber.output(), AckReply::PubAck(message.packet_id));
+            subscriber.flush().await?;
+        }
+        subscriber.disconnect().await;
+        let after = self.shard_log_ends(low).await?;
+        ensure!(before == after, "P13: the logs of the low node have grown from {before:?} to {after:?}");
+
+        // With three nodes, every shard is on both.
+        if self.nodes.members.len() == 3 {
+            self.nodes.cluster.kill(&[other]).await?;
+            sleep(2 * REACTION_TIME).await;
+            self.retain(low, Vec::new()).await.context("P13: a deletion fails without the third node")?;
+            ensure!(self.retain(low, vec![0]).await.is_err(), "P13: a message is stored on an almost full disk");
+            self.nodes.cluster.spawn(other)?;
+        }
+        disk::limit_free_bytes(low, None);
+        logs::take_nodes_that_logged(&["the disk is almost full"]);
+        Ok(())
+    }
+
+    async fn retain(&self, node: usize, payload: Vec<u8>) -> anyhow::Result<()> {
+        let connect = connect_packet("low-disk-writer".into(), false);
+        let mut publisher = MqttConnection::connect(self.nodes.mqtt_port(node), &connect).await?;
+        let message = PublishPacket { retain: true, ..qos1_message(TOPIC, payload) };
+        timeout(MAX_DELAY, publish_and_wait(&mut publisher, &message)).await??;
+        publisher.disconnect().await;
+        Ok(())
+    }
+
+    /// Returns the last index in the log of each shard on a node.
+    async fn shard_log_ends(&self, node: usize) -> anyhow::Result<Vec<u64>> {
+        let groups = self.nodes.groups_on(node).await?;
+        let shards = groups.iter().filter(|group| group["held"] == true && group["group"] != "roster");
+        shards.map(|shard| shard["last_index"].as_u64().context("a group has no last index")).collect()
+    }
+}
