@@ -25,6 +25,8 @@ impl ProcedureRun<'_> {
         let members = self.some_members(2);
         let low = members[0];
         let other = members[1];
+        // An earlier run of this procedure may have left a retained message.
+        self.retain(other, Vec::new()).await?;
         let connect = ConnectPacket { clean_start: true, ..connect_packet("low-disk-reader".into(), true) };
         let mut subscriber = MqttConnection::connect(self.nodes.mqtt_port(low), &connect).await?;
         wire::subscribe(subscriber.output(), MqttVersion::V5, 1, TOPIC, 1);
