@@ -48,6 +48,9 @@ impl ProcedureRun<'_> {
             subscriber.flush().await?;
         }
         subscriber.disconnect().await;
+        // End the session, or the deletion below would have to be queued for it.
+        let clean = connect_packet(connect.client_id, false);
+        MqttConnection::connect(self.nodes.mqtt_port(low), &clean).await?.disconnect().await;
         let after = self.shard_log_ends(low).await?;
         ensure!(before == after, "P13: the logs of the low node have grown from {before:?} to {after:?}");
 
