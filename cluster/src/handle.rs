@@ -16,6 +16,7 @@ mod sessions;
 mod shared_groups;
 mod status;
 mod stopping;
+mod upgrade;
 
 use std::ops::Deref;
 use std::sync::Arc;

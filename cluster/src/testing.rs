@@ -76,6 +76,7 @@ pub fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         link_window_bytes: 1 << 20,
         snapshot_after_bytes: 1 << 20,
         reap_batch_size: 100,
+        finalize_after: None,
         max_stored_events: 100,
         max_cached_events: 100,
         presence: PresenceConfig {

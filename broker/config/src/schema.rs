@@ -96,6 +96,7 @@ fn value_schema(value_type: ValueType) -> Value {
         ValueType::Limit { min } => json!({ "type": ["integer", "string"], "minimum": min, "pattern": "^unlimited$" }),
         ValueType::Duration { .. } => json!({ "type": "string", "pattern": "^[0-9]+ *(ms|s|m|h|d)$" }),
         ValueType::DurationLimit { .. } => json!({ "type": "string", "pattern": "^([0-9]+ *(ms|s|m|h|d)|unlimited)$" }),
+        ValueType::DurationOrNever { .. } => json!({ "type": "string", "pattern": "^([0-9]+ *(ms|s|m|h|d)|never)$" }),
         ValueType::Durations { .. } => {
             json!({ "type": "array", "items": { "type": "string", "pattern": "^[0-9]+ *(ms|s|m|h|d)$" } })
         }

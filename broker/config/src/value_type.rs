@@ -74,6 +74,11 @@ pub enum ValueType {
         min: u64,
         max: u64,
     },
+    /// A duration with a range in milliseconds, or `"never"`.
+    DurationOrNever {
+        min: u64,
+        max: u64,
+    },
     /// A non-empty list of durations, each with a range in milliseconds.
     Durations {
         min: u64,
@@ -174,9 +179,10 @@ impl ValueType {
                 Ok(None)
             }
             ValueType::Limit { min } => validate_integer(raw, min, i64::MAX.unsigned_abs()).map(Some),
-            ValueType::Duration { min, max } | ValueType::DurationLimit { min, max } => {
-                string_if(text, |t| is_duration_in_range(t, min, max))
-            }
+            ValueType::DurationOrNever { .. } if text == Some("never") => Ok(None),
+            ValueType::Duration { min, max }
+            | ValueType::DurationLimit { min, max }
+            | ValueType::DurationOrNever { min, max } => string_if(text, |t| is_duration_in_range(t, min, max)),
             ValueType::Durations { min, max } => {
                 let durations = validate_list(raw, |t| is_duration_in_range(t, min, max))?;
                 if durations.as_array().is_some_and(Vec::is_empty) { Err(InvalidValue) } else { Ok(Some(durations)) }
@@ -209,7 +215,10 @@ impl ValueType {
                 parse_size(text).and_then(|bytes| Value::try_from(bytes).ok())
             }
             (
-                ValueType::Duration { .. } | ValueType::DurationLimit { .. } | ValueType::Durations { .. },
+                ValueType::Duration { .. }
+                | ValueType::DurationLimit { .. }
+                | ValueType::DurationOrNever { .. }
+                | ValueType::Durations { .. },
                 Value::String(text),
             ) => parse_duration(text).and_then(|duration| Value::try_from(duration).ok()),
             (_, Value::Array(items)) => {
@@ -259,6 +268,9 @@ impl ValueType {
                 "a duration from {} (units: ms, s, m, h, d), or \"unlimited\"",
                 format_duration(Duration::from_millis(min))
             ),
+            ValueType::DurationOrNever { min, max } => {
+                format!("{}, or \"never\"", duration(min, max).describe_allowed())
+            }
             ValueType::Durations { min, max } => format!(
                 "a list of durations from {} to {} (units: ms, s, m, h, d; text: separated by commas)",
                 format_duration(Duration::from_millis(min)),
@@ -304,6 +316,7 @@ impl ValueType {
             ValueType::Limit { min } => format!("≥{min}, `unlimited`"),
             ValueType::Duration { min, max } => format!("{}–{}", format_ms(min), format_ms(max)),
             ValueType::DurationLimit { min, .. } => format!("≥{}, `unlimited`", format_ms(min)),
+            ValueType::DurationOrNever { min, max } => format!("{}–{}, `never`", format_ms(min), format_ms(max)),
             ValueType::Durations { min, max } => format!("list of {}–{}", format_ms(min), format_ms(max)),
             ValueType::Size { min, max } => format!("{}–{}", format_size(min), format_size(max)),
             ValueType::SizeLimit { min, .. } => format!("≥{}, `unlimited`", format_size(min)),
@@ -332,6 +345,7 @@ impl ValueType {
             | ValueType::OptionalUrl
             | ValueType::OptionalPath => Some(""),
             ValueType::AutoInteger { .. } => Some("auto"),
+            ValueType::DurationOrNever { .. } => Some("never"),
             ValueType::Limit { .. } | ValueType::SizeLimit { .. } | ValueType::DurationLimit { .. } => {
                 Some("unlimited")
             }

@@ -13,6 +13,7 @@ use rollcall_commands::terminal::{TextTable, progress_bar, spinner};
 use rollcall_config::EffectiveConfig;
 use rollcall_schema::backup::BackupHeader;
 use rollcall_sinks::restore::ActiveSinks;
+use rollcall_state::roster::level::BODY_FILES;
 
 use super::backup::BackupLocation;
 use super::recover::{ChownError, chown_to_dir_owner, recovery_target_from_config};
@@ -89,6 +90,7 @@ pub fn run(
 ) -> Result<(), RestoreCommandError> {
     let OpenBackup { location, records: backup, progress } = OpenBackup::open(from)?;
     let description = describe(backup.header());
+    let is_of_older_version = backup.header().feature_level < BODY_FILES;
     // The roster is a group too.
     let shard_count = shards.map_or(backup.header().group_count.saturating_sub(1), NonZeroU32::get);
     let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RestoreCommandError::Runtime)?;
@@ -106,6 +108,11 @@ pub fn run(
          the cluster, first stop all its nodes. Then start this one: it is the whole cluster now. Start the others with \
          empty data directories, and they will join it."
     );
+    if is_of_older_version {
+        println!(
+            "\nThe older version cannot open the restored data. To go back to it, restore the backup with that one."
+        );
+    }
     print_shards(shard_count, effective.config.cluster.shards.filter(|_| shards.is_none()));
     print_sinks(&sinks, pause_sinks);
     Ok(())

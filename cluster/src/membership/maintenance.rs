@@ -1,7 +1,7 @@
 //! Periodic maintenance, and fencing a node whose lease has expired.
 //!
-//! Every node schedules its snapshots and reports its zone. The roster leader also declares failed nodes down, reaps
-//! their sessions, expires sessions, places shards, raises the feature level, and settles and expires presence.
+//! Every node schedules its snapshots and reports its zone and version. The roster leader also declares failed nodes down,
+//! reaps their sessions, expires sessions, places shards, raises the feature level, and settles and expires presence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +60,7 @@ impl MaintenanceTask {
             next_tick(MAINTENANCE_INTERVAL).await;
             self.snapshotter.tick().await;
             self.report_zone().await;
+            self.upgrade.report_version().await;
             let Some(term) = self.leader_service.leader_term() else { continue };
             page = self.tick_as_leader(term, page).instrument(roster_span.clone()).await;
         }

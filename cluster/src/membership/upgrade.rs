@@ -1,13 +1,16 @@
-//! Raises the cluster's feature level to the highest one that every member's version supports.
+//! Raises the cluster's feature level to the highest one that every member's version supports, once the upgrade is
+//! finalized. [`rollcall_state::roster::upgrade`] decides when that is.
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::roster::{RaiseLevel, roster_command};
-use rollcall_state::roster::level::INITIAL_LEVEL;
+use rollcall_state::roster::level::{INITIAL_LEVEL, REGISTRY};
+use rollcall_state::roster::upgrade::finalize_command;
 
 use crate::consensus::context::NodeContext;
+use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
@@ -33,23 +36,45 @@ impl FeatureLevelUpgrader {
         FeatureLevelUpgrader { context, group, proposals, ticks: TICKS_PER_CHECK - 1, last_logged_nodes: String::new() }
     }
 
+    /// Records in the roster that this node runs a newer version, if an upgrade waits for that. Call it on every node.
+    pub(crate) async fn report_version(&self) {
+        let NodeContext { config, replica, .. } = &*self.context;
+        if !replica.is_up() {
+            return;
+        }
+        let level = announced_feature_level();
+        let finalize_after_ms = config.finalize_after.map(|wait| wait.as_millis() as u64);
+        let now = replica.clock().now();
+        let command = replica.roster().upgrade_report_command(replica.node_id(), level, finalize_after_ms, now);
+        let Some(command) = command else { return };
+        match self.proposals.propose(roster_command::Kind::SetRegistryEntry(command)).await {
+            Ok(_) => tracing::info!(
+                supported_level = level,
+                "the upgrade is not finalized yet: see `rollcall ctl upgrade` and cluster.finalize_after"
+            ),
+            Err(error) => tracing::debug!(%error, "failed to report this node's feature level"),
+        }
+    }
+
     /// Raises the level if it can. Call it only while this node leads the roster.
     ///
     /// A member that does not respond counts as outdated, because it may come back with its old version.
     pub(crate) async fn tick(&mut self) {
-        let level = self.context.replica.roster().level();
-        self.ticks = self.ticks.wrapping_add(1);
-        if level >= announced_feature_level() || !self.ticks.is_multiple_of(TICKS_PER_CHECK) {
+        let replica = &self.context.replica;
+        // Until then it may be replaying the start of its log, where every cluster looks new.
+        if !replica.is_up() {
             return;
         }
-        let members = self.group.members();
-        let others = members.into_iter().filter(|(id, _)| *id != self.context.replica.node_id());
-        let supported_levels = join_all(others.map(|(id, member)| self.query_supported_level(id, member))).await;
-        let outdated: Vec<&str> = supported_levels
-            .iter()
-            .filter(|(_, supported)| *supported <= level)
-            .map(|(name, _)| name.as_str())
-            .collect();
+        let now = replica.clock().now();
+        let level = replica.roster().level();
+        let permitted = replica.roster().permitted_level(announced_feature_level(), now);
+        self.ticks = self.ticks.wrapping_add(1);
+        if level >= permitted || !self.ticks.is_multiple_of(TICKS_PER_CHECK) {
+            return;
+        }
+        let members = query_other_members(&self.context, &self.group).await;
+        let outdated = members.iter().filter(|member| member.level.is_none_or(|supported| supported <= level));
+        let outdated: Vec<&str> = outdated.map(|member| member.name.as_str()).collect();
         if !outdated.is_empty() {
             let waits_for = outdated.join(", ");
             if waits_for != self.last_logged_nodes {
@@ -62,25 +87,49 @@ impl FeatureLevelUpgrader {
             self.last_logged_nodes = waits_for;
             return;
         }
-        let levels = supported_levels.iter().map(|(_, supported)| *supported);
-        let highest = levels.fold(announced_feature_level(), u32::min);
-        for next in level + 1..=highest {
-            if let Err(error) =
-                self.proposals.propose(roster_command::Kind::RaiseLevel(RaiseLevel { level: next })).await
-            {
-                tracing::debug!(%error, "failed to raise feature level");
-                self.ticks = TICKS_PER_CHECK - 1;
-                return;
-            }
+        let highest = members.iter().filter_map(|member| member.level).fold(permitted, u32::min);
+        if let Err(error) = raise_level(&self.context, &self.proposals, highest).await {
+            tracing::debug!(%error, "failed to raise feature level");
+            self.ticks = TICKS_PER_CHECK - 1;
         }
-        tracing::info!(feature_level = highest, "raised feature level");
     }
+}
 
-    /// Returns a member's name and the highest level that it supports, or 0 if it does not respond.
-    async fn query_supported_level(&self, id: NodeId, member: MemberInfo) -> (String, u32) {
-        let MemberInfo { rpc_address, name } = member;
-        let address = self.context.groups.addresses().lookup_or(id, &rpc_address);
-        let response = self.context.peers.ping(id, &address, self.context.config.rpc_timeout).await;
-        (name, response.map_or(0, |reply| reply.max_feature_level.max(INITIAL_LEVEL)))
+/// Raises the level step by step to `target`, which all members must have confirmed.
+pub(crate) async fn raise_level(
+    context: &NodeContext,
+    proposals: &RosterClient,
+    target: u32,
+) -> Result<(), ClusterError> {
+    let level = context.replica.roster().level();
+    for next in level + 1..=target {
+        // This comes as early as the registry allows, so that the next leader completes what this one has begun.
+        let is_unfinalized = next > REGISTRY && context.replica.roster().finalized_level() < target;
+        if is_unfinalized {
+            proposals.propose(roster_command::Kind::SetRegistryEntry(finalize_command(target))).await?;
+        }
+        proposals.propose(roster_command::Kind::RaiseLevel(RaiseLevel { level: next })).await?;
     }
+    tracing::info!(feature_level = target, "raised feature level");
+    Ok(())
+}
+
+/// A member's response to the question which feature level it supports.
+pub(crate) struct MemberLevel {
+    pub name: String,
+    /// `None` if it did not respond.
+    pub level: Option<u32>,
+}
+
+/// Asks all other members of the roster's `group` for the highest level that they support.
+pub(crate) async fn query_other_members(context: &NodeContext, group: &RaftGroup) -> Vec<MemberLevel> {
+    let others = group.members().into_iter().filter(|(id, _)| *id != context.replica.node_id());
+    join_all(others.map(|(id, member)| query_member(context, id, member))).await
+}
+
+async fn query_member(context: &NodeContext, id: NodeId, member: MemberInfo) -> MemberLevel {
+    let MemberInfo { rpc_address, name } = member;
+    let address = context.groups.addresses().lookup_or(id, &rpc_address);
+    let response = context.peers.ping(id, &address, context.config.rpc_timeout).await;
+    MemberLevel { name, level: response.map(|reply| reply.max_feature_level.max(INITIAL_LEVEL)) }
 }

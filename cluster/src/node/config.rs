@@ -66,6 +66,8 @@ pub struct ClusterNodeConfig {
     pub node_lease: Duration,
     /// `cluster.node_timeout`: how long a node may be without a lease before it is declared down.
     pub node_timeout: Duration,
+    /// `cluster.finalize_after`: how long after the last node's upgrade the feature level rises. `None` for never.
+    pub finalize_after: Option<Duration>,
     /// `cluster.batch_interval`: how long each batch waits for further commands.
     pub batch_interval: Duration,
     /// `cluster.max_batch_commands`: the maximum number of commands in one batch.

@@ -37,6 +37,7 @@ mod subscription_map;
 mod suspended_queues;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 mod will;
 mod zones;
 

@@ -59,6 +59,10 @@ config_section! {
         /// How long a node may be silent before it counts as down and its sessions are released. Must be above `lease`.
         #[config(duration(500, 600 * SECOND), default = "10s")]
         pub node_timeout: Duration,
+        /// How long an upgrade can be rolled back after the last node got the new version. Then its features and data format
+        /// begin, or earlier with `rollcall ctl upgrade finalize`. The longest value of any node applies.
+        #[config(ValueType::DurationOrNever { min: 0, max: 365 * DAY }, default = "24h")]
+        pub finalize_after: Option<Duration>,
         /// How long each batch of log commands waits for further ones. That saves CPU time and disk writes, but delays
         /// every commit. A connect, a subscription or a stored message takes one to three of those.
         #[config(duration(0, 100), default = "0ms")]

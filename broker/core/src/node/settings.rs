@@ -54,6 +54,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
         route_lease: cluster.route_lease,
         node_lease: cluster.lease,
         node_timeout: cluster.node_timeout,
+        finalize_after: cluster.finalize_after,
         batch_interval: cluster.batch_interval,
         max_batch_commands: cluster.max_batch_commands,
         roster_queue_capacity: cluster.max_pending_commands,

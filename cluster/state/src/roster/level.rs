@@ -1,7 +1,8 @@
 //! Feature levels, which keep replicas identical during a rolling upgrade.
 //!
 //! The level limits what the logs may contain. It is raised only when every member supports the next one, so no node
-//! ever meets an entry that it would apply differently from the others.
+//! ever meets an entry that it would apply differently from the others. Above [`MAX_AUTOMATIC_LEVEL`], the
+//! [upgrade](super::upgrade) must also be finalized.
 //!
 //! To change what `apply` does, add a command or a field together with a level. Below that level, `apply` must treat it
 //! as older versions do. Each constant here is the level from which a feature is available.
@@ -69,9 +70,12 @@ pub const ORDERED_CONNECTS: u32 = 14;
 pub const PEER_PINGS: u32 = ORDERED_CONNECTS;
 /// The feature level from which sinks may have conditions, transforms and expressions, and may republish messages.
 pub const RULES: u32 = 15;
+/// The highest level that begins as soon as all members support it. Higher ones wait until the upgrade is finalized.
+pub const MAX_AUTOMATIC_LEVEL: u32 = RULES;
 /// The feature level from which a recovery has several survivors, and erases the addresses of the former nodes.
 ///
-/// The recovery tool cannot wait for it, and all survivors run that tool's version. The level keeps older nodes from joining.
+/// The recovery tool cannot wait for it, and all survivors run that tool's version. A recovery finalizes the upgrade, so
+/// that the level keeps older nodes from joining.
 pub const RECOVERY_PLANS: u32 = 16;
 /// The feature level from which any node can discard a will that is no longer allowed.
 pub const WILL_REVOCATION: u32 = RECOVERY_PLANS;
@@ -86,6 +90,15 @@ pub const MAX_SUPPORTED_LEVEL: u32 = BODY_FILES;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";
+
+/// Returns what an operator must do to reach `level`, for the error of a request that needs it.
+pub fn upgrade_advice(level: u32) -> &'static str {
+    if level > MAX_AUTOMATIC_LEVEL {
+        "upgrade all nodes, and run `rollcall ctl upgrade finalize`, after which you cannot roll back"
+    } else {
+        "upgrade all nodes (GET /api/v1/cluster, `level`)"
+    }
+}
 
 impl Roster {
     /// Returns the cluster's current feature level.

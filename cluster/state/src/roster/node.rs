@@ -9,6 +9,7 @@ use rollcall_schema::roster::{
 
 use super::Roster;
 use super::effects::{ProposingNode, RosterEffects, conflict, done, stale};
+use super::level::BODY_FILES;
 use super::session::{ConnectionEnd, SessionOwner};
 use crate::page_map::PAGE_COUNT;
 
@@ -144,6 +145,9 @@ impl Roster {
         }
         if !cluster_recovered.survivors.is_empty() {
             self.add_survivors(cluster_recovered);
+            // Older versions would replay this entry differently, so there is no way back. The level is that of the first
+            // release that writes it, because every later one must apply it in the same way.
+            self.finalize_level(BODY_FILES);
         }
         effects.placements_changed = true;
         done()

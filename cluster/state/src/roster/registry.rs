@@ -18,7 +18,7 @@ use crate::sorted_map::SortedMap;
 /// Separates the section from the name in a key. Section names cannot contain it.
 const KEY_SEPARATOR: &str = "/";
 
-fn registry_key(section: &str, name: &str) -> String {
+pub(super) fn registry_key(section: &str, name: &str) -> String {
     [section, KEY_SEPARATOR, name].concat()
 }
 

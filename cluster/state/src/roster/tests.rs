@@ -20,6 +20,7 @@ mod releases;
 mod shared_groups;
 mod sorted;
 mod subscriptions;
+mod upgrade;
 mod wills;
 
 use std::collections::BTreeMap;
