@@ -87,6 +87,7 @@ SECTIONS = [
         ctl("status"), ctl("nodes"), ctl("health"), ctl("wait --nodes 3 --replicas 3"), ctl("activity"), ctl("limits"),
         ctl("node log node-1 --search listening --last 1"), ctl("node config node-1 --changed"),
         ctl("limits --max-connections 100000"), ctl("reload"), ctl("rebalance"), ctl("metrics rollcall_cluster_nodes"),
+        ctl("upgrade"), ctl("upgrade finalize"),
         ctl("change 17", code=1),
         ctl("openapi", most=0), Step("rollcall backup --out monday.rollcall"),
     ]),

@@ -1,10 +1,12 @@
-//! Routes for the cluster's status and connection limits. The submodules have those for nodes, activity and backups.
+//! Routes for the cluster's status and connection limits. The submodules have those for nodes, activity, backups and
+//! upgrades.
 
 pub(super) mod activity;
 pub(super) mod backup;
 pub(super) mod changes;
 pub(super) mod diagnostics;
 pub(super) mod nodes;
+pub(super) mod upgrade;
 
 use axum::{Json, extract::State};
 use rollcall_cluster::{Cluster, RaftGroupStatus};
@@ -24,6 +26,7 @@ use super::{
 };
 use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting};
 use nodes::node_name;
+use upgrade::PendingUpgradeView;
 
 /// The status of the cluster, as seen by the responding node.
 #[derive(Debug, Serialize, ToSchema)]
@@ -39,8 +42,10 @@ pub struct ClusterStatusView {
     seq: u64,
     /// The time of the last change, in milliseconds since the Unix epoch.
     time: u64,
-    /// The feature level of the cluster. It rises automatically once the versions of all nodes support the next level.
+    /// The feature level of the cluster. It rises once all nodes support a higher one, and above 15 once that is finalized.
     level: u32,
+    /// What keeps the cluster below the feature level of the responding node's version. Null if it has that level.
+    upgrade: Option<PendingUpgradeView>,
     /// The number of sessions, online and offline.
     sessions: usize,
     /// The number of connections that count towards `max_connections`.
@@ -132,6 +137,7 @@ pub(super) async fn get_cluster_status(
         seq: roster.seq().0,
         time: roster.wall_time_ms_at(roster.time()),
         level: roster.level(),
+        upgrade: PendingUpgradeView::of(cluster),
         sessions: roster.session_count(),
         connections: roster.connections(),
         stale: !cluster.status().has_current_roster(),

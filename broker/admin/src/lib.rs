@@ -179,6 +179,7 @@ fn cluster_and_node_routes() -> ApiRoutes {
         .route(Operator, routes!(nodes::drain_node))
         .route(Operator, routes!(nodes::rebalance_clients))
         .route(Admin, routes!(nodes::reload_local_config))
+        .route(Admin, routes!(cluster::upgrade::finalize_upgrade))
         // The log may contain topics, which viewers must not see.
         .route(Operator, routes!(diagnostics::get_node_log_tail))
         .route(Viewer, routes!(diagnostics::get_node_configuration))

@@ -29,6 +29,7 @@ mod subscriptions;
 mod time_arg;
 #[cfg(feature = "tui")]
 pub mod top;
+mod upgrade;
 mod users;
 
 use std::io::Write as _;
@@ -212,6 +213,11 @@ enum CtlCommand {
     Limits(nodes::LimitsArgs),
     /// Reload the node's configuration without a restart
     Reload,
+    /// Show or finalize an upgrade, which ends the time to roll back
+    Upgrade {
+        #[command(subcommand)]
+        command: Option<upgrade::UpgradeCommand>,
+    },
     /// Wait until enough nodes are up and all Raft groups have leaders
     Wait {
         /// The minimum number of nodes that must be up
@@ -313,6 +319,7 @@ impl AdminClient<'_> {
                 Ok(())
             }
             CtlCommand::Rebalance { no_wait } => node.rebalance(!no_wait),
+            CtlCommand::Upgrade { command } => node.run_upgrade(command.as_ref()),
             CtlCommand::Drain(args) => node.drain_node(args),
             CtlCommand::Wait { nodes, replicas, timeout } => node.wait_until_ready(*nodes, *replicas, *timeout),
         }

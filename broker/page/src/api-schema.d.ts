@@ -4341,6 +4341,41 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/upgrade/finalize": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The upgrade is finalized */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["FinalizedUpgrade"];
+                    };
+                };
+            };
+        };
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/users": {
         parameters: {
             query?: never;
@@ -5066,7 +5101,7 @@ export interface components {
             health: components["schemas"]["Condition"];
             /**
              * Format: int32
-             * @description The feature level of the cluster. It rises automatically once the versions of all nodes support the next level.
+             * @description The feature level of the cluster. It rises once all nodes support a higher one, and above 15 once that is finalized.
              */
             level: number;
             /**
@@ -5092,6 +5127,7 @@ export interface components {
              * @description The time of the last change, in milliseconds since the Unix epoch.
              */
             time: number;
+            upgrade?: null | components["schemas"]["PendingUpgrade"];
             /** @description Problems that need an operator's attention, the most severe first. */
             warnings: components["schemas"]["Warning"][];
         };
@@ -5415,6 +5451,15 @@ export interface components {
              * @description The `seq` of the last event that this node has.
              */
             seq: number;
+        };
+        /** @description The result of finalizing an upgrade. */
+        FinalizedUpgrade: {
+            /**
+             * Format: int32
+             * @description The feature level of the cluster.
+             */
+            level: number;
+            upgrade?: null | components["schemas"]["PendingUpgrade"];
         };
         /** @description A firmware version of a product. */
         FirmwareView: {
@@ -6262,6 +6307,26 @@ export interface components {
          * @enum {string}
          */
         Payload: "detected" | "declared";
+        /** @description An upgrade whose features are not turned on yet. */
+        PendingUpgrade: {
+            /** @description Whether the upgrade is finalized. The level then rises as soon as all nodes respond with the new version. */
+            finalized: boolean;
+            /**
+             * Format: int64
+             * @description When `cluster.finalize_after` ends, in milliseconds since the Unix epoch. Null while nodes are outdated, if it is
+             *     `never` on any node, and once the upgrade is finalized.
+             */
+            finalizes_at?: number | null;
+            /**
+             * Format: int32
+             * @description The feature level to which the cluster will rise.
+             */
+            level: number;
+            /** @description The nodes that are not running. The level does not rise without them. */
+            offline_nodes: string[];
+            /** @description The nodes that last ran an older version. A node is also listed for a moment after it has started. */
+            outdated_nodes: string[];
+        };
         /**
          * @description What a permission binding allows in its topic space.
          * @enum {string}

@@ -9,7 +9,7 @@ use rollcall_access::{
     Account, BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION,
     POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION, USERS_SECTION, hash,
 };
-use rollcall_state::roster::level::MIGRATION;
+use rollcall_state::roster::level::{MIGRATION, upgrade_advice};
 use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use utoipa::ToSchema;
@@ -318,7 +318,7 @@ async fn upsert_user_from_request(state: &AdminState, name: &str, user: &SetUser
 /// kind of registry entry.
 async fn require_cluster_feature_level(state: &AdminState, level: u32) -> Result<(), Problem> {
     let is_reached = state.cluster()?.wait_for_feature_level(level).await;
-    let reason = "not every node's version can read such an entry: upgrade them all (GET /api/v1/cluster, `level`)";
+    let reason = format!("such an entry needs feature level {level}: {}", upgrade_advice(level));
     if is_reached { Ok(()) } else { Err(Problem::conflict(reason)) }
 }
 

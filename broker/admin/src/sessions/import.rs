@@ -18,7 +18,7 @@ use rollcall_access::{
     Account, BLOCK_RULES_SECTION, BlockRule, MAX_NAME_CHARS, POLICIES_SECTION, Policy, USERS_SECTION,
 };
 use rollcall_cluster::{Cluster, OperationError};
-use rollcall_state::roster::level::MIGRATION;
+use rollcall_state::roster::level::{MIGRATION, upgrade_advice};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -197,10 +197,9 @@ impl ImportRequestItem {
             Self::User(ImportedUser { name, password_hash, superuser }) => {
                 let mut account = Account::with_hash(&password_hash).map_err(Problem::invalid)?;
                 account.superuser = superuser;
-                if account.required_level().is_some_and(|level| cluster.roster().level() < level) {
-                    return Err(Problem::conflict(format!(
-                        "not every node can read the user {name}: upgrade them all"
-                    )));
+                if let Some(level) = account.required_level().filter(|level| cluster.roster().level() < *level) {
+                    let advice = upgrade_advice(level);
+                    return Err(Problem::conflict(format!("the user {name} needs feature level {level}: {advice}")));
                 }
                 (USERS_SECTION, name, encode_entry(&account)?)
             }

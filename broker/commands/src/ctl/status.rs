@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
 use super::stats::{cluster_totals, format_rate, missing_nodes_warning};
+use super::upgrade::describe_pending_upgrade;
 use crate::terminal::{TextTable, format_field, format_labeled, format_value, print_json_table};
 
 /// The interval between two readiness checks.
@@ -30,7 +31,8 @@ impl AdminClient<'_> {
                 ("Latest event", "seq"),
                 ("Log time", "time"),
             ];
-            let identity = identity.map(|(label, name)| (label, format_field(name, &cluster[name])));
+            let mut identity = identity.map(|(label, name)| (label, format_field(name, &cluster[name]))).to_vec();
+            identity.extend(describe_pending_upgrade(&cluster["upgrade"]).map(|pending| ("Upgrade", pending)));
             let mut totals = cluster_totals(&cluster["stats"], cluster);
             totals.extend(
                 cluster["health"]["tolerated_failures"].as_u64().map(|count| ("Tolerated failures", count.to_string())),
