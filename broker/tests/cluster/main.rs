@@ -126,6 +126,8 @@ mod top_clients;
 mod transports;
 mod trusted_certificates;
 mod unauthenticated;
+#[cfg(target_os = "linux")]
+mod upgrades;
 mod webhooks;
 mod wills;
 mod zones;

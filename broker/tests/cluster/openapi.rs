@@ -27,6 +27,7 @@ const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("delete", "/api/v1/nodes/{name}"),
     ("post", "/api/v1/nodes/{name}/drain"),
     ("post", "/api/v1/rebalance"),
+    ("post", "/api/v1/upgrade/finalize"),
     ("get", "/api/v1/sessions"),
     ("get", "/api/v1/sessions/{clientid}"),
     ("delete", "/api/v1/sessions/{clientid}"),

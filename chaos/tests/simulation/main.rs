@@ -80,6 +80,11 @@ fn cluster_with_tls_is_upgraded_after_a_rollback() {
 }
 
 #[test]
+fn upgrade_of_all_nodes_is_rolled_back_and_then_finalized() {
+    run_procedures("grow,roll-back,rolling-restart,upgrade", 1).unwrap();
+}
+
+#[test]
 fn slow_copies_drills_and_two_lost_disks_lose_nothing() {
     let script =
         "test-backup,grow-with-slow-copies,change-subscriptions,grow-to-five,restart-with-slow-copies,lose-two-disks";

@@ -59,6 +59,8 @@ pub struct ProcedureRun<'a> {
     certificates: Option<NodeCertificates>,
     /// The feature level of the nodes' version, until they are upgraded.
     old_level: Option<u32>,
+    /// Whether the cluster was recovered or restored, which finalizes an upgrade.
+    was_recovered: bool,
 }
 
 impl<'a> ProcedureRun<'a> {
@@ -91,6 +93,7 @@ impl<'a> ProcedureRun<'a> {
             damaged: BTreeSet::new(),
             certificates,
             old_level,
+            was_recovered: false,
         };
         run.publish_on_members();
 

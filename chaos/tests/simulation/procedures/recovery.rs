@@ -124,6 +124,7 @@ impl ProcedureRun<'_> {
 
     /// Starts the recovered or restored nodes one by one, and lets the other members join with empty disks.
     async fn rebuild_from(&mut self, survivors: &[usize]) -> anyhow::Result<()> {
+        self.was_recovered = true;
         let first = survivors[0];
         let members = std::mem::replace(&mut self.nodes.members, survivors.iter().copied().collect());
         for node in survivors {

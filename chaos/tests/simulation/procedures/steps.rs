@@ -146,7 +146,7 @@ impl ProcedureRun<'_> {
             }
             Procedure::RollingRestart => self.restart_each_node().await,
             Procedure::Upgrade => self.upgrade().await,
-            Procedure::RollBack => self.upgrade_some_and_roll_back().await,
+            Procedure::RollBack => self.upgrade_and_roll_back().await,
             Procedure::ReplaceCertificates => self.replace_certificates().await,
             Procedure::ReloadConfiguration => self.nodes.request(Method::POST, "reload", |_| false).await,
             Procedure::AssignZones => {

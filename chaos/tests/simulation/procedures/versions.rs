@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use rand::seq::IndexedRandom as _;
+use rollcall_chaos::api::Method;
 use rollcall_simulator::machines;
-use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS, SHARED_QUEUES};
+use rollcall_state::roster::level::{MAX_AUTOMATIC_LEVEL, MAX_SUPPORTED_LEVEL, PEER_CALLS, SHARED_QUEUES};
 use tokio::time::{Instant, sleep};
 
 use super::ProcedureRun;
 use super::nodes::{MAX_NODES, POLL_INTERVAL, SETTLE_TIMEOUT};
+use crate::hosts;
 
-const OLD_LEVELS: [u32; 2] = [SHARED_QUEUES, PEER_CALLS];
+const OLD_LEVELS: [u32; 4] = [SHARED_QUEUES, PEER_CALLS, MAX_AUTOMATIC_LEVEL, MAX_AUTOMATIC_LEVEL];
+/// The values of `cluster.finalize_after` with which an upgrade is finalized by itself.
+const SHORT_WAITS: [&str; 2] = ["0s", "10s"];
 /// Long enough for the leader to check the members' levels several times.
 const MIXED_VERSIONS_TIME: Duration = Duration::from_secs(5);
 
@@ -25,10 +29,18 @@ pub fn install_old_version() -> u32 {
 
 impl ProcedureRun<'_> {
     pub(super) async fn upgrade(&mut self) -> anyhow::Result<()> {
+        let wait = SHORT_WAITS.choose(&mut rand::rng()).filter(|_| rand::random());
+        (0..MAX_NODES).for_each(|node| hosts::configure(node, "cluster.finalize_after", wait.unwrap_or(&"never")));
         self.disturb();
         self.restart_with_version(&self.some_members(self.nodes.members.len()), None).await?;
         (0..MAX_NODES).for_each(|node| machines::limit_feature_level(node, None));
         self.old_level = None;
+        if wait.is_none() {
+            sleep(MIXED_VERSIONS_TIME).await;
+            let level = self.feature_level().await?;
+            ensure!(level <= MAX_AUTOMATIC_LEVEL || self.was_recovered, "level {level} has begun without finalization");
+            self.nodes.request(Method::POST, "upgrade/finalize", |_| false).await?;
+        }
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while self.feature_level().await? < MAX_SUPPORTED_LEVEL {
             ensure!(Instant::now() < deadline, "the feature level has not risen");
@@ -37,14 +49,17 @@ impl ProcedureRun<'_> {
         Ok(())
     }
 
-    pub(super) async fn upgrade_some_and_roll_back(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn upgrade_and_roll_back(&mut self) -> anyhow::Result<()> {
         self.disturb();
-        let mut upgraded = self.some_members(2);
-        upgraded.pop();
+        let can_roll_back_all = self.old_level >= Some(MAX_AUTOMATIC_LEVEL) && !self.was_recovered;
+        let mut upgraded = self.some_members(if can_roll_back_all { self.nodes.members.len() } else { 2 });
+        if !can_roll_back_all {
+            upgraded.pop();
+        }
         self.restart_with_version(&upgraded, None).await?;
         sleep(MIXED_VERSIONS_TIME).await;
         let level = self.feature_level().await?;
-        ensure!(Some(level) <= self.old_level, "the feature level has risen to {level} beside an old node");
+        ensure!(Some(level) <= self.old_level, "the feature level has risen to {level}, which prevents the rollback");
         self.restart_with_version(&upgraded, self.old_level).await
     }
 
