@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use rollcall_chaos::clock::SkewedClock;
 use rollcall_proto::packet::{Packet, PacketId, QoS};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_state::roster::level::{MAX_AUTOMATIC_LEVEL, MAX_SUPPORTED_LEVEL};
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::{string_field, u64_field};
@@ -121,26 +122,62 @@ async fn assert_presence_starts_from_stored_events(cluster: &TestCluster) {
     }
 }
 
+async fn assert_lists_are_kept(cluster: &TestCluster, lists: &Value) {
+    let api = cluster.nodes[0].api();
+    for (path, old) in lists.as_object().expect("expected an object of lists by path") {
+        // A page's `seq` is the end of the event log, which grows when the sinks reconnect.
+        let mut old = old.clone();
+        old.as_object_mut().expect("expected a JSON object").remove("seq");
+        until(&format!("{path} is as before"), HANG_TIMEOUT, || async {
+            let new = api.get(path).await?;
+            if is_superset(&new, &old) { Ok(()) } else { Err(format!("{new}\ninstead of\n{old}")) }
+        })
+        .await;
+    }
+}
+
+async fn wait_for_level(cluster: &TestCluster, expected: u32) {
+    for node in &cluster.nodes {
+        until(&format!("the feature level is {expected}"), HANG_TIMEOUT, || async {
+            let status = node.api().get("cluster?hash=false").await?;
+            if status["level"] == expected { Ok(()) } else { Err(status.to_string()) }
+        })
+        .await;
+    }
+}
+
+async fn finalize_and_restart(cluster: &mut TestCluster) {
+    let output = cluster.ctl(0, &["upgrade", "finalize"], "").await;
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    wait_for_level(cluster, MAX_SUPPORTED_LEVEL).await;
+    cluster.kill_all();
+    for node in &mut cluster.nodes {
+        node.spawn();
+    }
+    cluster.wait_until_all_ready().await;
+}
+
+/// Checking the messages consumes them, so each release is unpacked twice. It is one test, because the ports are fixed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_released_data_directory_opens_with_all_contents() {
+async fn every_released_data_directory_opens_with_all_contents_before_and_after_finalization() {
     for data in ReleasedData::load_all() {
-        println!("{}", data.archive.display());
-        let dir = tempfile::tempdir().expect("failed to create temp dir");
-        let clock = SkewedClock::for_data_dir(&dir.path().join("nodes"));
-        clock.set_offset(data.clock_offset_secs());
-        let cluster = data.start(dir.path(), &[], &clock.env()).await;
-        let api = cluster.nodes[0].api();
-        for (path, old) in data.lists.as_object().expect("expected an object of lists by path") {
-            // A page's `seq` is the end of the event log, which grows when the sinks reconnect.
-            let mut old = old.clone();
-            old.as_object_mut().expect("expected a JSON object").remove("seq");
-            until(&format!("{path} is as before"), HANG_TIMEOUT, || async {
-                let new = api.get(path).await?;
-                if is_superset(&new, &old) { Ok(()) } else { Err(format!("{new}\ninstead of\n{old}")) }
-            })
-            .await;
+        let level_before_finalization = data.recorded_level().unwrap_or(MAX_AUTOMATIC_LEVEL);
+        for is_finalized in [false, true] {
+            println!("{}, finalized: {is_finalized}", data.archive.display());
+            let dir = tempfile::tempdir().expect("failed to create temp dir");
+            let clock = SkewedClock::for_data_dir(&dir.path().join("nodes"));
+            clock.set_offset(data.clock_offset_secs());
+            let mut cluster = data.start(dir.path(), &[], &clock.env()).await;
+            wait_for_level(&cluster, level_before_finalization).await;
+            if is_finalized {
+                finalize_and_restart(&mut cluster).await;
+            }
+            assert_lists_are_kept(&cluster, &data.lists).await;
+            assert_presence_starts_from_stored_events(&cluster).await;
+            assert_messages_are_kept(&cluster, &data.lists).await;
+            if !is_finalized {
+                wait_for_level(&cluster, level_before_finalization).await;
+            }
         }
-        assert_presence_starts_from_stored_events(&cluster).await;
-        assert_messages_are_kept(&cluster, &data.lists).await;
     }
 }

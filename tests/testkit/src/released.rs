@@ -16,6 +16,8 @@ use crate::ports::RELEASED_DATA_PORTS;
 pub const DATA_ARCHIVE: &str = "data.tar.xz";
 /// What their API had returned, by path.
 pub const DATA_LISTS: &str = "data.json";
+/// Their feature level, for releases whose level needs a finalized upgrade.
+pub const DATA_LEVEL: &str = "level.txt";
 
 /// The nodes' RPC ports, which are fixed because the stored roster names them.
 const RPC_PORTS: [u16; 3] = [21_200, 21_201, 21_202];
@@ -86,6 +88,12 @@ impl ReleasedData {
         let mut all: Vec<_> = released_files(DATA_ARCHIVE).into_iter().map(load).collect();
         all.sort_by_key(Self::last_event_secs);
         all
+    }
+
+    /// Returns the content of [`DATA_LEVEL`], if the release has it.
+    pub fn recorded_level(&self) -> Option<u32> {
+        let path = self.archive.with_file_name(DATA_LEVEL);
+        path.exists().then(|| read_source(&path).trim().parse().expect("invalid feature level"))
     }
 
     fn last_event_secs(&self) -> u64 {

@@ -18,7 +18,7 @@ use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publi
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::external::{command, run_successfully};
 use rollcall_testkit::released::{
-    DATA_ARCHIVE, DATA_LISTS, ReleasedData, releases_dir, run_rollcall, subcommands_and_flags,
+    DATA_ARCHIVE, DATA_LEVEL, DATA_LISTS, ReleasedData, releases_dir, run_rollcall, subcommands_and_flags,
 };
 use rollcall_testkit::wait::until;
 use serde_json::{Map, json};
@@ -101,7 +101,8 @@ async fn record_data(name: &str, output: &Path) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let clock = SkewedClock::for_data_dir(&dir.path().join("nodes"));
     clock.set_offset(previous.clock_offset_secs());
-    let mut cluster = previous.start(dir.path(), &SMALL_LIMITS, &clock.env()).await;
+    let settings = [&SMALL_LIMITS[..], &["cluster.finalize_after=0s"]].concat();
+    let mut cluster = previous.start(dir.path(), &settings, &clock.env()).await;
     let api = cluster.nodes[0].api();
     until("the cluster has this version's feature level", HANG_TIMEOUT, || async {
         let level = api.get("cluster").await?["level"].take();
@@ -119,6 +120,7 @@ async fn record_data(name: &str, output: &Path) -> anyhow::Result<()> {
         replace_boot_id(&node.spec.data_dir)?;
     }
     fs::write(output.join(DATA_LISTS), format!("{:#}\n", json!(lists)))?;
+    fs::write(output.join(DATA_LEVEL), format!("{MAX_SUPPORTED_LEVEL}\n"))?;
     let mut tar = command("tar", &["--owner=0", "--group=0", "-cJf"]);
     tar.arg(output.join(DATA_ARCHIVE)).arg("-C").arg(dir.path()).args(cluster.nodes.iter().map(|node| &node.spec.name));
     run_successfully(tar).await;
