@@ -13,12 +13,12 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 pub const SUITE: Suite = Suite {
     name: "upgrade",
     about: "The interfaces and data directories of earlier releases, in tests/released/",
-    about_long: "builds an older commit (--from) and upgrades a running cluster node by node",
+    about_long: "builds an older commit (--from) and upgrades a cluster under load, rolls it back, upgrades and finalizes it",
     steps,
 };
 
 /// The released version from which the upgrade starts unless `--from` is given.
-const DEFAULT_OLD_COMMIT: &str = "070479c";
+const DEFAULT_OLD_COMMIT: &str = "fefbc08";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = vec![released_step()];
