@@ -15,6 +15,7 @@ pub(crate) mod reader;
 mod removals;
 mod response;
 pub(crate) mod serve;
+mod target_packer;
 pub(crate) mod wills;
 
 use std::collections::BTreeMap;

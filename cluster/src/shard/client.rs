@@ -13,7 +13,7 @@ use rollcall_schema::shard::{ShardBatch, ShardCommand, ShardOutcome, shard_comma
 use rollcall_state::inbox::{ShardEffects, is_client_publish};
 use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
-use rollcall_state::roster::level::{GROUP_ACCOUNTING, ORDERED_TAKEOVER, RETAINED_ORDER};
+use rollcall_state::roster::level::{GROUP_ACCOUNTING, ORDERED_TAKEOVER, PACKED_TARGETS, RETAINED_ORDER};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use tracing::Instrument as _;
@@ -22,6 +22,7 @@ use super::ordering::OrderingPermits;
 use super::queue::{ReplySlot, ShardProposal, ShardQueue};
 use super::removals::RemovalReporter;
 use super::response::ShardResponse;
+use super::target_packer::{PackingLimits, RemovedTargets, TargetPacker};
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::group_span;
@@ -38,8 +39,7 @@ pub(crate) struct ShardClient {
     context: Arc<NodeContext>,
     queue: ShardQueue,
     in_flight: InFlightBatch<ReplySlot>,
-    /// The commands of the last batch that missed its deadline, by position in the batch, with their callers.
-    late_commands: Mutex<Vec<(usize, ReplySlot)>>,
+    refused: Mutex<RefusedCommands>,
     /// The shard's log time according to the leader's responses, used if there is no local replica.
     clock: LogClock,
     ordering_permits: Arc<OrderingPermits>,
@@ -47,6 +47,17 @@ pub(crate) struct ShardClient {
     read_index_waiters: Mutex<Vec<oneshot::Sender<LogIndex>>>,
     read_index_requested: Notify,
     removals: RemovalReporter,
+}
+
+/// The commands of the last batch that changed nothing and must be proposed again.
+#[derive(Default)]
+struct RefusedCommands {
+    /// Their positions in the batch, with their callers.
+    replies: Vec<(usize, ReplySlot)>,
+    /// Whether the batch missed its deadline.
+    is_late: bool,
+    /// Whether the shard lacked the batch's target table.
+    has_unknown_targets: bool,
 }
 
 /// How long lazy commands wait for others.
@@ -61,7 +72,7 @@ impl ShardClient {
             context: context.clone(),
             queue,
             in_flight: InFlightBatch::default(),
-            late_commands: Mutex::default(),
+            refused: Mutex::default(),
             clock: LogClock::default(),
             ordering_permits: Arc::default(),
             read_index_waiters: Mutex::default(),
@@ -69,7 +80,11 @@ impl ShardClient {
             removals: RemovalReporter::default(),
         });
         let leader_client = LeaderClient::new(context.clone(), shard_id);
-        let source = ShardProposalSource { client: client.clone(), lapse_count: context.leases.lapse_count() };
+        let source = ShardProposalSource {
+            client: client.clone(),
+            lapse_count: context.leases.lapse_count(),
+            packer: TargetPacker::new(PackingLimits::for_environment()),
+        };
         let supervisor = &context.config.supervisor;
         let proposer = BatchProposer::new(&context, shard_id, source);
         supervisor.spawn("shard proposer", proposer.run().instrument(group_span(shard_id)));
@@ -160,8 +175,13 @@ impl BatchListener for ShardClient {
         self.in_flight.settle(epoch, number, |replies| {
             for (at, (reply, outcome)) in replies.into_iter().zip(outcomes).enumerate() {
                 let Some(outcome) = outcome.kind else { continue };
-                if let shard_outcome::Kind::DeadlineExceeded(_) = outcome {
-                    self.late_commands.lock().push((at, reply));
+                let is_late = matches!(outcome, shard_outcome::Kind::DeadlineExceeded(_));
+                let has_unknown_targets = matches!(outcome, shard_outcome::Kind::UnknownTargets(_));
+                if is_late || has_unknown_targets {
+                    let mut refused = self.refused.lock();
+                    refused.replies.push((at, reply));
+                    refused.is_late |= is_late;
+                    refused.has_unknown_targets |= has_unknown_targets;
                     continue;
                 }
                 if let shard_outcome::Kind::QueueFull(_) = outcome {
@@ -200,6 +220,7 @@ struct ShardProposalSource {
     client: Arc<ShardClient>,
     /// The node's count of lease lapses when the queue was last checked for obsolete publishes.
     lapse_count: u64,
+    packer: TargetPacker,
 }
 
 impl ProposalSource for ShardProposalSource {
@@ -242,8 +263,11 @@ impl ProposalSource for ShardProposalSource {
             let number = sequencer.next_number();
             self.client.context.config.meters.shards.batch_size.record(commands.len() as f64);
             let node = self.client.context.replica.node_id().0;
-            let level = self.client.context.replica.roster().level();
-            let batch = ShardBatch {
+            let (level, now) = {
+                let roster = self.client.context.replica.roster();
+                (roster.level(), roster.time())
+            };
+            let mut batch = ShardBatch {
                 node,
                 node_epoch: epoch.0,
                 number,
@@ -251,12 +275,15 @@ impl ProposalSource for ShardProposalSource {
                 deadline_ms,
                 orders_retained: level >= RETAINED_ORDER,
                 accounts_for_groups: level >= GROUP_ACCOUNTING,
+                packed_targets: None,
             };
+            let removed =
+                if level >= PACKED_TARGETS { self.packer.pack(&mut batch, now) } else { RemovedTargets::default() };
             let encoded = Bytes::from(batch.encode_to_vec());
             drop(batch);
             self.client.in_flight.start(epoch, number, replies);
             self.send_batch(encoded.clone(), number, sequencer).await;
-            (commands, replies) = self.take_late_commands(encoded);
+            (commands, replies) = self.take_refused_commands(encoded, removed);
         }
     }
 }
@@ -334,17 +361,28 @@ impl ShardProposalSource {
         if now == LogTime::NEVER { 0 } else { now.after(context.leases.route_lease_remaining().as_millis() as u64).0 }
     }
 
-    /// Returns the commands of `batch` that missed its deadline and are still wanted, to be proposed again.
-    fn take_late_commands(&mut self, batch: Bytes) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
-        let late = std::mem::take(&mut *self.client.late_commands.lock());
-        if late.is_empty() {
+    /// Returns the commands of `batch` that were refused and are still wanted, to be proposed again.
+    fn take_refused_commands(&mut self, batch: Bytes, removed: RemovedTargets) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
+        let RefusedCommands { replies, is_late, has_unknown_targets } =
+            std::mem::take(&mut *self.client.refused.lock());
+        if replies.is_empty() {
             return Default::default();
         }
         let Ok(mut batch) = ShardBatch::decode(batch) else { return Default::default() };
-        tracing::debug!(messages = late.len(), "messages missed their batch deadline");
+        tracing::debug!(
+            commands = replies.len(),
+            is_late,
+            has_unknown_targets,
+            "shard refused commands; proposing them again"
+        );
+        if has_unknown_targets {
+            self.packer.reset();
+        }
+        removed.restore(&mut batch.commands);
         let retries =
-            late.into_iter().filter_map(|(at, reply)| Some((std::mem::take(batch.commands.get_mut(at)?), reply)));
-        self.drop_obsolete_publishes(retries)
+            replies.into_iter().filter_map(|(at, reply)| Some((std::mem::take(batch.commands.get_mut(at)?), reply)));
+        // Without a missed deadline, it is as if the commands had waited in the queue a little longer.
+        if is_late { self.drop_obsolete_publishes(retries) } else { retries.unzip() }
     }
 
     /// Returns whether the publisher is still connected to this node and waiting; for a retained message, on the same

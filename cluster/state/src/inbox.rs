@@ -35,6 +35,7 @@ mod retained;
 mod retained_order;
 mod session;
 mod snapshot;
+mod target_tables;
 #[cfg(test)]
 mod tests;
 mod topic_scan;
@@ -44,7 +45,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rollcall_schema::shard::{
-    DeadlineExceeded, Handoff, ProposerRecord, ShardBatch, ShardCommand, shard_command, shard_outcome,
+    DeadlineExceeded, Handoff, ProposerRecord, ShardBatch, ShardCommand, UnknownTargets, shard_command, shard_outcome,
 };
 
 pub use bodies::{BodyRef, BodyStore, BodyTotals};
@@ -55,11 +56,13 @@ pub use queue::{Inbox, InboxEntry, MAX_INBOX_PACKET_ID, packet_id};
 pub use read::{PendingHandoff, QueuedMessage};
 pub use reshard::Resharded;
 pub use retained::{RetainedItem, RetainedPage};
+pub use target_tables::target_lists_mut;
 
 use effects::{done, stale, wrap_outcome};
 use origins::HandoffDeduplicator;
 use retained_order::OutdatedRetainedDetector;
 use rollcall_schema::ids::{GroupId, LogTime};
+use target_tables::TargetTables;
 use topics::RetainedTopics;
 
 use crate::page_map::PageMap;
@@ -75,6 +78,8 @@ pub struct Shard {
     /// By node id: the node's current epoch, and the number and outcomes of its last batch, by which retries are
     /// recognized.
     proposers: BTreeMap<u64, ProposerRecord>,
+    /// The targets that the proposers' batches refer to by numbers.
+    target_tables: TargetTables,
     /// The inboxes of persistent sessions, by client id.
     inboxes: PageMap<Inbox>,
     /// The messages that inboxes, retained topics and handoffs refer to.
@@ -98,6 +103,7 @@ impl Shard {
             group_id,
             time: LogTime::NEVER,
             proposers: BTreeMap::new(),
+            target_tables: TargetTables::default(),
             inboxes: PageMap::default(),
             bodies: BodyStore::default(),
             retained_topics: RetainedTopics::default(),
@@ -140,9 +146,14 @@ impl Shard {
         if batch.orders_retained {
             self.retained_order.rotate_if_due(self.time);
         }
-        for command in &batch.commands {
+        self.target_tables.drop_expired(self.time);
+        let unpacked = self.target_tables.unpack(batch, self.time);
+        for command in unpacked.as_deref().unwrap_or(&batch.commands) {
             let kind = if is_late && is_client_publish(command) {
                 shard_outcome::Kind::DeadlineExceeded(DeadlineExceeded {})
+            } else if unpacked.is_none() {
+                // All commands are refused, so that they keep their order when they are proposed again.
+                shard_outcome::Kind::UnknownTargets(UnknownTargets {})
             } else if batch.orders_retained && !self.record_retained_or_reject_outdated(command) {
                 done(0)
             } else {

@@ -86,6 +86,9 @@ impl Shard {
         for recent in self.retained_order.records() {
             write_record(&recent, &mut buffer, out)?;
         }
+        for table in self.target_tables.records() {
+            write_record(table, &mut buffer, out)?;
+        }
         Ok(())
     }
 
@@ -102,6 +105,7 @@ impl Shard {
             handoff_count: self.handoffs.len() as u64,
             origin_count: self.origins.len() as u64,
             recent_retained_count: self.retained_order.len() as u64,
+            target_table_count: self.target_tables.len() as u64,
             recent_retained_since_ms: self.retained_order.period_start.0,
         }
     }
@@ -160,6 +164,9 @@ impl Shard {
         shard.retained_order.period_start = LogTime(header.recent_retained_since_ms);
         for _ in 0..header.recent_retained_count {
             shard.retained_order.restore(&read_record(input)?);
+        }
+        for _ in 0..header.target_table_count {
+            shard.target_tables.restore(read_record(input)?);
         }
         if shard.bodies.iter().any(|(_, body)| body.ref_count == 0) {
             return Err(SnapshotDecodeError::Inconsistent("unreferenced message body"));
