@@ -198,6 +198,7 @@ impl Cluster {
         ));
         let leases = Arc::new(NodeLeases::new(config.route_lease, config.node_lease));
         let context = Arc::new(NodeContext {
+            session_expiry_max: Arc::new(config.session_expiry_max.into()),
             config,
             replica,
             groups,
@@ -455,6 +456,8 @@ fn build_maintenance_task(
         replica: replica.clone(),
         leader_service: leader_service.clone(),
         proposals: proposals.clone(),
+        session_expiry_max: context.session_expiry_max.clone(),
+        sessions_ended_by_limit: 0,
         snapshotter: SnapshotScheduler::new(groups.clone(), disk_space.clone(), config.snapshot_after_bytes),
         planner: PlacementController::new(context.clone(), roster.clone(), proposals.clone()),
         upgrade: FeatureLevelUpgrader::new(context.clone(), roster.clone(), proposals.clone()),

@@ -47,6 +47,7 @@ pub fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         disk_stall_timeout: Duration::from_secs(60),
         scrub_bytes_per_second: 1 << 20,
         zone: None,
+        session_expiry_max: None,
         retained_limits: RetainedLimits { max_messages: 1 << 20, max_bytes: 1 << 30 },
         peers: Vec::new(),
         host_id: None,

@@ -51,6 +51,13 @@ impl QueryClock {
     }
 }
 
+/// Parses the parameter `offline_for` into milliseconds.
+pub(crate) fn parse_offline_for(text: &str) -> Result<u64, Problem> {
+    let duration = parse_duration(text.trim()).and_then(|duration| duration.as_millis().try_into().ok());
+    duration
+        .ok_or_else(|| Problem::bad_request(format!("offline_for={text}: give a duration such as 90s, 15m, 2h or 7d")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,7 +10,7 @@ mod search;
 use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
 use rollcall_core::events::reason_name;
-use rollcall_schema::ids::{Epoch, NodeId};
+use rollcall_schema::ids::{Epoch, LogTime, NodeId};
 use rollcall_schema::roster::{SubscriptionOptions, lifecycle_event};
 use rollcall_state::roster::{NEVER_EXPIRES, Roster, RosterSession, SessionFilter, SessionOrder, SortKey};
 use rollcall_util::blocking::spawn_blocking;
@@ -22,6 +22,7 @@ use super::{
     extract::{ApiPath, ApiQuery},
     paging::{self, decode_cursor},
     problem::Problem,
+    query_time::parse_offline_for,
     state::AdminState,
 };
 use crate::responses::{BadRequest, ClusterUnavailable, NodeStarting, NotFound};
@@ -46,6 +47,8 @@ pub(super) struct ListSessionsQuery {
     node: Option<String>,
     /// Only connected clients, or with `false` only disconnected ones.
     online: Option<bool>,
+    /// Only clients that have been disconnected for at least this long, such as `15m` or `7d`.
+    offline_for: Option<String>,
     /// The sort key. By default the list is unsorted, which returns the first page faster if there are very many
     /// sessions.
     #[param(inline)]
@@ -219,7 +222,7 @@ impl SessionView {
             disconnected_at: session.disconnected_at.map(|at| roster.wall_time_ms_at(at)),
             disconnect_reason: None,
             disconnect_detail: None,
-            session_expiry: (session.session_expiry_secs != NEVER_EXPIRES).then_some(session.session_expiry_secs),
+            session_expiry: Some(roster.expiry_secs_of(session)).filter(|secs| *secs != NEVER_EXPIRES),
             clean_start: session.clean_start,
             keepalive: session.keep_alive_secs,
             proto_ver: session.protocol_level,
@@ -278,6 +281,8 @@ pub(super) async fn list_sessions(
     let after = query.cursor.as_deref().map(decode_cursor).transpose()?;
     let cluster = state.cluster()?.clone();
     let node = query.node.as_deref().map(|name| node_id_by_name_or_bad_request(&cluster.roster(), name)).transpose()?;
+    let offline_for_ms = query.offline_for.as_deref().map(parse_offline_for).transpose()?;
+    let now = cluster.replica().clock().now();
     let filter = SessionFilter {
         client_id_prefix: query.prefix,
         client_id_contains: query.search,
@@ -286,6 +291,7 @@ pub(super) async fn list_sessions(
         any_contains: query.text,
         node,
         online: query.online,
+        offline_since: offline_for_ms.map(|millis| LogTime(now.0.saturating_sub(millis))),
     };
     let order = query.sort.map(|sort| SessionOrder { key: sort.into(), descending: query.descending });
     let search = SessionSearch { filter, order, after, limit };

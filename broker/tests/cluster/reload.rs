@@ -219,21 +219,7 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     );
     fixture.unset(&["session.connect_timeout"]).await;
 
-    fixture.set(&[("session.expiry_max", "\"1s\"")]).await;
-    let stay = [ClientOptions::v311("stays-3").persistent(), ClientOptions::v5("stays-5").persistent()];
-    for options in &stay {
-        RawClient::connect(fixture.mqtt(), options).await.disconnect().await;
-    }
-    // This will is published when its session ends, which is after the other two have ended.
-    fixture.long_lived_client.subscribe("expired", QoS::AtMostOnce).await;
-    let marker = ClientOptions::v5("marker").persistent().will("expired", b"").will_delay(3_600);
-    drop(RawClient::connect(fixture.mqtt(), &marker).await);
-    assert_eq!(fixture.long_lived_client.next_message(2 * HANG_TIMEOUT).await.topic, "expired");
-    for options in &stay {
-        let (client, ack) = RawClient::try_connect(fixture.mqtt(), options).await.expect("no CONNACK received");
-        assert!(!ack.session_present, "the session expiry is capped at one second");
-        client.disconnect().await;
-    }
+    check_session_expiry_key(fixture).await;
 
     fixture.set(&[("session.topic_aliases_sent", "0")]).await;
     let mut connect = ClientOptions::v5("aliases").to_packet();
@@ -258,6 +244,26 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
     let refused = RawClient::try_connect(fixture.mqtt(), &ClientOptions::v5("second")).await;
     assert!(refused.is_err(), "the connection is closed on accept");
     fixture.unset(&["listeners.tcp.max_connections"]).await;
+}
+
+async fn check_session_expiry_key(fixture: &mut ReloadFixture) {
+    let left_before = ClientOptions::v311("left-before").persistent();
+    RawClient::connect(fixture.mqtt(), &left_before).await.disconnect().await;
+    fixture.set(&[("session.expiry_max", "\"1s\"")]).await;
+    let stay = [ClientOptions::v311("stays-3").persistent(), ClientOptions::v5("stays-5").persistent()];
+    for options in &stay {
+        RawClient::connect(fixture.mqtt(), options).await.disconnect().await;
+    }
+    // This will is published when its session ends, which is after the other two have ended.
+    fixture.long_lived_client.subscribe("expired", QoS::AtMostOnce).await;
+    let marker = ClientOptions::v5("marker").persistent().will("expired", b"").will_delay(3_600);
+    drop(RawClient::connect(fixture.mqtt(), &marker).await);
+    assert_eq!(fixture.long_lived_client.next_message(2 * HANG_TIMEOUT).await.topic, "expired");
+    for options in stay.iter().chain([&left_before]) {
+        let (client, ack) = RawClient::try_connect(fixture.mqtt(), options).await.expect("no CONNACK received");
+        assert!(!ack.session_present, "the session expiry is capped at one second");
+        client.disconnect().await;
+    }
 }
 
 /// Causes 50 refusals, and counts their events once there are `at_least` of them.

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::{GroupList, PingReply, ShardSummary, VoterSet};
 use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
@@ -48,6 +50,8 @@ pub(crate) struct NodeContext {
     pub former_cluster: Option<FormerCluster>,
     /// The addresses of the nodes of another cluster of the same name that overlaps with this one.
     pub other_cluster: watch::Sender<Vec<String>>,
+    /// The current `session.expiry_max`.
+    pub session_expiry_max: Arc<Mutex<Option<Duration>>>,
     /// Set once the node has been asked to stop.
     pub is_stopping: AtomicBool,
     /// A random id of this process. It distinguishes the node from a duplicate that runs on a copy of its data

@@ -1,6 +1,7 @@
 //! Changes sessions in the roster: their subscriptions and their end. `claim` has their beginning.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_schema::ids::{Epoch, Seq};
@@ -50,6 +51,11 @@ pub struct Sessions {
 }
 
 impl Sessions {
+    /// Changes this node's `session.expiry_max`. The highest value of any node limits all sessions.
+    pub fn set_expiry_max(&self, max: Option<Duration>) {
+        *self.context.session_expiry_max.lock() = max;
+    }
+
     /// Releases the ownership of a session.
     ///
     /// Waits without a timeout until the release is applied or this node is declared down, which releases all of its

@@ -1,17 +1,20 @@
 //! Periodic maintenance, and fencing a node whose lease has expired.
 //!
-//! Every node schedules its snapshots and reports its zone and version. The roster leader also declares failed nodes down,
-//! reaps their sessions, expires sessions, places shards, raises the feature level, and settles and expires presence.
+//! Every node schedules its snapshots, and reports its zone, its version and `session.expiry_max`. The roster leader also
+//! declares failed nodes down, reaps their sessions, expires sessions, places shards, raises the feature level, and settles
+//! and expires presence.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rollcall_schema::ids::{GroupId, LogTime, NodeEpoch};
 use rollcall_schema::roster::{
-    ExpirePresence, ExpireSessions, NodeDown, PresenceSettings, ReapOrphans, SetZone, SettlePresence, roster_command,
+    ExpirePresence, ExpireSessions, NodeDown, PresenceSettings, ReapOrphans, ReportExpiryLimit, SetZone,
+    SettlePresence, roster_command,
 };
 use rollcall_state::page_map::PAGE_COUNT;
-use rollcall_state::roster::level::{PRESENCE, ZONES};
+use rollcall_state::roster::level::{PRESENCE, SESSION_EXPIRY_LIMIT, ZONES};
 use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
@@ -46,6 +49,9 @@ pub(crate) struct MaintenanceTask {
     pub replica: Arc<RosterReplica>,
     pub leader_service: Arc<LeaderService>,
     pub proposals: RosterClient,
+    pub session_expiry_max: Arc<Mutex<Option<Duration>>>,
+    /// How many sessions the current scan has ended earlier than their clients were told.
+    pub sessions_ended_by_limit: usize,
     pub snapshotter: SnapshotScheduler,
     pub planner: PlacementController,
     pub upgrade: FeatureLevelUpgrader,
@@ -61,6 +67,7 @@ impl MaintenanceTask {
             self.snapshotter.tick().await;
             self.report_zone().await;
             self.upgrade.report_version().await;
+            self.report_expiry_limit().await;
             let Some(term) = self.leader_service.leader_term() else { continue };
             page = self.tick_as_leader(term, page).instrument(roster_span.clone()).await;
         }
@@ -96,6 +103,20 @@ impl MaintenanceTask {
         }
     }
 
+    /// Records this node's `session.expiry_max` in the roster if it has changed.
+    async fn report_expiry_limit(&self) {
+        // The key's range fits.
+        let max_secs = self.session_expiry_max.lock().map(|max| max.as_secs() as u32);
+        let is_outdated = {
+            let roster = self.replica.roster();
+            let node = roster.node(self.replica.node_id());
+            roster.level() >= SESSION_EXPIRY_LIMIT && node.is_some_and(|node| node.session_expiry_max_secs != max_secs)
+        };
+        if is_outdated && self.replica.is_up() {
+            self.try_propose(roster_command::Kind::ReportExpiryLimit(ReportExpiryLimit { max_secs })).await;
+        }
+    }
+
     async fn declare_overdue_nodes_down(&self) {
         for (node, epoch) in self.leader_service.block_overdue_nodes(self.config.node_timeout) {
             tracing::warn!(node = self.replica.node_name(node), epoch = epoch.0, "node timed out; declaring it down");
@@ -119,14 +140,27 @@ impl MaintenanceTask {
     }
 
     /// Ends the expired sessions in the roster pages from `page` on, and returns the page at which to continue.
-    async fn expire_sessions(&self, page: usize, now: LogTime) -> usize {
+    async fn expire_sessions(&mut self, page: usize, now: LogTime) -> usize {
         let pages = page..(page + PAGES_PER_TICK).min(PAGE_COUNT);
         let next = if pages.end == PAGE_COUNT { 0 } else { pages.end };
         let client_ids = self.replica.roster().expired_sessions(pages, now, MAX_SESSIONS_PER_EXPIRE);
-        if !client_ids.is_empty() {
-            self.try_propose(roster_command::Kind::Expire(ExpireSessions { client_ids })).await;
+        let limited_count = self.count_limited_sessions(&client_ids);
+        if !client_ids.is_empty() && self.try_propose(roster_command::Kind::Expire(ExpireSessions { client_ids })).await
+        {
+            self.sessions_ended_by_limit += limited_count;
+        }
+        if next == 0 && self.sessions_ended_by_limit > 0 {
+            let sessions = std::mem::take(&mut self.sessions_ended_by_limit);
+            tracing::warn!(sessions, "ended sessions that were offline for longer than session.expiry_max");
         }
         next
+    }
+
+    /// Counts those of the sessions whose expiry the cluster's limit has shortened.
+    fn count_limited_sessions(&self, client_ids: &[String]) -> usize {
+        let roster = self.replica.roster();
+        let sessions = client_ids.iter().filter_map(|client_id| roster.session(client_id));
+        sessions.filter(|session| roster.expiry_secs_of(session) < session.session_expiry_secs).count()
     }
 
     /// Copies this node's presence settings into the roster, with the longest retention of any node. It also emits the settled events that are due, and advances the

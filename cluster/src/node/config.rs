@@ -90,6 +90,8 @@ pub struct ClusterNodeConfig {
     pub snapshot_after_bytes: u64,
     /// `cluster.reap_batch_size`: how many sessions of a dead node one command releases.
     pub reap_batch_size: u32,
+    /// `session.expiry_max` at the start. [`Sessions::set_expiry_max`](crate::Sessions::set_expiry_max) changes it.
+    pub session_expiry_max: Option<Duration>,
     /// `events.max_stored`: how many events are kept on disk.
     pub max_stored_events: u64,
     /// `events.cache_size`: how many of the latest events are cached in memory.

@@ -16,6 +16,7 @@
 mod claim;
 mod effects;
 mod event;
+mod expiry;
 mod index;
 mod internal;
 mod invariants;
@@ -214,6 +215,7 @@ impl Roster {
             Some(Kind::Unsubscribe(unsubscribe)) => self.unsubscribe(proposer, unsubscribe, effects),
             Some(Kind::Kick(kick)) => self.kick(proposer, kick, effects),
             Some(Kind::Expire(expire)) => self.expire(expire, effects),
+            Some(Kind::ReportExpiryLimit(report)) => self.set_node_expiry_limit(proposer, report),
             Some(Kind::ConnectionRefused(refused)) => self.apply_connection_refused(proposer, refused, effects),
             Some(Kind::Overflowed(overflowed)) => self.apply_inbox_overflowed(proposer, overflowed, effects),
             Some(Kind::FireWills(fire)) => self.fire_wills(fire, effects),

@@ -75,7 +75,7 @@ fn client_json(roster: &Roster, (client_id, session): ClientIdAndSession<'_>) ->
         "proto_ver": session.protocol_level,
         "keepalive": session.keep_alive_secs,
         "clean_start": session.clean_start,
-        "expiry_interval": session.session_expiry_secs,
+        "expiry_interval": roster.expiry_secs_of(session),
         "is_persistent": session.durable,
         "subscriptions_cnt": session.subscriptions.len(),
     });

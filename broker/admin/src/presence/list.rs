@@ -7,7 +7,6 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Response};
 use rollcall_access::spreadsheet::escape_cell;
-use rollcall_config::parse_duration;
 use rollcall_core::events::reason_name;
 use rollcall_core::system_topics::emqx::format_rfc3339;
 use rollcall_presence::{ClientPresence, ListPosition, PresenceFilter};
@@ -23,7 +22,7 @@ use crate::extract::ApiQuery;
 use crate::openapi::enums::DisconnectReasonName;
 use crate::paging::{self, decode_cursor, encode_cursor};
 use crate::problem::Problem;
-use crate::query_time::QueryClock;
+use crate::query_time::{QueryClock, parse_offline_for};
 use crate::reasons::parse_reason;
 use crate::responses::{BadRequest, HistoryGone, HistoryUnavailable};
 use crate::sessions::SessionSortKey;
@@ -208,10 +207,4 @@ fn clients_as_csv(clients: &[ClientPresence]) -> String {
         csv += "\r\n";
     }
     csv
-}
-
-fn parse_offline_for(text: &str) -> Result<u64, Problem> {
-    let duration = parse_duration(text.trim()).and_then(|duration| duration.as_millis().try_into().ok());
-    duration
-        .ok_or_else(|| Problem::bad_request(format!("offline_for={text}: give a duration such as 90s, 15m, 2h or 7d")))
 }

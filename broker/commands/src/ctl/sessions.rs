@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
-use crate::terminal::{TextTable, print_json};
+use crate::terminal::{TextTable, parse_duration_arg, print_json};
 
 /// Where to look for a client that has no session.
 pub(crate) const PRESENCE_HINT: &str =
@@ -80,6 +80,9 @@ struct SessionFilterArgs {
     /// Only clients that are offline
     #[arg(long, conflicts_with = "online")]
     offline: bool,
+    /// Only clients that have been offline for at least this long
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg, conflicts_with = "online")]
+    offline_for: Option<Duration>,
 }
 
 impl AdminClient<'_> {
@@ -111,6 +114,7 @@ impl AdminClient<'_> {
             self.check_node_name(node)?;
         }
         let online = args.online.or(args.offline.then_some(false)).map(|online| online.to_string());
+        let offline_for = args.offline_for.map(|duration| format!("{}ms", duration.as_millis()));
         let query = query_suffix(&[
             ("prefix", args.prefix.as_deref()),
             ("search", args.search.as_deref()),
@@ -118,6 +122,7 @@ impl AdminClient<'_> {
             ("address", args.address.as_deref()),
             ("node", args.node.as_deref()),
             ("online", online.as_deref()),
+            ("offline_for", offline_for.as_deref()),
         ]);
         let mut table = TextTable::new(&["clientid", "status", "node", "username", "peername", "subscriptions"]);
         self.for_each_item("sessions", &query, |session| {

@@ -17,6 +17,7 @@ config_section! {
         #[config(duration(100, 10 * MINUTE), default = "1m", change = Reload)]
         pub connect_timeout: Duration,
         /// Maximum lifetime of a session without a connection. It also applies to persistent 3.x sessions.
+        /// Once all nodes have it, it ends sessions that are already offline too.
         #[config(ValueType::DurationLimit { min: SECOND, max: MAX_EXPIRY_MS }, default = "unlimited", change = Reload)]
         pub expiry_max: Option<Duration>,
         /// Maximum unacknowledged QoS 1 and 2 messages from a client.

@@ -66,6 +66,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
         link_window_bytes: cluster.link_window_bytes as usize,
         snapshot_after_bytes: cluster.snapshot_threshold,
         reap_batch_size: cluster.reap_batch_size,
+        session_expiry_max: config.session.expiry_max,
         max_stored_events: config.events.max_stored,
         max_cached_events: config.events.cache_size,
         presence: presence_config(&config.presence),

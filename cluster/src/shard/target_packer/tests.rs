@@ -95,10 +95,13 @@ fn packing_changes_nothing_despite_lost_and_repeated_batches_expiry_and_snapshot
         let mut packer = TargetPacker::new(PackingLimits { max_table_bytes: 8 << 10, ..PackingLimits::SIMULATED });
         let mut shard = shard_with_inboxes();
         let mut expected = shard.clone();
-        let (mut epoch, mut number, mut now) = (1, 1, LogTime(1));
+        let mut epoch = 1;
+        let mut number = 1;
+        let mut now = LogTime(1);
         for _ in 0..60 {
             if rng.random_bool(0.05) {
-                (epoch, number) = (epoch + 1, 0);
+                epoch += 1;
+                number = 0;
             }
             if rng.random_bool(0.1) {
                 shard = copy_through_snapshot(&shard);

@@ -47,7 +47,8 @@ impl Roster {
         let ending =
             before.map_or(ConnectionEnd::new(Reason::Takeovered), |old| reported_ending(claim, &claim.client_id, old));
         // A session with expiry 0 ends with its connection, even in a takeover.
-        let survives = |old: &&RosterSession| ending.session_expiry_secs_for(old) > 0 && !old.is_expired(self.time);
+        let survives =
+            |old: &&RosterSession| ending.session_expiry_secs_for(old) > 0 && !self.has_session_expired(old, self.time);
         let resumed = before.filter(|_| !claim.clean_start).filter(survives);
         if let Some(old) = &old {
             self.end_connection(proposer, old, &ending, effects);

@@ -83,6 +83,8 @@ pub const WILL_REVOCATION: u32 = RECOVERY_PLANS;
 pub const FRAMEWORK_HASHES: u32 = RECOVERY_PLANS;
 /// The feature level from which a shard's batches may refer to long lists of targets by numbers.
 pub const PACKED_TARGETS: u32 = BODY_FILES;
+/// The feature level from which `session.expiry_max` also limits the sessions that were granted a longer expiry.
+pub const SESSION_EXPIRY_LIMIT: u32 = BODY_FILES;
 /// The feature level from which nodes use data format 2, in which snapshots refer to files of message bodies.
 pub const BODY_FILES: u32 = 17;
 /// The feature level from which a node with an almost full disk withdraws from the shards that can do without it.

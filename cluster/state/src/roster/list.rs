@@ -18,6 +18,8 @@ pub struct SessionFilter {
     /// Only sessions that are connected to this node.
     pub node: Option<NodeId>,
     pub online: Option<bool>,
+    /// Only sessions that have been offline since this time or longer.
+    pub offline_since: Option<LogTime>,
 }
 
 /// One page of sessions, as of the event `seq`.
@@ -55,16 +57,6 @@ impl Roster {
         }
         page
     }
-
-    /// Returns up to `limit` client ids of offline sessions in these pages that have expired at `now`.
-    pub fn expired_sessions(&self, pages: std::ops::Range<usize>, now: LogTime, limit: usize) -> Vec<String> {
-        pages
-            .flat_map(|number| self.sessions.page(number))
-            .filter(|entry| entry.value.is_expired(now))
-            .take(limit)
-            .map(|entry| entry.key.to_string())
-            .collect()
-    }
 }
 
 impl SessionFilter {
@@ -79,6 +71,7 @@ impl SessionFilter {
             && self.any_field_contains(client_id, session)
             && self.node.is_none_or(|node| session.owner.is_some_and(|owner| owner.node == node))
             && self.online.is_none_or(|online| session.owner.is_some() == online)
+            && self.offline_since.is_none_or(|time| session.is_offline_since(time))
     }
 
     fn any_field_contains(&self, client_id: &str, session: &RosterSession) -> bool {

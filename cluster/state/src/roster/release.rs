@@ -48,7 +48,7 @@ impl Roster {
     /// Removes those of the listed sessions that have expired by the current log time.
     pub(super) fn expire(&mut self, expire: &ExpireSessions, effects: &mut RosterEffects) -> roster_outcome::Kind {
         for client_id in &expire.client_ids {
-            if self.sessions.get(client_id).is_some_and(|session| session.is_expired(self.time)) {
+            if self.sessions.get(client_id).is_some_and(|session| self.has_session_expired(session, self.time)) {
                 self.remove_session(client_id, effects);
             }
         }

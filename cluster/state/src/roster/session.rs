@@ -50,7 +50,7 @@ pub struct RosterSession {
     /// When the session went offline, in log time. [`super::Roster::wall_time_ms_at`] converts that to wall-clock time.
     pub disconnected_at: Option<LogTime>,
     /// How long the session outlives its connection. 0 ends it with the connection, and [`NEVER_EXPIRES`] keeps it
-    /// forever.
+    /// forever. [`super::Roster::expiry_secs_of`] applies the cluster's limit to it.
     pub session_expiry_secs: u32,
     pub protocol_level: u8,
     pub clean_start: bool,
@@ -70,14 +70,9 @@ impl RosterSession {
         self.epoch == epoch && self.owner.is_some_and(is_proposer)
     }
 
-    /// Returns whether the session is offline and its expiry interval has passed at `now`.
-    pub fn is_expired(&self, now: LogTime) -> bool {
-        match self.disconnected_at {
-            Some(at) if self.session_expiry_secs != NEVER_EXPIRES => {
-                at.after(u64::from(self.session_expiry_secs) * 1000) <= now
-            }
-            Some(_) | None => false,
-        }
+    /// Returns whether the session has been offline since `time` or longer.
+    pub fn is_offline_since(&self, time: LogTime) -> bool {
+        self.disconnected_at.is_some_and(|at| at <= time)
     }
 
     /// Creates the session for a granted claim. If one is `resumed`, its incarnation and subscriptions carry over.

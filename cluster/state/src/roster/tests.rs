@@ -7,6 +7,7 @@ mod clients;
 mod connect_order;
 mod devices;
 mod durable;
+mod expiry;
 mod level;
 mod limits;
 mod model;
