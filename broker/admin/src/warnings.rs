@@ -4,6 +4,7 @@
 //! it can see. Conditions that depend on the recent past come from the node's [`monitor`].
 
 mod clients;
+mod forgotten_sessions;
 mod group_baseline;
 mod history;
 mod kinds;

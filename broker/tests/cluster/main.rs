@@ -59,6 +59,7 @@ mod event_subscriptions;
 mod event_times;
 mod firmware;
 mod first_node;
+mod forgotten_sessions;
 mod gateways;
 mod group_metrics;
 mod handshake_failures;

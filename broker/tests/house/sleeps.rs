@@ -16,6 +16,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("browser/page_incident.rs", 1),
     // The offset that makes a SUBSCRIBE race with a policy change.
     ("cluster/access.rs", 1),
+    // The pace of a publisher, the window in which sessions would end, and how long two clients are offline.
+    ("cluster/forgotten_sessions.rs", 4),
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
     // The length of a partition.

@@ -71,6 +71,12 @@ impl Inboxes {
         self.shards.replica(shard).filter(|_| is_leader)?.inbox_depth(client_id, after)
     }
 
+    /// Returns how many messages a session's inbox holds or has dropped, or 0 if this node has no replica of it.
+    pub fn local_undelivered_count(&self, client_id: &str) -> u64 {
+        let Some(replica) = self.shards.replica(self.context.replica.shard_of(client_id)) else { return 0 };
+        replica.shard().inbox(client_id).map_or(0, |inbox| inbox.len() as u64 + inbox.dropped_count())
+    }
+
     /// Appends a message to inboxes with one command per shard, and returns a future for each command.
     pub fn enqueue(&self, message: &Message, targets: Vec<ShardTargets>) -> Vec<ShardResponseFuture> {
         if targets.is_empty() {

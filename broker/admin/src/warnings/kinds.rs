@@ -101,6 +101,8 @@ warning_kinds! {
         "runbooks#rollcallsharedgroupbacklog", ["SharedGroupBacklog"];
     SharedDeadLetters: "shared_dead_letters", "Serving, but a shared group produces dead letters",
         "runbooks#rollcallshareddeadletters", ["SharedDeadLetters"];
+    ForgottenSessions: "forgotten_sessions", "Serving, but many forgotten sessions collect messages",
+        "runbooks#forgotten-sessions", ["NeedsAttention"];
     LinkUnreliable: "link_unreliable", "Serving, but a node often does not answer another",
         "runbooks#rollcallpeersilent", ["PeerSilent"];
     ReplicaBehind: "replica_behind", "Serving, but a replica is far behind",

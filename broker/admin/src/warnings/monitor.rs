@@ -11,6 +11,7 @@ use rollcall_schema::ids::NodeId;
 use rollcall_schema::roster::{NodeRecord, NodeState};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::forgotten_sessions::forgotten_sessions_warning;
 use super::group_baseline::GroupBaselines;
 use super::rates::CounterHistory;
 use super::trends::{FreeSpaceHistory, StatusHistory, StatusSample};
@@ -36,6 +37,7 @@ pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
     let mut free_space = FreeSpaceHistory::default();
     let mut baselines = GroupBaselines::default();
     let mut group_warnings = Vec::new();
+    let mut forgotten_sessions = None;
     let mut disk_faults = LastDiskFaults::default();
     let mut ticks = interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -44,6 +46,7 @@ pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
         if sample_in_minute == 0 {
             let space = cluster.disk_space();
             free_space.push(space.usage().free_bytes.saturating_sub(space.min_free_bytes()));
+            forgotten_sessions = forgotten_sessions_warning(&cluster).await;
             // While the presence history cannot be read, the previous result stays.
             if let Ok(Ok(warnings)) = timeout(SAMPLE_INTERVAL, baselines.observe(&state)).await {
                 group_warnings = warnings;
@@ -58,6 +61,7 @@ pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
         let mut about_node = counters.observe(&metrics);
         about_node.extend(node::certificate_warnings(&state, &metrics));
         about_node.extend(node::open_files_warning());
+        about_node.extend(forgotten_sessions.clone());
         about_node.extend(statuses.node_warnings());
         about_node.extend(free_space.filling_warning());
         about_node.extend(queue_limits::queue_limits_warning(&cluster));
