@@ -287,7 +287,7 @@ impl Node for NodeService {
         if !group.may_follow(&vote, meta.last_log_id.into_iter()) {
             return Err(Status::failed_precondition("the sender's log contradicts entries that this node has applied"));
         }
-        let _permit = self.context.admit_snapshot(group.group_id, header.size_bytes).await?;
+        let _permit = self.context.admit_snapshot(&header).await?;
         group.prepare_to_catch_up(&vote, meta.last_log_id);
         if group.group_id == GroupId::ROSTER {
             // Fetch the events first, because a snapshot on this disk implies that all earlier events are here too.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_schema::ids::{GroupId, NodeId};
-use rollcall_schema::node::{GroupList, PingReply, ShardSummary, VoterSet};
+use rollcall_schema::node::{GroupList, PingReply, ShardSummary, SnapshotTransferHeader, VoterSet};
 use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::sync::watch;
@@ -84,13 +84,18 @@ impl NodeContext {
     }
 
     /// Like [`Self::admit_entries`], for a snapshot. A refusal is delayed, so that the leader does not retry in a loop.
-    pub(crate) async fn admit_snapshot(&self, group: GroupId, bytes: u64) -> Result<SnapshotPermit, NoRoom> {
-        let Some(replica) = self.groups.shard(group) else { return Ok(SnapshotPermit::default()) };
-        let admitted = self.admission.admit_snapshot(group, bytes);
+    pub(crate) async fn admit_snapshot(&self, header: &SnapshotTransferHeader) -> Result<SnapshotPermit, NoRoom> {
+        let Some(replica) = self.groups.shard(header.group()) else { return Ok(SnapshotPermit::default()) };
+        let new_bytes = header.size_bytes.saturating_sub(replica.reusable_bytes(&header.body_ranges));
+        let admitted = self.admission.admit_snapshot(header.group(), new_bytes);
         replica.set_paused(admitted.is_err());
         match admitted {
             Ok(permit) => Ok(permit),
-            Err(refusal) => Err(refusal.delayed().await),
+            Err(refusal) => {
+                // After a repair, the former data may take the space that its replacement needs.
+                self.disk_space.delete_oldest_set_aside().await;
+                Err(refusal.delayed().await)
+            }
         }
     }
 

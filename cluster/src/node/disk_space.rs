@@ -97,7 +97,7 @@ impl DiskSpaceMonitor {
     }
 
     /// Makes room by deleting the files of the oldest repair, if there are any.
-    async fn delete_oldest_set_aside(&self) {
+    pub(crate) async fn delete_oldest_set_aside(&self) {
         let set_aside = self.set_aside.clone();
         match run_blocking(move || set_aside.delete_oldest()).await.flatten() {
             Ok(Some(folder)) => {

@@ -17,7 +17,7 @@ use rollcall_schema::backup::{BackupEvents, BackupGroup, BackupHeader};
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node as wire;
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::{BODY_FILES, MAX_SUPPORTED_LEVEL};
+use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{
     BodyFileStore, DataDir, DataDirError, DiskSpace, EventLog, EventLogError, EventLogOptions, RaftLog, RaftLogError,
     SnapshotStore, SnapshotStoreError, StoredSnapshot,
@@ -118,14 +118,12 @@ async fn write_data_dir<R: Read>(
     shards: Option<NonZeroU32>,
     edit_roster: RosterEditor<'_>,
 ) -> Result<(), RestoreError> {
-    if backup.header().feature_level >= BODY_FILES {
-        dir.format().enable_body_files()?;
-    }
+    // A restore finalizes an upgrade, so no older version will open the directory.
+    dir.format().enable_body_files()?;
     let mut snapshots = SnapshotImporter {
         dir: dir.snapshots_dir(),
         body_files: BodyFileStore::open(&dir)?,
         max_file_bytes: max_file_bytes(DiskSpace::query(dir.path())?),
-        detaches_shards: dir.format().has_body_files(),
         members: encode_membership(&placeholder_membership(node)?),
         current_group: None,
         finished_groups: vec![],
@@ -218,8 +216,6 @@ struct SnapshotImporter {
     dir: PathBuf,
     body_files: BodyFileStore,
     max_file_bytes: u64,
-    /// Whether the message bodies go to files.
-    detaches_shards: bool,
     members: wire::RaftMembership,
     current_group: Option<(BackupGroup, SnapshotImport)>,
     finished_groups: Vec<BackupGroup>,
@@ -229,7 +225,7 @@ impl SnapshotImporter {
     fn begin(&mut self, group: BackupGroup) -> Result<&mut SnapshotImport, RestoreError> {
         self.finish_current_group()?;
         let writer = SnapshotStore::open(&self.dir, group.number)?.begin()?;
-        let has_bodies = self.detaches_shards && group.number != GroupId::ROSTER.0;
+        let has_bodies = group.number != GroupId::ROSTER.0;
         let bodies = has_bodies.then(|| BodyImport::new(self.body_files.empty_set(), self.max_file_bytes));
         let (_, writer) = self.current_group.insert((group, SnapshotImport::new(writer, bodies)));
         Ok(writer)

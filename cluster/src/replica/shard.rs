@@ -187,7 +187,7 @@ impl ShardReplica {
         if is_paused {
             tracing::warn!(shard = self.shard_id.0, "pausing shard replica for lack of disk space");
             self.applied.send_modify(|_| {});
-            self.readers.lock().values().for_each(|filled| filled.notify_one());
+            self.wake_all_readers();
         } else {
             tracing::info!(shard = self.shard_id.0, "resuming shard replica");
         }

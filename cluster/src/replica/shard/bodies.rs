@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::node::BodyRange;
 use rollcall_state::inbox::{BodyRef, BodyStore, BodyTotals, Shard};
 use rollcall_storage::{BODY_OVERHEAD_BYTES, BodyFileSet};
 use rollcall_util::clock::boottime;
@@ -218,9 +219,12 @@ impl ShardReplica {
         storage.detaches_snapshots().then(|| BodyImport::new(self.bodies.files(), storage.file_bytes(size_bytes)))
     }
 
-    /// Returns the id below which a leader's snapshot brings no body that must be written.
-    pub fn end_of_reusable_bodies(&self) -> u64 {
-        if self.bodies.storage.detaches_snapshots() { self.shard().bodies().first_unsaved_id() } else { 0 }
+    /// Returns how much of a leader's snapshot with these bodies is in this replica's files already.
+    pub(crate) fn reusable_bytes(&self, ranges: &[BodyRange]) -> u64 {
+        let first_unsaved_id = self.shard().bodies().first_unsaved_id();
+        let is_reusable =
+            |range: &&BodyRange| range.last_id < first_unsaved_id && self.bodies.storage.detaches_snapshots();
+        ranges.iter().filter(is_reusable).map(|range| range.size_bytes).sum()
     }
 
     pub(super) fn estimate_snapshot_cost(&self) -> SnapshotCost {
