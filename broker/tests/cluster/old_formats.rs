@@ -18,7 +18,7 @@ use tar::Archive;
 use crate::PROFILE;
 
 /// The newest data format. Formats are numbered from 1.
-const LATEST_FORMAT: u32 = 1;
+const LATEST_FORMAT: u32 = 2;
 /// Each archived event log has at least this many events.
 const MIN_EVENTS: usize = 270;
 
@@ -68,7 +68,7 @@ async fn unknown_data_format_is_refused_untouched() {
         let meta = spec.data_dir.join("meta");
         let text = std::fs::read_to_string(&meta)
             .expect("failed to access meta file")
-            .replace("data format 1", "data format 99");
+            .replace(&format!("data format {LATEST_FORMAT}"), "data format 99");
         std::fs::write(&meta, text).expect("failed to access meta file");
     };
     let mut cluster = TestCluster::spawn_customized(1, &["cluster.name=old"], newer);

@@ -146,9 +146,9 @@ impl SnapshotScheduler {
         let usage = self.log_usage.get(&group.group_id)?;
         let (index, snapshot_bytes) = group.snapshots.latest().map_or((0, 0), |latest| (latest.index, latest.len));
         let applied = group.metrics().last_applied.map_or(0, |id| id.index);
-        let uncovered_bytes = usage.size_bytes - usage.covered_bytes;
-        let is_low_on_disk = self.disk_space.is_low();
         let cost = group.state.snapshot_cost();
+        let uncovered_bytes = usage.size_bytes - usage.covered_bytes + cost.extra_log_bytes;
+        let is_low_on_disk = self.disk_space.is_low();
         // Scale the threshold with the state, so that a large state is not rewritten too often.
         let threshold_bytes = if is_low_on_disk {
             LOW_DISK_THRESHOLD_BYTES.max(snapshot_bytes / 4)

@@ -16,6 +16,8 @@ pub(crate) struct SnapshotCost {
     pub write_bytes: u64,
     /// The disk space of deleted messages that it would free, apart from the log.
     pub reclaimable_bytes: u64,
+    /// How much more the log since the last snapshot counts than its size, because it takes longer to replay.
+    pub extra_log_bytes: u64,
     /// How much the log must have grown to justify its CPU time.
     pub min_log_bytes: u64,
     /// Whether the bodies that it would save will soon exceed their memory, or the free space that saving them needs.

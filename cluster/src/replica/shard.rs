@@ -29,6 +29,9 @@ use crate::replica::replicated::{FrozenState, ReplicatedState, SnapshotCost};
 use bodies::ReplicaBodies;
 use frozen::FrozenShard;
 
+/// How much log a packed target counts as. It takes almost none, so a restart could otherwise replay billions.
+const LOG_BYTES_PER_PACKED_TARGET: u64 = 16;
+
 /// Receives the results of the batches that a shard replica applies.
 pub(crate) trait BatchListener: Send + Sync + 'static {
     /// Called when this node's batch `number` has been applied at `index`. `predecessors` are the retained messages
@@ -59,6 +62,8 @@ pub struct ShardReplica {
     /// The index of the last batch that was applied to `shard`. It is written under that lock.
     last_batch_index: AtomicU64,
     bodies: ReplicaBodies,
+    /// How many packed targets have been applied since the last snapshot.
+    packed_target_count: AtomicU64,
     /// Set when the shard has moved off this node. Nothing is applied after that.
     is_closed: AtomicBool,
     /// Set while the replica refuses its leader's entries, because the disk has no room for them.
@@ -116,6 +121,7 @@ impl ShardReplica {
             roster_clock,
             last_batch_index: AtomicU64::new(0),
             bodies: ReplicaBodies::new(storage, budget_bytes),
+            packed_target_count: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
             applied: watch::Sender::new(LogIndex(0)),
@@ -301,6 +307,10 @@ impl ShardReplica {
 impl ReplicatedState for ShardReplica {
     fn apply(&self, index: LogIndex, time: LogTime, batch: &Bytes) -> io::Result<()> {
         let batch = ShardBatch::decode(batch.clone()).map_err(io::Error::other)?;
+        if let Some(packed) = &batch.packed_targets {
+            let lengths = packed.lists.iter().flat_map(|list| &list.lengths);
+            self.packed_target_count.fetch_add(lengths.copied().map(u64::from).sum(), Ordering::Relaxed);
+        }
         let effects = {
             let mut shard = self.shard.write();
             self.last_batch_index.store(index.0, Ordering::Release);
@@ -345,7 +355,8 @@ impl ReplicatedState for ShardReplica {
     }
 
     fn snapshot_cost(&self) -> SnapshotCost {
-        self.estimate_snapshot_cost()
+        let extra_log_bytes = self.packed_target_count.load(Ordering::Relaxed) * LOG_BYTES_PER_PACKED_TARGET;
+        SnapshotCost { extra_log_bytes, ..self.estimate_snapshot_cost() }
     }
 
     fn needs_spill(&self) -> bool {

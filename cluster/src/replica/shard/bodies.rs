@@ -251,6 +251,7 @@ impl ShardReplica {
             reclaimable_bytes: reclaimable_garbage + inline_bytes,
             min_log_bytes: count * MIN_LOG_BYTES_PER_BODY,
             is_urgent: is_memory_short || is_space_short,
+            ..SnapshotCost::default()
         }
     }
 

@@ -111,6 +111,7 @@ impl FrozenState for FrozenShard {
     }
 
     fn update_files(&mut self) -> io::Result<()> {
+        self.replica.packed_target_count.store(0, Ordering::Relaxed);
         if self.is_detached {
             self.save_bodies()?;
         }
