@@ -20,16 +20,7 @@ use crate::listener::socket::reachable_address;
 pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeConfig {
     let cluster = &config.cluster;
     let rpc_advertise = cluster.advertised_rpc();
-    let inbox_limits = InboxLimits {
-        max_messages: config.inbox.max_messages as u64,
-        max_bytes: config.inbox.max_bytes,
-        overflow: match config.inbox.overflow {
-            config::InboxOverflowAction::DropOldest => shard::Overflow::DropOldest,
-            config::InboxOverflowAction::DropNewest => shard::Overflow::DropNewest,
-            config::InboxOverflowAction::EndSession => shard::Overflow::EndSession,
-        }
-        .into(),
-    };
+    let inbox_limits = inbox_limits(config);
     rollcall_cluster::ClusterNodeConfig {
         cluster_name: cluster.name.clone(),
         node_name: config.node.name.clone(),
@@ -88,6 +79,19 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
         zone: config.node.zone.clone(),
         supervisor: Supervisor::default(),
         meters: meters::cluster_meters(cluster.tls.cert.is_some()),
+    }
+}
+
+fn inbox_limits(config: &Config) -> InboxLimits {
+    InboxLimits {
+        max_messages: config.inbox.max_messages as u64,
+        max_bytes: config.inbox.max_bytes,
+        overflow: match config.inbox.overflow {
+            config::InboxOverflowAction::DropOldest => shard::Overflow::DropOldest,
+            config::InboxOverflowAction::DropNewest => shard::Overflow::DropNewest,
+            config::InboxOverflowAction::EndSession => shard::Overflow::EndSession,
+        }
+        .into(),
     }
 }
 
