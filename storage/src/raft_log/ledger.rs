@@ -15,7 +15,7 @@ use super::record::{RecordKind, WalRecord};
 pub struct SegmentPin {
     /// The group to snapshot and purge.
     pub group: u32,
-    /// The group's last index in that segment. Purging up to here releases the segment.
+    /// The group's last index in any segment but the newest. Purging up to here releases all of those at once.
     pub up_to: u64,
 }
 
@@ -80,10 +80,11 @@ impl SegmentLedger {
         self.groups.values().filter_map(|ledger| ledger.runs.front()).map(|run| run.segment).min()
     }
 
-    /// Returns a group that needs `segment`, which must be the oldest one.
-    pub(crate) fn find_pin(&self, segment: u64) -> Option<SegmentPin> {
+    /// Returns a group that needs `segment`, which must be the oldest one. `active` is the newest.
+    pub(crate) fn find_pin(&self, segment: u64, active: u64) -> Option<SegmentPin> {
         self.groups.iter().find_map(|(&group, ledger)| {
-            let run = ledger.runs.front().filter(|run| run.segment == segment)?;
+            ledger.runs.front().filter(|run| run.segment == segment)?;
+            let run = ledger.runs.iter().rfind(|run| run.segment < active)?;
             Some(SegmentPin { group, up_to: run.last })
         })
     }

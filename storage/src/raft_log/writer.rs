@@ -212,7 +212,10 @@ impl WalWriter {
                 group.mark_written(index, op, segment, offset);
             }
         }
-        state.pin = self.sealed_sizes.first_key_value().and_then(|(&oldest, _)| self.ledger.find_pin(oldest));
+        state.pin = self
+            .sealed_sizes
+            .first_key_value()
+            .and_then(|(&oldest, _)| self.ledger.find_pin(oldest, self.active.number));
         state.end = WalPosition { segment: self.active.number, offset: self.end };
         state.stats.syncs = self.syncs;
         state.stats.written_bytes = self.written_bytes;

@@ -59,6 +59,17 @@ fn group_pinning_oldest_segment_is_reported() {
 }
 
 #[test]
+fn one_purge_releases_all_segments_of_a_pinning_group() {
+    let tmp = tempfile::tempdir().unwrap();
+    let log = RaftLog::open(tmp.path(), small_options()).unwrap();
+    fill_segments(&log, 1, 0, 4);
+    wait_for_writer(&log);
+    log.purge(1, log.oldest_segment_pin().unwrap().up_to, Bytes::new()).unwrap();
+    wait_for_writer(&log);
+    assert_eq!((segment_files(tmp.path()).len(), log.oldest_segment_pin()), (1, None));
+}
+
+#[test]
 fn removed_group_pins_nothing_and_can_restart() {
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), small_options()).unwrap();
