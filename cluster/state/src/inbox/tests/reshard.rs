@@ -104,7 +104,7 @@ fn inboxes_and_retained_messages_move_with_their_positions() {
             let topic = format!("state/{client_id}");
             let shard = &new.shard_of(&topic).shard;
             let body_id = *shard.retained_topics.body_ids.get(topic.as_str()).unwrap();
-            assert_eq!(describe_body(Some(&shard.bodies.get(body_id).unwrap().to_ref(body_id))), client_id);
+            assert_eq!(describe_body(Some(&shard.bodies.to_ref(body_id))), client_id);
         }
     }
 }
