@@ -61,11 +61,17 @@ fn bodies_dir(node: &TestNode) -> PathBuf {
     node.spec.data_dir.join(BODIES_DIR)
 }
 
+/// Returns the total length of a node's body files. Those of these tests are too small to count them in whole blocks.
+fn body_file_bytes(node: &TestNode) -> u64 {
+    let entries = fs::read_dir(bodies_dir(node)).expect("failed to list directory");
+    entries.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum()
+}
+
 /// Waits until the shard has a snapshot, and most of its messages are in files.
 async fn wait_for_snapshot(node: &TestNode) {
     until("the messages are in files", HANG_TIMEOUT, || async {
         let snapshot = node.api().metric(r#"rollcall_raft_snapshot_index{group="shard-1"}"#).await;
-        let files_bytes = disk_usage_bytes(&bodies_dir(node)) as f64;
+        let files_bytes = body_file_bytes(node) as f64;
         let has_most = files_bytes >= 0.5 * node.api().metric("rollcall_inbox_bytes").await;
         if snapshot > 0.0 && has_most { Ok(()) } else { Err(format!("{snapshot}, {files_bytes}")) }
     })
@@ -142,6 +148,8 @@ async fn message_that_no_replica_can_read_holds_up_only_its_own_queue() {
     }
     assert!(client.try_next_message(Duration::from_secs(2)).await.is_none(), "a message was skipped");
     assert_eq!(node.api().metric("rollcall_damaged_parts").await, 1.0);
+    let advice = node.log_lines("purge the queues").pop().expect("the log does not say what to do");
+    assert!(advice.contains("asleep-0") && !advice.contains("asleep-1"), "{advice}");
     assert_receives(node, 1, (1..100).step_by(2)).await;
     // A clean start discards the queue.
     RawClient::connect(node.mqtt(), &ClientOptions::v5("asleep-0")).await;
@@ -177,7 +185,7 @@ async fn space_of_a_drained_queue_returns_while_messages_keep_arriving() {
     assert_receives(node, 0, (0..400).step_by(2)).await;
     let mut publisher = RawClient::connect(node.mqtt(), &ClientOptions::v5("slow-publisher")).await;
     let max_bytes = 200 * PAYLOAD_BYTES as u64 * 5 / 4 + MIB / 2;
-    let largest = || cluster.nodes.iter().map(|node| disk_usage_bytes(&bodies_dir(node))).max().unwrap_or(0);
+    let largest = || cluster.nodes.iter().map(body_file_bytes).max().unwrap_or(0);
     for second in 0.. {
         if largest() <= max_bytes {
             break;

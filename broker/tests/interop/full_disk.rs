@@ -100,6 +100,10 @@ async fn wait_until_all_have_caught_up(cluster: &TestCluster) {
 
 /// Starts three nodes, of which the last has a small disk.
 async fn start_with_one_small_disk() -> (TestCluster, SmallDisk) {
+    start_with_one_small_disk_and(&["cluster.shards=3"]).await
+}
+
+async fn start_with_one_small_disk_and(settings: &[&str]) -> (TestCluster, SmallDisk) {
     let disk = Mutex::new(None);
     let started = AtomicUsize::new(0);
     let mount = |spec: &mut NodeSpec| {
@@ -108,7 +112,7 @@ async fn start_with_one_small_disk() -> (TestCluster, SmallDisk) {
             *disk.lock().expect("mutex poisoned") = Some(small);
         }
     };
-    let cluster = PROFILE.start_customized(3, &["cluster.shards=3"], mount).await;
+    let cluster = PROFILE.start_customized(3, settings, mount).await;
     (cluster, disk.into_inner().expect("mutex poisoned").expect("the third node has started"))
 }
 
@@ -164,6 +168,34 @@ async fn low_replica_takes_part_again_when_another_node_fails() {
     wait_for_refusal(true).await;
     disk.remove_filler();
     wait_for_refusal(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_whose_messages_were_all_replaced_makes_room_for_the_new_ones() {
+    const MESSAGE_COUNT: usize = 700;
+    let settings = ["cluster.snapshot_threshold=4MiB", "disk.reserve=16MiB"];
+    let (mut cluster, _disk) = start_with_one_small_disk_and(&settings).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("writer")).await;
+    retain_all(&mut client, 0..MESSAGE_COUNT, PAYLOAD).await;
+    wait_until_all_have_caught_up(&cluster).await;
+    cluster.nodes[2].kill();
+    // The second round makes the leader purge its log.
+    let new_payload = [b'y'; PAYLOAD.len()];
+    for _ in 0..2 {
+        retain_all(&mut client, 0..MESSAGE_COUNT, &new_payload).await;
+    }
+    cluster.nodes[2].spawn();
+    until("the node has replaced its replica", SPACE_RECLAIM_TIMEOUT, || async {
+        cluster.nodes[2].log_lines("deleted outdated replica").pop().ok_or("not yet".to_owned())
+    })
+    .await;
+    wait_until_all_have_caught_up(&cluster).await;
+    cluster.wait_until_ready(2).await;
+    let mut reader = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("reader")).await;
+    reader.subscribe("r/#", QoS::AtLeastOnce).await;
+    for _ in 0..MESSAGE_COUNT {
+        assert!(reader.next_message(HANG_TIMEOUT).await.payload == new_payload[..]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -94,6 +94,9 @@ impl NodeContext {
             Err(refusal) => {
                 // After a repair, the former data may take the space that its replacement needs.
                 self.disk_space.delete_oldest_set_aside().await;
+                if self.admission.fits_instead_of(header.size_bytes, replica.file_bytes()) {
+                    replica.request_replacement();
+                }
                 Err(refusal.delayed().await)
             }
         }

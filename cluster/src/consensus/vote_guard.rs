@@ -142,6 +142,11 @@ impl VoteGuard {
         self.state.lock().repaired.insert(group);
     }
 
+    /// Returns whether a repair is in progress that no longer waits for the group.
+    pub(crate) fn is_repaired(&self, group: GroupId) -> bool {
+        self.state.lock().repaired.contains(&group)
+    }
+
     pub(crate) fn end_repair(&self) {
         self.is_repairing.send_replace(false);
         *self.state.lock() = VoteGuardState::default();

@@ -24,6 +24,7 @@ use crate::consensus::groups::{RaftGroup, RaftGroupError, always_enabled_group_s
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
+use crate::node::blocking::run_blocking;
 use crate::shard::cleanup::ShardCleanupTask;
 use crate::shard::handoff::HandoffTask;
 use crate::shard::{ShardReplica, ShardRouter};
@@ -78,6 +79,7 @@ impl ShardManager {
                 match (is_placed_here, is_running) {
                     (true, false) => self.start(placement.shard()).await,
                     (true, true) if !placement.formed => self.initialize_shard(placement).await,
+                    (true, true) if self.must_replace(placement.shard()) => self.replace(placement.shard()).await,
                     (false, true) => self.remove_if_no_longer_member(placement).await,
                     // A restart may have interrupted its removal. Start it, so that its leader can say whether it is
                     // still needed.
@@ -181,6 +183,34 @@ impl ShardManager {
                 tracing::error!(shard = shard.0, %error, "failed to initialize shard");
                 self.retry_later(shard);
             }
+        }
+    }
+
+    /// Returns whether the replica keeps the leader's snapshot from fitting, and the other voters are a quorum without it.
+    fn must_replace(&self, shard: GroupId) -> bool {
+        let NodeContext { groups, admission, replica, .. } = &*self.context;
+        groups.shard(shard).is_some_and(|replica| replica.take_replacement_request())
+            && admission.dispensable_shards(replica.node_id()).contains(&shard)
+            && !groups.vote_guard().is_repaired(shard)
+    }
+
+    /// Deletes an outdated replica, so that an empty one is started. The node forgets entries that it has acknowledged, so
+    /// this is a [repair](crate::recovery::repair): it does not vote until it has caught up, even after a restart.
+    async fn replace(&self, shard: GroupId) {
+        let groups = &self.context.groups;
+        let replacing = async {
+            if !groups.vote_guard().is_repairing() {
+                let marker = self.context.repair_marker.clone();
+                run_blocking(move || marker.set()).await.flatten().map_err(RaftGroupError::RemoveFiles)?;
+                groups.vote_guard().begin_repair();
+            }
+            groups.remove_shard(shard).await
+        };
+        match replacing.await {
+            Ok(()) => {
+                tracing::warn!(shard = shard.0, "deleted outdated replica to make room for the leader's snapshot")
+            }
+            Err(error) => tracing::error!(shard = shard.0, %error, "failed to delete outdated replica"),
         }
     }
 

@@ -24,6 +24,8 @@ use super::disk_space::DiskSpaceMonitor;
 const REFUSAL_DELAY: Duration = Duration::from_secs(5);
 /// Missed entries may use the logs' headroom if together they are at most the free space divided by this.
 const SMALL_BACKLOG_DIVISOR: u64 = 8;
+/// A replica is replaced only if that leaves this fraction (1/N) of the snapshot free, so that it is not paused again at once.
+const SPARE_ROOM_DIVISOR: u64 = 8;
 
 /// The shards in which each node is dispensable, and what the local replicas may store.
 pub(crate) struct ReplicaAdmission {
@@ -111,7 +113,8 @@ impl ReplicaAdmission {
 
     /// Checks whether a shard's replica may store `bytes` of entries. They are a backlog if they were committed without it.
     pub(crate) fn admit_entries(&self, shard: GroupId, bytes: u64, is_backlog: bool) -> Result<(), NoRoom> {
-        if !self.disk_space.is_low() {
+        // A backlog can arrive faster than the free space is polled, so it is always counted.
+        if !self.disk_space.is_low() && (!is_backlog || self.disk_space.try_reserve(bytes)) {
             return Ok(());
         }
         let withdrawn = self.withdrawn.subscribe();
@@ -129,6 +132,13 @@ impl ReplicaAdmission {
             *used_bytes += bytes;
         }
         Ok(())
+    }
+
+    /// Returns whether a snapshot of `bytes` would fit with room to spare, if `own_bytes` were deleted first.
+    pub(crate) fn fits_instead_of(&self, bytes: u64, own_bytes: u64) -> bool {
+        let needed_bytes = bytes.saturating_add(bytes / SPARE_ROOM_DIVISOR + self.disk_space.min_free_bytes());
+        let free_bytes = self.disk_space.usage().free_bytes;
+        free_bytes < needed_bytes && needed_bytes <= free_bytes + own_bytes
     }
 
     /// Checks whether a shard's replica may receive a snapshot. Keep the permit until it is installed.

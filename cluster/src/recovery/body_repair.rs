@@ -31,6 +31,8 @@ const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// A reply ends with the body that reaches this size.
 const MAX_REPLY_BYTES: usize = 4 << 20;
+/// How many topics and queues the log names for the messages that cannot be repaired.
+const MAX_NAMED_HOLDERS: usize = 10;
 const READ_BODIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers another replica's request for bodies.
@@ -120,7 +122,13 @@ impl BodyRepairTask {
         let fetched = self.fetch(group, &lost).await;
         if fetched.len() < lost.len() {
             let count = lost.len() - fetched.len();
-            return Err(io::Error::other(format!("no other replica has sent {count} of its messages")));
+            let shard = replica.shard().clone();
+            let is_missing = move |id| lost.contains_key(&id) && !fetched.contains_key(&id);
+            let (topics, inboxes) = run_blocking(move || shard.holders_of(is_missing, MAX_NAMED_HOLDERS)).await?;
+            return Err(io::Error::other(format!(
+                "no other replica has sent {count} of its messages. To give them up, replace the retained messages on \
+                 {topics:?} and purge the queues {inboxes:?}"
+            )));
         }
         let _file_guard = group.file_lock.lock().await;
         let replica = replica.clone();

@@ -68,6 +68,8 @@ pub struct ShardReplica {
     is_closed: AtomicBool,
     /// Set while the replica refuses its leader's entries, because the disk has no room for them.
     is_paused: AtomicBool,
+    /// Set when the leader's snapshot fits on the disk only without this replica.
+    needs_replacement: AtomicBool,
     /// The index of the last applied entry.
     applied: watch::Sender<LogIndex>,
     progress: Mutex<ReplicaProgress>,
@@ -124,6 +126,7 @@ impl ShardReplica {
             packed_target_count: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
+            needs_replacement: AtomicBool::new(false),
             applied: watch::Sender::new(LogIndex(0)),
             progress: Mutex::default(),
             listener,
@@ -197,6 +200,16 @@ impl ShardReplica {
         } else {
             tracing::info!(shard = self.shard_id.0, "resuming shard replica");
         }
+    }
+
+    /// Asks for this replica to be replaced by an empty one, which has room for the leader's snapshot.
+    pub(crate) fn request_replacement(&self) {
+        self.needs_replacement.store(true, Ordering::Release);
+    }
+
+    /// Returns whether a replacement has been requested since the last call, and the replica is still paused.
+    pub(crate) fn take_replacement_request(&self) -> bool {
+        self.needs_replacement.swap(false, Ordering::AcqRel) && self.is_paused()
     }
 
     pub(crate) fn leader_observed_at(&self) -> Option<BootTime> {

@@ -219,6 +219,11 @@ impl ShardReplica {
         storage.detaches_snapshots().then(|| BodyImport::new(self.bodies.files(), storage.file_bytes(size_bytes)))
     }
 
+    /// Returns the size of this replica's files.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.bodies.files().content_bytes()
+    }
+
     /// Returns how much of a leader's snapshot with these bodies is in this replica's files already.
     pub(crate) fn reusable_bytes(&self, ranges: &[BodyRange]) -> u64 {
         let first_unsaved_id = self.shard().bodies().first_unsaved_id();

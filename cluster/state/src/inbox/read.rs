@@ -93,6 +93,18 @@ impl Shard {
         }
     }
 
+    /// Returns up to `limit` retained topics, and as many inboxes, that refer to a body which `is_wanted` selects by its id.
+    /// It scans the whole shard.
+    pub fn holders_of(&self, is_wanted: impl Fn(u64) -> bool, limit: usize) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
+        let topics = self.retained_topics.body_ids.iter().filter(|(_, id)| is_wanted(**id));
+        let inboxes =
+            self.inboxes.iter().filter(|entry| entry.value.queue.iter().any(|(_, queued)| is_wanted(queued.body_id)));
+        (
+            topics.map(|(topic, _)| topic.clone()).take(limit).collect(),
+            inboxes.map(|entry| entry.key.clone()).take(limit).collect(),
+        )
+    }
+
     /// Returns up to `limit` unconfirmed handoffs after number `after`, in order.
     pub fn pending_handoffs(&self, after: u64, limit: usize) -> Vec<PendingHandoff> {
         let rest = self.handoffs.range_from(Bound::Excluded(&after)).take(limit);
