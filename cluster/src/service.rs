@@ -300,7 +300,10 @@ impl Node for NodeService {
         let writer = run_blocking(move || snapshots.begin()).await.flatten().map_err(internal_error)?;
         let bodies = self.groups.shard(group.group_id).and_then(|replica| replica.begin_body_import(length));
         let import = SnapshotImport::new(writer, bodies);
-        let file = receive_snapshot(import, first, chunks, LogIndex(index), length, wire_meta.encode_to_vec()).await?;
+        let received =
+            receive_snapshot(import, first, chunks, LogIndex(index), length, wire_meta.encode_to_vec()).await;
+        // The cause may be a damaged file of this replica.
+        let file = received.inspect_err(|_| self.groups.bodies().damage_found.notify_one())?;
         let Some(file) = file else {
             // This node has taken a newer snapshot meanwhile, which covers everything in this one.
             return Ok(Response::new(wire::SnapshotReply { vote: Some(encode_vote(&group.metrics().vote)) }));

@@ -19,7 +19,7 @@ use tracing_subscriber::{EnvFilter, Layer};
 const KEPT_TARGETS: [&str; 3] = ["rollcall_cluster", "rollcall_storage", "rollcall_util"];
 
 /// Parts of the messages with which a node calls itself diverged, sets data aside, or repairs a body file.
-const REPAIR_MESSAGES: [&str; 3] = ["differs from", "set files aside", "the files of messages"];
+const REPAIR_MESSAGES: [&str; 3] = ["differs from", "set files aside", "the message store"];
 
 /// The node and the fields of each kept log line.
 static KEPT_LINES: Mutex<Vec<(Option<usize>, String)>> = Mutex::new(Vec::new());

@@ -86,7 +86,7 @@ impl SnapshotScheduler {
 
     /// Completes the pending snapshot, if any, and then requests the next one that is due.
     pub(crate) async fn tick(&mut self) {
-        let groups = self.groups.all();
+        let mut groups = self.groups.all();
         self.log_usage.retain(|group_id, _| groups.iter().any(|group| group.group_id == *group_id));
         for group in &groups {
             self.update_log_usage(group.group_id);
@@ -94,6 +94,8 @@ impl SnapshotScheduler {
         if !self.finish_pending().await {
             return;
         }
+        // The group that has waited longest comes first, so that busy ones cannot take every turn.
+        groups.sort_by_key(|group| self.log_usage.get(&group.group_id).and_then(|usage| usage.requested_at));
         for group in &groups {
             if let Some(purge_to) = self.snapshot_due(group)
                 && self.request_snapshot(group, purge_to).await

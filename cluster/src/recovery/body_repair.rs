@@ -25,7 +25,7 @@ use crate::node::blocking::run_blocking;
 use crate::replica::shard::ShardReplica;
 
 /// The name under which damage to body files is reported.
-const BODY_FILES_LABEL: &str = "the files of messages";
+const BODY_FILES_LABEL: &str = "the message store";
 /// The first pause between two attempts to repair. It doubles up to [`MAX_RETRY_INTERVAL`].
 const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -27,7 +27,7 @@ pub(crate) struct BodyStorage {
     pub evicted: Counter,
     /// Notified when a shard has stopped using files.
     pub files_released: Notify,
-    /// Notified when a read has found a damaged file.
+    /// Notified when a read may have found a damaged file.
     pub damage_found: Notify,
     format: DataFormat,
     log: RaftLog,

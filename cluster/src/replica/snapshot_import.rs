@@ -54,7 +54,8 @@ impl Write for SnapshotImport {
 /// Writes the bodies of a snapshot to files, except for those that the replica has already.
 ///
 /// A replica that has fallen behind has the oldest bodies, and lacks all from some id on. Each body is compared before its
-/// file is reused, so the result is right whatever the replica had.
+/// file is reused, so the result is right whatever the replica had. Finding damage fails the import, because the
+/// space for it was granted on the assumption that the file could be reused.
 pub(crate) struct BodyImport {
     existing: BodyFileSet,
     existing_reader: BodyFileReader,
@@ -84,7 +85,7 @@ impl BodyImport {
 
 impl BodySink for BodyImport {
     fn store(&mut self, id: u64, body: &[u8]) -> io::Result<()> {
-        if self.writer.is_none() && self.existing_reader.contains(id, body) {
+        if self.writer.is_none() && self.existing_reader.contains(id, body)? {
             self.end_of_reused = id + 1;
             return Ok(());
         }

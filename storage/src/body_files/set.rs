@@ -116,11 +116,16 @@ impl BodyFileReader {
         file.read_listed(opened, table, body)
     }
 
-    /// Returns whether the set has an intact body with this id and content.
-    pub fn contains(&mut self, body: u64, bytes: &[u8]) -> bool {
-        self.open_file_of(body).is_ok_and(|(file, opened, table)| {
-            table.find(body).is_some() && file.read_listed(opened, table, body).is_ok_and(|found| found == bytes)
-        })
+    /// Returns whether the set has a body with this id and content, in a file that is not known to be damaged.
+    ///
+    /// # Errors
+    /// As [`BodyFileSet::read`], if this call finds the damage.
+    pub fn contains(&mut self, body: u64, bytes: &[u8]) -> io::Result<bool> {
+        if !self.set.file_of(body).is_ok_and(|file| !file.is_damaged()) {
+            return Ok(false);
+        }
+        let (file, opened, table) = self.open_file_of(body)?;
+        Ok(table.find(body).is_some() && file.read_listed(opened, table, body)? == bytes)
     }
 
     fn open_file_of(&mut self, body: u64) -> io::Result<(&BodyFile, &File, &BodyTable)> {

@@ -65,7 +65,8 @@ fn bodies_are_read_back_from_files_of_bounded_size() {
             assert_eq!((set.read(id).unwrap(), reader.read(id).unwrap()), (body(id).into(), body(id).into()));
         }
         assert_eq!(set.read(0).unwrap_err().kind(), io::ErrorKind::NotFound);
-        assert!(reader.contains(4, &body(4)) && !reader.contains(4, b"other") && !reader.contains(5, &body(5)));
+        let asked = [(4, body(4)), (4, body(5)), (5, body(5)), (0, body(0))];
+        assert_eq!(asked.map(|(id, bytes)| reader.contains(id, &bytes).unwrap()), [true, false, false, false]);
     }
     assert_eq!(fixture.store.find_damaged(), None);
 }

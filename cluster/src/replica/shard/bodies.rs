@@ -142,8 +142,12 @@ impl ShardReplica {
             BodyRef::Memory(bytes) => return Ok(bytes),
             BodyRef::Spilled(id) => id,
         };
-        // Files may lack a body that was freed, and asking them for it would mark one as damaged.
+        // The body may have been freed since, or brought into memory by a snapshot. The files may then lack it, and asking
+        // them for it would mark one as damaged.
         let shard = self.shard();
+        if let BodyRef::Memory(bytes) = shard.bodies().to_ref(id) {
+            return Ok(bytes);
+        }
         let files = shard.bodies().contains(id).then(|| self.bodies.files());
         drop(shard);
         let read = files.ok_or(io::ErrorKind::NotFound)?.read(id);
@@ -227,8 +231,8 @@ impl ShardReplica {
     /// Returns how much of a leader's snapshot with these bodies is in this replica's files already.
     pub(crate) fn reusable_bytes(&self, ranges: &[BodyRange]) -> u64 {
         let first_unsaved_id = self.shard().bodies().first_unsaved_id();
-        let is_reusable =
-            |range: &&BodyRange| range.last_id < first_unsaved_id && self.bodies.storage.detaches_snapshots();
+        let end = self.next_damaged_range(0).map_or(first_unsaved_id, |damaged| damaged.start);
+        let is_reusable = |range: &&BodyRange| range.last_id < end && self.bodies.storage.detaches_snapshots();
         ranges.iter().filter(is_reusable).map(|range| range.size_bytes).sum()
     }
 
@@ -281,8 +285,7 @@ impl ShardReplica {
         let mut found = Vec::new();
         let mut found_bytes = 0;
         for &id in ids {
-            let body = self.shard().bodies().to_ref(id);
-            let Ok(body) = self.load_body(body) else { continue };
+            let Ok(body) = self.load_body(BodyRef::Spilled(id)) else { continue };
             found_bytes += body.len();
             found.push((id, body));
             if found_bytes >= max_bytes {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use rollcall_schema::message::WireMessage;
+use rollcall_schema::node::BodyRange;
 use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command};
 use rollcall_state::inbox::BodyRef;
 use rollcall_storage::{DataDir, DataDirIdentity, SnapshotStore, StoredSnapshot};
@@ -95,12 +96,17 @@ impl ReplicaFixture {
     }
 
     fn receive_snapshot_of(&mut self, leader: &ReplicaFixture) {
+        self.try_receive_snapshot_of(leader).unwrap();
+    }
+
+    fn try_receive_snapshot_of(&mut self, leader: &ReplicaFixture) -> io::Result<()> {
         let stored = leader.take_snapshot();
         let opened = SnapshotFile::new(stored.clone()).open_for_transfer(leader.replica.bodies.storage.clone());
         let (mut stream, size) = opened.unwrap();
         let mut import = SnapshotImport::new(self.snapshots.begin().unwrap(), self.replica.begin_body_import(0));
-        assert_eq!(io::copy(&mut stream, &mut import).unwrap(), size.total_bytes);
+        assert_eq!(io::copy(&mut stream, &mut import)?, size.total_bytes);
         self.install(&import.finish(stored.index, b"").unwrap());
+        Ok(())
     }
 
     /// Returns the state with all bodies, as a backup has it.
@@ -271,6 +277,21 @@ fn damaged_file_is_replaced_once_its_lost_bodies_are_supplied() {
     fixture.replica.repair_file(ids.start, &supplied).unwrap();
     fixture.take_snapshot();
     assert!(!fixture.files().contains(&path) && fixture.contents() == healthy.contents());
+}
+
+#[test]
+fn follower_counts_on_reusing_only_the_files_before_a_damaged_one() {
+    let [mut leader, mut follower] = [(); 2].map(|()| ReplicaFixture::new(SMALL_BUDGET_BYTES));
+    leader.retain(0..500, &PAYLOAD);
+    follower.receive_snapshot_of(&leader);
+    leader.retain([500], &PAYLOAD);
+    let ranges = [(5, 1), (500, 20), (501, 300)].map(|(last_id, size_bytes)| BodyRange { last_id, size_bytes });
+    assert_eq!(follower.replica.reusable_bytes(&ranges), 21);
+    std::fs::write(follower.replica.bodies.files().ranges(0).nth(1).unwrap().1.path(), b"").unwrap();
+    assert!(follower.try_receive_snapshot_of(&leader).is_err());
+    assert_eq!(follower.replica.reusable_bytes(&ranges), 1);
+    follower.receive_snapshot_of(&leader);
+    assert!(follower.contents() == leader.contents());
 }
 
 #[test]
