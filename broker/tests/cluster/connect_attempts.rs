@@ -142,6 +142,8 @@ async fn passwords_of_closed_sockets_are_not_checked() {
     for number in 0..ATTEMPT_COUNT {
         drop(send_connect(cluster.nodes[0].mqtt(), &device(&format!("stranger-{number}"))).await);
     }
+    // The last close is still on the simulated network.
+    tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.nodes[0].resume();
     // A checked password would be counted as wrong instead.
     wait_for_closed_attempts(&cluster, ATTEMPT_COUNT.into()).await;

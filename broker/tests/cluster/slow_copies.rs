@@ -16,11 +16,13 @@ const SETTINGS: [&str; 3] = ["cluster.shards=1", "cluster.snapshot_threshold=1Mi
 /// Fills the shard through the first node, and returns the publisher.
 async fn store_bulk(cluster: &TestCluster) -> RawClient {
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher").keep_alive(0)).await;
-    for number in 0..40 {
+    // More than one segment of the log, so that its beginning is purged.
+    for number in 0..50 {
         client.retain(&format!("bulk/{number}"), &vec![0; 100 << 10]).await;
     }
-    // Meanwhile the shard takes a snapshot, which is sent on a connection of its own.
-    assert!(!client.is_closed_within(Duration::from_secs(15)).await);
+    // Meanwhile the shard takes a snapshot, which is sent on a connection of its own, and stops keeping its log for a
+    // follower that is away.
+    assert!(!client.is_closed_within(Duration::from_secs(70)).await);
     client
 }
 
