@@ -24,6 +24,7 @@ const PAYLOAD: &[u8] = &[b'z'; 100_000];
 /// The limit on messages published to fill the disks: more than any of them holds.
 const MAX_MESSAGES: usize = 2_000;
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(40);
+const ACCEPTED: [ReasonCode; 2] = [ReasonCode::Success, ReasonCode::NoMatchingSubscribers];
 
 fn retained_message(number: usize, payload: &[u8]) -> Publish {
     Publish { retain: true, ..new_publish(format!("r/{number:05}"), payload, QoS::AtLeastOnce) }
@@ -119,7 +120,7 @@ async fn start_with_one_small_disk_and(settings: &[&str]) -> (TestCluster, Small
 async fn retain_all(client: &mut RawClient, numbers: Range<usize>, payload: &[u8]) {
     for number in numbers {
         let reason = client.publish_with(retained_message(number, payload)).await;
-        assert!(matches!(reason, ReasonCode::Success | ReasonCode::NoMatchingSubscribers), "{number}: {reason:?}");
+        assert!(ACCEPTED.contains(&reason), "{number}: {reason:?}");
     }
 }
 
@@ -152,22 +153,26 @@ async fn low_replica_takes_part_again_when_another_node_fails() {
     wait_until_all_have_caught_up(&cluster).await;
     disk.fill(24 << 20);
     wait_for_warning(&cluster, "replica_behind", "no room to store shard-1, shard-2, shard-3").await;
-    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("writer")).await;
-    retain_all(&mut client, 0..20, PAYLOAD).await;
-
-    cluster.nodes[1].kill();
-    retain_all(&mut client, 0..20, b"").await;
+    let client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("writer")).await;
     let client = tokio::sync::Mutex::new(client);
-    let wait_for_refusal = async |is_refused: bool| {
+    let publish_until = async |number: usize, payload: &[u8], expected: &[ReasonCode]| {
         until("the publish gets the expected response", HANG_TIMEOUT, || async {
-            let reason = client.lock().await.publish_with(retained_message(0, b"x")).await;
-            if (reason == ReasonCode::QuotaExceeded) == is_refused { Ok(()) } else { Err(format!("{reason:?}")) }
+            let reason = client.lock().await.publish_with(retained_message(number, payload)).await;
+            if expected.contains(&reason) { Ok(()) } else { Err(format!("{reason:?}")) }
         })
         .await;
     };
-    wait_for_refusal(true).await;
+    // In a new cluster, the disk may be low before its node knows of a quorum without it. The other nodes learn of
+    // that quorum with their next ping.
+    for number in 0..20 {
+        publish_until(number, PAYLOAD, &ACCEPTED).await;
+    }
+
+    cluster.nodes[1].kill();
+    retain_all(&mut *client.lock().await, 0..20, b"").await;
+    publish_until(0, b"x", &[ReasonCode::QuotaExceeded]).await;
     disk.remove_filler();
-    wait_for_refusal(false).await;
+    publish_until(0, b"x", &ACCEPTED).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
