@@ -11,18 +11,17 @@ use crate::PROFILE;
 use crate::node_links::wait_for_log_line;
 use crate::recovery::wait_for_warning;
 
-const SETTINGS: [&str; 3] = ["cluster.shards=1", "cluster.snapshot_threshold=1MiB", "drain.timeout=120s"];
+const SETTINGS: [&str; 3] = ["cluster.shards=1", "cluster.snapshot_threshold=16MiB", "drain.timeout=120s"];
 
 /// Fills the shard through the first node, and returns the publisher.
 async fn store_bulk(cluster: &TestCluster) -> RawClient {
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher").keep_alive(0)).await;
-    // More than one segment of the log, so that its beginning is purged.
-    for number in 0..50 {
+    for number in 0..40 {
         client.retain(&format!("bulk/{number}"), &vec![0; 100 << 10]).await;
     }
-    // Meanwhile the shard takes a snapshot, which is sent on a connection of its own, and stops keeping its log for a
-    // follower that is away.
-    assert!(!client.is_closed_within(Duration::from_secs(70)).await);
+    // Meanwhile the idle shard replaces its whole log by a snapshot, which is sent on a connection of its own. Large
+    // entries would be sent on the shared connection, and slow that down too.
+    assert!(!client.is_closed_within(Duration::from_secs(15)).await);
     client
 }
 
