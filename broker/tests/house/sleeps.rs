@@ -16,6 +16,10 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("browser/page_incident.rs", 1),
     // The offset that makes a SUBSCRIBE race with a policy change.
     ("cluster/access.rs", 1),
+    // Two intervals of the scrubber, the pace of a publisher, a quiet period, and the downtime of a follower.
+    ("cluster/body_files.rs", 5),
+    // The latency of the simulated network.
+    ("cluster/connect_attempts.rs", 1),
     // The pace of a publisher, the window in which sessions would end, and how long two clients are offline.
     ("cluster/forgotten_sessions.rs", 4),
     // The downtime of a whole cluster.
@@ -36,6 +40,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/small_machines.rs", 1),
     // The lifetime of a message.
     ("cluster/top_clients.rs", 1),
+    // How long nodes run a version or are down, windows in which the feature level would rise, and polling intervals.
+    ("cluster/upgrades.rs", 9),
     // The length of a fault.
     ("forwarding/faults.rs", 1),
     // The schedule of kills.

@@ -7,11 +7,11 @@ use rollcall_schema::message::WireMessage;
 use rollcall_schema::node::BodyRange;
 use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command};
 use rollcall_state::inbox::BodyRef;
+use rollcall_state::inbox::{AttachedSize, BodyAttacher};
 use rollcall_storage::{DataDir, DataDirIdentity, SnapshotStore, StoredSnapshot};
 use tempfile::TempDir;
 
 use super::*;
-use crate::consensus::raft::machine::SnapshotFile;
 use crate::replica::snapshot_import::SnapshotImport;
 use crate::testing::bodies::open_body_storage;
 
@@ -64,7 +64,11 @@ impl ReplicaFixture {
 
     fn install(&mut self, stored: &StoredSnapshot) {
         self.last_batch = stored.index;
-        SnapshotFile::new(stored.clone()).restore(&*self.replica, LogIndex(stored.index)).unwrap();
+        let (mut reader, index) = (io::BufReader::new(stored.open().unwrap()), LogIndex(stored.index));
+        match &stored.body_files {
+            Some(files) => self.replica.restore_detached(&mut reader, files, index).unwrap(),
+            None => self.replica.restore(&mut reader, index).unwrap(),
+        }
     }
 
     /// Retains `payload` on these topics. An empty one deletes their messages.
@@ -101,8 +105,9 @@ impl ReplicaFixture {
 
     fn try_receive_snapshot_of(&mut self, leader: &ReplicaFixture) -> io::Result<()> {
         let stored = leader.take_snapshot();
-        let opened = SnapshotFile::new(stored.clone()).open_for_transfer(leader.replica.bodies.storage.clone());
-        let (mut stream, size) = opened.unwrap();
+        let mut files = leader.replica.bodies.storage.store.set_of(stored.body_files.as_ref().unwrap())?.reader();
+        let size = AttachedSize::of(stored.open()?)?;
+        let mut stream = BodyAttacher::new(stored.open()?, move |id| files.read(id))?;
         let mut import = SnapshotImport::new(self.snapshots.begin().unwrap(), self.replica.begin_body_import(0));
         assert_eq!(io::copy(&mut stream, &mut import)?, size.total_bytes);
         self.install(&import.finish(stored.index, b"").unwrap());
