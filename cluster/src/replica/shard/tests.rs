@@ -64,7 +64,8 @@ impl ReplicaFixture {
 
     fn install(&mut self, stored: &StoredSnapshot) {
         self.last_batch = stored.index;
-        let (mut reader, index) = (io::BufReader::new(stored.open().unwrap()), LogIndex(stored.index));
+        let mut reader = io::BufReader::new(stored.open().unwrap());
+        let index = LogIndex(stored.index);
         match &stored.body_files {
             Some(files) => self.replica.restore_detached(&mut reader, files, index).unwrap(),
             None => self.replica.restore(&mut reader, index).unwrap(),
