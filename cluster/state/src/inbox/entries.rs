@@ -205,6 +205,9 @@ pub(super) struct BlockInterner(HashSet<Arc<EntryBlock>>);
 pub(super) struct PackedQueue {
     segments: VecDeque<InboxSegment>,
     len: usize,
+    /// No entry expires before this time, or at all if it is [`LogTime::NEVER`]. A full queue is asked for expired entries
+    /// with every new message, and must not scan its segments each time.
+    next_expiry: LogTime,
     /// Counts the memory of `segments`. `None` while there are none.
     charge: Option<MemoryCharge>,
 }
@@ -241,6 +244,7 @@ impl PackedQueue {
         let Some(last) = self.segments.back_mut() else { return };
         Arc::make_mut(&mut last.block).push(packed, queued.subscription_ids);
         last.next_expiry = earliest_expiry(last.next_expiry, expires_at);
+        self.next_expiry = earliest_expiry(self.next_expiry(), expires_at).unwrap_or(LogTime::NEVER);
         self.len += 1;
     }
 
@@ -292,6 +296,15 @@ impl PackedQueue {
         }
     }
 
+    fn next_expiry(&self) -> Option<LogTime> {
+        (self.next_expiry != LogTime::NEVER).then_some(self.next_expiry)
+    }
+
+    /// Returns false, in constant time, if no entry can have expired at `now`.
+    pub fn may_expire_by(&self, now: LogTime) -> bool {
+        self.next_expiry().is_some_and(|at| at <= now)
+    }
+
     /// Returns the positions of the entries that have expired at `now`.
     ///
     /// `expiry_of` may return a later time than the entry was pushed with, or `None`, but never an earlier time.
@@ -311,6 +324,8 @@ impl PackedQueue {
             segment.next_expiry =
                 segment.iter_from(0).filter_map(|(position, queued)| expiry_of(position, &queued)).min();
         }
+        let earliest = self.segments.iter().filter_map(|segment| segment.next_expiry).min();
+        self.next_expiry = earliest.unwrap_or(LogTime::NEVER);
     }
 
     /// Returns the index of the only segment that can contain `position`.
@@ -367,6 +382,22 @@ mod tests {
         assert!(meter.bytes() < total as u64, "{} bytes for {total} entries", meter.bytes());
         drop(inboxes);
         assert_eq!(meter.bytes(), 0);
+    }
+
+    #[test]
+    fn queue_needs_a_scan_only_from_its_earliest_expiry_on() {
+        let meter = MemoryMeter::default();
+        let expiries = BTreeMap::from([(300, LogTime(90)), (700, LogTime(50))]);
+        let mut queue = PackedQueue::default();
+        for position in 1..=1_000 {
+            queue.push(position, entry_with_body_id(position), expiries.get(&position).copied(), &meter);
+        }
+        for (position, now) in [(700, 50), (300, 90)] {
+            assert_eq!([now - 1, now].map(|time| queue.may_expire_by(LogTime(time))), [false, true]);
+            queue.remove(position);
+            queue.update_next_expiry(LogTime(now), |position, _| expiries.get(&position).copied());
+        }
+        assert!(!queue.may_expire_by(LogTime(u64::MAX)));
     }
 
     proptest! {

@@ -149,6 +149,9 @@ impl Inbox {
         bodies: &mut BodyStore,
         effects: &mut ShardEffects,
     ) -> u64 {
+        if !self.queue.may_expire_by(now) {
+            return 0;
+        }
         let expired: Vec<u64> = self.expired_positions(now, bodies).collect();
         for position in &expired {
             self.remove_entry(*position, bodies);
