@@ -27,6 +27,7 @@ pub use set::{BodyFileReader, BodyFileRef, BodyFileSet, BodyFileWriter};
 
 use crate::data_dir::DataDir;
 use crate::disk::{create_dir, is_unreadable_content, open_uncached, random_salt, sync_dir};
+use crate::reclaim::reclaim_space;
 use crate::snapshot::{SnapshotStore, SnapshotStoreError};
 use file::{BodyPlace, BodyTable};
 use index::BodyIndex;
@@ -221,11 +222,15 @@ impl BodyFileStore {
             let Some((_, file)) = removed else { continue };
             self.0.open_files.lock().pop(&id);
             self.0.index.forget(id);
+            let opened = File::options().write(true).open(&file.path);
             if let Err(error) = std::fs::remove_file(&file.path)
                 && error.kind() != io::ErrorKind::NotFound
             {
                 self.0.files.lock().insert(id, file);
                 return Err(error);
+            }
+            if let Ok(deleted) = opened {
+                reclaim_space(deleted);
             }
         }
         Ok(())

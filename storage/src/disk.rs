@@ -9,6 +9,10 @@ use std::path::{Path, PathBuf};
 #[cfg(test)]
 use crate::fault::FaultInjector;
 
+/// A large file is synced whenever this much has been written, because a sync of the write-ahead log can wait for all that is
+/// on its way to the same disk.
+pub(crate) const SYNC_INTERVAL_BYTES: usize = 256 << 10;
+
 /// A file that is read and written at explicit offsets. Tests can inject faults into its writes and syncs.
 #[derive(Debug)]
 pub(crate) struct DiskFile {
@@ -47,6 +51,10 @@ impl DiskFile {
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    pub(crate) fn into_file(self) -> File {
+        self.file
     }
 
     /// Renames the file within its directory, and syncs the directory.

@@ -22,6 +22,7 @@ mod failure;
 mod fault;
 mod file_store;
 mod raft_log;
+mod reclaim;
 mod set_aside;
 mod snapshot;
 mod worker_signal;

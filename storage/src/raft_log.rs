@@ -41,6 +41,7 @@ pub use shared::RaftLogStats;
 
 use crate::disk::{create_dir, numbered_files};
 use crate::failure::{LogFailure, invalid_input};
+use crate::reclaim::BackgroundReclaimer;
 use group::{EntrySource, GroupLog};
 use mark::{END_MARK, SIZE_MARK, WalMark, WalPosition};
 use record::RECORD_HEADER_BYTES;
@@ -138,6 +139,7 @@ impl RaftLog {
             allocated_bytes: tail.allocated_bytes,
             sealed_sizes: replay.sealed_sizes,
             buf: Vec::new(),
+            reclaimer: BackgroundReclaimer::default(),
             syncs: 0,
             written_bytes: 0,
         };

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::body_files::{BodyFileRef, BodyFileSet};
-use crate::disk::{FieldReader, create_dir, is_unreadable_content, open_uncached, sync_dir};
+use crate::disk::{FieldReader, SYNC_INTERVAL_BYTES, create_dir, is_unreadable_content, open_uncached, sync_dir};
 
 const SNAPSHOT_MAGIC: [u8; 8] = *b"rollcSNP";
 /// The version of a snapshot that contains its whole state.
@@ -301,9 +301,14 @@ impl SnapshotWriter {
 
 impl Write for SnapshotWriter {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(data)?;
+        let until_sync = SYNC_INTERVAL_BYTES - self.len as usize % SYNC_INTERVAL_BYTES;
+        let written = self.file.write(&data[..data.len().min(until_sync)])?;
         self.crc.update(&data[..written]);
         self.len += written as u64;
+        if written == until_sync {
+            self.file.flush()?;
+            self.file.get_ref().sync_data()?;
+        }
         Ok(written)
     }
 

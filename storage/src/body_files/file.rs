@@ -17,7 +17,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::disk::{DiskFile, FieldReader};
+use crate::disk::{DiskFile, FieldReader, SYNC_INTERVAL_BYTES};
 use crate::failure::invalid_input;
 
 const CRC_BYTES: usize = 4;
@@ -27,9 +27,6 @@ pub(super) const TRAILER_BYTES: usize = 8;
 pub const BODY_OVERHEAD_BYTES: u64 = (CRC_BYTES + ENTRY_BYTES) as u64;
 /// The most bodies in one file. It bounds the time that reading its table takes.
 const MAX_BODIES_PER_FILE: usize = 65_536;
-/// A file is synced whenever this much has been written, because a sync of the write-ahead log can wait for all that is
-/// on its way to the same disk.
-const SYNC_INTERVAL_BYTES: usize = 512 << 10;
 
 /// Where a record is in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,6 +17,7 @@ use super::segment::{SEGMENT_HEADER_BYTES, WalSegment};
 use super::shared::{SharedWal, WriteOp};
 use crate::disk::remove_file;
 use crate::failure::LogFailure;
+use crate::reclaim::BackgroundReclaimer;
 
 /// The capacity to which the write buffer shrinks back after a large batch.
 const MAX_RETAINED_BUFFER_BYTES: usize = 4 << 20;
@@ -44,6 +45,7 @@ pub(crate) struct WalWriter {
     pub(crate) sealed_sizes: BTreeMap<u64, u64>,
     /// Encoded records that will be written at `end`.
     pub(crate) buf: Vec<u8>,
+    pub(crate) reclaimer: BackgroundReclaimer,
     pub(crate) syncs: u64,
     pub(crate) written_bytes: u64,
 }
@@ -193,12 +195,16 @@ impl WalWriter {
             self.buffer_record(record.kind, record.group, record.index, &record.payload)?;
         }
         self.flush()?;
+        let mut deleted_files = Vec::new();
         while let Some(oldest) = self.sealed_sizes.first_entry().filter(|oldest| *oldest.key() <= last) {
             let number = *oldest.key();
             oldest.remove();
-            self.shared.lock().segments.remove(&number);
+            let segment = self.shared.lock().segments.remove(&number);
             remove_file(&WalSegment::path_of(&self.dir, number))?;
+            // A segment that is being read must keep its content. Its reader closes it.
+            deleted_files.extend(segment.and_then(Arc::into_inner).map(|segment| segment.file.into_file()));
         }
+        self.reclaimer.reclaim(deleted_files);
         self.publish_progress(Vec::new(), 0);
         Ok(())
     }
