@@ -38,6 +38,8 @@ use crate::transport::peers::MAX_BATCH_BYTES;
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// The same while no message is in flight.
 const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(5);
+/// This many completed messages are removed without waiting for the tick. The shard applies nothing else during a removal.
+const MAX_DELAYED_REMOVALS: usize = 512;
 /// With a shorter `ack_timeout`, the delay of a report would be a noticeable part of it.
 const MIN_TIMEOUT_FOR_DELAYED_REPORTS: Duration = Duration::from_secs(2);
 /// How many new streams may wait for the dispatcher. Further nodes try again.
@@ -294,7 +296,7 @@ impl SharedGroupDispatcher {
         let now_ms = self.now_ms();
         let end = self.scheduler.assign(&mut self.source, now_ms, &mut assignments);
         let is_filling_up = self.source.is_filling_up();
-        if is_filling_up {
+        if is_filling_up || self.scheduler.finished_count() >= MAX_DELAYED_REMOVALS {
             self.commit_completed();
         }
         let has_short_timeout = self.scheduler.settings.ack_timeout < MIN_TIMEOUT_FOR_DELAYED_REPORTS;

@@ -159,6 +159,11 @@ impl SharedGroupScheduler {
         self.members.values_mut().for_each(|member| member.mark_finished(position));
     }
 
+    /// Returns how many messages can be removed from the queue.
+    pub fn finished_count(&self) -> usize {
+        self.finished.positions.len()
+    }
+
     /// Takes the messages that can be removed from the queue.
     pub fn take_finished(&mut self) -> FinishedMessages {
         std::mem::take(&mut self.finished)

@@ -7,6 +7,8 @@ use super::{MemberId, QueueItem, QueueSource, SharedGroupScheduler};
 
 /// The maximum number of messages that one round assigns, sets aside or forgets.
 const MAX_STEPS_PER_ROUND: usize = 4_096;
+/// Reading this much of a new message counts as one more step, so a round reads about 512 KiB of a backlog.
+const BYTES_PER_STEP: usize = 128;
 /// A window grows beyond this only if its member acknowledges that many messages in a second.
 const MAX_SLOW_MEMBER_WINDOW: usize = 100;
 /// If all members are faster, each gets its window divided by this per turn. That is about 50 ms of its work, and
@@ -178,7 +180,7 @@ impl SharedGroupScheduler {
         while self.known_ahead.first().is_some_and(|first| *first <= item.position) {
             is_known = self.known_ahead.pop_first() == Some(item.position);
         }
-        let steps_before = round.remaining_steps;
+        let steps_after = round.remaining_steps.saturating_sub(1 + item.bytes / BYTES_PER_STEP);
         match self.lanes.first_waiting(item.key) {
             _ if is_known => {}
             None => drop(self.offer(item, true, round)),
@@ -191,7 +193,7 @@ impl SharedGroupScheduler {
                 }
             }
         }
-        round.remaining_steps = steps_before - 1;
+        round.remaining_steps = steps_after;
         true
     }
 

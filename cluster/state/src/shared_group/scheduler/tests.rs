@@ -23,6 +23,8 @@ struct TestQueue {
     is_exactly_once: bool,
     claimed: BTreeSet<u64>,
     read_count: usize,
+    /// What each message takes in addition to one byte.
+    padding_bytes: usize,
 }
 
 impl QueueSource for TestQueue {
@@ -36,7 +38,7 @@ impl QueueSource for TestQueue {
             key: *key,
             is_exactly_once: self.is_exactly_once,
             is_claimed: self.claimed.contains(position),
-            bytes: 1,
+            bytes: 1 + self.padding_bytes,
             message: *key,
         })
     }
@@ -171,6 +173,16 @@ fn members_get_messages_in_turn_as_their_windows_allow() {
     harness.acknowledge(2, &[2]);
     assert_eq!(harness.assign(), [(3, 5), (2, 6)]);
     assert_eq!(harness.scheduler.take_finished().positions, [2]);
+}
+
+#[test]
+fn round_reads_a_bounded_amount_of_a_backlog() {
+    let mut harness = SchedulerHarness::new(&(1..=20).collect::<Vec<_>>());
+    harness.queue.padding_bytes = 128 << 10;
+    harness.join(1, 1_000);
+    let end = harness.scheduler.assign(&mut harness.queue, 0, &mut Vec::new());
+    assert_eq!((end, harness.queue.read_count), (RoundEnd::Interrupted, 4));
+    assert_eq!(harness.assign().len(), 16);
 }
 
 #[test]
