@@ -14,3 +14,4 @@ pub mod meters;
 pub(crate) mod supervisor;
 pub(crate) mod task;
 pub mod tls;
+pub(crate) mod transfer_pacer;

@@ -48,6 +48,11 @@ impl LogStore {
         Ok(LogStore { catch_up_target: target, ..self })
     }
 
+    /// Returns the write-ahead log of all groups.
+    pub(crate) fn shared_log(&self) -> RaftLog {
+        self.log.clone()
+    }
+
     fn stored_vote(&self) -> io::Result<Option<wire::StoredVote>> {
         self.log.group_state(self.group.0).vote.map(wire::StoredVote::decode).transpose().map_err(invalid_data)
     }

@@ -23,11 +23,10 @@ use super::wire::{decode_log_id, decode_vote, encode_entry, encode_log_id, encod
 use super::{MemberInfo, RaftSnapshot, TypeConfig, Vote};
 use crate::consensus::groups::RaftGroupEnvironment;
 use crate::node::blocking::run_blocking;
+use crate::node::transfer_pacer::{TRANSFER_CHUNK_BYTES, TransferPacer};
 use crate::transport::peer_stream::StreamClosed;
 use crate::transport::peers::PeerClient;
 
-/// The size of one chunk of a snapshot transfer.
-const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 /// How many snapshot chunks are read ahead of the network.
 const MAX_BUFFERED_SNAPSHOT_CHUNKS: usize = 8;
 
@@ -185,7 +184,8 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         let (tx, rx) = tokio::sync::mpsc::channel(MAX_BUFFERED_SNAPSHOT_CHUNKS);
         let env = self.env.clone();
         let reading = tokio::spawn(async move {
-            send_chunks(reader, header, tx).await.inspect_err(|_| env.damage.suspected.notify_one())
+            let pacer = TransferPacer::new(env.log.clone());
+            send_chunks(reader, pacer, header, tx).await.inspect_err(|_| env.damage.suspected.notify_one())
         });
         let sending = client.snapshot(ReceiverStream::new(rx));
         let reply = tokio::select! {
@@ -231,19 +231,21 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
 /// Reads a snapshot and sends it in chunks. The first one carries `header`, and an empty one ends the stream.
 async fn send_chunks(
     mut reader: Box<dyn io::Read + Send>,
+    mut pacer: TransferPacer,
     header: wire::SnapshotTransferHeader,
     to: tokio::sync::mpsc::Sender<wire::SnapshotChunk>,
 ) -> io::Result<()> {
     let mut chunk = wire::SnapshotChunk { header: Some(header), data: bytes::Bytes::new() };
     loop {
         let reading = move || {
-            let mut data = vec![0; SNAPSHOT_CHUNK_BYTES];
+            let mut data = vec![0; TRANSFER_CHUNK_BYTES];
             let length = read_up_to(&mut reader, &mut data)?;
             data.truncate(length);
-            Ok::<_, io::Error>((data, reader))
+            pacer.wait(length);
+            Ok::<_, io::Error>((data, reader, pacer))
         };
-        let (data, rest) = run_blocking(reading).await??;
-        reader = rest;
+        let data;
+        (data, reader, pacer) = run_blocking(reading).await??;
         let last = data.is_empty();
         chunk.data = data.into();
         // If the receiver has hung up, the response to the whole call reports why.

@@ -22,15 +22,14 @@ use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_client::LeaderClient;
 use crate::node::blocking::run_blocking;
 use crate::node::task::spawn_boxed;
+use crate::node::transfer_pacer::{TRANSFER_CHUNK_BYTES, TransferPacer};
 use crate::replica::replicated::FrozenState;
 use crate::transport::peers::PeerClient;
 
 /// The longest time for which a group pauses its writes.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// The size of one chunk of a group's state.
-const CHUNK_BYTES: usize = 256 << 10;
 /// How many chunks the leader buffers.
-const MAX_BUFFERED_CHUNKS: usize = 4;
+const MAX_BUFFERED_CHUNKS: usize = 16;
 
 type ResponseStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>>;
 
@@ -172,7 +171,7 @@ async fn run_backup_steps(
     let paused = timeout(MAX_PAUSE, freeze_while_paused(&group, &mut steps, &responses)).await;
     let sent = match paused.unwrap_or_else(|_| Err(Status::deadline_exceeded("it was paused for too long"))) {
         Ok(frozen) => match steps.next().await {
-            Some(Ok(_)) => send_state(frozen, responses.clone()).await,
+            Some(Ok(_)) => send_state(frozen, TransferPacer::new(group.store.shared_log()), responses.clone()).await,
             Some(Err(_)) | None => return,
         },
         Err(status) => Err(status),
@@ -218,11 +217,12 @@ async fn wait_until_committed_is_applied(group: &RaftGroup) -> Result<u64, Statu
 
 async fn send_state(
     frozen: Box<dyn FrozenState>,
+    pacer: TransferPacer,
     responses: mpsc::Sender<Result<BackupPart, Status>>,
 ) -> Result<(), Status> {
-    let writer = ChunkWriter(responses.clone());
+    let writer = ChunkWriter { responses: responses.clone(), pacer };
     let write = move || {
-        let mut writer = BufWriter::with_capacity(CHUNK_BYTES, writer);
+        let mut writer = BufWriter::with_capacity(TRANSFER_CHUNK_BYTES, writer);
         frozen.write_to(&mut writer)?;
         writer.flush()
     };
@@ -233,15 +233,19 @@ async fn send_state(
 }
 
 /// Sends what is written to it as chunks of state. It blocks, so it must not run on the async runtime.
-struct ChunkWriter(mpsc::Sender<Result<BackupPart, Status>>);
+struct ChunkWriter {
+    responses: mpsc::Sender<Result<BackupPart, Status>>,
+    pacer: TransferPacer,
+}
 
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        let chunk = &bytes[..bytes.len().min(TRANSFER_CHUNK_BYTES)];
+        self.pacer.wait(chunk.len());
         let part = BackupPart { state: Bytes::copy_from_slice(chunk), ..BackupPart::default() };
         // A simulated node has a single thread, so it must not block while there is room.
-        if let Err(unsent) = self.0.try_send(Ok(part)) {
-            self.0.blocking_send(unsent.into_inner()).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        if let Err(unsent) = self.responses.try_send(Ok(part)) {
+            self.responses.blocking_send(unsent.into_inner()).map_err(|_| io::ErrorKind::BrokenPipe)?;
         }
         Ok(chunk.len())
     }
