@@ -71,8 +71,10 @@ impl ReplicaBodies {
     /// Returns the memory that the bytes of the bodies may take.
     fn max_memory_bytes(&self, bodies: &BodyStore) -> u64 {
         // The index cannot be evicted, so it reduces the budget. But the newest bodies keep a quarter, or every live message
-        // would be written to a file and read back.
-        self.budget_bytes.saturating_sub(bodies.index_memory_bytes()).max(self.budget_bytes / 4)
+        // would be written to a file and read back. Another quarter is for the evicted bodies that the allocator has not
+        // returned to the system yet.
+        let quarter = self.budget_bytes / 4;
+        self.budget_bytes.saturating_sub(bodies.index_memory_bytes()).clamp(quarter, 3 * quarter)
     }
 
     /// Evicts saved bodies until the bodies take half of their memory, or only unsaved ones are left. The other half is for
