@@ -157,6 +157,43 @@ async fn message_that_no_replica_can_read_holds_up_only_its_own_queue() {
     wait_for_repair(node).await;
 }
 
+/// Retains 100 messages, and damages number 4 on this node. Their topics sort like their numbers.
+async fn retain_and_damage_one(node: &TestNode) {
+    let mut publisher = RawClient::connect(node.mqtt(), &ClientOptions::v5("publisher")).await;
+    for number in 0..100 {
+        publisher.retain(&format!("state/{number:03}"), &numbered_payload(number)).await;
+    }
+    wait_for_snapshot(node).await;
+    damage_message(node, 4);
+}
+
+async fn assert_retained(node: &TestNode, numbers: impl Iterator<Item = u32>) {
+    let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5("dashboard")).await;
+    client.subscribe("state/#", QoS::AtLeastOnce).await;
+    for number in numbers {
+        assert!(client.next_message(HANG_TIMEOUT).await.payload == numbered_payload(number), "{number}");
+    }
+}
+
+#[apply(simulated!)]
+async fn retained_message_that_no_replica_can_read_holds_up_no_other_topic() {
+    let cluster = PROFILE.start_with(1, &SMALL_LIMITS).await;
+    let node = &cluster.nodes[0];
+    retain_and_damage_one(node).await;
+    assert_retained(node, (0..100).filter(|number| *number != 4)).await;
+    assert_eq!(node.api().metric("rollcall_damaged_parts").await, 1.0);
+    let advice = node.log_lines("replace the retained messages").pop().expect("the log does not say what to do");
+    assert!(advice.contains("state/004"), "{advice}");
+}
+
+#[apply(simulated!)]
+async fn damaged_retained_message_is_not_skipped_if_another_replica_has_it() {
+    let cluster = PROFILE.start_with(3, &SMALL_LIMITS).await;
+    retain_and_damage_one(&cluster.nodes[0]).await;
+    assert_retained(&cluster.nodes[0], 0..100).await;
+    wait_for_repair(&cluster.nodes[0]).await;
+}
+
 #[apply(simulated!)]
 async fn single_node_names_its_missing_body_file_and_changes_nothing() {
     let mut cluster = PROFILE.start_with(1, &SMALL_LIMITS).await;

@@ -3,7 +3,7 @@
 //! A body has the same id on every replica, so a repair fetches only what is lost and still needed. Nothing is ever given
 //! up: if no replica has a body, its file stays damaged until the message leaves its queues.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -119,11 +119,15 @@ impl BodyRepairTask {
         let first_id = ids.start;
         let reader = replica.clone();
         let lost = run_blocking(move || reader.unreadable_bodies(ids)).await?;
-        let fetched = self.fetch(group, &lost).await;
-        if fetched.len() < lost.len() {
-            let count = lost.len() - fetched.len();
+        let (fetched, have_all_replied) = self.fetch(group, &lost).await;
+        let missing: BTreeSet<u64> = lost.into_keys().filter(|id| !fetched.contains_key(id)).collect();
+        if !missing.is_empty() {
+            if have_all_replied {
+                replica.mark_lost(&missing);
+            }
+            let count = missing.len();
             let shard = replica.shard().clone();
-            let is_missing = move |id| lost.contains_key(&id) && !fetched.contains_key(&id);
+            let is_missing = move |id| missing.contains(&id);
             let (topics, inboxes) = run_blocking(move || shard.holders_of(is_missing, MAX_NAMED_HOLDERS)).await?;
             return Err(io::Error::other(format!(
                 "no other replica has sent {count} of its messages. To give them up, replace the retained messages on \
@@ -135,21 +139,24 @@ impl BodyRepairTask {
         run_blocking(move || replica.repair_file(first_id, &fetched)).await?
     }
 
-    /// Asks all other members for the bodies with these ids and sizes, until it has all or none sends more.
-    async fn fetch(&self, group: &RaftGroup, wanted: &BTreeMap<u64, usize>) -> BTreeMap<u64, Bytes> {
+    /// Asks all other members for the bodies with these ids and sizes, until it has all or none sends more. Also
+    /// returns whether every request was answered.
+    async fn fetch(&self, group: &RaftGroup, wanted: &BTreeMap<u64, usize>) -> (BTreeMap<u64, Bytes>, bool) {
         let mut fetched = BTreeMap::new();
+        let mut have_all_replied = true;
         while fetched.len() < wanted.len() {
             let count_before = fetched.len();
             let missing: Vec<u64> = wanted.keys().copied().filter(|id| !fetched.contains_key(id)).collect();
             let others = group.members().into_keys().filter(|node| *node != self.0.replica.node_id());
             let mut replies: FuturesUnordered<_> = others.map(|node| self.request(group, node, &missing)).collect();
             while fetched.len() == count_before {
-                let Some(reply) = replies.next().await else { return fetched };
+                let Some(reply) = replies.next().await else { return (fetched, have_all_replied) };
+                have_all_replied &= reply.is_some();
                 let bodies = reply.into_iter().flat_map(|reply| reply.ids.into_iter().zip(reply.bodies));
                 fetched.extend(bodies.filter(|(id, body)| wanted.get(id) == Some(&body.len())));
             }
         }
-        fetched
+        (fetched, have_all_replied)
     }
 
     async fn request(&self, group: &RaftGroup, node: NodeId, ids: &[u64]) -> Option<ReadBodiesReply> {

@@ -166,7 +166,8 @@ impl ShardReplica {
     }
 
     /// Returns the retained messages that match `filter` and whose topics sort after `after`, within `limit` but at
-    /// least one. With `before`, later writes are left out.
+    /// least one. With `before`, later writes are left out. So are messages that no replica can read, which would
+    /// otherwise hold up all later topics for ever.
     ///
     /// # Errors
     /// If a message cannot be read from its file.
@@ -183,7 +184,10 @@ impl ShardReplica {
             let mut messages = Vec::new();
             let mut bytes = 0;
             for RetainedItem { topic, body, expires_at } in page.items {
-                let (message, _) = self.load_message(body, clock.to_boot_time(expires_at))?;
+                let (message, _) = match self.load_message(body.clone(), clock.to_boot_time(expires_at)) {
+                    Err(error) if is_damaged_body(&error) && self.is_lost(&body) => continue,
+                    loaded => loaded?,
+                };
                 bytes += message.memory_bytes();
                 messages.push(message);
                 if bytes >= limit.bytes.min(MAX_BATCH_BYTES) {

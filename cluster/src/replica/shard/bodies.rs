@@ -4,7 +4,7 @@
 //! [file lock](crate::consensus::raft::machine::RaftGroupStateMachine), so they never change between the moment at which a
 //! state is frozen for a snapshot and the moment at which its bodies are saved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
@@ -50,6 +50,8 @@ pub(super) struct ReplicaBodies {
     pub inline_bytes: AtomicU64,
     /// When the last spill has failed, unless one has succeeded since.
     spill_failed_at: Mutex<Option<BootTime>>,
+    /// The bodies in damaged files that no other replica has either.
+    lost_ids: Mutex<BTreeSet<u64>>,
 }
 
 impl ReplicaBodies {
@@ -61,6 +63,7 @@ impl ReplicaBodies {
             kept_garbage_bytes: AtomicU64::new(0),
             inline_bytes: AtomicU64::new(0),
             spill_failed_at: Mutex::default(),
+            lost_ids: Mutex::default(),
         }
     }
 
@@ -266,7 +269,7 @@ impl ShardReplica {
         }
     }
 
-    /// Returns the body ids that the first damaged file from the id `from` on covers.
+    /// Finds the first damaged file that begins at or after the body id `from`, and returns its range of ids.
     pub(crate) fn next_damaged_range(&self, from: u64) -> Option<Range<u64>> {
         let shard = self.shard();
         let files = self.bodies.files();
@@ -279,6 +282,19 @@ impl ShardReplica {
         let (shard, files) = self.clone_with_files();
         let mut reader = files.reader();
         shard.bodies().sizes_in(ids).filter(|(id, _)| reader.read(*id).is_err_and(|e| is_damaged_body(&e))).collect()
+    }
+
+    /// Records that every replica has failed to read these bodies.
+    pub(crate) fn mark_lost(&self, ids: &BTreeSet<u64>) {
+        let shard = self.shard();
+        let mut lost_ids = self.bodies.lost_ids.lock();
+        lost_ids.extend(ids);
+        lost_ids.retain(|id| shard.bodies().contains(*id));
+    }
+
+    /// Returns whether a body was [marked as lost](Self::mark_lost), so that waiting for its repair is useless.
+    pub(crate) fn is_lost(&self, body: &BodyRef) -> bool {
+        matches!(body, BodyRef::Spilled(id) if self.bodies.lost_ids.lock().contains(id))
     }
 
     /// Returns those of the bodies `ids` that this replica has and can read, until they add up to `max_bytes`. It does
