@@ -1,19 +1,22 @@
 //! Measures a shared subscription as a work queue on three nodes: its CPU time per message beside a persistent session,
-//! RabbitMQ and NATS, and its memory with a large backlog.
+//! RabbitMQ and NATS, its memory with a large backlog, and what that backlog does to the latency of other clients.
 //!
 //! ```sh
 //! tests/peers/install-queues.sh ~/peers
 //! cargo run --profile bench -p rollcall-tools -- shared-queue cpu --peers ~/peers
 //! cargo run --profile bench -p rollcall-tools -- shared-queue backlog
+//! cargo run --profile bench -p rollcall-tools -- shared-queue interference
 //! ```
 //!
 //! `ROLLCALL_BIN` selects the broker binary. The program fails if an acknowledged message is not consumed, or if
 //! Rollcall delivers a publisher's messages out of order.
 
 mod backlog;
+mod bystander;
 mod connection;
 mod cpu;
 mod deliveries;
+mod interference;
 mod nats;
 mod publishers;
 mod queue;
@@ -35,6 +38,8 @@ pub enum SharedQueueCommand {
     Cpu(cpu::CpuBenchmark),
     /// Queue messages in a group without members, report the nodes' memory, and drain the queue.
     Backlog(backlog::BacklogBenchmark),
+    /// Measure another client's latency while a backlog fills, is copied and drains.
+    Interference(interference::InterferenceBenchmark),
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -43,5 +48,6 @@ pub async fn run(command: SharedQueueCommand) {
     match command {
         SharedQueueCommand::Cpu(benchmark) => benchmark.run().await,
         SharedQueueCommand::Backlog(benchmark) => benchmark.run().await,
+        SharedQueueCommand::Interference(benchmark) => benchmark.run().await,
     }
 }

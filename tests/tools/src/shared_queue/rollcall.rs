@@ -17,7 +17,7 @@ use super::queue::BenchQueue;
 use super::{CONSUMER_COUNT, CONSUMER_WINDOW, NODE_COUNT};
 
 const GROUP_NAME: &str = "workers";
-const FLEET_FILTER: &str = "fleet/+";
+pub const FLEET_FILTER: &str = "fleet/+";
 const MAX_PACKET_BYTES: usize = 1 << 20;
 /// The highest limits of a queue, so that nothing is dropped. They apply to declared groups too.
 const QUEUE_LIMITS: [&str; 2] = ["inbox.max_messages=10000000", "inbox.max_bytes=16GiB"];
@@ -52,7 +52,7 @@ pub async fn join_members(queue: &mut BenchQueue, first_node: usize) {
     for index in 0..CONSUMER_COUNT {
         let options = ClientOptions::v5(format!("worker-{index}"));
         let connection = subscribe(queue.broker.node(first_node + index), &options, &filter).await;
-        queue.consumers.spawn(consume(connection, queue.deliveries.clone()));
+        queue.consumers.spawn(record_deliveries(connection, queue.deliveries.clone()));
     }
 }
 
@@ -61,11 +61,11 @@ pub async fn start_session(node: usize) -> BenchQueue {
     let broker = BenchBroker::rollcall(NODE_COUNT, &QUEUE_LIMITS, None).await;
     let connection = subscribe(broker.node(node), &ClientOptions::v5("worker").persistent(), FLEET_FILTER).await;
     let mut queue = BenchQueue::new("Rollcall, one persistent session".to_owned(), broker, PublishProtocol::Mqtt);
-    queue.consumers.spawn(consume(connection, queue.deliveries.clone()));
+    queue.consumers.spawn(record_deliveries(connection, queue.deliveries.clone()));
     queue
 }
 
-async fn subscribe(node: SocketAddr, options: &ClientOptions, filter: &str) -> BufferedConnection {
+pub async fn subscribe(node: SocketAddr, options: &ClientOptions, filter: &str) -> BufferedConnection {
     let mut connect = options.to_packet();
     connect.properties.receive_maximum = Some(CONSUMER_WINDOW);
     let mut client = RawClient::connect(node, connect).await;
@@ -75,13 +75,17 @@ async fn subscribe(node: SocketAddr, options: &ClientOptions, filter: &str) -> B
     BufferedConnection::new(stream, inbound)
 }
 
-/// Records and acknowledges messages until the task is aborted.
-async fn consume(mut connection: BufferedConnection, deliveries: DeliveryLog) {
+async fn record_deliveries(connection: BufferedConnection, deliveries: DeliveryLog) {
+    consume(connection, |payload| deliveries.record(payload)).await;
+}
+
+/// Passes each payload to `on_payload` and then acknowledges it, until the future is dropped.
+pub async fn consume(mut connection: BufferedConnection, on_payload: impl Fn(&[u8])) {
     let mut decoder = Decoder::with_version(Version::V5, MAX_PACKET_BYTES);
     loop {
         while let Some(packet) = decoder.decode(&mut connection.inbound).expect("malformed MQTT packet") {
             let Packet::Publish(message) = packet else { panic!("{packet:?} arrived instead of a PUBLISH") };
-            deliveries.record(&message.payload);
+            on_payload(&message.payload);
             let puback = Packet::PubAck(ack(message.packet_id.expect("a message arrived at QoS 0")));
             codec::encode(&puback, Version::V5, &mut connection.outbound).expect("failed to encode a PUBACK");
         }
