@@ -51,9 +51,9 @@ async fn assert_all_received(cluster: &TestCluster, session_count: usize, count:
 /// It runs on a real process, because a simulated node's target tables are tiny.
 #[tokio::test]
 async fn message_costs_the_log_at_most_eight_bytes_for_each_further_session() {
-    const MESSAGES: usize = 20;
-    const BATCH: usize = 100;
-    const SESSIONS: usize = 400;
+    const MESSAGE_COUNT: usize = 20;
+    const SESSIONS_PER_BATCH: usize = 100;
+    const SESSION_COUNT: usize = 400;
     let cluster = PROFILE.start_with(1, &["cluster.shards=2"]).await;
     let api = cluster.nodes[0].api();
     let mut publisher = connect_publisher(&cluster, 0).await;
@@ -62,27 +62,27 @@ async fn message_costs_the_log_at_most_eight_bytes_for_each_further_session() {
         publisher.publish("plant/1", b"first", qos).await;
         publisher.publish("plant/1", b"second", qos).await;
         let before = api.metric("rollcall_log_written_bytes_total").await;
-        for _ in 0..MESSAGES {
+        for _ in 0..MESSAGE_COUNT {
             publisher.publish("plant/1", &[0; 100], qos).await;
         }
-        (api.metric("rollcall_log_written_bytes_total").await - before) / MESSAGES as f64
+        (api.metric("rollcall_log_written_bytes_total").await - before) / MESSAGE_COUNT as f64
     };
     create_offline_sessions(&cluster, 0..1).await;
     let with_one = [bytes_per_message(QoS::AtLeastOnce).await, bytes_per_message(QoS::ExactlyOnce).await];
-    for first in (1..SESSIONS).step_by(BATCH) {
-        create_offline_sessions(&cluster, first..first + BATCH).await;
+    for first in (1..SESSION_COUNT).step_by(SESSIONS_PER_BATCH) {
+        create_offline_sessions(&cluster, first..first + SESSIONS_PER_BATCH).await;
     }
     for (qos, with_one) in [QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter().zip(with_one) {
         let with_all = bytes_per_message(qos).await;
-        assert!(with_all <= with_one + 8.0 * SESSIONS as f64, "{qos:?}: {with_all} bytes instead of {with_one}");
+        assert!(with_all <= with_one + 8.0 * SESSION_COUNT as f64, "{qos:?}: {with_all} bytes instead of {with_one}");
     }
 }
 
 #[apply(simulated!)]
 async fn broadcasts_arrive_once_and_in_order_through_expired_tables_and_restarts() {
-    const SESSIONS: usize = 24;
+    const SESSION_COUNT: usize = 24;
     let mut cluster = PROFILE.start_with(3, &["cluster.shards=3", "cluster.replicas=3"]).await;
-    create_offline_sessions(&cluster, 0..SESSIONS).await;
+    create_offline_sessions(&cluster, 0..SESSION_COUNT).await;
     for round in 0..3 {
         let mut publisher = connect_publisher(&cluster, round.into()).await;
         // This takes longer than a simulated target table lives.
@@ -96,41 +96,41 @@ async fn broadcasts_arrive_once_and_in_order_through_expired_tables_and_restarts
         cluster.nodes[leader].spawn();
         cluster.wait_until_all_ready().await;
     }
-    assert_all_received(&cluster, SESSIONS, 15).await;
+    assert_all_received(&cluster, SESSION_COUNT, 15).await;
 }
 
 #[apply(simulated!)]
 async fn targets_are_listed_in_full_while_a_node_is_too_old() {
     const LEVEL_WITHOUT_TARGET_TABLES: u32 = 16;
-    const SESSIONS: usize = 24;
+    const SESSION_COUNT: usize = 24;
     let cluster =
         PROFILE.start_customized(1, &[], |spec| limit_feature_level(spec, Some(LEVEL_WITHOUT_TARGET_TABLES))).await;
-    create_offline_sessions(&cluster, 0..SESSIONS).await;
+    create_offline_sessions(&cluster, 0..SESSION_COUNT).await;
     let api = cluster.nodes[0].api();
     let mut publisher = connect_publisher(&cluster, 0).await;
     for payload in 0..3 {
         let before = api.metric("rollcall_log_written_bytes_total").await;
         publisher.publish("plant/1", &[payload], QoS::ExactlyOnce).await;
         let written = api.metric("rollcall_log_written_bytes_total").await - before;
-        assert!(written as usize > SESSIONS * forgotten_client(0).client_id.len(), "{written}");
+        assert!(written as usize > SESSION_COUNT * forgotten_client(0).client_id.len(), "{written}");
     }
     publisher.disconnect().await;
-    assert_all_received(&cluster, SESSIONS, 3).await;
+    assert_all_received(&cluster, SESSION_COUNT, 3).await;
 }
 
 #[apply(simulated!)]
 async fn expiry_max_ends_offline_sessions_once_every_node_has_it() {
-    const SESSIONS: usize = 5;
+    const SESSION_COUNT: usize = 5;
     /// Longer than a scan for expired sessions takes.
     const SCAN_TIME: Duration = Duration::from_secs(40);
     let mut cluster = PROFILE.start(3).await;
-    create_offline_sessions(&cluster, 0..SESSIONS).await;
+    create_offline_sessions(&cluster, 0..SESSION_COUNT).await;
     let api = cluster.nodes[0].api();
     for node in 0..3 {
         if node == 2 {
             sleep(SCAN_TIME).await;
             let sessions = api.sessions("forgotten-").await;
-            assert!(sessions.len() == SESSIONS && sessions.iter().all(|session| session["session_expiry"] != 2));
+            assert!(sessions.len() == SESSION_COUNT && sessions.iter().all(|session| session["session_expiry"] != 2));
         }
         cluster.nodes[node].kill();
         cluster.nodes[node].spec.settings.push("session.expiry_max=2s".into());

@@ -24,7 +24,7 @@ const PAYLOAD: &[u8] = &[b'z'; 100_000];
 /// The limit on messages published to fill the disks: more than any of them holds.
 const MAX_MESSAGES: usize = 2_000;
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(40);
-const ACCEPTED: [ReasonCode; 2] = [ReasonCode::Success, ReasonCode::NoMatchingSubscribers];
+const ACCEPTED_CODES: [ReasonCode; 2] = [ReasonCode::Success, ReasonCode::NoMatchingSubscribers];
 
 fn retained_message(number: usize, payload: &[u8]) -> Publish {
     Publish { retain: true, ..new_publish(format!("r/{number:05}"), payload, QoS::AtLeastOnce) }
@@ -120,7 +120,7 @@ async fn start_with_one_small_disk_and(settings: &[&str]) -> (TestCluster, Small
 async fn retain_all(client: &mut RawClient, numbers: Range<usize>, payload: &[u8]) {
     for number in numbers {
         let reason = client.publish_with(retained_message(number, payload)).await;
-        assert!(ACCEPTED.contains(&reason), "{number}: {reason:?}");
+        assert!(ACCEPTED_CODES.contains(&reason), "{number}: {reason:?}");
     }
 }
 
@@ -165,14 +165,14 @@ async fn low_replica_takes_part_again_when_another_node_fails() {
     // In a new cluster, the disk may be low before its node knows of a quorum without it. The other nodes learn of
     // that quorum with their next ping.
     for number in 0..20 {
-        publish_until(number, PAYLOAD, &ACCEPTED).await;
+        publish_until(number, PAYLOAD, &ACCEPTED_CODES).await;
     }
 
     cluster.nodes[1].kill();
     retain_all(&mut *client.lock().await, 0..20, b"").await;
     publish_until(0, b"x", &[ReasonCode::QuotaExceeded]).await;
     disk.remove_filler();
-    publish_until(0, b"x", &ACCEPTED).await;
+    publish_until(0, b"x", &ACCEPTED_CODES).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -165,7 +165,7 @@ mod tests {
     const SHARD: GroupId = GroupId(1);
     const OTHER_SHARD: GroupId = GroupId(2);
 
-    /// Returns the admission of a node that must keep 800 KiB free.
+    /// Creates a [`ReplicaAdmission`] for a disk with this much free space, and a `disk.reserve` of 800 KiB.
     fn admission_with_free_kib(kib: u64) -> (ReplicaAdmission, tempfile::TempDir) {
         let dir = tempfile::tempdir().unwrap();
         let identity = DataDirIdentity { cluster: "c".into(), node: "n".into() };

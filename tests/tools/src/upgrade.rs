@@ -34,9 +34,9 @@ const TOPIC: &str = "upgrade/x";
 const PAYLOAD_BYTES: usize = 1_024;
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(5);
 /// The session that is drained after each restart of a node.
-const CONSUMER: &str = "consumer";
+const CONSUMER_CLIENT_ID: &str = "consumer";
 /// The session that stays offline until the end.
-const BACKLOG: &str = "backlog";
+const BACKLOG_CLIENT_ID: &str = "backlog";
 
 /// Upgrades a running cluster node after node, rolls it back, upgrades it again and finalizes that.
 #[derive(Debug, Args)]
@@ -93,7 +93,7 @@ struct UpgradeRun {
     cluster: TestCluster,
     publisher: JoinHandle<()>,
     acknowledged: Arc<Mutex<BTreeSet<u64>>>,
-    /// What [`CONSUMER`] has received.
+    /// What [`CONSUMER_CLIENT_ID`] has received.
     consumed: BTreeSet<u64>,
 }
 
@@ -103,7 +103,7 @@ impl UpgradeRun {
             TestCluster::start_customized(NODE_COUNT as u16, &SETTINGS, |spec| spec.program = Some(old.into())).await;
         // By then, the level has risen to the highest one that the older version supports.
         sleep(LEVEL_OBSERVATION_TIME).await;
-        for client_id in [CONSUMER, BACKLOG] {
+        for client_id in [CONSUMER_CLIENT_ID, BACKLOG_CLIENT_ID] {
             let options = ClientOptions::v5(client_id).persistent();
             let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
             client.subscribe(TOPIC, QoS::AtLeastOnce).await;
@@ -151,7 +151,7 @@ impl UpgradeRun {
         sleep(LEVEL_OBSERVATION_TIME).await;
         let acknowledged = self.acknowledged.lock().await;
         assert!(acknowledged.len() > before, "no message is acknowledged any more");
-        receive(self.cluster.nodes[node].mqtt(), CONSUMER, &acknowledged, &mut self.consumed).await;
+        receive(self.cluster.nodes[node].mqtt(), CONSUMER_CLIENT_ID, &acknowledged, &mut self.consumed).await;
         self.wait_for_identical_states().await;
     }
 
@@ -193,7 +193,7 @@ impl UpgradeRun {
             node.spawn();
         }
         self.cluster.wait_until_all_ready().await;
-        receive(self.cluster.nodes[0].mqtt(), BACKLOG, &acknowledged, &mut BTreeSet::new()).await;
+        receive(self.cluster.nodes[0].mqtt(), BACKLOG_CLIENT_ID, &acknowledged, &mut BTreeSet::new()).await;
         println!("after all nodes were killed, the offline session has all {} messages", acknowledged.len());
         println!("{} events, without a gap", self.cluster.agreed_events().await.len());
     }
