@@ -136,14 +136,16 @@ pub(super) async fn clear_retained(
     loop {
         let page =
             read_retained_page_across_shards(cluster, &query.filter, after.as_deref(), paging::MAX_PAGE_SIZE).await?;
-        for batch in page.messages.chunks(MAX_CONCURRENT_CLEARS) {
-            let clearing = batch.iter().map(|message| {
-                let empty = Message::from_server(message.topic.clone(), "", QoS::AtLeastOnce);
+        let readable = page.messages.iter().map(|message| message.topic.to_string());
+        let topics: Vec<String> = readable.chain(page.lost_topics).collect();
+        for batch in topics.chunks(MAX_CONCURRENT_CLEARS) {
+            let clearing = batch.iter().map(|topic| {
+                let empty = Message::from_server(topic.clone(), "", QoS::AtLeastOnce);
                 publish_and_await_confirmation(router.clone(), None, Arc::new(Message { retain: true, ..empty }))
             });
             try_join_all(clearing).await?;
         }
-        cleared += page.messages.len();
+        cleared += topics.len();
         after = page.next;
         if after.is_none() || started_at.elapsed() > CLEAR_REQUEST_TIME_BUDGET {
             return Ok(Json(ClearRetainedResponse { cleared, more: after.is_some() }));
@@ -176,6 +178,7 @@ async fn read_retained_page_across_shards(
 /// shard, because later topics of that shard are not known yet.
 fn merge_shard_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessagePage {
     let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
+    let mut lost_topics: Vec<_> = pages.iter().flat_map(|page| page.lost_topics.clone()).collect();
     let mut messages: Vec<_> = pages.into_iter().flat_map(|page| page.messages).collect();
     if let Some(last) = &next {
         messages.retain(|message| *message.topic <= **last);
@@ -185,7 +188,8 @@ fn merge_shard_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedM
         messages.truncate(limit);
         next = messages.last().map(|message| message.topic.to_string());
     }
-    RetainedMessagePage { messages, next }
+    lost_topics.retain(|topic| next.as_ref().is_none_or(|last| topic <= last));
+    RetainedMessagePage { messages, lost_topics, next }
 }
 
 #[cfg(test)]
@@ -194,11 +198,15 @@ mod tests {
 
     fn sample_shard_page(topics: &[&str], next: Option<&str>) -> RetainedMessagePage {
         let message = |topic: &&str| Arc::new(Message::from_server((*topic).to_owned(), "", QoS::AtMostOnce));
-        RetainedMessagePage { messages: topics.iter().map(message).collect(), next: next.map(Into::into) }
+        RetainedMessagePage {
+            messages: topics.iter().map(message).collect(),
+            lost_topics: Vec::new(),
+            next: next.map(Into::into),
+        }
     }
 
     fn merged_topics_and_cursor(pages: Vec<RetainedMessagePage>, limit: usize) -> (Vec<String>, Option<String>) {
-        let RetainedMessagePage { messages, next } = merge_shard_pages(pages, limit);
+        let RetainedMessagePage { messages, next, .. } = merge_shard_pages(pages, limit);
         (messages.iter().map(|message| message.topic.to_string()).collect(), next)
     }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use reqwest::Method;
 use rollcall_chaos::disk::damage::BODIES_DIR;
 use rollcall_proto::packet::QoS;
 use rollcall_testkit::binary::read_source;
@@ -184,6 +185,24 @@ async fn retained_message_that_no_replica_can_read_holds_up_no_other_topic() {
     assert_eq!(node.api().metric("rollcall_damaged_parts").await, 1.0);
     let advice = node.log_lines("replace the retained messages").pop().expect("the log does not say what to do");
     assert!(advice.contains("state/004"), "{advice}");
+    let response = node.api().request(Method::DELETE, "/api/v1/retained?filter=state/004", None).await;
+    let result: serde_json::Value = response.expect("request failed").json().await.expect("invalid JSON");
+    assert_eq!(result["cleared"], 1);
+    wait_for_repair(node).await;
+}
+
+#[apply(simulated!)]
+async fn lost_message_does_not_hold_up_the_repairable_ones_in_its_file() {
+    let cluster = PROFILE.start_with(3, &SMALL_LIMITS).await;
+    retain_and_damage_one(&cluster.nodes[0]).await;
+    for node in &cluster.nodes[1..] {
+        wait_for_snapshot(node).await;
+        damage_message(node, 4);
+    }
+    // At least one of its neighbours is in the same file.
+    damage_message(&cluster.nodes[0], 3);
+    damage_message(&cluster.nodes[0], 5);
+    assert_retained(&cluster.nodes[0], (0..100).filter(|number| *number != 4)).await;
 }
 
 #[apply(simulated!)]

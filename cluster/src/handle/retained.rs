@@ -166,5 +166,5 @@ fn decode_retained_page(chunk: RetainedChunk) -> RetainedMessagePage {
     let messages = chunk.messages.into_iter().filter_map(|retained| {
         from_wire(retained.message?, message::expires_at(retained.expires_in_ms, now)).map(Arc::new)
     });
-    RetainedMessagePage { messages: messages.collect(), next: chunk.next_cursor }
+    RetainedMessagePage { messages: messages.collect(), lost_topics: chunk.lost_topics, next: chunk.next_cursor }
 }

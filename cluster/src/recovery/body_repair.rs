@@ -37,7 +37,7 @@ const READ_BODIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers another replica's request for bodies.
 pub(crate) async fn serve_bodies(replica: Arc<ShardReplica>, ids: Vec<u64>) -> io::Result<ReadBodiesReply> {
-    let found = run_blocking(move || replica.read_bodies(&ids, MAX_REPLY_BYTES)).await?;
+    let found = run_blocking(move || replica.read_bodies(&ids, MAX_REPLY_BYTES)).await??;
     let (ids, bodies) = found.into_iter().unzip();
     Ok(ReadBodiesReply { ids, bodies })
 }
@@ -82,6 +82,9 @@ impl BodyRepairTask {
                 }
                 sleep(backoff.next_delay()).await;
             }
+            for replica in groups.all().iter().filter_map(|group| groups.shard(group.group_id)) {
+                replica.clear_partial_repairs();
+            }
             groups.damage().record_repair(BODY_FILES_LABEL);
         }
     }
@@ -122,6 +125,7 @@ impl BodyRepairTask {
         let (fetched, have_all_replied) = self.fetch(group, &lost).await;
         let missing: BTreeSet<u64> = lost.into_keys().filter(|id| !fetched.contains_key(id)).collect();
         if !missing.is_empty() {
+            replica.keep_fetched(&fetched);
             if have_all_replied {
                 replica.mark_lost(&missing);
             }
@@ -130,8 +134,8 @@ impl BodyRepairTask {
             let is_missing = move |id| missing.contains(&id);
             let (topics, inboxes) = run_blocking(move || shard.holders_of(is_missing, MAX_NAMED_HOLDERS)).await?;
             return Err(io::Error::other(format!(
-                "no other replica has sent {count} of its messages. To give them up, replace the retained messages on \
-                 {topics:?} and purge the queues {inboxes:?}"
+                "no other replica has sent {count} of its messages, so this shard can be neither copied nor backed up. \
+                 To give them up, replace the retained messages on {topics:?} and purge the queues {inboxes:?}"
             )));
         }
         let _file_guard = group.file_lock.lock().await;

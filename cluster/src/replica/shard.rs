@@ -3,6 +3,7 @@
 mod bodies;
 mod compaction;
 mod frozen;
+mod repair;
 
 use std::collections::HashMap;
 use std::io::{self, Read};

@@ -65,6 +65,8 @@ pub struct InboxState {
 #[derive(Debug, Default)]
 pub struct RetainedMessagePage {
     pub messages: Vec<Arc<Message>>,
+    /// The topics that are left out because no replica can read their messages.
+    pub lost_topics: Vec<String>,
     /// The topic after which the next page starts, or `None` on the last page.
     pub next: Option<String>,
 }
@@ -182,19 +184,23 @@ impl ShardReplica {
             let clock = &ClockReading::take(self);
             let page = self.shard().find_retained(filter, after, limit.messages, before, clock.log);
             let mut messages = Vec::new();
+            let mut lost_topics = Vec::new();
             let mut bytes = 0;
             for RetainedItem { topic, body, expires_at } in page.items {
                 let (message, _) = match self.load_message(body.clone(), clock.to_boot_time(expires_at)) {
-                    Err(error) if is_damaged_body(&error) && self.is_lost(&body) => continue,
+                    Err(error) if is_damaged_body(&error) && self.is_lost(&body) => {
+                        lost_topics.push(topic.to_string());
+                        continue;
+                    }
                     loaded => loaded?,
                 };
                 bytes += message.memory_bytes();
                 messages.push(message);
                 if bytes >= limit.bytes.min(MAX_BATCH_BYTES) {
-                    return Ok(RetainedMessagePage { messages, next: Some(topic.to_string()) });
+                    return Ok(RetainedMessagePage { messages, lost_topics, next: Some(topic.to_string()) });
                 }
             }
-            Ok(RetainedMessagePage { messages, next: page.next_cursor.map(|topic| topic.to_string()) })
+            Ok(RetainedMessagePage { messages, lost_topics, next: page.next_cursor.map(|topic| topic.to_string()) })
         })
     }
 

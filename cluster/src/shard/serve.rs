@@ -110,5 +110,10 @@ pub(crate) async fn serve_retained(
         message: Some(message::to_wire(message)),
         expires_in_ms: message::expires_in_ms(message, now),
     });
-    Ok(wire::RetainedChunk { messages: messages.collect(), next_cursor: page.next, mark })
+    Ok(wire::RetainedChunk {
+        messages: messages.collect(),
+        next_cursor: page.next,
+        mark,
+        lost_topics: page.lost_topics,
+    })
 }

@@ -4,7 +4,7 @@
 //! [file lock](crate::consensus::raft::machine::RaftGroupStateMachine), so they never change between the moment at which a
 //! state is frozen for a snapshot and the moment at which its bodies are saved.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use rollcall_util::clock::boottime;
 
 use super::ShardReplica;
 use super::compaction::CompactionPolicy;
-use crate::replica::body_storage::{BodyStorage, is_damaged_body};
+use super::repair::PartialRepairs;
+use crate::replica::body_storage::BodyStorage;
 use crate::replica::replicated::SnapshotCost;
 use crate::replica::snapshot_import::BodyImport;
 
@@ -50,8 +51,7 @@ pub(super) struct ReplicaBodies {
     pub inline_bytes: AtomicU64,
     /// When the last spill has failed, unless one has succeeded since.
     spill_failed_at: Mutex<Option<BootTime>>,
-    /// The bodies in damaged files that no other replica has either.
-    lost_ids: Mutex<BTreeSet<u64>>,
+    pub partial_repairs: Mutex<PartialRepairs>,
 }
 
 impl ReplicaBodies {
@@ -63,7 +63,7 @@ impl ReplicaBodies {
             kept_garbage_bytes: AtomicU64::new(0),
             inline_bytes: AtomicU64::new(0),
             spill_failed_at: Mutex::default(),
-            lost_ids: Mutex::default(),
+            partial_repairs: Mutex::default(),
         }
     }
 
@@ -156,6 +156,7 @@ impl ShardReplica {
         let files = shard.bodies().contains(id).then(|| self.bodies.files());
         drop(shard);
         let read = files.ok_or(io::ErrorKind::NotFound)?.read(id);
+        let read = read.or_else(|error| self.bodies.partial_repairs.lock().fetched_body(id).ok_or(error));
         read.inspect_err(|error| self.bodies.storage.report_read_error(error))
     }
 
@@ -267,67 +268,5 @@ impl ShardReplica {
             is_urgent: is_memory_short || is_space_short,
             ..SnapshotCost::default()
         }
-    }
-
-    /// Finds the first damaged file that begins at or after the body id `from`, and returns its range of ids.
-    pub(crate) fn next_damaged_range(&self, from: u64) -> Option<Range<u64>> {
-        let shard = self.shard();
-        let files = self.bodies.files();
-        let mut ranges = files.ranges(shard.bodies().first_unsaved_id());
-        ranges.find(|(ids, file)| ids.start >= from && file.is_damaged()).map(|(ids, _)| ids)
-    }
-
-    /// Returns the id and size of each live body among `ids` that its file has lost. It does blocking I/O.
-    pub(crate) fn unreadable_bodies(&self, ids: Range<u64>) -> BTreeMap<u64, usize> {
-        let (shard, files) = self.clone_with_files();
-        let mut reader = files.reader();
-        shard.bodies().sizes_in(ids).filter(|(id, _)| reader.read(*id).is_err_and(|e| is_damaged_body(&e))).collect()
-    }
-
-    /// Records that every replica has failed to read these bodies.
-    pub(crate) fn mark_lost(&self, ids: &BTreeSet<u64>) {
-        let shard = self.shard();
-        let mut lost_ids = self.bodies.lost_ids.lock();
-        lost_ids.extend(ids);
-        lost_ids.retain(|id| shard.bodies().contains(*id));
-    }
-
-    /// Returns whether a body was [marked as lost](Self::mark_lost), so that waiting for its repair is useless.
-    pub(crate) fn is_lost(&self, body: &BodyRef) -> bool {
-        matches!(body, BodyRef::Spilled(id) if self.bodies.lost_ids.lock().contains(id))
-    }
-
-    /// Returns those of the bodies `ids` that this replica has and can read, until they add up to `max_bytes`. It does
-    /// blocking I/O.
-    pub(crate) fn read_bodies(&self, ids: &[u64], max_bytes: usize) -> Vec<(u64, Bytes)> {
-        let mut found = Vec::new();
-        let mut found_bytes = 0;
-        for &id in ids {
-            let Ok(body) = self.load_body(BodyRef::Spilled(id)) else { continue };
-            found_bytes += body.len();
-            found.push((id, body));
-            if found_bytes >= max_bytes {
-                break;
-            }
-        }
-        found
-    }
-
-    /// Replaces the damaged file that begins at `first_id`, if there still is one. `supplied` has the bodies that it has lost.
-    /// The caller holds the file lock, and may block.
-    ///
-    /// # Errors
-    /// If a live body is neither readable nor supplied, or the disk fails or is almost full.
-    pub(crate) fn repair_file(&self, first_id: u64, supplied: &BTreeMap<u64, Bytes>) -> io::Result<()> {
-        let Some(ids) = self.next_damaged_range(first_id).filter(|ids| ids.start == first_id) else { return Ok(()) };
-        let (shard, files) = self.clone_with_files();
-        let live: BodyTotals = shard.bodies().sizes_in(ids.clone()).map(|(_, len)| len).collect();
-        if !self.bodies.storage.disk.try_reserve(disk_bytes(live)) {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let repaired = self.bodies.rewrite(&files, shard.bodies(), ids, supplied)?;
-        self.bodies.replace_files(&mut self.shard.write(), repaired, shard.bodies().first_unsaved_id());
-        self.wake_all_readers();
-        Ok(())
     }
 }

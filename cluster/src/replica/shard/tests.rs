@@ -279,10 +279,23 @@ fn damaged_file_is_replaced_once_its_lost_bodies_are_supplied() {
     let lost: Vec<u64> = fixture.replica.unreadable_bodies(ids.clone()).into_keys().collect();
     assert_eq!(lost, [2]);
     assert!(fixture.replica.repair_file(ids.start, &BTreeMap::new()).is_err());
-    let supplied = healthy.replica.read_bodies(&lost, usize::MAX).into_iter().collect();
+    let supplied = healthy.replica.read_bodies(&lost, usize::MAX).unwrap().into_iter().collect();
     fixture.replica.repair_file(ids.start, &supplied).unwrap();
     fixture.take_snapshot();
     assert!(!fixture.files().contains(&path) && fixture.contents() == healthy.contents());
+}
+
+#[test]
+fn body_whose_file_cannot_be_opened_is_not_reported_as_absent() {
+    let mut fixture = ReplicaFixture::new(SMALL_BUDGET_BYTES);
+    fixture.retain(0..500, &PAYLOAD);
+    let path = fixture.replica.bodies.files().ranges(0).next().unwrap().1.path().to_owned();
+    std::fs::remove_file(&path).unwrap();
+    // Like a lack of descriptors, a loop of links makes `open` fail without showing any damage.
+    std::os::unix::fs::symlink(&path, &path).unwrap();
+    assert!(fixture.replica.read_bodies(&[1], usize::MAX).is_err());
+    std::fs::remove_file(&path).unwrap();
+    assert!(fixture.replica.read_bodies(&[1], usize::MAX).unwrap().is_empty());
 }
 
 #[test]
