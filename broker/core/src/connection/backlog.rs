@@ -74,9 +74,15 @@ struct WaitingInput {
     next_stall_check_at: Option<BootTime>,
     /// The number of checks since the input last advanced. They are counted, so that a pause of the process is no stall.
     stalled_checks: u32,
+    /// When the client was first found to have left. It is kept after the last item is taken.
+    end_noticed_at: Option<BootTime>,
 }
 
 impl WaitingInput {
+    fn is_unused(&self) -> bool {
+        self.items.is_empty() && self.end_noticed_at.is_none()
+    }
+
     fn is_full(&self) -> bool {
         self.items.len() >= MAX_BACKLOG_ITEMS || self.size_bytes >= MAX_BACKLOG_BYTES || self.has_end()
     }
@@ -88,7 +94,7 @@ impl WaitingInput {
 
 impl InputBacklog {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_none()
+        self.0.as_ref().is_none_or(|waiting| waiting.items.is_empty())
     }
 
     pub(super) fn len(&self) -> usize {
@@ -122,6 +128,21 @@ impl InputBacklog {
         }
     }
 
+    /// Returns whether reading has stopped since the last check for a stall, or was stopped at that check.
+    pub(super) fn awaits_stall_check(&self) -> bool {
+        self.0.as_ref().is_some_and(|waiting| waiting.next_stall_check_at.is_some())
+    }
+
+    /// Notes that the client has left, although its input may wait for some seconds more.
+    pub(super) fn record_end(&mut self, now: BootTime) {
+        self.0.get_or_insert_default().end_noticed_at.get_or_insert(now);
+    }
+
+    /// Returns the time of the first [`Self::record_end`].
+    pub(super) fn end_noticed_at(&self) -> Option<BootTime> {
+        self.0.as_ref()?.end_noticed_at
+    }
+
     /// Notes that input before the backlog has taken effect.
     pub(super) fn record_progress(&mut self) {
         if let Some(waiting) = &mut self.0 {
@@ -150,7 +171,7 @@ impl InputBacklog {
         let (input, _) = waiting.items.pop_front()?;
         waiting.size_bytes -= input.size_bytes();
         waiting.stalled_checks = 0;
-        self.0.take_if(|waiting| waiting.items.is_empty());
+        self.0.take_if(|waiting| waiting.is_unused());
         Some(input)
     }
 
@@ -171,7 +192,7 @@ impl InputBacklog {
         waiting.next_deadline = waiting.items.iter().filter_map(|(_, deadline)| *deadline).min();
         let ping_count = count_before - waiting.items.len();
         waiting.size_bytes -= ping_count * ClientInput::Packet(Packet::PingReq).size_bytes();
-        self.0.take_if(|waiting| waiting.items.is_empty());
+        self.0.take_if(|waiting| waiting.is_unused());
         ping_count
     }
 
@@ -181,7 +202,11 @@ impl InputBacklog {
 
     /// Discards all input, and returns the last item of the stream if that was among it.
     pub(super) fn take_end(&mut self) -> Option<ClientInput> {
-        self.0.take()?.items.pop_back().map(|(input, _)| input).filter(ClientInput::is_last)
+        let WaitingInput { mut items, end_noticed_at, .. } = *self.0.take()?;
+        if let Some(noticed_at) = end_noticed_at {
+            self.record_end(noticed_at);
+        }
+        items.pop_back().map(|(input, _)| input).filter(ClientInput::is_last)
     }
 }
 

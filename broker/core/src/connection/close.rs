@@ -293,7 +293,8 @@ impl Connection {
         let now = boottime();
         let cluster_now_ms = cluster.presence().now_ms();
         let last_input_at = self.client.mailbox.last_input_at().unwrap_or_else(|| self.client.session.last_packet_at());
-        let alive_until = if reason == DisconnectReason::KeepAliveTimeout { last_input_at } else { now };
+        let found_closed_at = self.backlog.end_noticed_at().unwrap_or(now);
+        let alive_until = if reason == DisconnectReason::KeepAliveTimeout { last_input_at } else { found_closed_at };
         let period = self.service_period.as_ref();
         let (ended_at, now_ms) = match period.and_then(|period| cluster.leases().served_until(period, alive_until)) {
             // This node's clock is left out here, because one that is ahead would undo the correction.

@@ -148,7 +148,12 @@ impl Connection {
         let max_ping_wait =
             || self.keep_alive().map_or(MAX_PING_WAIT_WITHOUT_KEEP_ALIVE, |keep_alive| keep_alive / PING_WAIT_DIVISOR);
         let max_wait = if input.is_last() { Some(MAX_CLOSE_WAIT) } else { input.is_ping().then(max_ping_wait) };
+        let was_stopped = self.backlog.awaits_stall_check();
         self.backlog.push(input, max_wait, now);
+        // Behind a full backlog, only the socket shows the end. Asking it costs a system call, so not for every packet.
+        if self.backlog.has_end() || (!was_stopped && self.backlog.is_full() && self.framed.has_peer_closed()) {
+            self.backlog.record_end(now);
+        }
     }
 
     fn keep_alive(&self) -> Option<Duration> {
@@ -222,6 +227,7 @@ impl Connection {
             }
             return;
         }
+        self.backlog.record_end(now);
         // A rate limit and a subscription end by themselves.
         let will_advance = self.may_pop_backlog()
             || (self.publishes.queue.is_idle()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rollcall_proto::packet::{Disconnect, Packet};
+use rollcall_proto::packet::{Disconnect, Packet, QoS};
 use rollcall_proto::properties::DisconnectProperties;
 
 use super::outages::wall_ms;
@@ -61,6 +61,26 @@ async fn only_node_keeps_the_clients_that_outlast_its_pause() {
         client.retain("alive", b"yes").await;
     }
     assert_eq!(cluster.nodes[0].api().metric("rollcall_fences_total").await, 0.0);
+}
+
+#[apply(simulated!)]
+async fn pause_is_no_uptime_for_a_client_whose_close_waits_behind_its_publishes() {
+    let mut cluster = PROFILE.start_with(1, &[LEASE_SETTING, "listeners.tcp.client_publish_rate=50"]).await;
+    let address = cluster.nodes[0].mqtt();
+    let mut silent = RawClient::connect(address, &ClientOptions::v5("silent")).await;
+    let few = RawClient::connect(address, &ClientOptions::v5("few")).await;
+    let many = RawClient::connect(address, &ClientOptions::v5("many")).await;
+    cluster.nodes[0].pause();
+    let paused_at_ms = wall_ms();
+    // The second client sends more than the node reads ahead.
+    for (mut client, count) in [(few, 200), (many, 500)] {
+        for _ in 0..count {
+            client.publish("level", b"7", QoS::AtMostOnce).await;
+        }
+    }
+    assert!(!silent.is_closed_within(PAUSE_DURATION).await);
+    cluster.nodes[0].resume();
+    assert_ended_at(&cluster, &["few", "many"], paused_at_ms).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
