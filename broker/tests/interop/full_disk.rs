@@ -14,7 +14,7 @@ use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received,
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::{event_summary, events_of_client};
 use rollcall_testkit::node::NodeSpec;
-use rollcall_testkit::wait::until;
+use rollcall_testkit::wait::{Deadline, until};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -23,6 +23,8 @@ const DISK_SIZE_MIB: u32 = 128;
 const PAYLOAD: &[u8] = &[b'z'; 100_000];
 /// The limit on messages published to fill the disks: more than any of them holds.
 const MAX_MESSAGES: usize = 2_000;
+/// This many messages fill so much of a disk that purging the log cannot make room beside a filler.
+const MIN_MESSAGES_ON_FULL_DISK: usize = 800;
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(40);
 const ACCEPTED_CODES: [ReasonCode; 2] = [ReasonCode::Success, ReasonCode::NoMatchingSubscribers];
 
@@ -215,6 +217,26 @@ async fn health_warns_when_the_limits_of_queues_exceed_a_disk() {
     wait_for_warning(&cluster, "disk_too_small", "may grow to 1124 MiB").await;
 }
 
+/// Retains messages until they themselves fill the disks, and returns their number. An earlier refusal must pass, because
+/// the log then holds a second copy of them.
+async fn retain_until_disks_are_full(cluster: &TestCluster, client: &mut RawClient) -> usize {
+    for number in 0..MAX_MESSAGES {
+        let deadline = Deadline::after(SPACE_RECLAIM_TIMEOUT);
+        loop {
+            match client.publish_with(retained_message(number, PAYLOAD)).await {
+                ReasonCode::Success | ReasonCode::NoMatchingSubscribers => break,
+                ReasonCode::QuotaExceeded if number >= MIN_MESSAGES_ON_FULL_DISK => return number,
+                ReasonCode::QuotaExceeded => assert!(deadline.next_poll().await, "only {number} messages fit"),
+                other => panic!("message {number}: {other:?}"),
+            }
+        }
+        if number % 100 == 0 {
+            assert_other_clients_are_served(cluster, number / 100).await;
+        }
+    }
+    panic!("all {MAX_MESSAGES} messages were accepted");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_filling_disks_is_refused_while_others_are_served() {
     let disks = Mutex::new(Vec::new());
@@ -234,18 +256,7 @@ async fn client_filling_disks_is_refused_while_others_are_served() {
     subscriber.disconnect().await;
     let filler = ClientOptions::v5("filler");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &filler).await;
-    let mut kept = Vec::new();
-    for number in 0..MAX_MESSAGES {
-        match client.publish_with(retained_message(number, PAYLOAD)).await {
-            ReasonCode::Success | ReasonCode::NoMatchingSubscribers => kept.push(number),
-            ReasonCode::QuotaExceeded => break,
-            other => panic!("message {number}: {other:?}"),
-        }
-        if number % 100 == 0 {
-            assert_other_clients_are_served(&cluster, number / 100).await;
-        }
-    }
-    assert!((100..MAX_MESSAGES).contains(&kept.len()), "{} were kept", kept.len());
+    let kept_count = retain_until_disks_are_full(&cluster, &mut client).await;
     assert!(cluster.nodes[0].api().metric("rollcall_messages_dropped_total{reason=\"disk_low\"}").await > 0.0);
     // Also fill a majority of the disks from outside, so that no snapshot frees enough space.
     for node in [1, 2] {
@@ -277,8 +288,8 @@ async fn client_filling_disks_is_refused_while_others_are_served() {
     cluster.wait_until_all_ready().await;
     disks[1..].iter().for_each(SmallDisk::remove_filler);
     let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &filler).await;
-    for number in &kept {
-        client.publish_with(retained_message(*number, b"")).await;
+    for number in 0..kept_count {
+        client.publish_with(retained_message(number, b"")).await;
     }
     let client = tokio::sync::Mutex::new(client);
     until("space is available again", SPACE_RECLAIM_TIMEOUT, || async {
