@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::time::{sleep, sleep_until};
 
 use super::bystander::Bystander;
-use super::rollcall::{consume, subscribe};
+use super::rollcall::{consume, declare_group, subscribe};
 
 const JOB_TOPIC: &str = "jobs";
 const WORKER_FILTER: &str = "$share/workers/jobs";
@@ -46,7 +46,8 @@ impl InterferenceBenchmark {
         let api = cluster.nodes[0].api();
         let count = size * JOBS_PER_MIB;
         let interval = Duration::from_secs(1) / (rate * JOBS_PER_MIB);
-        declare_group(&api).await;
+        let declaration = json!({ "filter": JOB_TOPIC, "max_messages": 10_000_000, "max_bytes": 16_u64 << 30 });
+        declare_group(&api, &declaration).await;
         let bystander = Bystander::start(node).await;
 
         println!("| Meanwhile | Seconds | p50, ms | p99, ms | Maximum, ms |\n|---|--:|--:|--:|--:|");
@@ -76,16 +77,6 @@ async fn report(bystander: &Bystander, name: &str, phase: impl Future<Output = (
     assert!(!latencies.is_empty(), "the bystander got no message during {name}");
     let [p50, p99, max] = [0.5, 0.99, 1.0].map(|fraction| latencies.quantile(fraction).as_secs_f64() * 1e3);
     println!("| {name} | {:.1} | {p50:.1} | {p99:.1} | {max:.0} |", started_at.elapsed().as_secs_f64());
-}
-
-async fn declare_group(api: &ApiClient) {
-    let declaration = json!({ "filter": JOB_TOPIC, "max_messages": 10_000_000, "max_bytes": 16_u64 << 30 });
-    until("the group is declared", HANG_TIMEOUT, || async {
-        let response = api.request(Method::PUT, "/api/v1/shared-groups/workers", Some(&declaration)).await?;
-        anyhow::ensure!(response.status().is_success(), "{}", response.text().await?);
-        Ok(())
-    })
-    .await;
 }
 
 /// Publishes `count` jobs, of which one is due every `interval`.
@@ -130,7 +121,7 @@ async fn drain(node: SocketAddr, count: u32) {
     }
 }
 
-/// Sleeps unless `due` has passed. Even then, a timer could wait for its next millisecond.
+/// Sleeps until `due`. If that has passed, it sets no timer, which could take a millisecond to fire.
 async fn wait_until(due: Instant) {
     if due > Instant::now() {
         sleep_until(due.into()).await;

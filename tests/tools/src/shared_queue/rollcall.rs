@@ -7,8 +7,9 @@ use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_testkit::bench::BenchBroker;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack};
+use rollcall_testkit::http::ApiClient;
 use rollcall_testkit::wait::until;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::connection::BufferedConnection;
 use super::deliveries::DeliveryLog;
@@ -26,14 +27,7 @@ const QUEUE_LIMITS: [&str; 2] = ["inbox.max_messages=10000000", "inbox.max_bytes
 pub async fn start_group(settings: &[&str]) -> BenchQueue {
     let broker = BenchBroker::rollcall(NODE_COUNT, &[&QUEUE_LIMITS, settings].concat(), None).await;
     let declaration = json!({ "filter": FLEET_FILTER, "strategy": "client" });
-    let path = format!("/api/v1/shared-groups/{GROUP_NAME}");
-    // A new cluster refuses this until it has raised its feature level.
-    until("the group is declared", HANG_TIMEOUT, || async {
-        let response = broker.apis[0].request(Method::PUT, &path, Some(&declaration)).await?;
-        anyhow::ensure!(response.status().is_success(), "{}", response.text().await?);
-        Ok(())
-    })
-    .await;
+    declare_group(&broker.apis[0], &declaration).await;
     let path = format!("shared-groups/{GROUP_NAME}");
     for api in &broker.apis {
         until("every node has the group's queue", HANG_TIMEOUT, || async {
@@ -44,6 +38,18 @@ pub async fn start_group(settings: &[&str]) -> BenchQueue {
         .await;
     }
     BenchQueue::new(format!("Rollcall, group of {CONSUMER_COUNT}"), broker, PublishProtocol::Mqtt)
+}
+
+/// Declares the group [`GROUP_NAME`].
+pub async fn declare_group(api: &ApiClient, declaration: &Value) {
+    let path = format!("/api/v1/shared-groups/{GROUP_NAME}");
+    // A new cluster refuses this until it has raised its feature level.
+    until("the group is declared", HANG_TIMEOUT, || async {
+        let response = api.request(Method::PUT, &path, Some(declaration)).await?;
+        anyhow::ensure!(response.status().is_success(), "{}", response.text().await?);
+        Ok(())
+    })
+    .await;
 }
 
 /// Connects the group's members, with clean sessions, to the nodes in turn from `first_node`.
