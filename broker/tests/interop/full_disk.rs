@@ -23,7 +23,7 @@ const DISK_SIZE_MIB: u32 = 128;
 const PAYLOAD: &[u8] = &[b'z'; 100_000];
 /// The limit on messages published to fill the disks: more than any of them holds.
 const MAX_MESSAGES: usize = 2_000;
-/// This many messages fill so much of a disk that purging the log cannot make room beside a filler.
+/// With this many messages stored, a disk that [`SmallDisk::fill`] has filled stays low even after its log is purged.
 const MIN_MESSAGES_ON_FULL_DISK: usize = 800;
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(40);
 const ACCEPTED_CODES: [ReasonCode; 2] = [ReasonCode::Success, ReasonCode::NoMatchingSubscribers];
@@ -217,8 +217,8 @@ async fn health_warns_when_the_limits_of_queues_exceed_a_disk() {
     wait_for_warning(&cluster, "disk_too_small", "may grow to 1124 MiB").await;
 }
 
-/// Retains messages until they themselves fill the disks, and returns their number. An earlier refusal must pass, because
-/// the log then holds a second copy of them.
+/// Retains messages until they themselves fill the disks, and returns their number. Earlier refusals are retried: they
+/// last only until the log, which holds a second copy of the messages, is purged.
 async fn retain_until_disks_are_full(cluster: &TestCluster, client: &mut RawClient) -> usize {
     for number in 0..MAX_MESSAGES {
         let deadline = Deadline::after(SPACE_RECLAIM_TIMEOUT);
