@@ -7,7 +7,7 @@ use rollcall_testkit::client::{ClientOptions, RawClient};
 use tokio::time::sleep;
 
 use super::callgrind::{CallgrindCluster, CostCounts};
-use super::{RUN_COUNT, is_within_budget};
+use super::{RUN_COUNT, SETTLE_TIME, is_within_budget};
 
 const COMMIT_LABEL: &str = "a commit";
 const NODE_COUNT: u16 = 3;
@@ -29,6 +29,7 @@ pub async fn measure(profile: Option<PathBuf>) -> CostCounts {
     }
     let mut runs = Vec::new();
     for _ in 0..RUN_COUNT {
+        keep_roster_active(&cluster).await;
         cluster.reset().await;
         let started = Instant::now();
         for publisher in &mut publishers {
@@ -40,11 +41,19 @@ pub async fn measure(profile: Option<PathBuf>) -> CostCounts {
         runs.push((cluster.dump_counts(profile.clone()).await, seconds));
     }
     // Measured last, so that it includes the heartbeats that a group sends for a while after it was used.
+    keep_roster_active(&cluster).await;
     cluster.reset().await;
     sleep(IDLE_MEASUREMENT_TIME).await;
     let idle = cluster.dump_counts(None).await.divided_by(IDLE_MEASUREMENT_TIME.as_secs_f64());
     let runs: Vec<_> = runs.iter().map(|(counts, seconds)| counts.minus(&idle.multiplied_by(*seconds))).collect();
     CostCounts::median(&runs).divided_by((publishers.len() * COMMITS_PER_NODE) as f64)
+}
+
+/// Commits a connect. The roster's heartbeats would otherwise end between two measurements on a slow machine, and those
+/// before would be charged to the commits.
+async fn keep_roster_active(cluster: &CallgrindCluster) {
+    RawClient::connect(cluster.mqtt_addresses()[0], &ClientOptions::v311("visitor")).await.disconnect().await;
+    sleep(SETTLE_TIME).await;
 }
 
 /// Returns whether the gRPC messages, socket writes and syncs are within their budgets, and prints those that are not.
