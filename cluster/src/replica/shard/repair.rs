@@ -84,7 +84,7 @@ impl ShardReplica {
     /// blocking I/O.
     ///
     /// # Errors
-    /// If a read fails for a reason that may pass, such as a lack of file descriptors. That body must not count as lost.
+    /// If a read fails with a transient error, such as a lack of file descriptors. That body must not count as lost.
     pub(crate) fn read_bodies(&self, ids: &[u64], max_bytes: usize) -> io::Result<Vec<(u64, Bytes)>> {
         let mut found = Vec::new();
         let mut found_bytes = 0;

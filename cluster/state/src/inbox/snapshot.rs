@@ -266,27 +266,23 @@ impl Inbox {
 
     fn encode_entries(
         &self,
-        mut entries: impl Iterator<Item = (u64, InboxEntry)>,
+        entries: impl Iterator<Item = (u64, InboxEntry)>,
         encoding: EntryEncoding,
     ) -> Vec<wire::InboxEntryRecord> {
         let mut records: Vec<wire::InboxEntryRecord> = Vec::new();
-        let mut next = entries.next();
-        while let Some((first_position, first)) = next.take() {
-            let mut run = first.to_wire(first_position, self.note(first_position));
-            let mut last_body_id = first.body_id;
-            // This extends the run, and returns the entry that begins the next one.
-            next = entries.find(|(position, entry)| {
-                let continues_run = encoding == EntryEncoding::Runs
-                    && *position == first_position + 1 + run.body_id_steps.len() as u64
-                    && entry.differs_only_in_body(&first)
-                    && self.note(*position).is_none();
-                if continues_run {
-                    run.body_id_steps.push(entry.body_id.wrapping_sub(last_body_id) as i64);
-                    last_body_id = entry.body_id;
+        let mut previous: Option<(u64, InboxEntry)> = None;
+        for (position, entry) in entries {
+            let note = self.note(position);
+            let may_join_run = encoding == EntryEncoding::Runs && note.is_none();
+            match records.last_mut().zip(previous) {
+                Some((run, (last_position, last)))
+                    if may_join_run && position == last_position + 1 && entry.differs_only_in_body(&last) =>
+                {
+                    run.body_id_steps.push(entry.body_id.wrapping_sub(last.body_id) as i64);
                 }
-                !continues_run
-            });
-            records.push(run);
+                Some(_) | None => records.push(entry.to_wire(position, note)),
+            }
+            previous = Some((position, entry));
         }
         records
     }

@@ -23,7 +23,7 @@ struct TestQueue {
     is_exactly_once: bool,
     claimed: BTreeSet<u64>,
     read_count: usize,
-    /// What each message takes in addition to one byte.
+    /// Makes each message this much larger than the default of one byte.
     padding_bytes: usize,
 }
 
