@@ -157,8 +157,11 @@ impl SnapshotScheduler {
         } else {
             self.snapshot_after_bytes.max(snapshot_bytes).max(cost.min_log_bytes)
         };
+        // The oldest segment also has entries that the last snapshot covers. Without this allowance for them, each new
+        // segment would cause a snapshot, however costly that is.
+        let allowance_bytes = if is_low_on_disk { 0 } else { cost.min_log_bytes.min(self.snapshot_after_bytes) };
         // A corrupt segment is replaced immediately, however small the log is.
-        let max_log_bytes = if self.groups.log().has_retired_segment() { 0 } else { threshold_bytes };
+        let max_log_bytes = if self.groups.log().has_retired_segment() { 0 } else { threshold_bytes + allowance_bytes };
         if let Some(pin) = self.pin_to_release(group.group_id, max_log_bytes) {
             return Some(pin.up_to);
         }

@@ -36,7 +36,7 @@ const SNAPSHOT_BYTES_PER_BODY: u64 = 4;
 const SNAPSHOT_BYTES_PER_INBOX: u64 = 64;
 /// Between two snapshots, the log grows by at least this much per stored body. So scanning them all for a snapshot costs
 /// each new message about the same, however large the backlog is.
-const MIN_LOG_BYTES_PER_BODY: u64 = 32;
+const MIN_LOG_BYTES_PER_BODY: u64 = 48;
 
 /// The files of one shard replica, and its limit on memory.
 pub(super) struct ReplicaBodies {
