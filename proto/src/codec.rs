@@ -21,7 +21,7 @@ mod writer;
 use bytes::{Buf, BytesMut};
 
 pub use error::{DecodeError, EncodeError};
-pub use publish::{PublishParts, encode_publish, publish_len};
+pub use publish::{PublishParts, encode_publish, encode_publish_head, publish_len};
 
 use crate::packet::{Packet, PacketId, PacketType, QoS, Version};
 use header::FixedHeader;

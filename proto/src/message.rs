@@ -11,6 +11,9 @@ use crate::packet::{PacketId, Publish, QoS, Will};
 use crate::properties::PublishProperties;
 use crate::time::BootTime;
 
+/// A payload of at least this size is shared between its receivers. Copying a smaller one is cheaper.
+pub const MIN_SHARED_PAYLOAD_BYTES: usize = 4 << 10;
+
 /// A published message, without the fields that apply to a single hop: packet id, DUP flag, topic alias and
 /// subscription ids.
 #[derive(Debug, Clone, PartialEq, Eq)]

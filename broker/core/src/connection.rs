@@ -137,6 +137,8 @@ pub struct ListenerContext {
     pub status_format: Option<Arc<dyn StatusFormat>>,
 }
 
+/// A mailbox's queue is reused unless a burst has made it larger than this.
+const MAX_KEPT_MAILBOX_CAPACITY: usize = 256;
 /// The deadline of a timer that is not armed.
 const TIMER_UNSET: BootTime = BootTime::from_nanos(u64::MAX);
 
@@ -479,13 +481,16 @@ impl Connection {
         };
         self.client.charge_mailbox_drops();
         if self.mailbox_buffer.len() > 1 {
-            self.framed.reserve(self.mailbox_buffer.iter().map(|delivery| delivery.message.memory_bytes()).sum());
+            self.framed.reserve(self.mailbox_buffer.iter().map(|delivery| &*delivery.message));
         }
         let now = boottime();
         let mut close = None;
         while let Some(delivery) = self.mailbox_buffer.pop_front() {
             self.deliveries.deliver(&mut self.client, delivery, now);
             close = close.or_else(|| self.handle_actions());
+        }
+        if self.mailbox_buffer.capacity() > MAX_KEPT_MAILBOX_CAPACITY {
+            self.mailbox_buffer = VecDeque::new();
         }
         if let Some(request) = close_request {
             if !(online && request.is_graceful()) {

@@ -185,6 +185,21 @@ pub fn encode_publish(parts: &PublishParts<'_>, version: Version, out: &mut Byte
     encode_without_properties(parts, version, out)
 }
 
+/// Appends everything of a PUBLISH except its payload, which the caller must send next.
+///
+/// # Errors
+/// The same as [`encode_publish`].
+pub fn encode_publish_head(parts: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
+    let mut counter = LengthCounter::default();
+    write_parts(parts, version, &mut counter);
+    let remaining = counter.finish()?;
+    out.reserve(1 + varint_len(remaining) + remaining as usize - parts.payload.len());
+    out.u8(first_byte(parts));
+    out.varint(remaining);
+    write_parts(&PublishParts { payload: &[], ..*parts }, version, out);
+    Ok(())
+}
+
 /// The fast path for a PUBLISH without properties, which needs no counting pass.
 fn encode_without_properties(p: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
     validate_parts(p, version)?;

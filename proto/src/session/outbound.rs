@@ -16,8 +16,8 @@ pub(super) use window::InFlightWindow;
 const BUSY_IN_FLIGHT_THRESHOLD: usize = 64;
 /// The number of waiting messages that may remain views of their read buffers. Further ones are copied.
 const MAX_UNCOPIED_MESSAGES: usize = 64;
-/// A payload of at least this size fills most of its read buffer, so it is shared between subscribers and never copied.
-const MIN_UNCOPIED_PAYLOAD_BYTES: usize = 64 << 10;
+/// The usual maximum of a read buffer. A message is not copied if its copies for all subscribers would take more.
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The packet ids from this one on are for messages from the queues of shared subscriptions. The caller assigns them in
 /// every session.
 pub const FIRST_GROUP_PACKET_ID: u16 = 49_152;
@@ -196,7 +196,8 @@ impl OutboundState {
 
 /// Copies a message that will wait behind many others, so that it occupies no more memory than the queue counts for it.
 fn detach_if_backlog(mut delivery: Delivery, waiting: usize) -> Delivery {
-    if waiting >= MAX_UNCOPIED_MESSAGES && delivery.message.payload.len() < MIN_UNCOPIED_PAYLOAD_BYTES {
+    let copies_bytes = || delivery.message.memory_bytes().saturating_mul(Arc::strong_count(&delivery.message));
+    if waiting >= MAX_UNCOPIED_MESSAGES && copies_bytes() < READ_BUFFER_BYTES {
         delivery.message = Arc::new(detach_message(&delivery.message));
     }
     delivery

@@ -231,6 +231,17 @@ impl TcpStream {
             },
         }
     }
+
+    /// Like [`Self::try_write`], for bytes in several slices, none of which may be empty.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match &self.socket {
+            Socket::System(stream) => stream.try_write_vectored(slices),
+            Socket::Simulated(_) => slices.first().map_or(Ok(0), |first| self.try_write(first)),
+        }
+    }
 }
 
 impl AsyncRead for TcpStream {

@@ -3,7 +3,6 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use futures_util::future::Either;
 use rollcall_access::Refusal;
 use rollcall_cluster::{ClaimOutcome, Cluster};
@@ -24,6 +23,7 @@ use super::requests::{ConnectionResponse, PendingRequests};
 use super::retained::OfflineSession;
 use super::{ConnectState, Connection, WakeReason};
 use crate::listener::open_sockets::OpenSocketGuard;
+use crate::listener::transport::output::OutputBuffer;
 use crate::listener::transport::{HasSocket as _, Transport};
 
 /// How long the client's input is still handled after a close request. A limit is needed because the client may keep
@@ -388,7 +388,7 @@ fn clear_takeover_reason(release: Release) -> Release {
 /// The socket of a connection that has ended. It counts towards the listener's limits until it is closed.
 struct ClosingSocket {
     transport: Transport,
-    output: BytesMut,
+    output: OutputBuffer,
     /// Whether the client may still be sending, and has a reply to read.
     lingers: bool,
     _guard: OpenSocketGuard,
@@ -411,7 +411,7 @@ impl ClosingSocket {
 
     /// Writes the remaining output and closes the socket. Output that is not sent within [`CLOSE_TIMEOUT`] is discarded.
     async fn close(mut self) {
-        match timeout(CLOSE_TIMEOUT, self.transport.close(&self.output)).await {
+        match timeout(CLOSE_TIMEOUT, self.transport.close(&mut self.output)).await {
             // A closed socket answers unread or late input with a reset. That discards the output that is not delivered
             // yet, and fails the client's next write, so that it never reads the DISCONNECT or CONNACK.
             Ok(Ok(())) if self.lingers => drop(timeout(LINGER_TIMEOUT, self.transport.socket().discard_input()).await),

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use rollcall_proto::codec::{self, DecodeError, Decoder, EncodeError, OversizedPublish};
-use rollcall_proto::message::{Message, OutgoingPublish};
+use rollcall_proto::message::{MIN_SHARED_PAYLOAD_BYTES, Message, OutgoingPublish};
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_telemetry::traffic::{ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_SENT};
 
 use super::recorder::PacketRecorder;
 use super::traffic::UncountedTraffic;
 use crate::listener::failures::HandshakeFailure;
+use crate::listener::transport::output::OutputBuffer;
 use crate::listener::transport::{HasSocket as _, Transport, TransportReady, free_if_empty};
 
 /// The size of the first read. It fits most CONNECTs, and is small because all clients may connect at the same time.
@@ -66,7 +67,7 @@ pub(super) struct FramedTransport {
     /// Whether `input` may contain complete packets.
     has_undecoded: bool,
     next_read_bytes: u32,
-    output: BytesMut,
+    output: OutputBuffer,
     /// Whether a large payload was written since `output` was last empty.
     has_large_payload: bool,
     /// Bytes of packets other than PUBLISH that were written since `output` was last empty.
@@ -88,7 +89,7 @@ impl FramedTransport {
             reported_bytes: 0,
             has_undecoded: false,
             next_read_bytes: INITIAL_READ_BYTES,
-            output: BytesMut::new(),
+            output: OutputBuffer::default(),
             has_large_payload: false,
             unsent_reply_bytes: 0,
             write_state: WriteState::Normal,
@@ -278,7 +279,7 @@ impl FramedTransport {
         }
         self.has_replied = true;
         let before = self.output.len();
-        codec::encode(packet, version, &mut self.output)?;
+        codec::encode(packet, version, self.output.back_mut())?;
         self.unsent_reply_bytes = self.unsent_reply_bytes.saturating_add((self.output.len() - before) as u32);
         Ok(())
     }
@@ -299,19 +300,26 @@ impl FramedTransport {
             self.recorder.record_sent_publish(outgoing);
         }
         self.has_large_payload |= outgoing.delivery.message.content_len() >= LARGE_PAYLOAD_BYTES;
-        codec::encode_publish(&outgoing.parts(), version, &mut self.output)
+        let payload = &outgoing.delivery.message.payload;
+        if payload.len() < MIN_SHARED_PAYLOAD_BYTES {
+            return codec::encode_publish(&outgoing.parts(), version, self.output.back_mut());
+        }
+        codec::encode_publish_head(&outgoing.parts(), version, self.output.back_mut())?;
+        self.output.push_shared(payload.clone());
+        Ok(())
     }
 
-    /// Reserves space in the write buffer for messages of this total size.
-    pub(super) fn reserve(&mut self, bytes: usize) {
-        self.output.reserve(bytes.min(MAX_WRITE_RESERVE_BYTES));
+    /// Reserves space in the write buffer for those of these messages that will be copied into it.
+    pub(super) fn reserve<'a>(&mut self, messages: impl Iterator<Item = &'a Message>) {
+        let bytes: usize = messages.map(Message::memory_bytes).filter(|bytes| *bytes < MIN_SHARED_PAYLOAD_BYTES).sum();
+        self.output.back_mut().reserve(bytes.min(MAX_WRITE_RESERVE_BYTES));
     }
 
     /// Writes as much output as the transport accepts. Returns `Some(true)` while more than `max_unsent_bytes` remain,
     /// `Some(false)` when a congested connection has sent everything, and `None` otherwise.
     pub(super) fn flush(&mut self, max_unsent_bytes: usize) -> Option<bool> {
         if self.is_broken() {
-            self.output.clear();
+            self.output = OutputBuffer::default();
         }
         while !self.output.is_empty() {
             match self.transport.try_write(&self.output) {
@@ -342,7 +350,7 @@ impl FramedTransport {
     /// Discards current and future output after a write error. Input can still be read up to the end of the stream.
     pub(super) fn mark_write_failed(&mut self) {
         self.write_state = WriteState::Broken;
-        self.output.clear();
+        self.output = OutputBuffer::default();
     }
 
     /// Counts a message that the client has published.
@@ -363,11 +371,11 @@ impl FramedTransport {
     /// Frees empty buffers, so that an idle connection has none.
     pub(super) fn trim(&mut self) {
         free_if_empty(&mut self.input);
-        free_if_empty(&mut self.output);
+        self.output.trim();
     }
 
     /// Returns the transport and the unsent output.
-    pub(super) fn into_parts(self) -> (Transport, BytesMut) {
+    pub(super) fn into_parts(self) -> (Transport, OutputBuffer) {
         (self.transport, self.output)
     }
 }

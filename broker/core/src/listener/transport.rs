@@ -5,19 +5,22 @@
 //! `try_write`.
 
 pub mod forwarded;
+pub mod output;
 pub mod peeked;
 pub mod proxy_protocol;
 pub mod tls;
 pub mod websocket;
 
 use std::cell::RefCell;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::BytesMut;
 use rollcall_util::net::TcpStream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+
+use output::OutputBuffer;
 
 /// A stream on top of a TCP socket, or that socket itself.
 pub trait HasSocket {
@@ -64,6 +67,10 @@ pub enum TransportReady {
 
 /// The size of one read from a layered stream, and of the largest read through a per-thread buffer.
 const READ_CHUNK_BYTES: usize = 4 << 10;
+/// How much of shared payloads a layered stream is given at a time. It keeps a copy while its client does not read.
+const MAX_LAYERED_COPY_BYTES: usize = 16 << 10;
+/// The maximum number of slices in one write to a plain socket.
+const MAX_SLICES_PER_WRITE: usize = 128;
 
 /// Frees the memory of an empty buffer.
 pub fn free_if_empty(buffer: &mut BytesMut) {
@@ -118,7 +125,7 @@ impl Transport {
     ///
     /// A layered transport may already write part of `unsent` here. So until [`Self::try_write`] has reported those
     /// bytes, the caller may only append to them.
-    pub fn poll_ready(&mut self, cx: &mut Context<'_>, reading: bool, unsent: &[u8]) -> Poll<TransportReady> {
+    pub fn poll_ready(&mut self, cx: &mut Context<'_>, reading: bool, unsent: &OutputBuffer) -> Poll<TransportReady> {
         match self {
             Transport::Tcp(stream) => {
                 if reading && let Poll::Ready(ready) = stream.poll_read_ready(cx) {
@@ -189,10 +196,16 @@ impl Transport {
     ///
     /// # Errors
     /// Returns `WouldBlock` if nothing can be written now. Any other error ends the stream.
-    pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    pub fn try_write(&mut self, output: &OutputBuffer) -> io::Result<usize> {
         match self {
-            Transport::Tcp(stream) => stream.try_write(bytes),
-            Transport::Layered(layered) => layered.try_write(bytes),
+            Transport::Tcp(stream) => match output.as_contiguous() {
+                Some(bytes) => stream.try_write(bytes),
+                None => {
+                    let slices: Vec<_> = output.chunks().take(MAX_SLICES_PER_WRITE).map(IoSlice::new).collect();
+                    stream.try_write_vectored(&slices)
+                }
+            },
+            Transport::Layered(layered) => layered.try_write(output),
         }
     }
 
@@ -207,23 +220,28 @@ impl Transport {
     ///
     /// # Errors
     /// Returns an error if the client has disconnected.
-    pub async fn close(&mut self, last: &[u8]) -> io::Result<()> {
+    pub async fn close(&mut self, last: &mut OutputBuffer) -> io::Result<()> {
         match self {
-            Transport::Tcp(stream) => {
-                stream.write_all(last).await?;
-                stream.shutdown().await
-            }
+            Transport::Tcp(stream) => write_and_shut_down(stream, last).await,
             Transport::Layered(layered) => {
-                let rest = last.get(layered.unreported_bytes..).unwrap_or_default();
-                layered.stream.write_all(rest).await?;
-                layered.stream.shutdown().await
+                last.advance(layered.unreported_bytes.min(last.len()));
+                write_and_shut_down(&mut layered.stream, last).await
             }
         }
     }
 }
 
+async fn write_and_shut_down(stream: &mut (impl AsyncWrite + Unpin), output: &mut OutputBuffer) -> io::Result<()> {
+    while !output.is_empty() {
+        let first = output.join_first(MAX_LAYERED_COPY_BYTES);
+        stream.write_all(&first).await?;
+        output.advance(first.len());
+    }
+    stream.shutdown().await
+}
+
 impl LayeredTransport {
-    fn poll(&mut self, cx: &mut Context<'_>, reading: bool, unsent: &[u8]) -> Poll<TransportReady> {
+    fn poll(&mut self, cx: &mut Context<'_>, reading: bool, unsent: &OutputBuffer) -> Poll<TransportReady> {
         if self.needs_flush
             && let Poll::Ready(flushed) = Pin::new(&mut self.stream).poll_flush(cx)
         {
@@ -235,10 +253,13 @@ impl LayeredTransport {
         if reading && let Poll::Ready(read) = self.poll_read(cx) {
             return Poll::Ready(TransportReady::Readable(read));
         }
-        let unsent = unsent.get(self.unreported_bytes..).unwrap_or_default();
-        if !unsent.is_empty()
-            && let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(cx, unsent)
-        {
+        if unsent.is_empty() {
+            return Poll::Pending;
+        }
+        if self.unreported_bytes > 0 {
+            return Poll::Ready(TransportReady::Writable(Ok(())));
+        }
+        if let Poll::Ready(written) = self.poll_write(cx, unsent) {
             let written = written.map(|count| {
                 self.unreported_bytes += count;
                 self.needs_flush = true;
@@ -246,6 +267,13 @@ impl LayeredTransport {
             return Poll::Ready(TransportReady::Writable(written));
         }
         Poll::Pending
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>, output: &OutputBuffer) -> Poll<io::Result<usize>> {
+        if self.needs_flush {
+            ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        }
+        Pin::new(&mut self.stream).poll_write(cx, &output.join_first(MAX_LAYERED_COPY_BYTES))
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -287,15 +315,15 @@ impl LayeredTransport {
         if count == 0 && !self.is_eof { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(count) }
     }
 
-    fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    fn try_write(&mut self, output: &OutputBuffer) -> io::Result<usize> {
         if self.unreported_bytes > 0 {
-            let count = self.unreported_bytes.min(bytes.len());
+            let count = self.unreported_bytes.min(output.len());
             self.unreported_bytes -= count;
             return Ok(count);
         }
         // No waker is needed, because the task calls `poll_ready` before it sleeps.
         let mut cx = Context::from_waker(Waker::noop());
-        let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(&mut cx, bytes) else {
+        let Poll::Ready(written) = self.poll_write(&mut cx, output) else {
             return Err(io::ErrorKind::WouldBlock.into());
         };
         let count = written?;
