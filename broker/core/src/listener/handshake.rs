@@ -30,7 +30,6 @@ pub struct ListenerHandshake {
     tls: Option<(TlsAcceptor, Arc<TlsIdentity>)>,
     /// The URL path for WebSocket upgrades, if this is a WebSocket listener.
     websocket_path: Option<String>,
-    max_packet_bytes: usize,
     timeout: Duration,
     directory: Arc<AccessDirectory>,
 }
@@ -123,7 +122,6 @@ impl ListenerHandshake {
             forwarding_proxies: ForwardingProxies::of(listener),
             tls,
             websocket_path: is_websocket.then(|| listener.path.clone()),
-            max_packet_bytes: listener.max_packet_size as usize,
             timeout,
             directory,
         }
@@ -255,7 +253,7 @@ impl ListenerHandshake {
         if accepts_http && first == b'P' {
             return Ok(NegotiatedTransport::Http(Box::new(stream)));
         }
-        let accepted = websocket::accept(stream, path, self.max_packet_bytes, &self.forwarding_proxies, peername).await;
+        let accepted = websocket::accept(stream, path, &self.forwarding_proxies, peername).await;
         Ok(NegotiatedTransport::Mqtt(Transport::layered(accepted.map_err(HandshakeError::WebSocket)?)))
     }
 
