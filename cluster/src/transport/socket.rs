@@ -227,6 +227,9 @@ async fn handshake(
             // rustls has already written the alert with the reason.
             Err((reason, stream)) => Err(HandshakeRejection { reason, final_response: Some((stream, Vec::new())) }),
         },
+        Some(_) if first_byte.is_none() => Err(HandshakeRejection::without_response(
+            "it has closed the connection before its handshake, as a port probe or a very busy node does",
+        )),
         Some(_) => {
             let reason = "it does not speak TLS, and this node does: give it cluster.tls too";
             reject(reason, stream, http2_goaway_frames("this node speaks TLS: give the caller cluster.tls too"))
