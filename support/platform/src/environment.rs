@@ -38,6 +38,9 @@ pub trait Simulator: Sync {
     /// If `path` cannot be read.
     fn disk_space(&self, path: &Path) -> io::Result<DiskSpace>;
 
+    /// Returns how much of its memory limit the node seems to use.
+    fn used_memory_percent(&self) -> u64;
+
     /// Returns the feature level of the older version that the node stands for, if it stands for one.
     fn feature_level_limit(&self) -> Option<u32>;
 

@@ -51,9 +51,38 @@ pub fn process_status() -> ProcessStatus {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     ProcessStatus {
         resident_bytes: status_field(&status, "VmRSS").map(|kib| kib << 10),
+        anonymous_bytes: status_field(&status, "RssAnon").map(|kib| kib << 10),
         virtual_bytes: status_field(&status, "VmSize").map(|kib| kib << 10),
         threads: status_field(&status, "Threads"),
     }
+}
+
+/// The memory that this process may use: the lowest limit of its cgroups, or the machine's memory.
+pub fn memory_limit_bytes() -> Option<u64> {
+    memory_limit_below(Path::new("/"))
+}
+
+/// Like [`memory_limit_bytes`], with `proc` and `sys` in the directory `root`.
+pub(crate) fn memory_limit_below(root: &Path) -> Option<u64> {
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
+    let mut limits = Vec::from_iter(status_field(&read("proc/meminfo"), "MemTotal").map(|kib| kib << 10));
+    for line in read("proc/self/cgroup").lines() {
+        let Some((controllers, cgroup)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(':')) else {
+            continue;
+        };
+        let files: &[&str] = match controllers {
+            "" => &["memory.max", "memory.high"],
+            _ if controllers.split(',').any(|name| name == "memory") => &["memory.limit_in_bytes"],
+            _ => continue,
+        };
+        // The limits of ancestors apply too. A container without a cgroup namespace has its own cgroup at the root.
+        for ancestor in Path::new(cgroup).ancestors() {
+            let texts =
+                files.iter().map(|file| read(&format!("sys/fs/cgroup/{controllers}{}/{file}", ancestor.display())));
+            limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
+        }
+    }
+    limits.into_iter().min()
 }
 
 /// The number in a line such as `VmRSS:     1234 kB`.

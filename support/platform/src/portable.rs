@@ -42,6 +42,11 @@ pub fn process_status() -> ProcessStatus {
     ProcessStatus::default()
 }
 
+/// Returns no limit, because POSIX has no interface for the size of the memory.
+pub fn memory_limit_bytes() -> Option<u64> {
+    None
+}
+
 /// The number of open file descriptors. The cost grows with that number.
 pub fn open_descriptors() -> Option<u64> {
     Some(fs::read_dir("/dev/fd").ok()?.count() as u64)

@@ -68,3 +68,25 @@ fn linux_reports_memory_and_threads() {
     assert!(status.resident_bytes > Some(0) && status.virtual_bytes >= status.resident_bytes, "{status:?}");
     assert!(status.threads > Some(0), "{status:?}");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn memory_limit_is_the_lowest_of_the_cgroups_and_the_machine() {
+    let limit_with = |cgroups: &str, files: &[(&str, &str)]| {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, format!("{text}\n")).unwrap();
+        };
+        write("proc/meminfo", "MemTotal:       1 kB");
+        write("proc/self/cgroup", cgroups);
+        files.iter().for_each(|(path, text)| write(&format!("sys/fs/cgroup/{path}"), text));
+        crate::linux::memory_limit_below(root.path()).unwrap()
+    };
+    assert_eq!(limit_with("0::/", &[("memory.max", "max")]), 1_024);
+    assert_eq!(limit_with("0::/", &[("memory.max", "500"), ("memory.high", "400")]), 400);
+    assert_eq!(limit_with("0::/pod/app", &[("pod/memory.max", "300"), ("pod/app/memory.max", "max")]), 300);
+    assert_eq!(limit_with("4:memory:/a\n0::/", &[("memory/a/memory.limit_in_bytes", "9223372036854771712")]), 1_024);
+    assert_eq!(limit_with("5:cpu:/\n4:memory:/docker/1", &[("memory/memory.limit_in_bytes", "200")]), 200);
+}

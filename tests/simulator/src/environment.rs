@@ -51,6 +51,10 @@ impl Simulator for SimulatedEnvironment {
         disk::space(clock::current_node().unwrap(), path)
     }
 
+    fn used_memory_percent(&self) -> u64 {
+        clock::current_node().map_or(0, machines::used_memory_percent)
+    }
+
     fn feature_level_limit(&self) -> Option<u32> {
         machines::feature_level_limit(clock::current_node()?)
     }

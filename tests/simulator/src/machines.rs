@@ -61,6 +61,7 @@ struct Machine {
     runtime: Option<(Handle, Duration)>,
     /// The feature level of the installed version, if that is an older one.
     feature_level_limit: Option<u32>,
+    used_memory_percent: u64,
 }
 
 fn machine(node: usize) -> MappedMutexGuard<'static, Machine> {
@@ -83,6 +84,15 @@ pub fn limit_feature_level(node: usize, level: Option<u32>) {
 
 pub(crate) fn feature_level_limit(node: usize) -> Option<u32> {
     machine(node).feature_level_limit
+}
+
+/// Makes a node's process seem to use this much of its memory limit.
+pub fn set_used_memory_percent(node: usize, percent: u64) {
+    machine(node).used_memory_percent = percent;
+}
+
+pub(crate) fn used_memory_percent(node: usize) -> u64 {
+    machine(node).used_memory_percent
 }
 
 /// Starts a process on the machine `node`, whose disk is `data_dir`.
