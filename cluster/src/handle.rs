@@ -30,6 +30,7 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::lease::NodeLeases;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
+use crate::node::memory::MemoryBudget;
 use crate::node::supervisor::Supervisor;
 use crate::recovery::backup::{BackupPauseError, ClusterBackup};
 use crate::replica::RosterReplica;
@@ -110,6 +111,10 @@ impl Cluster {
 
     pub fn config(&self) -> &ClusterNodeConfig {
         &self.inner.context.config
+    }
+
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.config().memory
     }
 
     /// Returns the id of the local node.

@@ -50,6 +50,7 @@ pub use node::config::{ClusterNodeConfig, PresenceConfig};
 pub use node::damage::{DamageStatus, SECOND_CLUSTER_ADVICE};
 pub use node::disk_health::DiskHealth;
 pub use node::disk_space::DiskSpaceMonitor;
+pub use node::memory::{HELD_READER_POLL_INTERVAL, MemoryBudget, MemoryPressure};
 pub use node::supervisor::{NodeFailure, Supervisor};
 pub use node::{meters, tls};
 pub use recovery::{backup, recover, restore};

@@ -12,6 +12,7 @@ mod ordering;
 mod queue;
 pub(crate) mod read;
 pub(crate) mod reader;
+mod remote_inbox;
 mod removals;
 mod response;
 pub(crate) mod serve;
@@ -29,18 +30,22 @@ use rollcall_schema::node::{OrderingPermitId, OrderingPermitRequest};
 use rollcall_schema::roster::ShardPlacement;
 use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
 use rollcall_state::inbox::Inbox;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroups;
+use crate::node::memory::MemoryBudget;
+use crate::node::payload_pool::PayloadPool;
 use crate::transport::peers::PeerClient;
 
 /// How long [`ShardRouter::wait_for_capacity`] sleeps for a shard that the roster does not know yet.
 const UNKNOWN_SHARD_DELAY: Duration = Duration::from_millis(50);
 /// How often a caller that waits for disk space checks whether the shard has moved.
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How much all readers on this node may be fetching from other nodes at a time.
+const MAX_FETCHING_BYTES: usize = 4 << 20;
 /// The connection number that all wills share. The roster's log orders them, so they need not wait for each other. Two in
 /// one batch would wait until the timeout, because both are delivered together.
 const WILL_CONNECTION: u64 = u64::MAX;
@@ -61,11 +66,20 @@ pub struct ShardRouter {
     context: Arc<NodeContext>,
     /// One client per shard, created on first use.
     clients: RwLock<BTreeMap<GroupId, Arc<ShardClient>>>,
+    /// The payloads that were read from other nodes, and are still in use.
+    pub(crate) payloads: PayloadPool,
+    /// One permit for each of [`MAX_FETCHING_BYTES`].
+    fetch_permits: Semaphore,
 }
 
 impl ShardRouter {
     pub(crate) fn new(context: Arc<NodeContext>) -> Arc<Self> {
-        Arc::new(ShardRouter { context, clients: RwLock::default() })
+        Arc::new(ShardRouter {
+            context,
+            clients: RwLock::default(),
+            payloads: PayloadPool::default(),
+            fetch_permits: Semaphore::new(MAX_FETCHING_BYTES),
+        })
     }
 
     fn groups(&self) -> &RaftGroups {
@@ -219,6 +233,29 @@ impl ShardRouter {
             // Check periodically too, because the shard may move to other nodes, or stop needing the low one.
             drop(timeout(PLACEMENT_POLL_INTERVAL, low_nodes.changed()).await);
         }
+    }
+
+    /// Waits until this much may be fetched from another node. Keep the permit until it has arrived.
+    pub(crate) async fn acquire_fetch_permit(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        self.fetch_permits.acquire_many(bytes.min(MAX_FETCHING_BYTES) as u32).await.ok()
+    }
+
+    fn memory(&self) -> &MemoryBudget {
+        &self.context.config.memory
+    }
+
+    fn local_replicas(&self) -> impl Iterator<Item = Arc<ShardReplica>> {
+        self.groups().all().into_iter().filter_map(|group| self.groups().shard(group.group_id))
+    }
+
+    /// Returns the memory of the queued and retained messages on this node.
+    pub fn message_memory_bytes(&self) -> u64 {
+        self.local_replicas().map(|replica| replica.message_memory_bytes()).sum()
+    }
+
+    /// Frees the memory of the messages that are also in files.
+    pub fn evict_saved_messages(&self) {
+        self.local_replicas().for_each(|replica| replica.evict_saved_bodies());
     }
 
     pub(crate) fn rpc_timeout(&self) -> Duration {

@@ -95,6 +95,7 @@ pub fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         internal_inbox_limits: InboxLimits::default(),
         inbox_limits: InboxLimits::default(),
         inbox_memory_bytes: 1 << 20,
+        memory: crate::MemoryBudget::new(1 << 40).into(),
         meters: ClusterMetrics::default(),
         supervisor: Default::default(),
     }

@@ -94,6 +94,11 @@ impl Decoder {
         self.decode_complete(header, buf)
     }
 
+    /// Returns the size of the packet at the front of `buf`, if it has a valid fixed header.
+    pub fn peek_len(&self, buf: &[u8]) -> Option<usize> {
+        FixedHeader::read(buf, self.version).ok()?.map(|header| header.header_len + header.remaining_len)
+    }
+
     /// Reads the header fields of the oversized PUBLISH at the front of `buf`. Returns `None` if they are incomplete.
     ///
     /// # Errors

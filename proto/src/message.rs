@@ -11,8 +11,10 @@ use crate::packet::{PacketId, Publish, QoS, Will};
 use crate::properties::PublishProperties;
 use crate::time::BootTime;
 
-/// A payload of at least this size is shared between its receivers. Copying a smaller one is cheaper.
+/// A stored payload of at least this size is shared between its receivers. Copying a smaller one is cheaper.
 pub const MIN_SHARED_PAYLOAD_BYTES: usize = 4 << 10;
+/// The usual maximum of the read buffer that a received message keeps alive.
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// A published message, without the fields that apply to a single hop: packet id, DUP flag, topic alias and
 /// subscription ids.
@@ -189,6 +191,12 @@ pub struct Delivery {
 }
 
 impl Delivery {
+    /// Returns whether a copy for each subscriber that holds the message would take more memory than its read buffer.
+    #[inline]
+    pub fn is_costly_to_copy(&self) -> bool {
+        self.message.memory_bytes().saturating_mul(Arc::strong_count(&self.message)) >= READ_BUFFER_BYTES
+    }
+
     /// Creates a delivery that is not based on a subscription.
     pub fn unsolicited(message: Arc<Message>, qos: QoS) -> Self {
         Delivery { message, qos, retain: false, dup: false, subscription_ids: SubscriptionIds::None, share: None }

@@ -23,6 +23,7 @@ pub use action::{
     SessionClose, SubscribeRequest, UnsubscribeRequest,
 };
 pub use config::{ClientIdPolicy, KeepAliveGrace, KeepAliveOutOfRange, OverflowPolicy, SessionConfig};
+pub use detach::detach_message;
 pub use outbound::FIRST_GROUP_PACKET_ID;
 
 use crate::packet::{Packet, Version, Will};
@@ -338,6 +339,12 @@ impl Session {
     /// Returns the number of messages that wait for space in the send window.
     pub fn queued(&self) -> usize {
         self.outbound.queued()
+    }
+
+    /// Returns the size of the messages that are queued, or kept for another member of a shared subscription.
+    #[inline]
+    pub fn queued_bytes(&self) -> usize {
+        self.outbound.queued_bytes()
     }
 
     /// Returns the number of QoS 1 and 2 messages that are sent but not acknowledged.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::extract::ApiQuery;
+use super::memory::render_memory_metrics;
 use super::presence::metrics::render_presence_metrics;
 use super::responses::BadRequest;
 use super::shared_groups::metrics::render_shared_group_metrics;
@@ -104,11 +105,17 @@ fn lacks_a_needed_replica(cluster: &Cluster) -> bool {
 )]
 pub(super) async fn get_prometheus_metrics(State(state): State<AdminState>, headers: HeaderMap) -> impl IntoResponse {
     let event_streams = state.max_event_streams.saturating_sub(state.event_stream_permits.available_permits());
+    let counted = super::metrics::without_removed_sinks(&state.metrics.render(), state.cluster().ok());
     let current = super::metrics::render_scrape_time_metrics(state.cluster().ok(), event_streams);
     let (presence, shared_groups) =
         tokio::join!(render_presence_metrics(&state), render_shared_group_metrics(&state, &headers));
     (
         [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
-        state.metrics.render() + &current + &presence + &shared_groups + &render_warning_metrics(&state),
+        counted
+            + &current
+            + &render_memory_metrics(&state)
+            + &presence
+            + &shared_groups
+            + &render_warning_metrics(&state),
     )
 }

@@ -15,6 +15,7 @@ mod events;
 pub mod extract;
 mod health;
 pub mod http;
+mod memory;
 pub mod message;
 mod message_stream;
 mod metrics;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use rollcall_cluster::{Cluster, NodeFailure, NotReadyReason, RaftGroupStatus};
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::roster::{NodeRecord, NodeState};
-use rollcall_sinks::SinkEntry;
 use rollcall_sinks::progress::SinkProgress;
+use rollcall_sinks::{SINKS_SECTION, SinkEntry};
 use rollcall_telemetry::exposition::MetricsText;
 use rollcall_telemetry::{MetricSpec, process, table, traffic};
 
@@ -35,6 +35,17 @@ pub fn render_scrape_time_metrics(cluster: Option<&Cluster>, event_streams: usiz
     traffic::collect(&mut page);
     process::collect(&mut page);
     page.into_text()
+}
+
+/// Leaves the series of sinks that no longer exist out of rendered metrics. The exporter cannot unregister a counter.
+pub fn without_removed_sinks(page: &str, cluster: Option<&Cluster>) -> String {
+    let exists =
+        |sink: &str| cluster.is_some_and(|cluster| cluster.roster().registry_entry(SINKS_SECTION, sink).is_some());
+    let is_kept = |line: &&str| {
+        let label = line.split_once("{sink=\"").and_then(|(_, rest)| rest.split_once('"'));
+        label.is_none_or(|(sink, _)| exists(sink))
+    };
+    page.split_inclusive('\n').filter(is_kept).collect()
 }
 
 fn bool_to_gauge_value(set: bool) -> f64 {

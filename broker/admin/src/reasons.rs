@@ -134,8 +134,10 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         R::TooManyConnections,
         "CONNACK 0x97, 0x9F; 3. While connected: 0x97; closed",
         "a limit was reached: connections of the cluster, the node or a presence group, new connections per second, or sessions of \
-         one client; with `session overflow`, messages that wait for the client; or the client published too fast",
-        "see `rollcall ctl limits`, `rollcall ctl presence groups list`, and the keys `connect_rate`, `rate_limit_action` and `inbox.overflow`",
+         one client; with `session overflow`, messages that wait for the client; or the client published too fast, or its \
+         buffers did not fit into the node's memory",
+        "see `rollcall ctl limits`, `rollcall ctl presence groups list`, and the keys `connect_rate`, `rate_limit_action`, `inbox.overflow` and \
+         `node.max_memory`",
     ),
     explanation_without_detail(
         R::GoAway,

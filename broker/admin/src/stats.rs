@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
+use crate::memory::NodeMemory;
 use crate::problem::Problem;
 use crate::responses::NodeStarting;
 use crate::state::AdminState;
@@ -47,6 +48,8 @@ pub struct ClusterTotals {
     bytes_out_per_second: f64,
     /// The messages that were dropped in the last minute, for any reason.
     dropped_last_minute: u64,
+    /// The memory of each node that reports it, sorted by name.
+    memory: Vec<NodeMemory>,
     /// The nodes that did not respond. Their share is missing from all figures except sessions and subscriptions.
     missing_nodes: Vec<String>,
     /// Whether the responding node has no majority. The numbers of sessions, subscriptions and stored messages are then
@@ -64,6 +67,7 @@ pub(super) struct NodeTotals {
     messages_out_per_second: f64,
     bytes_in_per_second: f64,
     bytes_out_per_second: f64,
+    memory: Option<NodeMemory>,
 }
 
 /// The latest totals of a large cluster, and when they were computed.
@@ -82,6 +86,7 @@ impl NodeTotals {
             messages_out_per_second: messages_sent,
             bytes_in_per_second: bytes_received,
             bytes_out_per_second: bytes_sent,
+            memory: NodeMemory::measure(state),
         })
     }
 }
@@ -99,6 +104,8 @@ impl ClusterTotals {
         let session_sum = |field: fn(&SessionCounts) -> u64| sessions.values().map(field).sum();
         let sum = |field: fn(&NodeTotals) -> u64| nodes.responses.iter().map(field).sum();
         let rate = |field: fn(&NodeTotals) -> f64| round_to_tenths(nodes.responses.iter().map(field).sum());
+        let mut memory: Vec<_> = nodes.responses.iter().filter_map(|node| node.memory.clone()).collect();
+        memory.sort_by(|a, b| a.node.cmp(&b.node));
         Ok(ClusterTotals {
             online: session_sum(|counts| counts.online),
             offline: session_sum(|counts| counts.total - counts.online),
@@ -110,6 +117,7 @@ impl ClusterTotals {
             bytes_in_per_second: rate(|node| node.bytes_in_per_second),
             bytes_out_per_second: rate(|node| node.bytes_out_per_second),
             dropped_last_minute: sum(|node| node.dropped_last_minute),
+            memory,
             missing_nodes: nodes.missing_nodes,
             stale: !cluster.status().has_current_roster(),
         })

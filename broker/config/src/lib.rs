@@ -13,6 +13,7 @@ mod key;
 mod limits;
 mod listener_defaults;
 mod listing;
+mod memory_defaults;
 mod open_listeners;
 mod reference;
 mod reload;

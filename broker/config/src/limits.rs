@@ -66,6 +66,12 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
                   `rollcall ctl top clients --by dropped`, a health warning and the log",
     },
     LimitEffect {
+        keys: &["node.max_memory"],
+        effect: "Near it, the node reads less ahead, then holds back or disconnects its largest users, and last refuses \
+                 connections.",
+        signals: "`rollcall_memory_pressure`, `rollcall_memory_disconnects_total`; alert `RollcallMemoryLow`",
+    },
+    LimitEffect {
         keys: &["inbox.max_memory"],
         effect: "The oldest messages spill to disk.",
         signals: "`rollcall_inbox_spilled_total`",

@@ -36,6 +36,6 @@ pub(super) fn default_override(assignments: &[Assignment], listener: &str, key: 
 }
 
 /// Returns the value assigned to `key` by the source with the highest precedence.
-fn last_value<'a>(assignments: &'a [Assignment], key: &str) -> Option<&'a RawValue> {
+pub(super) fn last_value<'a>(assignments: &'a [Assignment], key: &str) -> Option<&'a RawValue> {
     assignments.iter().rfind(|assignment| assignment.key == key).map(|assignment| &assignment.raw)
 }

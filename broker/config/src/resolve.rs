@@ -11,7 +11,7 @@ use super::sections::Config;
 use super::source::{Assignment, ConfigSources, ValueOrigin};
 use super::table::{LISTENERS_SECTION, NAMED_SECTIONS, find_key, keys, split_named_key};
 use super::value_type::{InvalidValue, RawValue, ValueType};
-use super::{listener_defaults, validation};
+use super::{listener_defaults, memory_defaults, validation};
 
 /// The listener that exists if none is configured.
 const DEFAULT_LISTENER: &str = "tcp";
@@ -147,7 +147,8 @@ fn default_settings(assignments: &[Assignment]) -> SettingsByName {
     };
     for key in keys() {
         let Some((section, _, rest)) = split_named_key(&key.name) else {
-            insert(key.name.clone(), key, key.default);
+            let default = memory_defaults::default_override(assignments, key);
+            insert(key.name.clone(), key, default.as_deref().unwrap_or(key.default));
             continue;
         };
         for instance in instance_names(section, assignments) {

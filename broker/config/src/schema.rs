@@ -101,6 +101,7 @@ fn value_schema(value_type: ValueType) -> Value {
             json!({ "type": "array", "items": { "type": "string", "pattern": "^[0-9]+ *(ms|s|m|h|d)$" } })
         }
         ValueType::Size { .. } => json!({ "type": "string", "pattern": "^[0-9]+ *(B|KiB|MiB|GiB)$" }),
+        ValueType::AutoSize { .. } => json!({ "type": "string", "pattern": "^([0-9]+ *(B|KiB|MiB|GiB)|auto)$" }),
         ValueType::SizeLimit { .. } => json!({ "type": "string", "pattern": "^([0-9]+ *(B|KiB|MiB|GiB)|unlimited)$" }),
         ValueType::Choice(words) => json!({ "enum": words }),
         ValueType::Choices(words) => json!({ "type": "array", "items": { "enum": words } }),

@@ -38,6 +38,7 @@ fn sample_value(key: &KeySpec) -> &str {
         ValueType::OptionalName | ValueType::OptionalText | ValueType::OptionalLines | ValueType::Texts => "rack-7",
         ValueType::Limit { .. } | ValueType::AutoInteger { .. } => "100",
         ValueType::SizeLimit { .. } => "100KiB",
+        ValueType::AutoSize { .. } => "2GiB",
         ValueType::DurationLimit { .. } => "7d",
         _ => key.default,
     }
@@ -369,4 +370,15 @@ fn common_keys_have_current_names() {
     for (name, _) in reference::COMMON_KEYS {
         assert!(table::keys().any(|key| key.name == name), "there is no key {name}");
     }
+}
+
+#[test]
+fn memory_for_messages_follows_the_nodes_memory_unless_it_is_set() {
+    let message_memory_mib = |set: &[&str]| {
+        let sources = ConfigSources { set: set.iter().map(ToString::to_string).collect(), ..ConfigSources::default() };
+        EffectiveConfig::load(&sources).unwrap().config.inbox.max_memory >> 20
+    };
+    assert_eq!(message_memory_mib(&["node.max_memory=512MiB"]), 128);
+    assert_eq!(message_memory_mib(&["node.max_memory=8GiB"]), 256);
+    assert_eq!(message_memory_mib(&["node.max_memory=512MiB", "inbox.memory=256MiB"]), 256);
 }

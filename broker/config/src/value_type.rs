@@ -89,6 +89,11 @@ pub enum ValueType {
         min: u64,
         max: u64,
     },
+    /// A size with a range in bytes, or `"auto"`.
+    AutoSize {
+        min: u64,
+        max: u64,
+    },
     /// One of these words.
     Choice(&'static [&'static str]),
     /// A list of some of these words. Their order matters.
@@ -169,7 +174,7 @@ impl ValueType {
                 (_, Some("false")) => Ok(Some(Value::Boolean(false))),
                 _ => Err(InvalidValue),
             },
-            ValueType::AutoInteger { .. } if text == Some("auto") => Ok(None),
+            ValueType::AutoInteger { .. } | ValueType::AutoSize { .. } if text == Some("auto") => Ok(None),
             ValueType::Integer { min, max } | ValueType::AutoInteger { min, max } => {
                 validate_integer(raw, min, max).map(Some)
             }
@@ -187,7 +192,7 @@ impl ValueType {
                 let durations = validate_list(raw, |t| is_duration_in_range(t, min, max))?;
                 if durations.as_array().is_some_and(Vec::is_empty) { Err(InvalidValue) } else { Ok(Some(durations)) }
             }
-            ValueType::Size { min, max } | ValueType::SizeLimit { min, max } => {
+            ValueType::Size { min, max } | ValueType::AutoSize { min, max } | ValueType::SizeLimit { min, max } => {
                 string_if(text, |t| parse_size(t).is_some_and(|s| (min..=max).contains(&s)))
             }
             ValueType::Choice(words) => string_if(text, |t| words.contains(&t)),
@@ -211,9 +216,10 @@ impl ValueType {
     /// bytes, and a duration the serialized form of [`Duration`].
     pub(super) fn to_serde_value(self, value: &Value) -> Value {
         let converted = match (self, value) {
-            (ValueType::Size { .. } | ValueType::SizeLimit { .. }, Value::String(text)) => {
-                parse_size(text).and_then(|bytes| Value::try_from(bytes).ok())
-            }
+            (
+                ValueType::Size { .. } | ValueType::AutoSize { .. } | ValueType::SizeLimit { .. },
+                Value::String(text),
+            ) => parse_size(text).and_then(|bytes| Value::try_from(bytes).ok()),
             (
                 ValueType::Duration { .. }
                 | ValueType::DurationLimit { .. }
@@ -282,6 +288,7 @@ impl ValueType {
             ValueType::SizeLimit { min, .. } => {
                 format!("a size from {} (units: B, KiB, MiB, GiB), or \"unlimited\"", format_size(min))
             }
+            ValueType::AutoSize { min, max } => format!("{}, or \"auto\"", size(min, max).describe_allowed()),
             ValueType::Choice(words) => words.join(" or "),
             ValueType::Choices(words) => format!("a list of {} (text: separated by commas)", words.join(", ")),
             ValueType::OptionalText => "printable text; empty: not set".into(),
@@ -320,6 +327,7 @@ impl ValueType {
             ValueType::Durations { min, max } => format!("list of {}–{}", format_ms(min), format_ms(max)),
             ValueType::Size { min, max } => format!("{}–{}", format_size(min), format_size(max)),
             ValueType::SizeLimit { min, .. } => format!("≥{}, `unlimited`", format_size(min)),
+            ValueType::AutoSize { min, max } => format!("{}–{}, `auto`", format_size(min), format_size(max)),
             ValueType::Choice(words) => quoted(words),
             ValueType::Choices(words) => format!("list of {}", quoted(words)),
             ValueType::OptionalText | ValueType::OptionalLines => "text".into(),
@@ -344,7 +352,7 @@ impl ValueType {
             | ValueType::OptionalAddress
             | ValueType::OptionalUrl
             | ValueType::OptionalPath => Some(""),
-            ValueType::AutoInteger { .. } => Some("auto"),
+            ValueType::AutoInteger { .. } | ValueType::AutoSize { .. } => Some("auto"),
             ValueType::DurationOrNever { .. } => Some("never"),
             ValueType::Limit { .. } | ValueType::SizeLimit { .. } | ValueType::DurationLimit { .. } => {
                 Some("unlimited")

@@ -5,7 +5,7 @@
 //! has room, so TCP applies backpressure to a client that floods, and it writes all output of a turn in one
 //! call. An idle connection holds no buffers. At the log level `debug`, the task runs in a span (see `span`).
 //!
-//! [`Connection`] has the transport, and decides what happens when: in this file, `wait`, `input`, `connect` and `close`.
+//! [`Connection`] has the transport, and decides what happens when: in this file, `wait`, `input`, `memory`, `connect` and `close`.
 //! Everything else belongs to a part that owns its state, and that is given only the other parts that it needs:
 //!
 //! - `ClientState` (`client`): the session, the permissions and the requests to the cluster
@@ -39,6 +39,7 @@ mod inbox_progress;
 mod inherited;
 mod input;
 mod lazy_queue;
+mod memory;
 mod publish;
 mod publish_queue;
 pub mod reader;
@@ -80,6 +81,7 @@ use crate::listener::handshake::AcceptedConnection;
 use crate::listener::open_sockets::OpenSocketGuard;
 use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::{Transport, TransportReady};
+use crate::memory::MemoryGovernor;
 use crate::monitoring::NodeMonitoring;
 use crate::plugin::{Dialect, LoopDetector, StatusFormat};
 use crate::router::Router;
@@ -104,6 +106,7 @@ pub struct ListenerContext {
     pub cluster: Cluster,
     pub router: Arc<Router>,
     pub monitoring: Arc<NodeMonitoring>,
+    pub memory: Arc<MemoryGovernor>,
     pub access: ListenerAccessControl,
     /// The proxies that may give the client's address in each HTTP request.
     pub forwarding_proxies: ForwardingProxies,
@@ -164,12 +167,15 @@ pub struct Connection {
     connect_state: Option<Box<ConnectState>>,
     /// Set when the session is claimed.
     service_period: Option<ServicePeriod>,
-    /// Receives the messages taken from the mailbox. Empty between turns.
-    mailbox_buffer: VecDeque<Delivery>,
+    /// Receives the messages taken from the mailbox. Empty between turns, and absent until the first.
+    #[allow(clippy::box_collection)]
+    mailbox_buffer: Option<Box<VecDeque<Delivery>>>,
     /// The deadline to which the timer is armed.
     timer_deadline: BootTime,
     /// The wake source that [`Self::wait_for_wakeup`] polls first.
     next_wake_source: u8,
+    /// Whether the [`MemoryGovernor`] knows of this connection.
+    has_reported_buffers: bool,
 }
 
 /// The part of a connection's state that is freed once its session is online.
@@ -241,9 +247,10 @@ impl Connection {
             deliveries: DeliveryState::default(),
             connect_state: Some(Box::new(connect_state)),
             service_period: None,
-            mailbox_buffer: VecDeque::new(),
+            mailbox_buffer: None,
             timer_deadline: TIMER_UNSET,
             next_wake_source: 0,
+            has_reported_buffers: false,
             client: ClientState::new(listener, connection_number, peername, certificate, accepted_at),
         }
     }
@@ -281,7 +288,7 @@ impl Connection {
         // A redirected client reconnects as soon as it gets the DISCONNECT, so that is flushed only after the session
         // is released.
         if close.as_ref().is_none_or(|close| close.reason != DisconnectReason::GoAway)
-            && let Some(congested) = self.framed.flush(self.client.listener.write_buffer_bytes)
+            && let Some(congested) = self.framed.flush(self.max_unsent_bytes())
         {
             self.client.session.set_congested(congested, boottime());
         }
@@ -291,6 +298,7 @@ impl Connection {
         if self.deliveries.retained.holds_input() && self.deliveries.is_waiting_for_client(&self.client, &self.framed) {
             self.deliveries.retained.release_input();
         }
+        self.report_buffers();
         self.update_keep_alive();
         let close = self.handle_actions();
         self.trim();
@@ -466,6 +474,9 @@ impl Connection {
     /// Delivers the messages in the mailbox and handles its close, reauthorization and recording requests. Messages
     /// stay in the mailbox until the session is online.
     fn process_mailbox(&mut self) -> Option<Box<SessionClose>> {
+        if self.client.mailbox.take_out_of_memory() && self.has_reported_buffers {
+            self.close_for_memory();
+        }
         let online = self.client.session.is_online();
         if self.client.mailbox.take_recording_started() {
             self.refresh_recordings();
@@ -474,23 +485,21 @@ impl Connection {
             self.deliveries.sync_group_memberships(&self.client);
         }
         let takes_messages = online && !self.client.authorization.has_pending_deliveries();
-        let close_request = if takes_messages {
-            self.client.mailbox.take(&mut self.mailbox_buffer)
-        } else {
-            self.client.mailbox.close_request()
-        };
+        let mut taken = self.mailbox_buffer.as_deref_mut().map(std::mem::take).unwrap_or_default();
+        let close_request =
+            if takes_messages { self.client.mailbox.take(&mut taken) } else { self.client.mailbox.close_request() };
         self.client.charge_mailbox_drops();
-        if self.mailbox_buffer.len() > 1 {
-            self.framed.reserve(self.mailbox_buffer.iter().map(|delivery| &*delivery.message));
+        if taken.len() > 1 {
+            self.framed.reserve(taken.iter());
         }
         let now = boottime();
         let mut close = None;
-        while let Some(delivery) = self.mailbox_buffer.pop_front() {
+        while let Some(delivery) = taken.pop_front() {
             self.deliveries.deliver(&mut self.client, delivery, now);
             close = close.or_else(|| self.handle_actions());
         }
-        if self.mailbox_buffer.capacity() > MAX_KEPT_MAILBOX_CAPACITY {
-            self.mailbox_buffer = VecDeque::new();
+        if (1..=MAX_KEPT_MAILBOX_CAPACITY).contains(&taken.capacity()) {
+            **self.mailbox_buffer.get_or_insert_default() = taken;
         }
         if let Some(request) = close_request {
             if !(online && request.is_graceful()) {
@@ -505,7 +514,10 @@ impl Connection {
 
     fn write_publish(&mut self, outgoing: &OutgoingPublish) {
         self.client.listener.meters.delivery_latency.on_delivery(&outgoing.delivery.message);
-        if let Err(error) = self.framed.write_publish(outgoing, self.client.session.version()) {
+        let Delivery { message, qos, retain, .. } = &outgoing.delivery;
+        let is_from_inbox = self.deliveries.inbox.is_some() && *qos != QoS::AtMostOnce;
+        let is_stored = is_from_inbox || (*retain && message.retained_index == 0);
+        if let Err(error) = self.framed.write_publish(outgoing, is_stored, self.client.session.version()) {
             let client_id = self.client.session.client_id();
             let topic = &outgoing.delivery.message.topic;
             tracing::error!(%client_id, peername = %self.client.peername, %topic, %error, "failed to encode PUBLISH");

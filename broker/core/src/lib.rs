@@ -14,6 +14,7 @@ pub mod accounting;
 pub mod connection;
 pub mod events;
 pub mod listener;
+pub mod memory;
 pub mod monitoring;
 pub mod node;
 pub mod node_query;

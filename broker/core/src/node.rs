@@ -31,6 +31,7 @@ use crate::listener::failures::HandshakeFailureReporter;
 use crate::listener::handshake::ListenerHandshake;
 use crate::listener::transport::forwarded::ForwardingProxies;
 use crate::listener::transport::tls::TlsIdentity;
+use crate::memory::MemoryGovernor;
 use crate::monitoring::NodeMonitoring;
 use crate::plugin::Plugins;
 use crate::router::Router;
@@ -49,6 +50,7 @@ pub struct BrokerNode {
     pub monitoring: Arc<NodeMonitoring>,
     pub directory: Arc<AccessDirectory>,
     meters: Arc<BrokerMeters>,
+    memory: Arc<MemoryGovernor>,
     /// The current settings of each listener, by its name.
     listeners: BTreeMap<String, Arc<ArcSwap<ListenerSettings>>>,
     /// The bound address of each listener, by its name.
@@ -90,6 +92,7 @@ impl BrokerNode {
             cluster: self.cluster.clone(),
             router: self.router.clone(),
             monitoring: self.monitoring.clone(),
+            memory: self.memory.clone(),
             access: ListenerAccessControl::new(
                 &config.access,
                 name,

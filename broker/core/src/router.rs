@@ -115,6 +115,15 @@ impl Router {
         self.connections.iter().map(|entry| *entry.key()).collect()
     }
 
+    pub fn route_cache_bytes(&self) -> u64 {
+        self.route_cache.size_bytes()
+    }
+
+    /// Frees a part of the cached routes, unless they take little of the node's memory.
+    pub(crate) fn shrink_route_cache(&self) {
+        self.route_cache.shrink(self.cluster.memory().max_bytes());
+    }
+
     /// Frees the cached routes of departed clients even if nothing is published. Never returns.
     pub async fn trim_route_cache(self: Arc<Self>) {
         loop {

@@ -4617,7 +4617,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, from the most severe to the least.
          * @enum {string}
          */
-        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
+        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -5041,6 +5041,8 @@ export interface components {
              * @description The messages that were dropped in the last minute, for any reason.
              */
             dropped_last_minute: number;
+            /** @description The memory of each node that reports it, sorted by name. */
+            memory: components["schemas"]["NodeMemory"][];
             /**
              * Format: double
              * @description Messages received from clients. Like the other rates, it is the mean over the last 5 to 10 seconds.
@@ -6129,6 +6131,46 @@ export interface components {
             seq: number;
             /** @description Whether the responding node has no majority. The states and connections are then those from before. */
             stale: boolean;
+        };
+        /** @description The memory of one node, in bytes. `used` is measured, and the fields after it are estimates that add up to it. */
+        NodeMemory: {
+            /**
+             * Format: int64
+             * @description Messages on their way from and to clients. It is too high if many clients wait for the same ones.
+             */
+            client_buffers: number;
+            /**
+             * Format: int64
+             * @description `node.max_memory`, as set or detected.
+             */
+            limit: number;
+            /** @description The name of the node. */
+            node: string;
+            /**
+             * Format: int64
+             * @description Replication, TLS, sinks, smaller caches, and what the allocator has not returned yet.
+             */
+            other: number;
+            /**
+             * Format: int64
+             * @description The subscribers of recent topics.
+             */
+            route_cache: number;
+            /**
+             * Format: int64
+             * @description The sessions of the cluster, and the connections of this node.
+             */
+            sessions: number;
+            /**
+             * Format: int64
+             * @description Queued and retained messages, with their index.
+             */
+            stored_messages: number;
+            /**
+             * Format: int64
+             * @description The resident memory, without the program and other files.
+             */
+            used: number;
         };
         /**
          * @description Whether a node serves clients.

@@ -20,6 +20,10 @@ pub struct BrokerMeters {
     pub held_shard: Counter,
     /// Publishes delayed because a disk was almost full.
     pub held_disk: Counter,
+    /// Reads after which a client was paused, because memory was short.
+    pub held_memory: Counter,
+    /// Connections that were closed to free their buffers.
+    pub memory_disconnects: Counter,
     /// Messages in memory for connected clients.
     pub queued: Gauge,
     /// Messages sent to other nodes.
@@ -83,6 +87,8 @@ impl BrokerMeters {
             held_link: table::PUBLISHES_HELD.counter(&["link_full"]),
             held_shard: table::PUBLISHES_HELD.counter(&["shard_busy"]),
             held_disk: table::PUBLISHES_HELD.counter(&["disk_low"]),
+            held_memory: table::PUBLISHES_HELD.counter(&["memory_low"]),
+            memory_disconnects: table::MEMORY_DISCONNECTS.counter(&[]),
             queued: table::QUEUED_MESSAGES.gauge(&[]),
             forwarded: table::MESSAGES_FORWARDED.counter(&[]),
             reassigned: table::MESSAGES_PASSED_ON.counter(&[]),

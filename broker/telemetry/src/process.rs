@@ -50,6 +50,13 @@ fn open_file_limit() -> Option<u64> {
 pub static START_TIME_SECS: LazyLock<f64> =
     LazyLock::new(|| SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64());
 
+/// Makes the allocator return its free pages to the system. By itself, it does that only after a delay, and while it is used.
+#[expect(unsafe_code, reason = "the crate `mimalloc` does not wrap this function")]
+pub fn release_free_memory() {
+    // SAFETY: any thread may call it at any time.
+    unsafe { libmimalloc_sys::mi_collect(true) };
+}
+
 /// Returns the allocator's current and peak committed bytes.
 fn allocator_stats() -> Option<(u64, u64)> {
     let stats = MiMalloc::stats_json().ok()?;

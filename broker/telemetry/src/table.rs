@@ -66,7 +66,9 @@ const HANDSHAKE_REASON_LABEL: LabelSpec = label(
 );
 const WARNING_KIND_LABEL: LabelSpec = label("about", LabelValues::Dynamic("[health conditions](health.md)"));
 const HOLD_REASON_LABEL: LabelSpec =
-    label("reason", LabelValues::Fixed(&["lease", "link_full", "shard_busy", "disk_low"]));
+    label("reason", LabelValues::Fixed(&["lease", "link_full", "shard_busy", "disk_low", "memory_low"]));
+const MEMORY_PURPOSE_LABEL: LabelSpec =
+    label("purpose", LabelValues::Fixed(&["stored_messages", "route_cache", "sessions", "client_buffers", "other"]));
 
 /// Buckets for latencies, from a fraction of a millisecond up to the longest timeouts.
 const LATENCY_HISTOGRAM: MetricKind = MetricKind::Histogram(&[
@@ -109,6 +111,13 @@ table! {
         "Folders in `set-aside/` that were deleted because the disk was almost full.";
     LOG_LINES_DROPPED: "rollcall_log_lines_dropped_total", Counter, "lines", [],
         "Log lines that could not be written to standard error, or were dropped while 1 MiB of them waited for its reader.";
+    MEMORY_LIMIT: "rollcall_memory_limit_bytes", Gauge, "bytes", [], "`node.max_memory`, as set or detected.";
+    MEMORY_USED: "rollcall_memory_used_bytes", Gauge, "bytes", [MEMORY_PURPOSE_LABEL],
+        "Memory that counts against the limit. The sum is measured, and its division is estimated.";
+    MEMORY_PRESSURE: "rollcall_memory_pressure", Gauge, "", [],
+        "0: normal. 1: caches shrink. 2: the largest users are held back. 3: connections are refused.";
+    MEMORY_DISCONNECTS: "rollcall_memory_disconnects_total", Counter, "connections", [],
+        "Connections that were closed to free their buffers.";
     DISK_FREE: "rollcall_disk_free_bytes", Gauge, "bytes", [], "Free space on the data disk.";
     DISK_RESERVE: "rollcall_disk_reserve_bytes", Gauge, "bytes", [],
         "Space that must stay free: `disk.reserve`, or a quarter of a small disk. Below it, the node stores \
@@ -133,7 +142,7 @@ table! {
         "Open connections, including those that have not sent CONNECT yet.";
     ACCEPTED_SOCKETS: "rollcall_accepted_sockets_total", Counter, "sockets", [LISTENER_LABEL], "Accepted connections.";
     REFUSED_SOCKETS: "rollcall_refused_sockets_total", Counter, "sockets", [LISTENER_LABEL],
-        "Connections closed before MQTT began: the listener was full, or TLS, WebSocket or the PROXY protocol \
+        "Connections closed before MQTT began: the listener or the memory was full, or TLS, WebSocket or the PROXY protocol \
         failed.";
     HANDSHAKE_FAILURES: "rollcall_handshake_failures_total", Counter, "sockets", [LISTENER_LABEL, HANDSHAKE_REASON_LABEL],
         "Failed PROXY, TLS and WebSocket handshakes, and those that the listener does not expect. Health checks count \
@@ -194,7 +203,8 @@ table! {
         `publisher_closed`: unacknowledged, and still held back when the publisher's connection ended.";
     PUBLISHES_HELD: "rollcall_publishes_held_total", Counter, "times", [HOLD_REASON_LABEL],
         "Publishes delayed by backpressure. `lease`: no contact with a majority. `link_full`: a slow node. \
-        `shard_busy`: a slow shard. `disk_low`: free space below `disk.reserve`.";
+        `shard_busy`: a slow shard. `disk_low`: free space below `disk.reserve`. `memory_low`: near \
+        `node.max_memory`.";
     QUEUED_MESSAGES: "rollcall_queued_messages", Gauge, "messages", [],
         "Messages queued in memory for connected clients that read too slowly.";
     MESSAGES_FORWARDED: "rollcall_messages_forwarded_total", Counter, "messages", [], "Messages sent to other nodes.";

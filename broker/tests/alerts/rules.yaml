@@ -156,6 +156,23 @@ tests:
               runbook: docs/runbooks.md#rollcalldiskfailed
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskfailed
 
+  - name: one node is short of memory again and again, and another only once
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_memory_pressure{job="r",instance="a"}', values: "0 2 1 3 1 2" }
+      - { series: 'rollcall_memory_pressure{job="r",instance="b"}', values: "1 3 1 1 1 1" }
+    alert_rule_test:
+      - { alertname: RollcallMemoryLow, eval_time: 3m, exp_alerts: [] }
+      - alertname: RollcallMemoryLow
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { instance: a, job: r, severity: warning }
+            exp_annotations:
+              summary: a is short of memory
+              description: It holds back its largest users, and may disconnect them and refuse new connections.
+              runbook: docs/runbooks.md#rollcallmemorylow
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallmemorylow
+
   - name: a disk has less free than its reserve
     interval: 1m
     input_series:

@@ -75,6 +75,7 @@ mod large_messages;
 mod listener_access;
 mod logins;
 mod membership;
+mod memory_budget;
 mod memory_limits;
 mod message_streams;
 mod metrics;

@@ -97,6 +97,11 @@ fn one_almost_full_disk_stops_no_publisher() {
 }
 
 #[test]
+fn nodes_without_memory_hold_clients_back_and_recover() {
+    run_procedures("exhaust-memory,grow-to-five,exhaust-memory", 0).unwrap();
+}
+
+#[test]
 fn same_seed_gives_same_history() {
     assert_eq!(run_in_subprocess(RunKind::Faults, 1).unwrap(), run_in_subprocess(RunKind::Faults, 1).unwrap());
 }

@@ -37,6 +37,8 @@ const SEEDS_PER_SLOW_AUTHORIZER: u64 = 5;
 const FAULT_PHASE: Duration = Duration::from_secs(8);
 /// Long enough for a node to be declared down.
 const MAX_FAULT_DURATION: Duration = Duration::from_secs(14);
+/// With this `node.max_memory`, a few messages are a large share of it. How much is in use is simulated.
+const NODE_MEMORY_BYTES: u64 = 512 << 10;
 const LOAD_DIVISOR: usize = 6;
 /// Each seed picks one value for each of these keys. The last one is usually the default.
 const LIMIT_CHOICES: [(&str, &[&str]); 10] = [
@@ -125,6 +127,7 @@ impl SeedPlan {
     pub fn shrink_limits(&self, config: &mut Config) {
         config.cluster.snapshot_threshold = self.snapshot_threshold_bytes;
         config.inbox.max_memory = self.inbox_memory_bytes;
+        config.node.max_memory = Some(NODE_MEMORY_BYTES);
         if !self.fills_disks() {
             config.disk.reserve = self.disk_reserve_bytes;
         }

@@ -7,6 +7,7 @@
 mod certificates;
 mod disturbance;
 mod low_disk;
+mod low_memory;
 mod messages;
 mod nodes;
 mod recovery;

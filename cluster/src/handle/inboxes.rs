@@ -16,7 +16,7 @@ use rollcall_util::clock::{boottime, wall_ms};
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::shard::nonce::nonce_for;
-use crate::shard::reader::InboxLocator;
+use crate::shard::read::InboxLocator;
 use crate::shard::{InboxDepth, InboxReader, RetainedReadPoint, ShardResponseFuture, ShardRouter};
 
 /// The queues of persistent sessions, in whichever shard they are.

@@ -14,11 +14,14 @@ use tokio::time::{sleep, timeout};
 use super::inboxes::remaining_lifetime_ms;
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
+use crate::node::payload_pool::PayloadPool;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::shard::{ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardRouter};
 
 /// How long a failed read of retained messages waits before it returns, so that callers can retry in a loop.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A page from another node counts as at least this large until it has arrived, because one message may exceed its limit.
+const ASSUMED_PAGE_BYTES: usize = 128 << 10;
 
 /// The retained messages of all shards.
 pub struct RetainedStore {
@@ -145,7 +148,8 @@ impl RetainedStore {
             before_mark: before.unwrap_or_default(),
             max_bytes: limit.bytes as u64,
         };
-        self.read_retained_from_replicas(request).await.map(decode_retained_page)
+        let _permit = self.shards.acquire_fetch_permit(limit.bytes.max(ASSUMED_PAGE_BYTES)).await;
+        Ok(decode_retained_page(self.read_retained_from_replicas(request).await?, &self.shards.payloads))
     }
 
     /// Sends the request to the shard's replicas in turn, and returns the first response.
@@ -161,10 +165,11 @@ impl RetainedStore {
     }
 }
 
-fn decode_retained_page(chunk: RetainedChunk) -> RetainedMessagePage {
+fn decode_retained_page(chunk: RetainedChunk, payloads: &PayloadPool) -> RetainedMessagePage {
     let now = boottime();
     let messages = chunk.messages.into_iter().filter_map(|retained| {
-        from_wire(retained.message?, message::expires_at(retained.expires_in_ms, now)).map(Arc::new)
+        let message = from_wire(retained.message?, message::expires_at(retained.expires_in_ms, now))?;
+        Some(Arc::new(payloads.share(message)))
     });
     RetainedMessagePage { messages: messages.collect(), lost_topics: chunk.lost_topics, next: chunk.next_cursor }
 }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_schema::roster::{ConnectionLimits, NodePresenceConfig, PresenceSettings};
@@ -10,6 +11,7 @@ use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::shared_group::SharedGroupDefaults;
 
+use crate::node::memory::MemoryBudget;
 use crate::node::meters::ClusterMetrics;
 use crate::node::supervisor::Supervisor;
 use crate::node::tls::NodeTlsConfig;
@@ -107,6 +109,8 @@ pub struct ClusterNodeConfig {
     pub retained_limits: RetainedLimits,
     /// `inbox.max_memory`: how much memory message bodies may take before they are spilled to disk.
     pub inbox_memory_bytes: u64,
+    /// `node.max_memory`, and how close the node is to it.
+    pub memory: Arc<MemoryBudget>,
     pub meters: ClusterMetrics,
     pub supervisor: Supervisor,
 }

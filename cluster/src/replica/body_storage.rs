@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::next_tick;
 use crate::node::disk_space::{DiskSpaceMonitor, log_segment_bytes};
+use crate::node::payload_pool::PayloadPool;
 
 /// A segment of the log, or the growth of a log between two snapshots, fills this many files.
 const FILES_PER_SEGMENT: u64 = 4;
@@ -29,6 +30,8 @@ pub(crate) struct BodyStorage {
     pub files_released: Notify,
     /// Notified when a read may have found a damaged file.
     pub damage_found: Notify,
+    /// The payloads that were read from the files, and are still in use.
+    pub payloads: PayloadPool,
     format: DataFormat,
     log: RaftLog,
     /// `cluster.snapshot_threshold`
@@ -46,7 +49,17 @@ impl BodyStorage {
     ) -> Arc<Self> {
         let files_released = Notify::new();
         let damage_found = Notify::new();
-        Arc::new(BodyStorage { store, disk, evicted, files_released, damage_found, format, log, snapshot_after_bytes })
+        Arc::new(BodyStorage {
+            store,
+            disk,
+            evicted,
+            files_released,
+            damage_found,
+            payloads: PayloadPool::default(),
+            format,
+            log,
+            snapshot_after_bytes,
+        })
     }
 
     /// Returns whether snapshots refer to the files, as in data format 2. Until then they contain all bodies, and the files

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rollcall_proto::message::{Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
-use rollcall_schema::ids::{Epoch, LogIndex, LogTime};
+use rollcall_schema::ids::{Epoch, GroupId, LogIndex, LogTime};
 use rollcall_state::inbox::{BodyRef, QueuedMessage, RetainedItem};
 use rollcall_state::message::{self, QueueStamp};
 use rollcall_util::clock::boottime;
@@ -19,6 +19,16 @@ use crate::transport::peers::MAX_BATCH_BYTES;
 
 /// How many times a read is attempted if spilled bodies keep being removed during it.
 const MAX_READ_ATTEMPTS: u32 = 5;
+
+/// Identifies one incarnation of a session's inbox.
+#[derive(Debug, Clone)]
+pub(crate) struct InboxLocator {
+    pub shard: GroupId,
+    pub client_id: Arc<str>,
+    pub incarnation: Epoch,
+    /// The log index at which the inbox was opened. A replica must have applied it before it is read.
+    pub index: LogIndex,
+}
 
 /// A message from an inbox, ready to be sent to the client.
 #[derive(Debug, Clone)]
@@ -32,6 +42,11 @@ pub struct InboxMessage {
     /// `None` if the client has received this QoS 2 message already, and only its PUBREL is due.
     pub message: Option<Arc<Message>>,
     pub stamp: QueueStamp,
+}
+
+/// Returns the size of the topics, properties and payloads of these messages.
+pub(super) fn content_bytes(messages: &[InboxMessage]) -> usize {
+    messages.iter().filter_map(|queued| queued.message.as_deref()).map(Message::content_len).sum()
 }
 
 /// The backlog of an inbox.
@@ -110,7 +125,7 @@ impl ShardReplica {
             let later = (inbox.next_position() - 1).saturating_sub(after);
             (inbox.incarnation(), later.min(inbox.len() as u64), inbox.bytes(), inbox.dropped_count())
         };
-        let (oldest, _) = self.read_inbox(client_id, incarnation, after, 1).ok()?;
+        let (oldest, _) = self.read_inbox(client_id, incarnation, after, ReadLimit { messages: 1, bytes: 0 }).ok()?;
         Some(InboxDepth {
             messages,
             bytes,
@@ -119,8 +134,18 @@ impl ShardReplica {
         })
     }
 
-    /// Returns up to `limit` messages after the position `after`, and whether some were left out to limit the total
-    /// size. The messages end before one whose file is damaged, and its repair wakes the reader.
+    /// Returns the size of the first message after the position `after` without reading it, or 0 if there is none.
+    pub(crate) fn next_message_bytes(&self, client_id: &str, incarnation: Epoch, after: u64) -> usize {
+        let shard = self.shard();
+        match shard.read_inbox(client_id, incarnation, after, 1).pop().and_then(|next| next.body) {
+            Some(BodyRef::Memory(bytes)) => bytes.len(),
+            Some(BodyRef::Spilled(id)) => shard.bodies().sizes_in(id..id + 1).map(|(_, bytes)| bytes).sum(),
+            None => 0,
+        }
+    }
+
+    /// Returns the messages after the position `after` until `limit` is reached, and whether some were left out because of
+    /// their size. The messages end before one whose file is damaged, and its repair wakes the reader.
     ///
     /// # Errors
     /// If a message cannot be read from its file for another reason.
@@ -129,11 +154,11 @@ impl ShardReplica {
         client_id: &str,
         incarnation: Epoch,
         after: u64,
-        limit: usize,
+        limit: ReadLimit,
     ) -> io::Result<(Vec<InboxMessage>, bool)> {
         retry_if_body_removed(|| {
             let clock = &ClockReading::take(self);
-            let waiting = self.shard().read_inbox(client_id, incarnation, after, limit);
+            let waiting = self.shard().read_inbox(client_id, incarnation, after, limit.messages);
             let count = waiting.len();
             let mut bytes = 0;
             let mut read = Vec::new();
@@ -144,7 +169,7 @@ impl ShardReplica {
                 };
                 bytes += message.message.as_ref().map_or(0, |message| message.memory_bytes());
                 read.push(message);
-                if bytes >= MAX_BATCH_BYTES {
+                if bytes >= limit.bytes.min(MAX_BATCH_BYTES) {
                     break;
                 }
             }
@@ -205,9 +230,12 @@ impl ShardReplica {
     }
 
     fn load_message(&self, body: BodyRef, expires_at: Option<BootTime>) -> io::Result<(Arc<Message>, QueueStamp)> {
-        let bytes = self.load_body(body)?;
-        let message = message::from_stamped_body(bytes, expires_at).map(|(message, stamp)| (Arc::new(message), stamp));
-        message.ok_or_else(|| io::Error::other("failed to decode stored message"))
+        let is_from_file = matches!(body, BodyRef::Spilled(_));
+        let decoded = message::from_stamped_body(self.load_body(body)?, expires_at);
+        let (message, stamp) = decoded.ok_or_else(|| io::Error::other("failed to decode stored message"))?;
+        // Each inbox stores its own copy of a retained message.
+        let is_copy = is_from_file || message.retain;
+        Ok((Arc::new(if is_copy { self.payload_pool().share(message) } else { message }), stamp))
     }
 }
 

@@ -3,30 +3,49 @@
 use std::io;
 use std::sync::Arc;
 
+use rollcall_proto::time::BootTime;
 use rollcall_schema::node as wire;
 use rollcall_state::message;
 use rollcall_util::clock::boottime;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::read::ReadLimit;
-use super::reader::{InboxLocator, InboxReader, encode_inbox_message};
+use super::read::{InboxLocator, InboxMessage, InboxState, ReadLimit, content_bytes};
+use super::reader::InboxReader;
 use crate::replica::shard::ShardReplica;
 
-/// The maximum number of inbox messages in one response.
-const MAX_MESSAGES_PER_CHUNK: usize = 64;
+/// How much is read for one chunk that the reader has not fetched.
+const PUSHED_CHUNK_LIMIT: ReadLimit = ReadLimit { messages: 64, bytes: 32 << 10 };
+/// A stream [pauses](super::remote_inbox) at a chunk with more content than this, which is the size of gRPC's buffers.
+const MAX_STREAMED_BYTES: usize = 8 << 10;
 
-/// Streams an inbox to a remote reader within the credit that it grants, until it disconnects.
+type ChunkSender = mpsc::Sender<Result<wire::InboxChunk, Status>>;
+
+/// Streams an inbox to a remote reader within the credit that it grants, until it ends the stream.
 pub(crate) async fn serve_inbox(
     replica: Arc<ShardReplica>,
     open: wire::InboxStreamOpen,
     mut requests: Streaming<wire::ReadInboxRequest>,
-    mut credit: u32,
-    chunks: mpsc::Sender<Result<wire::InboxChunk, Status>>,
+    credit: u32,
+    chunks: ChunkSender,
 ) {
+    match send_until_paused(replica, &open, &mut requests, credit, &chunks).await {
+        // Ending the stream before the reader does would reset it.
+        Ok(()) => while let Ok(Some(_)) = requests.message().await {},
+        // Sending fails only if the reader has disconnected.
+        Err(status) => drop(chunks.send(Err(status)).await),
+    }
+}
+
+async fn send_until_paused(
+    replica: Arc<ShardReplica>,
+    open: &wire::InboxStreamOpen,
+    requests: &mut Streaming<wire::ReadInboxRequest>,
+    mut credit: u32,
+    chunks: &ChunkSender,
+) -> Result<(), Status> {
     if !replica.wait_until_readable(open.index()).await {
-        let _ = chunks.send(Err(replica_unavailable())).await;
-        return;
+        return Err(replica_unavailable());
     }
     let locator = InboxLocator {
         shard: open.shard(),
@@ -34,47 +53,76 @@ pub(crate) async fn serve_inbox(
         incarnation: open.incarnation(),
         index: open.index(),
     };
-    let Some(mut reader) = InboxReader::local(replica, locator, None) else {
-        // Sending fails only if the reader has disconnected.
-        let _ = chunks.send(Err(Status::not_found("there is no such inbox (any more)"))).await;
-        return;
-    };
+    let reader = InboxReader::local(replica, locator, None);
+    let mut reader = reader.ok_or_else(|| Status::not_found("there is no such inbox (any more)"))?;
     reader.skip_to(open.after_position);
-    let state = reader.state();
-    let state = wire::WireInboxState {
-        sent_up_to: state.sent_up_to,
-        inbound_qos2_ids: state.inbound_qos2_ids.iter().map(|id| u32::from(*id)).collect(),
-        events_acked_up_to: state.events_acked_up_to,
-        events_sent_up_to: state.events_sent_up_to,
-        unclean: state.unclean,
-    };
-    if chunks.send(Ok(wire::InboxChunk { state: Some(state), messages: Vec::new() })).await.is_err() {
-        return;
-    }
+    let mut state = Some(encode_inbox_state(reader.state()));
+    let mut fetch_bytes = open.fetch_bytes.filter(|bytes| *bytes > 0);
     loop {
-        let read = match reader.read(MAX_MESSAGES_PER_CHUNK.min(credit as usize)) {
-            Ok(read) => read,
-            Err(error) => {
-                let _ = chunks.send(Err(data_loss(&error))).await;
-                return;
-            }
-        };
-        if !read.is_empty() {
-            credit -= read.len() as u32;
-            let now = boottime();
-            let messages = read.into_iter().map(|message| encode_inbox_message(message, now)).collect();
-            if chunks.send(Ok(wire::InboxChunk { state: None, messages })).await.is_err() {
-                return;
+        let chunk = read_chunk(&mut reader, credit as usize, fetch_bytes.take(), open.fetch_bytes.is_some());
+        let chunk = wire::InboxChunk { state: state.take(), ..chunk.map_err(|error| data_loss(&error))? };
+        let is_paused = chunk.paused_before_bytes.is_some();
+        if is_paused || chunk.state.is_some() || !chunk.messages.is_empty() {
+            credit -= chunk.messages.len() as u32;
+            if chunks.send(Ok(chunk)).await.is_err() || is_paused {
+                return Ok(());
             }
             continue;
         }
         tokio::select! {
             () = reader.changed(), if credit > 0 => {}
-            request = requests.message() => match request {
-                Ok(Some(request)) => credit += request.credit,
-                Ok(None) | Err(_) => return,
+            request = requests.message() => match request? {
+                Some(request) => credit += request.credit,
+                None => return Ok(()),
             },
         }
+    }
+}
+
+/// Reads the next messages. If they are large and the reader `can_fetch`, the chunk pauses the stream, and has them only if
+/// they were fetched.
+fn read_chunk(
+    reader: &mut InboxReader,
+    credit: usize,
+    fetch_bytes: Option<u64>,
+    can_fetch: bool,
+) -> io::Result<wire::InboxChunk> {
+    let mut read = reader.read_within(match fetch_bytes {
+        Some(bytes) => ReadLimit { messages: credit, bytes: bytes as usize },
+        None => ReadLimit { messages: credit.min(PUSHED_CHUNK_LIMIT.messages), ..PUSHED_CHUNK_LIMIT },
+    })?;
+    let pauses = can_fetch && content_bytes(&read) > MAX_STREAMED_BYTES;
+    if pauses && fetch_bytes.is_none() {
+        reader.skip_to(read[0].position - 1);
+        read.clear();
+    }
+    let now = boottime();
+    Ok(wire::InboxChunk {
+        state: None,
+        messages: read.into_iter().map(|message| encode_inbox_message(message, now)).collect(),
+        paused_before_bytes: pauses.then(|| reader.next_local_message_bytes() as u64),
+    })
+}
+
+fn encode_inbox_state(state: &InboxState) -> wire::WireInboxState {
+    wire::WireInboxState {
+        sent_up_to: state.sent_up_to,
+        inbound_qos2_ids: state.inbound_qos2_ids.iter().map(|id| u32::from(*id)).collect(),
+        events_acked_up_to: state.events_acked_up_to,
+        events_sent_up_to: state.events_sent_up_to,
+        unclean: state.unclean,
+    }
+}
+
+fn encode_inbox_message(message: InboxMessage, now: BootTime) -> wire::WireInboxMessage {
+    wire::WireInboxMessage {
+        position: message.position,
+        qos: message.qos as u32,
+        retain: message.retain,
+        pubrec_received: message.message.is_none(),
+        subscription_ids: message.subscription_ids.as_slice().to_vec(),
+        expires_in_ms: message.message.as_ref().and_then(|message| message::expires_in_ms(message, now)),
+        message: message.message.as_deref().map(|body| message.stamp.add_to(message::to_wire(body))),
     }
 }
 

@@ -294,6 +294,7 @@ impl SharedGroupDispatcher {
         }
         let mut assignments = Vec::new();
         let now_ms = self.now_ms();
+        self.scheduler.divide_memory(self.dispatchers.context.config.memory.max_group_bytes());
         let end = self.scheduler.assign(&mut self.source, now_ms, &mut assignments);
         let is_filling_up = self.source.is_filling_up();
         if is_filling_up || self.scheduler.finished_count() >= MAX_DELAYED_REMOVALS {

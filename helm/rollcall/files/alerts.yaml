@@ -65,6 +65,15 @@ groups:
           description: The node repairs it from memory or from the other nodes. Its disk may be failing, or was rolled back.
           runbook: docs/runbooks.md#rollcalldatadamaged
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldatadamaged
+      - alert: RollcallMemoryLow
+        expr: max_over_time(rollcall_memory_pressure[2m]) >= 2
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is short of memory"
+          description: It holds back its largest users, and may disconnect them and refuse new connections.
+          runbook: docs/runbooks.md#rollcallmemorylow
+          runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallmemorylow
       - alert: RollcallDiskLow
         expr: rollcall_disk_low == 1
         labels: { severity: critical }

@@ -23,9 +23,9 @@ pub(super) fn detach_will(mut will: Will) -> Will {
     will
 }
 
-/// Copies a message so that it occupies only [`Message::weight`] bytes. The original keeps its read buffer alive, which
+/// Copies a message so that it occupies only [`Message::memory_bytes`] bytes. The original keeps its read buffer alive, which
 /// may be thousands of times larger.
-pub(super) fn detach_message(message: &Message) -> Message {
+pub fn detach_message(message: &Message) -> Message {
     let text_len = message.topic.len() + message.publisher.len() + message.username.len();
     let mut content = BytesMut::with_capacity(text_len + message.payload.len());
     let mut copy = |bytes: &[u8]| {

@@ -16,8 +16,6 @@ pub(super) use window::InFlightWindow;
 const BUSY_IN_FLIGHT_THRESHOLD: usize = 64;
 /// The number of waiting messages that may remain views of their read buffers. Further ones are copied.
 const MAX_UNCOPIED_MESSAGES: usize = 64;
-/// The usual maximum of a read buffer. A message is not copied if its copies for all subscribers would take more.
-const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The packet ids from this one on are for messages from the queues of shared subscriptions. The caller assigns them in
 /// every session.
 pub const FIRST_GROUP_PACKET_ID: u16 = 49_152;
@@ -96,6 +94,10 @@ impl OutboundState {
 
     pub(super) fn queued(&self) -> usize {
         self.queue.len()
+    }
+
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queue_bytes + self.shared.as_ref().map_or(0, |shared| shared.bytes)
     }
 
     pub(super) fn in_flight(&self) -> usize {
@@ -196,8 +198,7 @@ impl OutboundState {
 
 /// Copies a message that will wait behind many others, so that it occupies no more memory than the queue counts for it.
 fn detach_if_backlog(mut delivery: Delivery, waiting: usize) -> Delivery {
-    let copies_bytes = || delivery.message.memory_bytes().saturating_mul(Arc::strong_count(&delivery.message));
-    if waiting >= MAX_UNCOPIED_MESSAGES && copies_bytes() < READ_BUFFER_BYTES {
+    if waiting >= MAX_UNCOPIED_MESSAGES && !delivery.is_costly_to_copy() {
         delivery.message = Arc::new(detach_message(&delivery.message));
     }
     delivery

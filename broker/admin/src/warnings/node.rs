@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rollcall_access::AuthenticationOutage;
 use rollcall_cluster::forward::LINK_STALL_THRESHOLD;
-use rollcall_cluster::{Cluster, MAX_REPLICA_LAG, NodeFailure, NotReadyReason, SECOND_CLUSTER_ADVICE};
+use rollcall_cluster::{Cluster, MAX_REPLICA_LAG, MemoryPressure, NodeFailure, NotReadyReason, SECOND_CLUSTER_ADVICE};
 use rollcall_config::Config;
 use rollcall_telemetry::totals::parse_series;
 use rollcall_telemetry::{process, table};
@@ -39,6 +39,7 @@ pub(super) fn collect_node_warnings(state: &AdminState, cluster: &Cluster) -> Ve
         let text = "the disk is almost full: the node stores only what it cannot refuse (disk.reserve)";
         warnings.push(ClusterWarning::new(WarningKind::DiskLow, text));
     }
+    warnings.extend(memory_warning(cluster.memory().pressure()));
     warnings.extend(presence::lost_history_warning(cluster));
     warnings.extend_from_slice(&state.monitor_findings.load().about_node);
     warnings.extend_from_slice(&state.config_warnings.load());
@@ -56,6 +57,15 @@ fn not_ready_warning(reason: NotReadyReason) -> Option<ClusterWarning> {
         NotReadyReason::Draining => return None,
     };
     Some(ClusterWarning::new(about, reason.to_string()))
+}
+
+fn memory_warning(pressure: MemoryPressure) -> Option<ClusterWarning> {
+    let text = match pressure {
+        MemoryPressure::Normal | MemoryPressure::High => return None,
+        MemoryPressure::Critical => "memory is low: the node holds back its largest users (node.max_memory)",
+        MemoryPressure::Exhausted => "memory is exhausted: the node refuses connections (node.max_memory)",
+    };
+    Some(ClusterWarning::new(WarningKind::MemoryLow, text))
 }
 
 fn lagging_replicas_warning(cluster: &Cluster) -> Option<ClusterWarning> {

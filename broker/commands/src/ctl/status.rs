@@ -10,7 +10,7 @@ use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
 use super::stats::{cluster_totals, format_rate, missing_nodes_warning};
 use super::upgrade::describe_pending_upgrade;
-use crate::terminal::{TextTable, format_field, format_labeled, format_value, print_json_table};
+use crate::terminal::{TextTable, format_bytes, format_field, format_labeled, format_value, print_json_table};
 
 /// The interval between two readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,6 +41,7 @@ impl AdminClient<'_> {
             if cluster["stale"] != true {
                 print_json_table(&cluster["groups"], &["group", "leader", "term", "applied", "state_hash"]);
             }
+            print_memory(&cluster["stats"]["memory"]);
         });
         let warning = match &stats {
             Ok(stats) => missing_nodes_warning(stats),
@@ -268,6 +269,19 @@ fn print_health(cluster: &Value) {
         println!("{text}");
     }
     warnings(cluster).for_each(|warning| println!("\n{}", warning_line(warning)));
+}
+
+/// Prints what each node uses its memory for. Older nodes do not report that.
+fn print_memory(nodes: &Value) {
+    let columns = ["node", "limit", "used", "stored_messages", "sessions", "client_buffers", "route_cache", "other"];
+    let mut table = TextTable::new(&columns);
+    for node in nodes.as_array().into_iter().flatten() {
+        let cell = |column: &str| node[column].as_u64().map_or_else(|| format_value(&node[column]), format_bytes);
+        table.push_row(columns.map(cell).to_vec());
+    }
+    if !table.is_empty() {
+        print!("\nMemory\n{table}");
+    }
 }
 
 /// Returns the warning that the queried node has no majority, if there is one.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::SecretString;
 use crate::key::config_section;
-use crate::units::{HOUR, SECOND};
+use crate::memory_defaults::DETECTED_MEMORY_BYTES;
+use crate::units::{HOUR, MIB, SECOND, TIB};
 use crate::value_type::{BYTE_RATE, COUNT_RATE, ValueType, duration, integer};
 
 config_section! {
@@ -44,6 +45,10 @@ config_section! {
         /// A file that contains `secrets_key`.
         #[config(ValueType::OptionalPath)]
         pub secrets_key_file: Option<PathBuf>,
+        /// The memory that the process must stay within. `auto`: the limit of its cgroup, or else the machine's memory.
+        /// It is enforced only on Linux.
+        #[config(ValueType::AutoSize { min: 16 * MIB, max: TIB }, default = "auto")]
+        pub max_memory: Option<u64>,
         /// Maximum connects per second to this node, which is also the burst size.
         #[config(COUNT_RATE, default = "unlimited", change = Reload)]
         pub connect_rate: Option<u64>,
@@ -58,6 +63,11 @@ config_section! {
 }
 
 impl NodeSection {
+    /// Returns `max_memory`, with `auto` resolved.
+    pub fn max_memory_bytes(&self) -> u64 {
+        self.max_memory.unwrap_or(*DETECTED_MEMORY_BYTES)
+    }
+
     /// Returns the rate limits for all clients of this node together.
     pub fn rate_limits(&self) -> RateLimits {
         let NodeSection { connect_rate, publish_rate, publish_byte_rate, .. } = *self;

@@ -24,7 +24,8 @@ config_section! {
         #[config(choice(&["drop_oldest", "drop_newest", "end_session"]), default = "drop_oldest")]
         pub overflow: InboxOverflowAction,
         /// Maximum memory for queued and retained messages on one node. Their index counts too, and never spills: 24
-        /// bytes per message plus 4 per inbox that holds it, or less if many inboxes share messages.
+        /// bytes per message plus 4 per inbox that holds it, or less if many inboxes share messages. The default is at most
+        /// a quarter of `node.max_memory`.
         #[config(size(MIB, TIB), default = "256MiB", formerly = "memory")]
         pub max_memory: u64,
     }

@@ -101,6 +101,10 @@ impl InputBacklog {
         self.0.as_ref().map_or(0, |waiting| waiting.items.len())
     }
 
+    pub(super) fn size_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |waiting| waiting.size_bytes)
+    }
+
     /// Returns whether reading must stop, because a limit is reached or the stream is over.
     pub(super) fn is_full(&self) -> bool {
         self.0.as_ref().is_some_and(|waiting| waiting.is_full())

@@ -150,6 +150,7 @@ impl Connection {
         self.publishes.discard_publish_queue(&mut self.client);
         self.client.count_discarded_publishes(self.backlog.publish_count());
         self.client.report_queue_len(0);
+        self.withdraw_buffer_report();
         // The roster may have released the session since the mailbox was last checked.
         self.process_mailbox();
         self.client.charge_drops();

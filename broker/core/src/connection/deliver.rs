@@ -26,7 +26,7 @@ use super::inbox_progress::InboxCommit;
 use super::lazy_queue::LazyQueue;
 use super::requests::{CommittedSubscribe, ConnectionResponse};
 use super::restrictions::PermissionCheck;
-use super::retained::{RetainedScan, RetainedScanQueue};
+use super::retained::{RetainedScan, RetainedScanQueue, wait_to_enqueue};
 
 /// The sources of the stored messages that a client has subscribed to, with its position in each.
 #[derive(Default)]
@@ -103,7 +103,7 @@ impl DeliveryState {
         let capacity = client.session.available_window();
         let may_send = capacity > 0 && framed.is_flushed() && !client.authorization.has_pending_deliveries();
         let Some(inbox) = self.inbox.as_mut().filter(|_| may_send) else { return };
-        let messages = match inbox.next_messages(capacity) {
+        let messages = match inbox.next_messages(capacity, client.listener.cluster.memory()) {
             Ok(messages) => messages,
             Err(error) => {
                 let client_id = client.session.client_id();
@@ -286,8 +286,12 @@ impl DeliveryState {
     fn request_retained_page(&mut self, client: &mut ClientState) {
         let Some(mut scan) = self.retained.next() else { return };
         let cluster = client.listener.cluster.clone();
+        let inbox_shard = self.inbox.as_ref().filter(|_| scan.qos > QoS::AtMostOnce).map(|inbox| inbox.shard());
         client.requests.push(async move {
             let page = scan.read_page(&cluster).await;
+            if let (Some(shard), Ok(page)) = (inbox_shard, &page) {
+                wait_to_enqueue(&cluster, shard, page).await;
+            }
             ConnectionResponse::RetainedPage(Box::new(scan), page)
         });
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use rollcall_proto::codec::{self, DecodeError, Decoder, EncodeError, OversizedPublish};
-use rollcall_proto::message::{MIN_SHARED_PAYLOAD_BYTES, Message, OutgoingPublish};
+use rollcall_proto::message::{Delivery, MIN_SHARED_PAYLOAD_BYTES, Message, OutgoingPublish};
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_telemetry::traffic::{ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_SENT};
 
@@ -24,6 +24,8 @@ const MIN_READ_BYTES: u32 = 4 << 10;
 const MAX_READ_BYTES: u32 = 64 << 10;
 /// The maximum that is reserved in advance for messages about to be written.
 const MAX_WRITE_RESERVE_BYTES: usize = 64 << 10;
+/// The size from which a payload for many subscribers is shared.
+const MIN_SHARED_BROADCAST_BYTES: usize = 512;
 /// The size from which a payload, such as a camera image, takes a while to send even to a fast client.
 const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
 /// Raises the congestion threshold while a large payload is being sent. Otherwise the QoS 0 messages behind it would be
@@ -129,6 +131,16 @@ impl FramedTransport {
     pub(super) fn take_received_bytes(&mut self) -> u32 {
         let total = self.transport.received_bytes();
         total.wrapping_sub(std::mem::replace(&mut self.reported_bytes, total))
+    }
+
+    /// Returns the size of the input and the output.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.input.len() + self.output.len()
+    }
+
+    /// Returns the full size of the packet that is arriving, or 0 if complete ones may precede it.
+    pub(super) fn incomplete_packet_bytes(&self) -> usize {
+        self.decoder.peek_len(&self.input).filter(|_| !self.has_undecoded).unwrap_or_default()
     }
 
     pub(super) fn buffered_input_bytes(&self) -> usize {
@@ -289,29 +301,34 @@ impl FramedTransport {
         self.unsent_reply_bytes as usize > MAX_UNSENT_REPLY_BYTES && self.output.len() > MAX_UNSENT_REPLY_BYTES
     }
 
-    /// Encodes a PUBLISH into the write buffer.
+    /// Encodes a PUBLISH into the write buffer. `is_stored` is set for a message from an inbox or a retained scan.
     ///
     /// # Errors
     /// Returns an error if the message is invalid in this protocol version.
-    pub(super) fn write_publish(&mut self, outgoing: &OutgoingPublish, version: Version) -> Result<(), EncodeError> {
+    pub(super) fn write_publish(
+        &mut self,
+        outgoing: &OutgoingPublish,
+        is_stored: bool,
+        version: Version,
+    ) -> Result<(), EncodeError> {
         self.uncounted.sent.packets += 1;
         self.uncounted.sent.add_message(&outgoing.delivery.message, outgoing.delivery.qos);
         if !self.recorder.is_off() {
             self.recorder.record_sent_publish(outgoing);
         }
         self.has_large_payload |= outgoing.delivery.message.content_len() >= LARGE_PAYLOAD_BYTES;
-        let payload = &outgoing.delivery.message.payload;
-        if payload.len() < MIN_SHARED_PAYLOAD_BYTES {
+        if !shares_payload(&outgoing.delivery, is_stored) {
             return codec::encode_publish(&outgoing.parts(), version, self.output.back_mut());
         }
         codec::encode_publish_head(&outgoing.parts(), version, self.output.back_mut())?;
-        self.output.push_shared(payload.clone());
+        self.output.push_shared(outgoing.delivery.message.payload.clone());
         Ok(())
     }
 
     /// Reserves space in the write buffer for those of these messages that will be copied into it.
-    pub(super) fn reserve<'a>(&mut self, messages: impl Iterator<Item = &'a Message>) {
-        let bytes: usize = messages.map(Message::memory_bytes).filter(|bytes| *bytes < MIN_SHARED_PAYLOAD_BYTES).sum();
+    pub(super) fn reserve<'a>(&mut self, deliveries: impl Iterator<Item = &'a Delivery>) {
+        let copied = deliveries.filter(|delivery| !shares_payload(delivery, false));
+        let bytes: usize = copied.map(|delivery| delivery.message.memory_bytes()).sum();
         self.output.back_mut().reserve(bytes.min(MAX_WRITE_RESERVE_BYTES));
     }
 
@@ -321,6 +338,7 @@ impl FramedTransport {
         if self.is_broken() {
             self.output = OutputBuffer::default();
         }
+        let unsent_before = self.output.len();
         while !self.output.is_empty() {
             match self.transport.try_write(&self.output) {
                 Ok(written) => {
@@ -335,6 +353,8 @@ impl FramedTransport {
         if self.output.is_empty() {
             self.has_large_payload = false;
             self.unsent_reply_bytes = 0;
+        } else if self.output.len() < unsent_before / 4 * 3 {
+            self.output.free_sent_bytes();
         }
         let is_congested = self.output.len()
             > max_unsent_bytes + if self.has_large_payload { LARGE_PAYLOAD_ALLOWANCE_BYTES } else { 0 };
@@ -378,6 +398,15 @@ impl FramedTransport {
     pub(super) fn into_parts(self) -> (Transport, OutputBuffer) {
         (self.transport, self.output)
     }
+}
+
+/// Returns whether the write buffer refers to the payload instead of copying it. A live one keeps its publisher's whole read
+/// buffer alive, so that must save more.
+#[inline]
+fn shares_payload(delivery: &Delivery, is_stored: bool) -> bool {
+    let bytes = delivery.message.payload.len();
+    bytes >= MIN_SHARED_BROADCAST_BYTES
+        && ((is_stored && bytes >= MIN_SHARED_PAYLOAD_BYTES) || delivery.is_costly_to_copy())
 }
 
 #[cfg(test)]

@@ -3,10 +3,11 @@
 use std::future::pending;
 use std::io;
 
-use rollcall_cluster::{InboxMessage, InboxReader};
+use rollcall_cluster::{InboxMessage, InboxReader, MemoryBudget};
 use rollcall_proto::packet::PacketId;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
 use rollcall_schema::shard::{Acknowledge, InboxLimits};
+use tokio::task::coop::consume_budget;
 
 use super::inbox_progress::InboxProgress;
 
@@ -41,7 +42,7 @@ impl InboxCursor {
 
     /// Returns whether the inbox may have messages that have not been sent.
     pub(super) fn has_unsent(&self) -> bool {
-        self.has_more || !self.awaiting_packet_id.is_empty()
+        self.has_more || !self.awaiting_packet_id.is_empty() || self.reader.has_deferred()
     }
 
     /// Waits until there may be messages to send.
@@ -49,7 +50,8 @@ impl InboxCursor {
         match self.awaiting_packet_id.first() {
             Some(next) if next.position >= self.progress.first_position_without_id(next.position) => pending().await,
             None if !self.has_more => self.reader.changed().await,
-            Some(_) | None => {}
+            // This yields now and then, so that a fast reader of a backlog cannot starve other tasks.
+            Some(_) | None => consume_budget().await,
         }
     }
 
@@ -57,10 +59,14 @@ impl InboxCursor {
     ///
     /// # Errors
     /// Returns an error if a message cannot be read from disk.
-    pub(super) fn next_messages(&mut self, capacity: usize) -> io::Result<Vec<(PacketId, InboxMessage)>> {
+    pub(super) fn next_messages(
+        &mut self,
+        capacity: usize,
+        memory: &MemoryBudget,
+    ) -> io::Result<Vec<(PacketId, InboxMessage)>> {
         let mut read = std::mem::take(&mut self.awaiting_packet_id);
         if read.is_empty() {
-            read = self.reader.read(capacity.min(MAX_MESSAGES_PER_TURN))?;
+            read = self.reader.read_for_client(capacity.min(MAX_MESSAGES_PER_TURN), memory)?;
             self.has_more = read.len() == capacity.min(MAX_MESSAGES_PER_TURN);
         }
         let end = read.first().map_or(0, |next| self.progress.first_position_without_id(next.position));

@@ -35,9 +35,15 @@ const MAX_STALL_ON_LOW_DISK: Duration = Duration::from_secs(2);
 impl Connection {
     /// Reads once from the transport.
     pub(super) fn read_input(&mut self) {
+        if !self.admit_input() {
+            return;
+        }
+        let buffered_before = self.framed.buffered_input_bytes();
         match self.framed.read() {
             Err(end) => self.on_end_of_stream(end),
-            Ok(()) if self.framed.has_undecoded() => {}
+            Ok(()) if self.framed.has_undecoded() => {
+                self.pace_input(self.framed.buffered_input_bytes() - buffered_before)
+            }
             Ok(()) => self.client.session.record_progress(self.framed.take_received_bytes(), boottime()),
         }
     }
@@ -265,11 +271,12 @@ impl Connection {
         (self.client.session.is_online() || self.client.session.accepts_packets())
             && !self.framed.has_too_many_unsent_replies()
             && !self.backlog.is_full()
+            && !self.is_input_paced()
     }
 
     /// Pauses the keep alive while the client's input is not read because the broker makes it wait.
     pub(super) fn update_keep_alive(&mut self) {
-        match (self.backlog.is_full(), self.client.session.is_keep_alive_paused()) {
+        match (self.backlog.is_full() || self.is_input_paced(), self.client.session.is_keep_alive_paused()) {
             (true, false) => self.client.session.pause_keep_alive(boottime()),
             (false, true) => self.client.session.resume_keep_alive(boottime()),
             (true, true) | (false, false) => {}

@@ -128,6 +128,11 @@ impl PublishQueue {
         usize::from(self.blocked.is_some()) + self.deferred.len()
     }
 
+    /// Returns the size of the blocked and deferred messages.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.deferred_bytes + self.blocked.as_ref().map_or(0, |blocked| blocked.publish.message.memory_bytes())
+    }
+
     /// Returns whether the queue can take no further input for now.
     pub(super) fn blocks_input(&self) -> bool {
         self.blocked.is_some() || (!self.deferred.is_empty() && self.is_full())
@@ -186,9 +191,13 @@ impl PublishQueue {
         let shared_wait_ms = shared.charge_publish(message, now);
         let wait_ms = if has_left { shared_wait_ms } else { shared_wait_ms.max(client_wait_ms) };
         if wait_ms > 0 {
-            self.rate_limit_pause = Some(Box::pin(sleep(Duration::from_millis(wait_ms))));
+            self.pause(Duration::from_millis(wait_ms));
         }
         true
+    }
+
+    pub(super) fn pause(&mut self, duration: Duration) {
+        self.rate_limit_pause = Some(Box::pin(sleep(duration)));
     }
 
     pub(super) fn end_pause(&mut self) {

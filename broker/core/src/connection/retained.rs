@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use futures_util::future::join_all;
-use rollcall_cluster::{Cluster, ClusterError, ReadLimit, RetainedMessagePage, RetainedReadPoint, RetainedWatermarks};
+use rollcall_cluster::{
+    Cluster, ClusterError, HELD_READER_POLL_INTERVAL, ReadLimit, RetainedMessagePage, RetainedReadPoint,
+    RetainedWatermarks,
+};
 use rollcall_proto::message::{Delivery, SubscriptionIds};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
 use rollcall_proto::topic::TopicFilter;
@@ -92,6 +95,18 @@ fn list_scans(cluster: &Cluster, subscriptions: Vec<(NewSubscription, bool)>) ->
     scans
 }
 
+/// Waits until the node has room to copy a page into an inbox of `shard`. Until then, its payloads are shared.
+pub(super) async fn wait_to_enqueue(cluster: &Cluster, shard: GroupId, page: &RetainedMessagePage) {
+    let Some(largest_bytes) = page.messages.iter().map(|message| message.content_len()).max() else { return };
+    loop {
+        cluster.shards().wait_for_capacity(shard).await;
+        if !cluster.memory().holds_back(|| largest_bytes) {
+            return;
+        }
+        sleep(HELD_READER_POLL_INTERVAL).await;
+    }
+}
+
 impl RetainedScan {
     /// Marks the scan as finished by clearing its filter. No subscription has an empty filter.
     fn finish(&mut self) {
@@ -121,7 +136,7 @@ impl RetainedScan {
         let inbox = &cluster.config().inbox_limits;
         let limit = ReadLimit {
             messages: (inbox.max_messages / PAGES_PER_INBOX).clamp(1, MAX_PAGE_MESSAGES) as usize,
-            bytes: (inbox.max_bytes / PAGES_PER_INBOX) as usize,
+            bytes: cluster.memory().read_ahead_bytes().min((inbox.max_bytes / PAGES_PER_INBOX) as usize),
         };
         cluster
             .retained()
@@ -281,6 +296,7 @@ impl RetainedScanQueue {
                     continue;
                 }
             };
+            cluster.shards().wait_for_capacity(session.shard).await;
             let read_point = scan.read_point;
             let (deliveries, rest) = scan.into_deliveries(page, cluster.retained().watermarks());
             let OfflineSession { client_id, shard, incarnation } = session;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
+use rollcall_cluster::{HandshakeLimiter, HandshakePermit, MemoryPressure};
 use rollcall_telemetry::table;
 use rollcall_util::net::{TcpListener, TcpStream};
 use rollcall_util::open_files::{self, SocketUser};
@@ -63,7 +63,9 @@ impl ListenerAcceptor {
             };
             accepted.increment(1);
             let settings = self.settings.load_full();
-            if sockets.open_count() >= settings.max_connections && !handshake_limiter.evict_one() {
+            let is_out_of_memory = settings.context.cluster.memory().pressure() == MemoryPressure::Exhausted;
+            if is_out_of_memory || (sockets.open_count() >= settings.max_connections && !handshake_limiter.evict_one())
+            {
                 refused.increment(1);
                 continue;
             }

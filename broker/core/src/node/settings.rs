@@ -4,7 +4,7 @@ use std::num::NonZeroU16;
 
 use bytestring::ByteString;
 use rollcall_cluster::tls::NodeTlsConfig;
-use rollcall_cluster::{PresenceConfig, Supervisor};
+use rollcall_cluster::{MemoryBudget, PresenceConfig, Supervisor};
 use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::session::{ClientIdPolicy, KeepAliveGrace, OverflowPolicy, SessionConfig};
@@ -69,6 +69,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
         },
         shared: shared_group_defaults(config, inbox_limits),
         inbox_memory_bytes: config.inbox.max_memory,
+        memory: MemoryBudget::new(config.node.max_memory_bytes()).into(),
         retained_limits: RetainedLimits {
             max_messages: config.retained.max_messages,
             max_bytes: config.retained.max_bytes,

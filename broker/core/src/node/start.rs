@@ -29,6 +29,7 @@ use super::settings::cluster_config;
 use super::unattended_wills::UnattendedWillChecker;
 use crate::listener::handshake::ListenerHandshake;
 use crate::listener::transport::tls::{self, TlsError};
+use crate::memory::MemoryGovernor;
 use crate::monitoring::NodeMonitoring;
 use crate::plugin::Plugins;
 use crate::router::Router;
@@ -111,6 +112,8 @@ impl<'a> JoinedNode<'a> {
         let will_checker = UnattendedWillChecker { directory: directory.clone(), router: router.clone() };
         supervisor.spawn("will check", will_checker.run());
         supervisor.spawn("activity", monitoring.clone().run_activity_sampler(config.node.data_dir.join("activity")));
+        let memory = Arc::new(MemoryGovernor::new(cluster.config().memory.clone()));
+        supervisor.spawn("memory", memory.clone().run(cluster.clone(), router.clone()));
         supervisor.spawn("route cache", router.clone().trim_route_cache());
         supervisor.spawn("traffic accounting", monitoring.clone().run_accounting());
         for watcher in watchers {
@@ -129,6 +132,7 @@ impl<'a> JoinedNode<'a> {
             directory,
             authenticators,
             meters,
+            memory,
             stop_accepting: watch::Sender::new(false),
             drain_config,
             plugins: Plugins::default(),

@@ -26,6 +26,8 @@ const NEEDS_REAUTHORIZATION: u8 = 1;
 const RECORDING_STARTED: u8 = 1 << 1;
 /// A notice to a connection: one of its client's shared subscriptions has got a queue.
 const GROUPS_CHANGED: u8 = 1 << 2;
+/// A notice to a connection: the node needs the memory of its buffers.
+const OUT_OF_MEMORY: u8 = 1 << 3;
 
 /// The bit in `Mailbox::notices` that is set if the client has sent a username without proving it. It is never taken.
 const UNPROVEN_USERNAME: u8 = 1 << 7;
@@ -363,6 +365,16 @@ impl Mailbox {
     /// Returns whether [`Self::notify_groups_changed`] was called, and clears the flag.
     pub fn take_groups_changed(&self) -> bool {
         self.take_notice(GROUPS_CHANGED)
+    }
+
+    /// Asks the connection to close if it still has large buffers.
+    pub fn notify_out_of_memory(&self) {
+        self.post_notice(OUT_OF_MEMORY);
+    }
+
+    /// Returns whether [`Self::notify_out_of_memory`] was called, and clears the flag.
+    pub fn take_out_of_memory(&self) -> bool {
+        self.take_notice(OUT_OF_MEMORY)
     }
 
     fn post_notice(&self, notice: u8) {

@@ -18,6 +18,8 @@ use super::topic_routes::TopicRoutes;
 pub(super) const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum size of the cache. That is about 100,000 entries with one subscriber each.
 const MAX_CACHE_BYTES: isize = 64 << 20;
+/// While memory is short, the cache shrinks to this fraction (1/n) of `node.max_memory`.
+const LOW_MEMORY_DIVISOR: u64 = 64;
 /// A full cache drops one in this many entries.
 const EVICTED_FRACTION: u32 = 4;
 /// The entries of removed filters are never hit again. They may take about this much, or a quarter of a larger cache.
@@ -73,6 +75,17 @@ impl RouteCache {
             self.removed_at_clear.store(removed_filter_count, Ordering::Relaxed);
             self.evict_if(|| true);
             self.entries.shrink_to_fit();
+        }
+    }
+
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.size_bytes.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Drops half of the entries if they exceed their share of a node that is short of memory.
+    pub(super) fn shrink(&self, max_memory_bytes: u64) {
+        if self.size_bytes() > max_memory_bytes / LOW_MEMORY_DIVISOR {
+            self.evict_if(rand::random);
         }
     }
 

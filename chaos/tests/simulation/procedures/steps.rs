@@ -49,6 +49,7 @@ pub enum Procedure {
     ReplaceDiskInIsolation,
     EnlargeFullDisks,
     FillOneDisk,
+    ExhaustMemory,
     RepairLog,
     Recover,
     Restore,
@@ -68,7 +69,7 @@ impl Procedure {
 }
 
 /// Each procedure with its weight.
-pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 26] = [
+pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 27] = [
     (Procedure::Grow, 5),
     (Procedure::Shrink, 5),
     (Procedure::GrowToFive, 3),
@@ -86,6 +87,7 @@ pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 26] = [
     (Procedure::ReplaceDiskInIsolation, 2),
     (Procedure::EnlargeFullDisks, 1),
     (Procedure::FillOneDisk, 3),
+    (Procedure::ExhaustMemory, 2),
     (Procedure::RepairLog, 3),
     (Procedure::Recover, 1),
     (Procedure::Restore, 1),
@@ -129,6 +131,7 @@ impl ProcedureRun<'_> {
             | Procedure::ReloadConfiguration
             | Procedure::ChangeAddresses
             | Procedure::EnlargeFullDisks
+            | Procedure::ExhaustMemory
             | Procedure::Restore
             | Procedure::MoveToAnotherPlace => true,
         }
@@ -166,6 +169,7 @@ impl ProcedureRun<'_> {
             Procedure::ReplaceDiskInIsolation => self.replace_disk(true).await,
             Procedure::EnlargeFullDisks => self.fill_and_enlarge_disks().await,
             Procedure::FillOneDisk => self.fill_one_disk().await,
+            Procedure::ExhaustMemory => self.exhaust_memory().await,
             Procedure::RepairLog => self.damage_log().await,
             Procedure::Recover => self.recover().await,
             Procedure::Restore => self.restore(false).await,

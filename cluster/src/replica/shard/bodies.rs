@@ -22,6 +22,7 @@ use rollcall_util::clock::boottime;
 use super::ShardReplica;
 use super::compaction::CompactionPolicy;
 use super::repair::PartialRepairs;
+use crate::node::payload_pool::PayloadPool;
 use crate::replica::body_storage::BodyStorage;
 use crate::replica::replicated::SnapshotCost;
 use crate::replica::snapshot_import::BodyImport;
@@ -158,6 +159,21 @@ impl ShardReplica {
         let read = files.ok_or(io::ErrorKind::NotFound)?.read(id);
         let read = read.or_else(|error| self.bodies.partial_repairs.lock().fetched_body(id).ok_or(error));
         read.inspect_err(|error| self.bodies.storage.report_read_error(error))
+    }
+
+    pub(crate) fn payload_pool(&self) -> &PayloadPool {
+        &self.bodies.storage.payloads
+    }
+
+    /// Returns the memory of the bodies and their index.
+    pub(crate) fn message_memory_bytes(&self) -> u64 {
+        let shard = self.shard();
+        shard.bodies().memory_totals().memory_bytes() + shard.bodies().index_memory_bytes()
+    }
+
+    /// Frees the memory of the bodies that are also in files.
+    pub(crate) fn evict_saved_bodies(&self) {
+        self.bodies.storage.evicted.increment(self.shard.write().bodies_mut().evict(0));
     }
 
     /// Returns a consistent view of the bodies and their files, in which only the unsaved bodies are in memory.

@@ -87,6 +87,11 @@ impl OutputBuffer {
         self.back.advance(count);
     }
 
+    /// Moves the copied bytes to a new allocation, because the old one also has those that were sent.
+    pub fn free_sent_bytes(&mut self) {
+        self.back = BytesMut::from(&self.back[..]);
+    }
+
     /// Frees the memory of an empty queue.
     pub fn trim(&mut self) {
         free_if_empty(&mut self.back);

@@ -15,6 +15,7 @@ import { Table } from '../../ui/table'
 import { NodeLink, Time } from '../../ui/text'
 import { NodeConfiguration } from './node-configuration'
 import { NodeLog } from './node-log'
+import { NodeMemory } from './node-memory'
 import { formatOnline, NodeCharts, NodeStatus, useCurrentMetrics, useNodes } from './nodes'
 
 const TABS = [
@@ -121,6 +122,7 @@ export const NodeView = ({ name, parameters }: { name: string; parameters: URLSe
           <NodeFigures node={node} isStale={data?.stale} />
           <Tabs label="Node" options={tabs} />
           {tab === '' && <NodeCharts parameters={parameters} nodeName={name} />}
+          {tab === '' && <NodeMemory name={name} />}
           {tab === 'shards' && <NodeShards name={name} />}
           {tab === 'log' && <NodeLog name={name} />}
           {tab === 'configuration' && <NodeConfiguration name={name} initialSearch={parameters.get('search') ?? ''} />}

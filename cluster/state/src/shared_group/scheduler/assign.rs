@@ -1,7 +1,7 @@
 //! One round of assignments: the order in which the lanes and the queue are served, and how much work a round does.
 
 use super::lanes::LaneState;
-use super::member::Member;
+use super::member::{MAX_UNACKNOWLEDGED_BYTES, Member};
 use super::recipient::Recipient;
 use super::{MemberId, QueueItem, QueueSource, SharedGroupScheduler};
 
@@ -9,6 +9,8 @@ use super::{MemberId, QueueItem, QueueSource, SharedGroupScheduler};
 const MAX_STEPS_PER_ROUND: usize = 4_096;
 /// Reading this much of a new message counts as one more step, so a round reads about 512 KiB of a backlog.
 const BYTES_PER_STEP: usize = 128;
+/// However many members share a group's memory, each may hold this much.
+const MIN_UNACKNOWLEDGED_BYTES: usize = 64 << 10;
 /// A window grows beyond this only if its member acknowledges that many messages in a second.
 const MAX_SLOW_MEMBER_WINDOW: usize = 100;
 /// If all members are faster, each gets its window divided by this per turn. That is about 50 ms of its work, and
@@ -50,6 +52,12 @@ struct Round<'a, S: QueueSource> {
 }
 
 impl SharedGroupScheduler {
+    /// Gives each member an equal share of `max_bytes` for its unacknowledged messages.
+    pub fn divide_memory(&mut self, max_bytes: usize) {
+        let share = (max_bytes / self.members.len().max(1)).clamp(MIN_UNACKNOWLEDGED_BYTES, MAX_UNACKNOWLEDGED_BYTES);
+        self.members.values_mut().for_each(|member| member.max_bytes = Some(share));
+    }
+
     /// Assigns messages to the members that have capacity.
     pub fn assign<S: QueueSource>(
         &mut self,

@@ -33,6 +33,8 @@ struct RevokedMessage {
 pub(super) struct Member {
     /// How many unacknowledged messages it accepts. 0 once it has unsubscribed.
     pub window: usize,
+    /// Replaces [`MAX_UNACKNOWLEDGED_BYTES`] once the group's memory has been divided.
+    pub max_bytes: Option<usize>,
     /// Identifies a persistent session across its connections.
     pub session: Option<u64>,
     /// Whether it has subscribed with QoS 2.
@@ -83,7 +85,7 @@ impl Member {
         self.is_active()
             && !self.is_paused
             && self.held.len() + self.revoked.len() < self.window
-            && self.bytes < MAX_UNACKNOWLEDGED_BYTES
+            && self.bytes < self.max_bytes.unwrap_or(MAX_UNACKNOWLEDGED_BYTES)
             && (!self.is_unresponsive || self.held.is_empty())
     }
 

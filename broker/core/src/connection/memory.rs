@@ -1,0 +1,104 @@
+//! A connection's part in keeping the node within `node.max_memory`.
+
+use std::time::Duration;
+
+use rollcall_cluster::MemoryPressure;
+
+use super::Connection;
+
+/// Buffers and reads below this size are neither reported nor held back.
+const MIN_REPORTED_BYTES: usize = 4 << 10;
+/// While the memory is exhausted, a connection is closed as soon as its buffers grow beyond this.
+const MAX_BYTES_WHEN_EXHAUSTED: usize = 96 << 10;
+/// How long a client waits before it asks again whether it may send the rest of a large packet.
+const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Limits `session.write_buffer` while the clients' buffers must not grow.
+const REDUCED_WRITE_BUFFER_BYTES: usize = 16 << 10;
+
+impl Connection {
+    /// Reports the size of the buffers that outlast this turn, and closes the connection if the node cannot afford them.
+    #[inline]
+    pub(super) fn report_buffers(&mut self) {
+        let bytes = self.framed.buffered_bytes()
+            + self.client.session.queued_bytes()
+            + self.backlog.size_bytes()
+            + self.publishes.queue.size_bytes();
+        if bytes < MIN_REPORTED_BYTES {
+            return self.withdraw_buffer_report();
+        }
+        self.has_reported_buffers = true;
+        let governor = &self.client.listener.memory;
+        let has_grown = governor.record_buffers(self.client.connection_number, bytes as u64);
+        if has_grown && bytes > MAX_BYTES_WHEN_EXHAUSTED && governor.must_close_largest() {
+            self.close_for_memory();
+        }
+    }
+
+    /// Returns whether the packet that is arriving may be read further, and pauses the client if not.
+    pub(super) fn admit_input(&mut self) -> bool {
+        let listener = &self.client.listener;
+        let is_admitted = !self.has_much_input_at(MemoryPressure::High)
+            || listener
+                .memory
+                .admit_packet(self.client.connection_number, self.framed.incomplete_packet_bytes() as u64)
+// The will of a client that has left must not wait.
+|| self.framed.has_peer_closed();
+        if !is_admitted && !self.publishes.queue.is_rate_limited() {
+            listener.meters.held_memory.increment(1);
+            self.publishes.queue.pause(ADMISSION_RETRY_INTERVAL);
+        }
+        is_admitted
+    }
+
+    pub(super) fn withdraw_buffer_report(&mut self) {
+        if std::mem::take(&mut self.has_reported_buffers) {
+            self.client.listener.memory.record_buffers(self.client.connection_number, 0);
+        }
+    }
+
+    /// Closes the connection without waiting for the client to read its output.
+    #[cold]
+    pub(super) fn close_for_memory(&mut self) {
+        if self.client.session.is_closed() {
+            return;
+        }
+        self.client.listener.meters.memory_disconnects.increment(1);
+        let client_id = self.client.session.client_id();
+        tracing::info!(%client_id, queued = self.client.session.queued(), "closing connection to free its buffers (node.max_memory)");
+        if !self.framed.is_flushed() {
+            self.framed.mark_write_failed();
+        }
+        if self.client.session.is_online() {
+            self.client.session.disconnect_over_limit("its buffers do not fit into node.max_memory");
+        } else {
+            self.client.session.handle_closed();
+        }
+    }
+
+    /// Returns how much may wait for the socket before the client counts as congested.
+    pub(super) fn max_unsent_bytes(&self) -> usize {
+        let listener = &self.client.listener;
+        if self.has_reported_buffers && listener.memory.budget.limits_client_buffers() {
+            return listener.write_buffer_bytes.min(REDUCED_WRITE_BUFFER_BYTES);
+        }
+        listener.write_buffer_bytes
+    }
+
+    /// Pauses the client after a read of `bytes`, if it sends much while memory is short.
+    pub(super) fn pace_input(&mut self, bytes: usize) {
+        if self.has_much_input_at(MemoryPressure::Critical) && !self.publishes.queue.is_rate_limited() {
+            self.client.listener.meters.held_memory.increment(1);
+            self.publishes.queue.pause(self.client.listener.memory.pause_after_input(bytes));
+        }
+    }
+
+    /// Returns whether reading must wait for the end of a pause. With enough memory it would go on, into the backlog.
+    pub(super) fn is_input_paced(&self) -> bool {
+        self.publishes.queue.is_rate_limited() && self.has_much_input_at(MemoryPressure::High)
+    }
+
+    fn has_much_input_at(&self, min_pressure: MemoryPressure) -> bool {
+        self.framed.buffered_input_bytes() >= MIN_REPORTED_BYTES
+            && self.client.listener.memory.budget.pressure() >= min_pressure
+    }
+}
