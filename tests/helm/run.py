@@ -1,6 +1,7 @@
 """Runs tests of the chart in the disposable cluster of the file ROLLCALL_TEST_KUBECONFIG, with `helm` and `kubectl`.
 
-Usage: run.py short|chart|recovery [TEST…]; a TEST such as `test_pods` or `test_pods.Pods.test_…` replaces the group.
+Usage: run.py short|chart|recovery|soak [TEST…]
+A TEST such as `test_pods` or `test_pods.Pods.test_…` replaces the group.
 
 tests/containers/kubernetes.sh provides such a cluster. Any other needs the image of tests/containers/images.sh,
 a default storage class, and node ports that this machine reaches.
@@ -22,6 +23,7 @@ GROUPS = {
     ],
     "chart": ["test_releases", "test_readme", "test_pods", "test_upgrade", "test_rollout"],
     "recovery": ["test_recovery"],
+    "soak": ["test_soak"],
 }
 
 if len(sys.argv) < 2 or sys.argv[1] not in GROUPS or not os.environ.get("ROLLCALL_TEST_KUBECONFIG"):

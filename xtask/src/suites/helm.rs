@@ -11,7 +11,7 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 pub const SUITE: Suite = Suite {
     name: "helm",
     about: "The rendered chart; under a real kubelet an install, a rolling update under load, a recovery and a restore",
-    about_long: "all kinds of installs and upgrades, scaling, rollbacks and the README, with Helm 3 and 4",
+    about_long: "all kinds of installs and upgrades, scaling, rollbacks and the README, with Helm 3 and 4; an hour of overload",
     steps,
 };
 
@@ -38,6 +38,9 @@ const NODE_PACKAGES: &[&str] = &["conntrack", "containerd", "containernetworking
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = cluster_steps(form, form.pick("short", "chart"), &[]);
+    if form == SuiteForm::Long {
+        steps.push(cluster_step("soak", form, "soak", &[KUBERNETES, Requirement::Debian(&["e2fsprogs"])]));
+    }
     let chart = Step::new("chart", CpuLoad::Background, |context| {
         context.run_main(context.command(context.path(PYTHON)).arg("tests/helm/test_chart.py").arg(context.broker()?))
     });
