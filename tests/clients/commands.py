@@ -231,6 +231,7 @@ def names():
 
 # Of tables: whatever is in them.
 MOVING = {"LEADER": "node-0", "TERM": "1", "APPLIED": "42", "MESSAGES_IN": "12/s", "MESSAGES_OUT": "34/s", "CPU": "2 %", "MEMORY": "61 MiB", "NODES": "node-0, node-1, node-2", "SEQ": "42", "MEAN_ONLINE": "2.0"}
+MEMORY_USE = {"LIMIT": "512.0 MiB", "USED": "20.0 MiB", "STORED_MESSAGES": "0 B", "SESSIONS": "4.0 KiB", "CLIENT_BUFFERS": "0 B", "ROUTE_CACHE": "0 B", "OTHER": "20.0 MiB"}
 
 
 def tidy(text):
@@ -249,7 +250,7 @@ def tidy(text):
                 moving = {**moving, "ONLINE": "1"}
             while at + 1 < len(lines) and "  " in lines[at + 1]:
                 at += 1
-                rows.append([moving.get(column, cell) for column, cell in zip(head, re.split(r"  +", lines[at]))])
+                rows.append([(MEMORY_USE if "ROUTE_CACHE" in head else moving).get(column, cell) for column, cell in zip(head, re.split(r"  +", lines[at]))])
             widths = [max(len(row[column]) for row in rows if column < len(row)) for column in range(len(head))]
             tidied += ["  ".join(f"{cell:{width}}" for cell, width in zip(row, widths)).rstrip() for row in rows]
         else:
