@@ -106,8 +106,8 @@ async fn no_leader_evaluations(prometheus: &Prometheus) -> u64 {
     samples[0]["value"][1].as_str().and_then(|count| count.parse().ok()).expect("the count is no number")
 }
 
-/// Removes a scrape target, restarts the node whose disk failed with a corrupt log and too little memory, and then kills
-/// a majority of the nodes.
+/// Removes a scrape target, corrupts the log of the node whose disk failed, and then kills a majority of the nodes.
+/// One of those returns with too little memory.
 async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Prometheus, leader: usize, faulty: usize) {
     // The alert waits only a second here, so it may have fired during the earlier faults, when a shard lost its leader.
     let no_leader_before = no_leader_evaluations(prometheus).await;
@@ -118,9 +118,8 @@ async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Promethe
     cluster.nodes[faulty].kill();
     FaultyDisk::for_data_dir(&cluster.nodes[faulty].spec.data_dir).heal();
     damage::truncate_log(&cluster.nodes[faulty].spec.data_dir).expect("failed to modify log files");
-    cluster.nodes[faulty].spec.settings.push("node.max_memory=16MiB".to_owned());
     cluster.nodes[faulty].spawn();
-    wait_for_alerts(prometheus, &["RollcallDataDamaged", "RollcallMemoryLow"]).await;
+    wait_for_alerts(prometheus, &["RollcallDataDamaged"]).await;
     cluster.nodes[faulty].kill();
     cluster.nodes[leader].kill();
     wait_for_alerts(prometheus, &["RollcallDown", "RollcallNoService"]).await;
@@ -128,6 +127,9 @@ async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Promethe
         if no_leader_evaluations(prometheus).await > no_leader_before { Ok(()) } else { Err("not firing".to_owned()) }
     })
     .await;
+    cluster.nodes[leader].spec.settings.push("node.max_memory=16MiB".to_owned());
+    cluster.nodes[leader].spawn();
+    wait_for_alerts(prometheus, &["RollcallMemoryLow"]).await;
     prometheus.set_targets(&[]);
     wait_for_alerts(prometheus, &["RollcallNoTargets"]).await;
 }
