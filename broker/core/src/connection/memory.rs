@@ -41,8 +41,8 @@ impl Connection {
             || listener
                 .memory
                 .admit_packet(self.client.connection_number, self.framed.incomplete_packet_bytes() as u64)
-// The will of a client that has left must not wait.
-|| self.framed.has_peer_closed();
+            // The will of a client that has left must not wait.
+            || self.framed.has_peer_closed();
         if !is_admitted && !self.publishes.queue.is_rate_limited() {
             listener.meters.held_memory.increment(1);
             self.publishes.queue.pause(ADMISSION_RETRY_INTERVAL);
