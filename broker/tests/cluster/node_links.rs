@@ -103,8 +103,7 @@ async fn only_nodes_with_certificates_of_cluster_ca_can_join() {
     wait_for_log_line(&node, "UnknownIssuer").await;
     wait_for_log_line(&cluster.nodes[0], "UnknownCA").await;
     drop(node);
-    let rpc_address =
-        cluster.nodes[0].spec.settings.iter().find_map(|setting| setting.strip_prefix("cluster.rpc_bind="));
+    let rpc_address = cluster.nodes[0].spec.setting("cluster.rpc_bind");
     drop(std::net::TcpStream::connect(rpc_address.unwrap()).unwrap());
     wait_for_log_line(&cluster.nodes[0], "closed the connection before its handshake").await;
     let node = start_extra_node(&cluster, "plain", &[]);

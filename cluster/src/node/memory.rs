@@ -15,12 +15,13 @@ use rollcall_util::clock::boottime;
 const HYSTERESIS_PERCENT: u64 = 3;
 /// The memory is measured whenever the clients' buffers have grown by this much. In a burst, a timer would be too late.
 const MAX_UNMEASURED_GROWTH_BYTES: u64 = 2 << 20;
-/// Clients are only held back if their buffers take this fraction (1/n) of the limit. Otherwise that would not help.
+/// Deliveries are held back only if the clients' buffers take this fraction (1/n) of the limit. Below it, that frees little.
 const CLIENT_BUFFER_DIVISOR: u64 = 8;
 /// How much of its stored messages is read for a client at a time, normally and under pressure.
 const READ_AHEAD_BYTES: usize = 64 << 10;
 const REDUCED_READ_AHEAD_BYTES: usize = 4 << 10;
-/// Messages that are held back pass at a rate that would fill the limit in this time. They may be shared, and cost nothing.
+/// While large messages are held back, they are still loaded at a rate that would fill the limit in this time. A full stop
+/// could last forever, because the clients' buffers count a shared payload many times.
 const HELD_MESSAGE_FILL_TIME: Duration = Duration::from_secs(256);
 /// The unacknowledged messages of a shared group take this fraction (1/n) of the limit, normally and under pressure.
 const GROUP_DIVISOR: u64 = 8;
@@ -32,7 +33,7 @@ pub const HELD_READER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemoryPressure {
     Normal,
-    /// The node reads little ahead, and empties its caches.
+    /// The node reads little ahead, and shrinks its caches.
     High,
     /// The node holds back the clients that use most.
     Critical,
@@ -42,11 +43,14 @@ pub enum MemoryPressure {
 
 impl MemoryPressure {
     /// Each level, with the percentage of the limit at which it begins.
-    const THRESHOLDS: [(Self, u64); 4] =
+    const PERCENT_THRESHOLDS: [(Self, u64); 4] =
         [(Self::Normal, 0), (Self::High, 70), (Self::Critical, 80), (Self::Exhausted, 90)];
 
     fn at(used_percent: u64) -> Self {
-        Self::THRESHOLDS.into_iter().rfind(|(_, from)| used_percent >= *from).map_or(Self::Normal, |(level, _)| level)
+        Self::PERCENT_THRESHOLDS
+            .into_iter()
+            .rfind(|(_, from)| used_percent >= *from)
+            .map_or(Self::Normal, |(level, _)| level)
     }
 
     fn next(self, used_percent: u64) -> Self {
@@ -83,7 +87,7 @@ impl MemoryBudget {
 
     /// Returns the pressure at the last measurement.
     pub fn pressure(&self) -> MemoryPressure {
-        MemoryPressure::THRESHOLDS[usize::from(self.pressure.load(Ordering::Relaxed))].0
+        MemoryPressure::PERCENT_THRESHOLDS[usize::from(self.pressure.load(Ordering::Relaxed))].0
     }
 
     /// Updates the pressure and returns the memory in use, unless the system does not report it.

@@ -400,8 +400,8 @@ impl FramedTransport {
     }
 }
 
-/// Returns whether the write buffer refers to the payload instead of copying it. A live one keeps its publisher's whole read
-/// buffer alive, so that must save more.
+/// Returns whether the write buffer refers to the payload instead of copying it. A live message's payload is a slice of its
+/// publisher's read buffer, and a reference keeps all of that allocated. So it is shared only if the copies would cost more.
 #[inline]
 fn shares_payload(delivery: &Delivery, is_stored: bool) -> bool {
     let bytes = delivery.message.payload.len();

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::ProcedureRun;
 use crate::accidents::clients::{connect_packet, publish_and_wait, qos1_message};
 
-const TOPIC: &str = "low-memory";
+const LOW_MEMORY_TOPIC: &str = "low-memory";
 /// Sizes on both sides of those at which payloads are shared, and at which streams between nodes pause. A node
 /// under pressure lets at most one of the first two pass.
 const PAYLOAD_SIZES: [usize; 10] = [70_000, 70_000, 9_000, 3_000, 3_000, 3_000, 5_000, 1, 20_000, 1];
@@ -44,7 +44,7 @@ impl ProcedureRun<'_> {
         let mut publisher =
             MqttConnection::connect(ports[0], &connect_packet("low-memory-writer".into(), false)).await?;
         for payload in payloads() {
-            publish_and_wait(&mut publisher, &qos1_message(TOPIC, payload)).await?;
+            publish_and_wait(&mut publisher, &qos1_message(LOW_MEMORY_TOPIC, payload)).await?;
         }
 
         self.use_memory(85).await;
@@ -58,7 +58,7 @@ impl ProcedureRun<'_> {
         self.use_memory(95).await;
         let attempt = MqttConnection::connect(ports[0], &reader_connect(ports[0], true)).await;
         ensure!(attempt.is_err(), "P13: a node without memory accepts a connection");
-        let message = qos1_message(TOPIC, vec![0; PAYLOAD_SIZES[2]]);
+        let message = qos1_message(LOW_MEMORY_TOPIC, vec![0; PAYLOAD_SIZES[2]]);
         let publishing = timeout(MAX_HOLD_TIME, publish_and_wait(&mut publisher, &message));
         publishing.await.context("P13: a node without memory stops a connected publisher")??;
         publisher.disconnect().await;
@@ -78,7 +78,7 @@ impl ProcedureRun<'_> {
 
 async fn subscribe(port: u16, connect: &ConnectPacket) -> anyhow::Result<MqttConnection> {
     let mut client = MqttConnection::connect(port, connect).await?;
-    wire::subscribe(client.output(), MqttVersion::V5, 1, TOPIC, 1);
+    wire::subscribe(client.output(), MqttVersion::V5, 1, LOW_MEMORY_TOPIC, 1);
     client.flush().await?;
     client.receive().await?;
     Ok(client)
