@@ -77,6 +77,9 @@ async fn queues_of_twice_the_memory_cost_only_their_own_connections() {
         (pressure == 0.0 && memory["client_buffers"] == 0).then_some(()).ok_or(memory.to_string())
     })
     .await;
+    let samples = fetch_samples(&node.api()).await;
+    let lost = sum_samples(&samples, "rollcall_messages_dropped_total", &[("reason", "offline")]);
+    assert!(lost >= 127.0, "less than one client's queue was counted: {lost}");
 }
 
 #[tokio::test]

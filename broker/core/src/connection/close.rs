@@ -22,6 +22,7 @@ use super::framed::FramedTransport;
 use super::requests::{ConnectionResponse, PendingRequests};
 use super::retained::OfflineSession;
 use super::{ConnectState, Connection, WakeReason};
+use crate::accounting::drop_cause::DropCause;
 use crate::listener::open_sockets::OpenSocketGuard;
 use crate::listener::transport::output::OutputBuffer;
 use crate::listener::transport::{HasSocket as _, Transport};
@@ -150,6 +151,9 @@ impl Connection {
         self.publishes.discard_publish_queue(&mut self.client);
         self.client.count_discarded_publishes(self.backlog.publish_count());
         self.client.report_queue_len(0);
+        for _ in 0..self.client.session.queued_unshared() {
+            self.client.count_drop(DropCause::Offline);
+        }
         self.withdraw_buffer_report();
         // The roster may have released the session since the mailbox was last checked.
         self.process_mailbox();

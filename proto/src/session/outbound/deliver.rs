@@ -192,6 +192,11 @@ impl Session {
         in_flight.chain(queued).collect()
     }
 
+    /// Returns how many queued messages no other client will get if the connection ends now.
+    pub fn queued_unshared(&self) -> usize {
+        self.outbound.queue.iter().filter(|delivery| delivery.share.is_none()).count()
+    }
+
     /// Sets whether the client is reading too slowly. While it is, QoS 0 messages are dropped and the others are
     /// queued.
     pub fn set_congested(&mut self, congested: bool, now: BootTime) {
