@@ -1,10 +1,10 @@
 //! Counts what one commit costs three nodes: that of a retained message, published on each node in turn.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rollcall_testkit::client::{ClientOptions, RawClient};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::callgrind::{CallgrindCluster, CostCounts};
 use super::{RUN_COUNT, SETTLE_TIME, is_within_budget};
@@ -12,8 +12,8 @@ use super::{RUN_COUNT, SETTLE_TIME, is_within_budget};
 const COMMIT_LABEL: &str = "a commit";
 const NODE_COUNT: u16 = 3;
 const COMMITS_PER_NODE: usize = 30;
-/// A whole number of heartbeats and lease renewals.
-const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(10);
+/// The traffic of an idle cluster repeats after this time: one ping, two lease renewals and eight heartbeats.
+const IDLE_TRAFFIC_PERIOD: Duration = Duration::from_secs(20);
 /// Two appends, their responses and two commit notices, and the proposal of the two nodes that do not lead.
 const FRAMES_PER_COMMIT: f64 = 6.0 + 2.0 / 3.0;
 const MAX_INSTRUCTIONS: f64 = 556_000.0;
@@ -29,24 +29,38 @@ pub async fn measure(profile: Option<PathBuf>) -> CostCounts {
     }
     let mut runs = Vec::new();
     for _ in 0..RUN_COUNT {
-        keep_roster_active(&cluster).await;
-        cluster.reset().await;
-        let started = Instant::now();
-        for publisher in &mut publishers {
-            for _ in 0..COMMITS_PER_NODE {
-                publisher.retain("site/12/device/7/state", &[b'x'; 64]).await;
+        let commits = async {
+            for publisher in &mut publishers {
+                for _ in 0..COMMITS_PER_NODE {
+                    publisher.retain("site/12/device/7/state", &[b'x'; 64]).await;
+                }
             }
-        }
-        let seconds = started.elapsed().as_secs_f64();
-        runs.push((cluster.dump_counts(profile.clone()).await, seconds));
+        };
+        runs.push(count_whole_periods(&cluster, commits, profile.clone()).await);
     }
     // Measured last, so that it includes the heartbeats that a group sends for a while after it was used.
-    keep_roster_active(&cluster).await;
-    cluster.reset().await;
-    sleep(IDLE_MEASUREMENT_TIME).await;
-    let idle = cluster.dump_counts(None).await.divided_by(IDLE_MEASUREMENT_TIME.as_secs_f64());
-    let runs: Vec<_> = runs.iter().map(|(counts, seconds)| counts.minus(&idle.multiplied_by(*seconds))).collect();
+    let (idle, _) = count_whole_periods(&cluster, async {}, None).await;
+    let runs: Vec<_> = runs.iter().map(|(counts, periods)| counts.minus(&idle.multiplied_by(*periods))).collect();
     CostCounts::median(&runs).divided_by((publishers.len() * COMMITS_PER_NODE) as f64)
+}
+
+/// Counts until the end of the [`IDLE_TRAFFIC_PERIOD`] in which `work` ends, and also returns the number of periods. Idle
+/// traffic comes in bursts, so it cannot be subtracted from a part of a period.
+async fn count_whole_periods(
+    cluster: &CallgrindCluster,
+    work: impl Future<Output = ()>,
+    profile: Option<PathBuf>,
+) -> (CostCounts, f64) {
+    keep_roster_active(cluster).await;
+    let started = Instant::now();
+    cluster.reset().await;
+    work.await;
+    let periods = started.elapsed().div_duration_f64(IDLE_TRAFFIC_PERIOD).ceil();
+    let work_time = started.elapsed();
+    sleep_until(started + IDLE_TRAFFIC_PERIOD.mul_f64(periods)).await;
+    let counts = cluster.dump_counts(profile).await;
+    eprintln!("{} gRPC messages in {periods} periods, with {work_time:.1?} of work", counts.frames);
+    (counts, periods)
 }
 
 /// Commits a connect. The roster's heartbeats would otherwise end between two measurements on a slow machine, and those
