@@ -27,6 +27,12 @@ pub fn is_reserved(topic: &str) -> bool {
     is_event_topic(topic) || topic.strip_prefix("$SYS").is_some_and(is_system)
 }
 
+/// Returns whether this is a control character or a noncharacter. A receiver may close its connection on those
+/// [MQTT 5.0 §1.5.4], and libmosquitto does.
+pub fn is_disallowed_character(character: char) -> bool {
+    character.is_control() || ('\u{fdd0}'..='\u{fdef}').contains(&character) || u32::from(character) & 0xfffe == 0xfffe
+}
+
 /// Why a string is not a valid topic name or topic filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {

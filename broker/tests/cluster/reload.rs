@@ -162,6 +162,19 @@ async fn check_dialect_key(fixture: &mut ReloadFixture) {
     assert_eq!(fixture.fetch_connack("a-client").await.reason, ReasonCode::Success);
 }
 
+async fn check_strict_topics_key(fixture: &mut ReloadFixture) {
+    let key = "listeners.tcp.strict_topics";
+    let with_will = ClientOptions::v5("erased").will("name/\u{ffff}", b"");
+    RawClient::connect(fixture.mqtt(), &with_will).await.disconnect().await;
+    fixture.set(&[(key, "true")]).await;
+    let (_, ack) = RawClient::try_connect(fixture.mqtt(), &with_will).await.expect("failed to connect");
+    assert_eq!(ack.reason, ReasonCode::TopicNameInvalid);
+    let mut client = RawClient::connect(fixture.mqtt(), &ClientOptions::v5("erased")).await;
+    client.publish_without_waiting("name/\r", b"").await;
+    assert_eq!(client.wait_for_close(HANG_TIMEOUT).await.map(|close| close.reason), Some(ReasonCode::TopicNameInvalid));
+    fixture.unset(&[key]).await;
+}
+
 /// Checks that the kernel probes a client without a keep alive, after the configured time.
 async fn check_tcp_keepalive_key(fixture: &mut ReloadFixture) {
     fixture.set(&[("listeners.tcp.tcp_keepalive", "\"1000s\"")]).await;
@@ -368,6 +381,7 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     check_connack_keys(&mut fixture).await;
     window::check_max_inflight_key(&mut fixture).await;
     check_dialect_key(&mut fixture).await;
+    check_strict_topics_key(&mut fixture).await;
     check_tcp_keepalive_key(&mut fixture).await;
     check_connection_limit_keys(&mut fixture).await;
     check_authentication_keys(&mut fixture).await;

@@ -34,6 +34,8 @@ pub struct SessionConfig {
     pub retain_available: bool,
     /// Whether the RETAIN flag is silently cleared. Otherwise it is an error if `retain_available` is not set.
     pub retain_ignored: bool,
+    /// Whether topic names with control characters or noncharacters are refused.
+    pub strict_topics: bool,
     /// Whether MQTT 5 is accepted in addition to 3.1 and 3.1.1.
     pub accepts_v5: bool,
     /// Whether an unauthorized publish is just dropped, and acknowledged as successful in MQTT 3. Otherwise a client
@@ -63,6 +65,13 @@ pub struct SessionConfig {
     pub overflow: OverflowPolicy,
 }
 
+impl SessionConfig {
+    /// Returns whether `strict_topics` forbids publishing on this topic.
+    pub fn refuses_topic(&self, topic: &str) -> bool {
+        self.strict_topics && topic.contains(crate::topic::is_disallowed_character)
+    }
+}
+
 impl Default for SessionConfig {
     fn default() -> Self {
         SessionConfig {
@@ -81,6 +90,7 @@ impl Default for SessionConfig {
             max_qos: QoS::ExactlyOnce,
             retain_available: true,
             retain_ignored: false,
+            strict_topics: false,
             accepts_v5: true,
             drops_forbidden: false,
             shared_subscriptions_available: true,

@@ -262,7 +262,7 @@ fn advertise_capabilities(config: &SessionConfig, p: &mut ConnAckProperties) {
 }
 
 fn check_will(will: &Will, config: &SessionConfig) -> Result<(), ReasonCode> {
-    if topic::validate_name(&will.topic).is_err() {
+    if topic::validate_name(&will.topic).is_err() || config.refuses_topic(&will.topic) {
         return Err(ReasonCode::TopicNameInvalid);
     }
     if topic::is_reserved(&will.topic) {

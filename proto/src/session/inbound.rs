@@ -59,6 +59,7 @@ struct PendingAck {
 enum ProtocolViolation {
     QoSNotSupported,
     RetainNotSupported,
+    DisallowedTopicCharacter,
     PacketIdQoSMismatch,
     SubscriptionIdFromClient,
     MissingTopic,
@@ -72,6 +73,7 @@ impl ProtocolViolation {
         match self {
             Self::QoSNotSupported => ReasonCode::QoSNotSupported,
             Self::RetainNotSupported => ReasonCode::RetainNotSupported,
+            Self::DisallowedTopicCharacter => ReasonCode::TopicNameInvalid,
             Self::TopicAliasOutOfRange => ReasonCode::TopicAliasInvalid,
             Self::PacketIdQoSMismatch
             | Self::SubscriptionIdFromClient
@@ -85,6 +87,7 @@ impl ProtocolViolation {
         match self {
             Self::QoSNotSupported => "QoS above the listener's max_qos",
             Self::RetainNotSupported => "RETAIN on a listener without it",
+            Self::DisallowedTopicCharacter => "a control character or noncharacter in the topic (strict_topics)",
             Self::PacketIdQoSMismatch => "packet identifier and QoS contradict each other",
             Self::SubscriptionIdFromClient => "a subscription identifier from a client [MQTT-3.3.4-6]",
             Self::MissingTopic => "a PUBLISH without topic and alias",

@@ -258,6 +258,9 @@ impl PublishQuery {
         config: &SessionConfig,
     ) -> Result<Message, HttpPublishError> {
         topic::validate_name(&topic).map_err(|error| invalid_parameter("topic", error))?;
+        if config.refuses_topic(&topic) {
+            return Err(invalid_parameter("topic", "it has a control character or a noncharacter (strict_topics)"));
+        }
         let qos = self.parse_parameter("qos", "0, 1 or 2", |text| QoS::from_bits(text.parse().ok()?))?;
         let qos = qos.unwrap_or(QoS::AtLeastOnce);
         if qos > config.max_qos {

@@ -110,6 +110,10 @@ config_section! {
         /// one are disconnected.
         #[config(ValueType::Bool, default = "true", change = Reload)]
         pub retain: bool,
+        /// Disconnects a client that publishes on a topic with a control character or a noncharacter such as U+FFFF, and
+        /// refuses such a will, as Mosquitto does. Subscribers that use libmosquitto disconnect when they receive one.
+        #[config(ValueType::Bool, default = "false", change = Reload)]
+        pub strict_topics: bool,
         /// Maximum subscriptions per session.
         #[config(integer(1, 100_000), default = "50000", change = Reload, formerly = "max_filters")]
         pub max_subscriptions: usize,

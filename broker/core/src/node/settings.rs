@@ -187,6 +187,7 @@ pub(super) fn session_config(config: &Config, listener: &ListenerSection) -> Ses
         max_packet_bytes: u32::try_from(listener.max_packet_size).unwrap_or(u32::MAX),
         max_qos: QoS::from_bits(listener.max_qos).unwrap_or(QoS::ExactlyOnce),
         retain_available: listener.retain,
+        strict_topics: listener.strict_topics,
         shared_subscriptions_available: true,
         max_topic_levels: listener.max_topic_levels,
         receive_maximum: NonZeroU16::new(config.session.receive_maximum).unwrap_or(defaults.receive_maximum),

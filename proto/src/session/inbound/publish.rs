@@ -45,6 +45,9 @@ impl Session {
         if publish.retain && !self.config.retain_available && !self.config.retain_ignored {
             return Err(ProtocolViolation::RetainNotSupported);
         }
+        if self.config.refuses_topic(&publish.topic) {
+            return Err(ProtocolViolation::DisallowedTopicCharacter);
+        }
         if publish.packet_id.is_some() == (publish.qos == QoS::AtMostOnce) {
             return Err(ProtocolViolation::PacketIdQoSMismatch);
         }

@@ -63,6 +63,7 @@ pub fn translate(lines: &mut ConfLines, plan: &mut ImportPlan) -> Result<(), Imp
     }
     plan.set("a full queue", "inbox.overflow", "drop_newest");
     plan.set("long client ids", "listeners.*.client_id_max_length", i64::from(u16::MAX));
+    plan.set("control characters in topics", "listeners.*.strict_topics", true);
     Ok(())
 }
 
