@@ -386,7 +386,7 @@ impl ShardProposalSource {
     }
 
     /// Returns whether the publisher is still connected to this node and waiting; for a retained message, on the same
-    /// connection. A message without a publisher always counts.
+    /// connection. A message without a publisher counts unless a sink retains it, which then tries again.
     fn is_publisher_connected(&self, command: &ShardCommand, reply: &ReplySlot) -> bool {
         let message = match &command.kind {
             Some(shard_command::Kind::Enqueue(enqueue)) => from_body(enqueue.message.clone(), None),
@@ -399,7 +399,10 @@ impl ShardProposalSource {
             owner.node == replica.node_id() && reply.retained_by.is_none_or(|connection| connection == owner.connection)
         };
         message.is_some_and(|message| {
-            message.publisher.is_empty() || !reply.sender.is_closed() && owner(&message.publisher).is_some_and(is_same)
+            if message.publisher.is_empty() {
+                return reply.retained_by.is_none();
+            }
+            !reply.sender.is_closed() && owner(&message.publisher).is_some_and(is_same)
         })
     }
 }

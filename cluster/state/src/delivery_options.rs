@@ -1,6 +1,6 @@
 //! Merges the overlapping subscriptions of one session, so that it receives a single copy of each message.
 
-use rollcall_proto::message::SubscriptionIds;
+use rollcall_proto::message::{Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
 use rollcall_schema::roster::SubscriptionOptions;
 
@@ -16,6 +16,8 @@ pub struct MergedOptions {
     /// Whether any of the matching subscriptions has Retain As Published.
     pub retain_as_published: bool,
     pub subscription_ids: SubscriptionIds,
+    queues_qos0: bool,
+    queues_retained_qos0: bool,
 }
 
 /// How one session receives the messages on one topic.
@@ -57,14 +59,25 @@ impl MatchingSubscriptions {
 }
 
 impl MergedOptions {
-    fn merge<'a>(matching: impl Iterator<Item = &'a SubscriptionOptions> + Clone) -> Self {
+    fn merge<'a>(mut matching: impl Iterator<Item = &'a SubscriptionOptions> + Clone) -> Self {
         let qos = matching.clone().map(|options| QoS::from_bits(options.qos as u8).unwrap_or_default()).max();
         let ids = matching.clone().map(|options| options.subscription_id).filter(|id| *id > 0);
         MergedOptions {
             qos: qos.unwrap_or_default(),
             retain_as_published: matching.clone().any(|options| options.retain_as_published),
             subscription_ids: SubscriptionIds::from(ids.collect::<Vec<_>>().as_slice()),
+            queues_qos0: matching.clone().any(|options| options.queues_qos0),
+            queues_retained_qos0: matching.any(|options| options.queues_retained_qos0),
         }
+    }
+
+    /// Returns whether this message goes through the session's inbox even at QoS 0.
+    pub fn queues_at_qos0(&self, message: &Message) -> bool {
+        self.queues_qos0 || (self.queues_retained_qos0 && message.retain)
+    }
+
+    pub(crate) fn may_queue_at_qos0(&self) -> bool {
+        self.queues_qos0 || self.queues_retained_qos0
     }
 }
 

@@ -29,6 +29,8 @@ pub struct TargetCollector(BTreeMap<Arc<str>, (Epoch, MatchingSubscriptions)>);
 #[derive(Debug, Clone, Default)]
 pub struct DurableTargets {
     by_shard: Vec<ShardSubscribers>,
+    /// The sinks among them that queue some QoS 0 messages.
+    qos0_queues_by_shard: Vec<ShardSubscribers>,
     /// The sessions that subscribe only at QoS 0, which bypasses inboxes.
     qos0_sessions: Vec<Arc<str>>,
 }
@@ -51,17 +53,26 @@ impl TargetCollector {
     /// Merges each session's subscriptions, and groups the sessions by shard.
     pub fn finish(self, shard_of: impl Fn(&str) -> GroupId) -> DurableTargets {
         let mut shards: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
+        let mut qos0_queues: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
         let mut qos0_sessions = Vec::new();
         for (client_id, (incarnation, matching)) in self.0 {
             let options = matching.finish();
             if options.for_others.qos > QoS::AtMostOnce {
                 let subscriber = DurableSubscriber { incarnation, options };
-                shards.entry(shard_of(&client_id)).or_default().push((client_id, subscriber));
+                let shard = shard_of(&client_id);
+                if subscriber.options.for_others.may_queue_at_qos0() {
+                    qos0_queues.entry(shard).or_default().push((client_id.clone(), subscriber.clone()));
+                }
+                shards.entry(shard).or_default().push((client_id, subscriber));
             } else {
                 qos0_sessions.push(client_id);
             }
         }
-        DurableTargets { by_shard: shards.into_iter().collect(), qos0_sessions }
+        DurableTargets {
+            by_shard: shards.into_iter().collect(),
+            qos0_queues_by_shard: qos0_queues.into_iter().collect(),
+            qos0_sessions,
+        }
     }
 }
 
@@ -83,9 +94,10 @@ impl DurableTargets {
         self.qos0_sessions.iter().map(|client_id| &**client_id)
     }
 
-    /// Returns the inboxes that this message is added to, by shard. There are none at QoS 0.
+    /// Returns the inboxes that this message is added to, by shard. At QoS 0, those can only belong to sinks.
     pub fn for_message(&self, message: &Message) -> Vec<ShardTargets> {
-        if message.qos == QoS::AtMostOnce {
+        let by_shard = if message.qos == QoS::AtMostOnce { &self.qos0_queues_by_shard } else { &self.by_shard };
+        if by_shard.is_empty() {
             return Vec::new();
         }
         let in_shard = |(shard, subscribers): &ShardSubscribers| {
@@ -93,7 +105,7 @@ impl DurableTargets {
                 subscribers.iter().filter_map(|(id, subscriber)| subscriber.to_target(id, message)).collect();
             (!targets.is_empty()).then_some(ShardTargets { shard: shard.0, targets })
         };
-        self.by_shard.iter().filter_map(in_shard).collect()
+        by_shard.iter().filter_map(in_shard).collect()
     }
 }
 
@@ -101,7 +113,8 @@ impl DurableSubscriber {
     /// Returns the inbox target for a message. `None` if No Local excludes it, or the delivery QoS is 0.
     fn to_target(&self, client_id: &str, message: &Message) -> Option<InboxTarget> {
         let merged = self.options.for_message(|| *client_id == *message.publisher)?;
-        let qos = merged.qos.min(message.qos);
+        let min_qos = if merged.queues_at_qos0(message) { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+        let qos = merged.qos.min(message.qos.max(min_qos));
         (qos > QoS::AtMostOnce).then(|| InboxTarget {
             client_id: client_id.into(),
             incarnation: self.incarnation.0,

@@ -31,7 +31,7 @@ pub struct MatchedWill {
     pub will: Arc<PendingWill>,
     /// Shared by the wills that match the same filters, so that the death of a node does not copy it for each client.
     subscribers: Arc<DurableTargets>,
-    /// The recipients of shared subscriptions. For a will from a snapshot, all recipients.
+    /// The recipients of shared subscriptions. For a will at QoS 0 or from a snapshot, all recipients.
     listed: WillRecipientsRecord,
 }
 
@@ -97,12 +97,11 @@ impl WillRecipients {
 
     fn match_will(&mut self, will: Arc<PendingWill>, roster: &Roster, routes: &RouteTable) -> MatchedWill {
         let mut listed = WillRecipientsRecord::default();
-        let message = from_body(will.will.message.clone(), None);
-        let Some(message) = message.filter(|message| message.qos > QoS::AtMostOnce) else {
+        let Some(message) = from_body(will.will.message.clone(), None) else {
             return MatchedWill { will, subscribers: Arc::default(), listed };
         };
         routes.for_each_match(&message.topic, |route| {
-            for group in route.shared.values() {
+            for group in route.shared.values().filter(|_| message.qos > QoS::AtMostOnce) {
                 listed.queues.extend(group.queue().map(|queue| queue.subscription.to_string()));
                 let member = group.member_for_will(&message);
                 listed.inboxes.extend(member.and_then(|(client_id, member)| member.inbox_target(client_id, &message)));
@@ -117,6 +116,10 @@ impl WillRecipients {
             routes.for_each_match(&message.topic, |route| collector.add(route));
             Arc::new(collector.finish(|client_id| roster.shard_of(client_id)))
         });
+        if message.qos == QoS::AtMostOnce {
+            listed.inboxes.extend(subscribers.for_message(&message).into_iter().flat_map(|shard| shard.targets));
+            return MatchedWill { will, subscribers: Arc::default(), listed };
+        }
         MatchedWill { will, subscribers: subscribers.clone(), listed }
     }
 

@@ -147,4 +147,9 @@ impl Shard {
     pub fn retained_count(&self) -> usize {
         self.retained_topics.body_ids.len()
     }
+
+    /// Iterates over the retained topics that have a control character or a noncharacter.
+    pub fn retained_with_disallowed_characters(&self) -> impl Iterator<Item = &str> {
+        self.retained_topics.with_disallowed_characters.iter().map(|(topic, ())| &**topic)
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rollcall_proto::topic::is_disallowed_character;
 use rollcall_schema::ids::LogTime;
 
 use super::bodies::{BodyStore, StoredBody};
@@ -14,6 +15,8 @@ pub(super) struct RetainedTopics {
     pub body_ids: SortedMap<Arc<str>, u64>,
     /// The topics whose message expires, ordered by expiry. Derived from `body_ids`.
     pub expiring: SortedMap<(LogTime, Arc<str>), ()>,
+    /// The topics with a control character or a noncharacter. Derived from `body_ids`.
+    pub with_disallowed_characters: SortedMap<Arc<str>, ()>,
     /// The total size of all retained messages.
     pub bytes: u64,
 }
@@ -27,12 +30,16 @@ impl RetainedTopics {
                 self.expiring.insert((*expires_at, topic.clone()), ());
             }
         }
+        if topic.contains(is_disallowed_character) {
+            self.with_disallowed_characters.insert(topic.clone(), ());
+        }
         self.body_ids.insert(topic, body);
     }
 
     /// Removes the retained message of a topic, if there is one, and releases its body.
     pub fn remove(&mut self, topic: &Arc<str>, bodies: &mut BodyStore) {
         let Some(body) = self.body_ids.remove(topic) else { return };
+        self.with_disallowed_characters.remove(topic);
         if let Some(StoredBody { expires_at, len, .. }) = bodies.get(body) {
             self.bytes -= u64::from(*len);
             if *expires_at != LogTime::NEVER {

@@ -89,6 +89,10 @@ pub const SESSION_EXPIRY_LIMIT: u32 = BODY_FILES;
 pub const BODY_FILES: u32 = 17;
 /// The feature level from which a node with an almost full disk withdraws from the shards that can do without it.
 pub const LOW_DISK_WITHDRAWAL: u32 = BODY_FILES;
+/// The feature level from which the subscription of a sink may queue QoS 0 messages.
+pub const QUEUED_QOS0: u32 = BODY_FILES;
+/// The feature level from which rules may have `for_each`, `${Topic.N..}`, and the functions for lists, maps and bytes.
+pub const EXTENDED_RULES: u32 = BODY_FILES;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = BODY_FILES;
 
