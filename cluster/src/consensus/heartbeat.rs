@@ -123,7 +123,7 @@ impl HeartbeatSender {
             return;
         }
         if let Some(replica) = self.groups.shard(group.group_id) {
-            replica.observe_leader(self.applied_index(group.group_id), now);
+            replica.observe_leader(self.applied_index(group.group_id), now, self.interval);
         }
         let me = self.groups.node_id();
         let membership = metrics.membership_config.membership();
@@ -215,7 +215,8 @@ fn record_leader_positions(groups: &RaftGroups, heartbeat: &Heartbeat, now: Boot
             // An older version announces no position. What was committed when this replica started stands in for it.
             let at_start = || groups.vote_guard().catch_up_target(led.group()).get().map_or(0, |id| id.index);
             let applied = heartbeat.applied_indexes.get(position).copied().unwrap_or_else(at_start);
-            replica.observe_leader(LogIndex(applied), now);
+            let interval = Duration::from_millis(group.raft.config().heartbeat_interval);
+            replica.observe_leader(LogIndex(applied), now, interval);
         }
     }
 }

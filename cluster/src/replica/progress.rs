@@ -22,8 +22,15 @@ pub(crate) struct ReplicaProgress {
 }
 
 impl ReplicaProgress {
-    pub(crate) fn observe(&mut self, leader_applied: LogIndex, applied: LogIndex, now: BootTime) {
-        let is_overdue = |since: BootTime| now.since(since) > MAX_REPLICA_LAG;
+    pub(crate) fn observe(
+        &mut self,
+        leader_applied: LogIndex,
+        applied: LogIndex,
+        now: BootTime,
+        heartbeat_interval: Duration,
+    ) {
+        // Positions come with heartbeats, so a lag that is shorter than their interval cannot be measured.
+        let is_overdue = |since: BootTime| now.since(since) > MAX_REPLICA_LAG.max(2 * heartbeat_interval);
         // What the replica lacks after a time without a leader may be as old as that time.
         let was_cut_off = self.observed_at.replace(now).is_none_or(is_overdue);
         if applied >= leader_applied {
@@ -66,7 +73,12 @@ mod tests {
         let mut progress = ReplicaProgress::default();
         assert!(!progress.has_caught_up());
         observations.map(|(second, leader, own)| {
-            progress.observe(LogIndex(leader), LogIndex(own), BootTime::from_millis(second * 1_000));
+            progress.observe(
+                LogIndex(leader),
+                LogIndex(own),
+                BootTime::from_millis(second * 1_000),
+                Duration::from_secs(1),
+            );
             progress.has_caught_up()
         })
     }
@@ -84,6 +96,20 @@ mod tests {
     #[test]
     fn slow_copy_must_also_reach_what_was_added_meanwhile() {
         assert_eq!(verdicts([(0, 10, 0), (2, 20, 0), (4, 30, 10), (5, 40, 30)]), [false, false, false, true]);
+    }
+
+    #[test]
+    fn rare_heartbeats_do_not_put_a_replica_behind() {
+        let mut progress = ReplicaProgress::default();
+        for (second, leader, own) in [(0, 5, 5), (3, 9, 8), (6, 13, 12)] {
+            progress.observe(
+                LogIndex(leader),
+                LogIndex(own),
+                BootTime::from_millis(second * 1_000),
+                Duration::from_secs(3),
+            );
+            assert!(progress.has_caught_up(), "at {second} s");
+        }
     }
 
     #[test]

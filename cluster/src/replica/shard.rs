@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -171,11 +172,11 @@ impl ShardReplica {
     }
 
     /// Records how far the leader, which may be this replica, has applied the log.
-    pub(crate) fn observe_leader(&self, leader_applied: LogIndex, now: BootTime) {
+    pub(crate) fn observe_leader(&self, leader_applied: LogIndex, now: BootTime, heartbeat_interval: Duration) {
         // The closure's result wakes those that wait for a replica which is behind.
         self.applied.send_if_modified(|applied| {
             let mut progress = self.progress.lock();
-            progress.observe(leader_applied, *applied, now);
+            progress.observe(leader_applied, *applied, now, heartbeat_interval);
             !progress.has_caught_up()
         });
     }
