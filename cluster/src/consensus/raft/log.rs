@@ -21,8 +21,9 @@ use super::{LogId, RaftLogEntry, TypeConfig, Vote};
 use crate::consensus::catch_up_target::CatchUpTarget;
 use crate::node::blocking::run_blocking;
 
-/// The maximum size of the entries in one read for replication.
-const MAX_READ_BYTES: u64 = 8 << 20;
+/// The maximum size of the entries in one read for replication. Both ends of a gRPC stream keep a buffer of the size
+/// of its largest message.
+const MAX_READ_BYTES: u64 = 1 << 20;
 
 /// How often a blocked append checks whether the write queue has capacity again.
 const FULL_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
