@@ -31,7 +31,7 @@ use rollcall_schema::roster::ShardPlacement;
 use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
 use rollcall_state::inbox::Inbox;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
@@ -148,9 +148,10 @@ impl ShardRouter {
                 return Err(ClusterError::TooManyRetained);
             }
             if let Some(position) = &response.predecessor {
-                // After one route lease, a node that is unreachable can no longer deliver anything.
-                let waiting = timeout(
-                    shards.context.config.route_lease,
+                // After one route lease, a node that is unreachable can no longer deliver anything. It counts from the
+                // commit, because a publisher awaits its messages one after another.
+                let waiting = timeout_at(
+                    response.committed_at + shards.context.config.route_lease,
                     shards.wait_for_permit_release(shard, position, Some(connection)),
                 );
                 if waiting.await.is_err() {

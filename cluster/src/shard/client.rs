@@ -15,7 +15,7 @@ use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{GROUP_ACCOUNTING, ORDERED_TAKEOVER, PACKED_TARGETS, RETAINED_ORDER};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
 use super::ordering::OrderingPermits;
@@ -173,6 +173,7 @@ impl BatchListener for ShardClient {
         predecessors: &[RetainPredecessor],
     ) {
         self.in_flight.settle(epoch, number, |replies| {
+            let committed_at = Instant::now();
             for (at, (reply, outcome)) in replies.into_iter().zip(outcomes).enumerate() {
                 let Some(outcome) = outcome.kind else { continue };
                 let is_late = matches!(outcome, shard_outcome::Kind::DeadlineExceeded(_));
@@ -195,7 +196,7 @@ impl BatchListener for ShardClient {
                     .find(|predecessor| predecessor.command_index == at as u32)
                     .and_then(|predecessor| predecessor.permit);
                 // The caller may have been cancelled.
-                let _ = reply.sender.send(ShardResponse { outcome, index, ordering_permit, predecessor });
+                let _ = reply.sender.send(ShardResponse { outcome, index, ordering_permit, predecessor, committed_at });
             }
             self.ordering_permits.mark_committed(epoch, number);
         });

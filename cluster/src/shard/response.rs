@@ -8,6 +8,7 @@ use rollcall_schema::ids::LogIndex;
 use rollcall_schema::node::OrderingPermitId;
 use rollcall_schema::shard::shard_outcome;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::ordering::OrderingPermit;
 use crate::consensus::error::ClusterError;
@@ -22,6 +23,8 @@ pub struct ShardResponse {
     pub ordering_permit: Option<OrderingPermit>,
     /// The previous retained message on the topic, which must be delivered first.
     pub(super) predecessor: Option<OrderingPermitId>,
+    /// When this node learned of the commit.
+    pub(super) committed_at: Instant,
 }
 
 impl ShardResponse {
