@@ -14,6 +14,7 @@ pub(crate) mod node;
 mod presence;
 mod queue_limits;
 mod rates;
+mod retained_topics;
 mod sinks;
 mod trends;
 

@@ -10,6 +10,7 @@ mod direct;
 mod drops;
 pub mod filter;
 mod incoming;
+mod internal_publish;
 pub mod internal_session;
 pub mod mailbox;
 mod redeliver;
@@ -37,6 +38,7 @@ pub use batch::PublishBatch;
 use batch::{BatchLinks, LastMatch};
 use destinations::{ClientDestination, PublishDestinations};
 use filter::{FilterResults, MAX_STEPS_PER_TURN, SessionFilters};
+pub use internal_publish::PublishRefusal;
 use rollcall_schema::ids::{Epoch, GroupId};
 use route_cache::RouteCache;
 use routed::PendingConfirmation;
@@ -154,10 +156,13 @@ impl Router {
         self.select_routes(batch, &message.topic);
         let Some(routes) = &batch.routes else { return Ok(RoutedPublish::default()) };
         let filter_results = self.evaluate_filters(routes, message);
-        let destinations = self.resolve_destinations(routes, &filter_results, &mut batch.links, message)?;
+        let destinations = self.resolve_destinations(routes, filter_results.as_ref(), &mut batch.links, message)?;
         let is_matched = !routes.local_subscribers.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
         let confirmations = self.dispatch(message, destinations, receipt)?;
-        batch.filter_steps += filter_results.count();
+        if let Some(results) = filter_results {
+            batch.filter_steps += results.steps;
+            self.count_filter_results(routes, message, results);
+        }
         self.accounting.topics.add_to_run(&mut batch.topic_run, &message.topic, message.payload.len() as u64);
         self.add_to_batch(batch, message, ArrivalPath::Client);
         Ok(RoutedPublish::new(is_matched, confirmations))
@@ -169,19 +174,13 @@ impl Router {
         batch.last_match = None;
         self.accounting.topics.finish_run(&mut batch.topic_run);
         batch.links.flush();
+        if !routes.internal_sessions.is_empty() {
+            self.flush_to_internal_sessions(&routes, batch);
+        }
         let chosen = batch.qos0_connections.as_ref();
-        for subscriber in &routes.local_subscribers {
+        for subscriber in routes.local_subscribers.iter().filter(|subscriber| !subscriber.is_internal()) {
             let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message, chosen));
-            let may_filter = routes.internal_sessions.contains(&subscriber.client_id)
-                && batch.messages.iter().any(|message| subscriber.receives_live(message, chosen));
-            let dropped = match may_filter.then(|| self.filter_of(&subscriber.client_id)).flatten() {
-                None => subscriber.mailbox.deliver_all(deliveries),
-                Some(filter) => {
-                    // Collected first, so that the mailbox is not locked during the evaluation.
-                    let is_match = |delivery: &Delivery| filter.evaluate(&delivery.message).is_match();
-                    subscriber.mailbox.deliver_all(deliveries.filter(is_match).collect::<Vec<_>>().into_iter())
-                }
-            };
+            let dropped = subscriber.mailbox.deliver_all(deliveries);
             if dropped > 0 {
                 self.meters.dropped.mailbox_full.increment(dropped as u64);
             }
@@ -206,18 +205,21 @@ impl Router {
     fn resolve_destinations(
         &self,
         routes: &TopicRoutes,
-        filter_results: &FilterResults<'_>,
+        filter_results: Option<&FilterResults<'_>>,
         links: &mut BatchLinks,
         message: &Arc<Message>,
     ) -> Result<PublishDestinations, Backpressure> {
         // Persistent sessions get only QoS 0 through a link, and not even that if all of them have declined it.
-        let is_declined =
-            routes.has_only_internal_sessions && filter_results.declined_count() == routes.internal_sessions.len();
+        let is_declined = routes.has_only_internal_sessions
+            && filter_results.is_some_and(|results| results.declined_count() == routes.internal_sessions.len());
         let nodes = if message.qos == QoS::AtMostOnce && !is_declined { &routes.nodes } else { &routes.live_nodes };
         let mut destinations = PublishDestinations::default();
         if !is_declined {
             destinations.inboxes = routes.inbox_targets.for_message(message);
-            filter_results.apply(&mut destinations.inboxes);
+            if let Some(results) = filter_results {
+                results.apply(&mut destinations.inboxes);
+                self.skip_full_disks_at_qos0(message, &mut destinations.inboxes);
+            }
         }
         for node in nodes {
             if let Some(link) = links.link_to(&self.cluster, *node)
@@ -233,6 +235,14 @@ impl Router {
             }
         }
         Ok(destinations)
+    }
+
+    /// Lets the sinks on an almost full disk miss a QoS 0 message, so that its other subscribers still get it.
+    fn skip_full_disks_at_qos0(&self, message: &Message, inboxes: &mut Vec<ShardTargets>) {
+        if message.qos == QoS::AtMostOnce {
+            let skipped = inboxes.extract_if(.., |inbox| self.cluster.shards().is_low_on_disk(inbox.shard()));
+            skipped.flat_map(|shard| shard.targets).for_each(|target| self.count_missed(&target.client_id, 1));
+        }
     }
 
     /// Chooses the member of a shared subscription that gets the message. Returns `None` if no member can get it, or if

@@ -4617,7 +4617,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, from the most severe to the least.
          * @enum {string}
          */
-        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
+        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -6451,7 +6451,8 @@ export interface components {
             /**
              * Format: int64
              * @description The number of events that were removed from the log before they were sent (`events.max_stored`), plus messages
-             *     that were dropped because too many were queued (`sinks.max_messages`) or that could not be received.
+             *     that were dropped because too many were queued (`sinks.max_messages`) or that could not be received, and QoS 0 messages
+             *     that it could not take or deliver.
              */
             missed?: number;
             /** @description Only for bridges: the other broker has lost the session, and the retained messages still have to be resent. */
@@ -7498,6 +7499,11 @@ export interface components {
                 [key: string]: string;
             };
             /**
+             * @description A CEL expression for a list of up to 1,000 items, each of which is sent on its own. `transform` and templates read
+             *     it as `item`. Not for bridges.
+             */
+            for_each?: string | null;
+            /**
              * @description For a Kafka source: the consumer group to which it commits its offsets, for monitoring. Default:
              *     `rollcall-CLUSTER-SINK`.
              */
@@ -7628,6 +7634,8 @@ export interface components {
             } | null;
             /** @description Why the condition could not be evaluated or, if the sample has matched, why it would become a dead letter. */
             error?: string | null;
+            /** @description With `for_each`: the result for each item, instead of the fields above. */
+            items?: components["schemas"]["SinkTrial"][] | null;
             key?: string | null;
             /** @description Whether the sample passes `messages` and `condition`. `types` and the other filters of events are not applied. */
             matched: boolean;
@@ -7708,6 +7716,11 @@ export interface components {
             enrichments?: {
                 [key: string]: string;
             };
+            /**
+             * @description A CEL expression for a list of up to 1,000 items, each of which is sent on its own. `transform` and templates read
+             *     it as `item`. Not for bridges.
+             */
+            for_each?: string | null;
             /**
              * @description For a Kafka source: the consumer group to which it commits its offsets, for monitoring. Default:
              *     `rollcall-CLUSTER-SINK`.

@@ -40,6 +40,7 @@ use super::outcome::{SendOutcome, SharedIngressStatus};
 use super::record::SinkRecord;
 use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
 use crate::journal::SinkPosition;
+use crate::late_records::{LateRecordCheck, report_outdated};
 use crate::messages::InboxAddress;
 pub use configured::{BridgeConfigError, BridgeConfigErrorKind, sink_from_config};
 use connector::{BridgeConnector, LinkSlot};
@@ -55,6 +56,7 @@ const CONNECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parts of this cluster that a bridge needs: its session, its inbox and the router.
 pub struct LocalEndpoint<'a> {
+    pub sink: &'a str,
     pub cluster: &'a Cluster,
     pub router: &'a Arc<Router>,
     pub system_topics: &'a Arc<SystemTopics>,
@@ -67,6 +69,9 @@ pub struct LocalEndpoint<'a> {
 
 /// Sends a sink's records to another MQTT broker, and owns the task that keeps the connection open.
 pub struct BridgeDestination {
+    sink: String,
+    cluster: Cluster,
+    router: Arc<Router>,
     outgoing: OutboundForwarder,
     slot: Arc<LinkSlot>,
     retained: Arc<RetainedSync>,
@@ -86,6 +91,7 @@ impl BridgeDestination {
         let incoming = InboundForwarder {
             remote: remote.clone(),
             router: local.router.clone(),
+            fence: local.session.fence(),
             receipts: receipts.clone(),
             ingress: ingress.clone(),
             retained: retained.clone(),
@@ -106,6 +112,9 @@ impl BridgeDestination {
         // The connector inherits the `sink` span of the task that serves this bridge.
         let task = JoinSet::from_iter([connector.run(incoming).in_current_span()]);
         BridgeDestination {
+            sink: local.sink.to_owned(),
+            cluster: local.cluster.clone(),
+            router: local.router.clone(),
             outgoing: OutboundForwarder::new(remote, Some(receipts)),
             slot,
             retained,
@@ -114,7 +123,24 @@ impl BridgeDestination {
         }
     }
 
+    /// Sends a batch without the retried records that would put an older retained value back.
     async fn send_batch(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
+        let mut late_check = LateRecordCheck::new(&self.cluster, &self.sink);
+        let mut current = Vec::with_capacity(records.len());
+        let mut outdated = Vec::new();
+        for record in records {
+            if late_check.is_replaced(record).await.map_err(SendOutcome::unavailable)? {
+                outdated.push(record);
+            } else {
+                current.push(record.clone());
+            }
+        }
+        self.send_over_link(&current).await?;
+        outdated.into_iter().for_each(|record| report_outdated(&self.router, &self.sink, record));
+        Ok(())
+    }
+
+    async fn send_over_link(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
         let Ok(mut link) = timeout(CONNECTION_WAIT_TIMEOUT, self.slot.take()).await else {
             return Err(SendOutcome::unavailable(
                 self.ingress.lock().error.as_deref().unwrap_or("it is not connected yet"),

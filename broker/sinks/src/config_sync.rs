@@ -107,7 +107,7 @@ async fn put_all(sinks: &SinkManager, loaded: SinksByName) -> bool {
     let mut is_done = true;
     for (name, sink) in loaded {
         match sinks.put(&name, sink).await {
-            Ok(_) => tracing::info!(sink = name, "stored sink from file"),
+            Ok(saved) => tracing::info!(sink = name, warning = saved.warning, "stored sink from file"),
             Err(error) => {
                 tracing::error!(sink = name, %error, "failed to store sink from file");
                 is_done &= matches!(error, PutSinkError::Invalid(_));

@@ -183,6 +183,10 @@ pub struct Sink {
     /// A CEL expression, such as `payload.celsius > 80`. Only messages or events for which it is true are sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
+    /// A CEL expression for a list of up to 1,000 items, each of which is sent on its own. `transform` and templates read
+    /// it as `item`. Not for bridges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_each: Option<String>,
     /// A CEL expression whose result is sent instead of the message's payload or the event's data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transform: Option<String>,
@@ -333,6 +337,7 @@ impl Sink {
         let has_username = |text: &str| self.r#type != SinkKind::Topic && text.contains("${Username}");
         self.condition.is_some()
             || self.transform.is_some()
+            || self.for_each.is_some()
             || self.republishes()
             || self.templates().any(|(_, text)| text.contains(EXPRESSION_START) || has_username(text))
     }
@@ -345,7 +350,7 @@ impl Sink {
     }
 
     pub(crate) fn variable_scope(&self) -> VariableScope {
-        if self.receives_events() { VariableScope::Event } else { VariableScope::Message }
+        VariableScope { is_event: self.receives_events(), has_item: false }
     }
 
     /// Returns the feature level that nodes need to read and serve this sink, or `None` if all versions can.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use rollcall_core::router::internal_session::SessionFence;
 use rollcall_util::blocking::spawn_blocking;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -57,6 +58,9 @@ pub trait Destination: Send + Sync + 'static {
     fn connection_notify(&self) -> Option<&Notify> {
         None
     }
+
+    /// Called before the first batch if the sink has a session. A destination in this cluster must publish with this fence.
+    fn set_fence(&self, _fence: SessionFence) {}
 
     /// Called whenever the worker has refilled its queue, with the publish time of each undelivered record.
     fn observe_queue(&self, _timestamps_ms: &mut dyn Iterator<Item = u64>) {}

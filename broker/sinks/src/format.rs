@@ -94,6 +94,8 @@ impl RecordFormatter {
         let cloud_event = || {
             let mut cloud_event = self.source.to_cloud_event(event);
             if let Some(content_type) = transformed_type {
+                // Each item of a `for_each` has its own id.
+                cloud_event.id.clone_from(&record.id);
                 cloud_event.data = CloudEventData::Transformed(to_event_data(payload, content_type));
             }
             cloud_event

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use rollcall_cluster::{Cluster, ClusterError, InboxMessage, InboxReader, OperationError, ShardResponseFuture};
-use rollcall_core::router::filter::FILTERED_SUBSCRIPTION_ID;
+use rollcall_core::router::filter::{DEFERRED_SUBSCRIPTION_ID, FILTERED_SUBSCRIPTION_ID};
 use rollcall_core::router::internal_session::InternalSession;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_schema::ids::Seq;
@@ -18,7 +18,7 @@ use super::definition::SinkKind;
 use super::format::RecordFormatter;
 use super::journal::{InboxPosition, SinkJournal, StoredContent, StoredItem, parse_name_number};
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
-use super::record::SinkRecord;
+use super::record::{InputOrder, SinkRecord};
 use super::worker::SinkBacklog;
 use crate::rule::BacklogFilter;
 
@@ -60,7 +60,7 @@ enum StoredInboxItem {
     FullCopy(String),
 }
 
-/// Feeds a sink's queue from its session's inbox (QoS 1 and 2) and mailbox (QoS 0).
+/// Feeds a sink's queue from its session's inbox, and from its mailbox with the QoS 0 messages that are not queued.
 pub struct InboxBacklog {
     cluster: Cluster,
     format: RecordFormatter,
@@ -77,6 +77,8 @@ struct ReadProgress {
     last_seq: Seq,
     /// QoS 0 messages for which the queue had no capacity yet.
     pending_qos0: VecDeque<Delivery>,
+    /// The QoS 0 messages in the queue that exist nowhere else.
+    unstored_qos0: BTreeSet<Seq>,
     /// The number in the stored-item name of the last enqueued QoS 0 message.
     last_qos0_number: u64,
     /// The names and contents of the stored items about inbox messages, by position.
@@ -85,8 +87,9 @@ struct ReadProgress {
     sent_up_to: u64,
     /// Positions that are delivered or dead-lettered, but not yet removed from the inbox.
     finished_positions: BTreeSet<u64>,
-    /// The stored position at takeover. Messages up to it are already delivered, and only kept for a replay.
-    delivered: InboxPosition,
+    /// The stored position at takeover. Messages up to it are kept for a replay, or else were skipped for lack of room
+    /// for dead letters.
+    passed: InboxPosition,
     /// The publish time of the newest message that was read.
     newest_at_ms: u64,
     /// The messages that were skipped as loops, and are not counted in the sink's position yet.
@@ -107,7 +110,7 @@ impl InboxBacklog {
         queue: &mut DeliveryQueue<InboxItem>,
         journal: &SinkJournal,
     ) -> Result<(), OperationError> {
-        self.progress.delivered = journal.position.inbox.filter(|inbox| inbox.kept > 0).unwrap_or_default();
+        self.progress.passed = journal.position.inbox.unwrap_or_default();
         let suffix = self.incarnation_suffix();
         let mut outdated = Vec::new();
         for (name, stored) in journal.stored_items() {
@@ -120,8 +123,8 @@ impl InboxBacklog {
                             .insert(position, (name.clone(), StoredInboxItem::FullCopy(message.id.clone())));
                     }
                     if stored.given_up_at.is_none() {
-                        let item =
-                            InboxItem { seq: self.next_seq(), name: Some(name), record: message.to_record().into() };
+                        let record = SinkRecord { order: InputOrder::parse(&name), ..message.to_record() };
+                        let item = InboxItem { seq: self.next_seq(), name: Some(name), record: record.into() };
                         queue.restore(stored.into_queued_item(item));
                     }
                 }
@@ -177,7 +180,8 @@ impl InboxBacklog {
         let timestamp_ms = if stamp.queued_at_ms == 0 { wall_ms() } else { stamp.queued_at_ms };
         let awaits_pubrel = message.is_none();
         let message = message.unwrap_or_else(|| Message::from_server("", "", qos).into());
-        SinkRecord { awaits_pubrel, ..SinkRecord::new(id, Some(position), timestamp_ms, message) }
+        let order = Some(InputOrder { incarnation: self.reader.incarnation().0, position });
+        SinkRecord { awaits_pubrel, order, ..SinkRecord::new(id, Some(position), timestamp_ms, message) }
     }
 
     /// Returns whether a message is to be sent. `has_matched` means that the router has evaluated the condition.
@@ -200,8 +204,12 @@ impl InboxBacklog {
             self.progress.last_qos0_number = (wall_ms() * 1_000).max(self.progress.last_qos0_number + 1);
             let name = format!("{:020}-live", self.progress.last_qos0_number);
             let record = Arc::new(SinkRecord::without_position(delivery.message));
-            let is_wanted = self.is_wanted(filter, &record, delivery.share.is_none()).await;
-            queue.push(InboxItem { seq: self.next_seq(), name: Some(name), record }, is_wanted);
+            let is_deferred = delivery.subscription_ids.as_slice() == [DEFERRED_SUBSCRIPTION_ID];
+            let is_wanted = self.is_wanted(filter, &record, delivery.share.is_none()).await
+                && (!is_deferred || filter.matches_without_counting(&record).await);
+            let seq = self.next_seq();
+            self.progress.unstored_qos0.extend(is_wanted.then_some(seq));
+            queue.push(InboxItem { seq, name: Some(name), record }, is_wanted);
         }
     }
 
@@ -231,8 +239,9 @@ impl InboxBacklog {
                 let stored_item = self.progress.stored_items.remove(&position);
                 self.progress.newest_at_ms = self.progress.newest_at_ms.max(inbox_message.stamp.queued_at_ms);
                 // After a restore from a backup, newer messages can have positions that were used before.
-                let InboxPosition { after, newest, .. } = self.progress.delivered;
-                let is_delivered = position <= after && inbox_message.stamp.queued_at_ms <= newest;
+                let InboxPosition { after, kept, newest } = self.progress.passed;
+                let is_passed = position <= after && inbox_message.stamp.queued_at_ms <= newest;
+                let is_delivered = is_passed && kept > 0;
                 let is_stored = matches!(&stored_item, Some((_, StoredInboxItem::FullCopy(id))) if *id == self.record_id(position, inbox_message.stamp.nonce));
                 if is_delivered || is_stored {
                     self.progress.finished_positions.insert(position);
@@ -242,7 +251,7 @@ impl InboxBacklog {
                 let item = InboxItem {
                     seq: self.next_seq(),
                     name: None,
-                    record: self.message_to_record(inbox_message).into(),
+                    record: SinkRecord { is_late: is_passed, ..self.message_to_record(inbox_message) }.into(),
                 };
                 match stored_item {
                     Some((_, StoredInboxItem::Attempts(stored))) => queue.restore(stored.into_queued_item(item)),
@@ -271,6 +280,12 @@ impl InboxBacklog {
             ..Acknowledge::default()
         };
         Some(self.cluster.inboxes().acknowledge(self.reader.shard(), record))
+    }
+}
+
+impl Drop for InboxBacklog {
+    fn drop(&mut self) {
+        self.session.count_missed(self.progress.pending_qos0.len() + self.progress.unstored_qos0.len());
     }
 }
 
@@ -318,6 +333,9 @@ impl SinkBacklog for InboxBacklog {
         queued_items: &[QueuedItem<InboxItem>],
         journal: &SinkJournal,
     ) -> Result<(), OperationError> {
+        for queued in queued_items {
+            self.progress.unstored_qos0.remove(&queued.item.seq);
+        }
         // Remove the stored items first, so that a crash leaves none behind.
         let stored = queued_items.iter().filter(|queued| queued.is_stored());
         journal.remove_items(stored.map(|queued| self.stored_item_name(&queued.item)).collect()).await?;
@@ -355,6 +373,7 @@ impl SinkBacklog for InboxBacklog {
             .store_items(queued_items.map(|queued| self.to_stored_item(queued, queued.item.record.position)).collect())
             .await?;
         seqs.iter().for_each(|seq| queue.mark_stored(*seq));
+        self.progress.unstored_qos0.retain(|seq| queue.get(*seq).is_some_and(|queued| !queued.is_stored()));
         if let Some(response) = self.acknowledge(1) {
             response.await?;
         }

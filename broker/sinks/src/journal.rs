@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_access::registry::{entries_with_prefix, parse_value};
 use rollcall_cluster::{Cluster, OperationError};
@@ -31,6 +32,8 @@ pub const POSITIONS_SECTION: &str = "sink-positions";
 pub const UNDELIVERED_SECTION: &str = "letters";
 /// The registry section with each sink's [`BacklogDepth`], by sink name.
 pub const DEPTHS_SECTION: &str = "sink-depths";
+/// The registry section with the last deletion of a retained message that overtook dead letters, by sink name.
+pub const DELETIONS_SECTION: &str = "sink-deletions";
 
 /// The limit on the total size of one sink's dead letters, because every node keeps them in memory.
 const MAX_DEAD_LETTER_BYTES: usize = 32 << 20;
@@ -45,7 +48,8 @@ pub struct SinkPosition {
     /// All events up to this `seq` are delivered, await a retry, or are dead letters.
     pub after: u64,
     /// The number of events that were removed from the log before they were sent (`events.max_stored`), plus messages
-    /// that were dropped because too many were queued (`sinks.max_messages`) or that could not be received.
+    /// that were dropped because too many were queued (`sinks.max_messages`) or that could not be received, and QoS 0 messages
+    /// that it could not take or deliver.
     #[serde(default)]
     pub missed: u64,
     /// Since when the sink has been failing, in milliseconds since 1970.
@@ -142,6 +146,9 @@ pub struct StoredItem {
     /// When the item became a dead letter, or `None` if it is still retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub given_up_at: Option<u64>,
+    /// Whether it was a dead letter before.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_retried: bool,
     #[serde(flatten)]
     pub content: StoredContent,
 }
@@ -180,7 +187,7 @@ impl StoredItem {
         let first_tried = *first_attempt_at_ms;
         let due = *due_at_ms;
         let outcome = last_error.clone();
-        StoredItem { attempts, first_tried, due, outcome, given_up_at: None, content }
+        StoredItem { attempts, first_tried, due, outcome, given_up_at: None, is_retried: false, content }
     }
 
     /// Converts this back into a queue entry for `item`.
@@ -190,7 +197,7 @@ impl StoredItem {
 
     /// Resets the item as if it had never been sent, which turns a dead letter into a pending item.
     pub fn reset_attempts(self) -> Self {
-        StoredItem { attempts: 0, first_tried: 0, due: 0, given_up_at: None, ..self }
+        StoredItem { attempts: 0, first_tried: 0, due: 0, given_up_at: None, is_retried: true, ..self }
     }
 }
 
@@ -199,6 +206,10 @@ pub fn read_stored_items(roster: &Roster, sink: &str) -> Vec<(String, StoredItem
     let prefix = stored_item_key(sink, "");
     let own = entries_with_prefix(roster, UNDELIVERED_SECTION, &prefix, None);
     own.filter_map(|(name, value)| Some((name.to_owned(), serde_json::from_slice(value).ok()?))).collect()
+}
+
+pub(crate) fn has_stored_items(roster: &Roster, sink: &str) -> bool {
+    entries_with_prefix(roster, UNDELIVERED_SECTION, &stored_item_key(sink, ""), None).next().is_some()
 }
 
 /// A summary of a sink's stored items.
@@ -279,6 +290,8 @@ pub struct SinkJournal {
     /// The position as last read or written. If the registry has another value, another node has taken over.
     stored_position: Option<Bytes>,
     pub position: SinkPosition,
+    /// The last count of the stored items, plus the dead letters since. Counting reads all of them.
+    counted: Mutex<Option<UndeliveredCounts>>,
 }
 
 impl SinkJournal {
@@ -287,7 +300,7 @@ impl SinkJournal {
         let stored_position = cluster.roster().registry_entry(POSITIONS_SECTION, &sink).cloned();
         let position =
             stored_position.as_ref().and_then(parse_value).unwrap_or_else(|| SinkPosition::starting_after(start_after));
-        SinkJournal { cluster, sink, stored_position, position }
+        SinkJournal { cluster, sink, stored_position, position, counted: Mutex::default() }
     }
 
     /// Returns the name of the sink.
@@ -330,7 +343,12 @@ impl SinkJournal {
     /// # Errors
     /// Fails if the cluster does not accept the write.
     pub async fn store_dead_letter(&self, name: String, item: StoredItem) -> Result<(), OperationError> {
-        self.store_items(vec![(name, StoredItem { given_up_at: Some(wall_ms()), ..item })]).await
+        let value = serde_json::to_vec(&StoredItem { given_up_at: Some(wall_ms()), ..item }).ok();
+        if let Some(counted) = &mut *self.counted.lock() {
+            counted.dead_letters += 1;
+            counted.dead_letter_bytes += value.as_ref().map_or(0, Vec::len);
+        }
+        self.write_item(&name, value).await.map(drop)
     }
 
     /// Removes the stored items with these names.
@@ -356,9 +374,28 @@ impl SinkJournal {
 
     /// Returns whether the sink's dead letters are below both `max_dead_letters` and the size limit.
     pub fn has_room_for_dead_letter(&self, max_dead_letters: usize) -> bool {
+        let has_room = |count: &UndeliveredCounts| {
+            count.dead_letters < max_dead_letters && count.dead_letter_bytes < MAX_DEAD_LETTER_BYTES
+        };
+        let mut counted = self.counted.lock();
+        if counted.as_ref().is_some_and(has_room) {
+            return true;
+        }
+        // An operator may have discarded some.
         let roster: Roster = self.cluster.roster().clone();
-        let count = count_undelivered(&roster, &self.sink);
-        count.dead_letters < max_dead_letters && count.dead_letter_bytes < MAX_DEAD_LETTER_BYTES
+        has_room(counted.insert(count_undelivered(&roster, &self.sink)))
+    }
+
+    /// Stores the position even if a worker has just stored its own. That worker then restarts.
+    pub(crate) async fn overwrite(self) -> Result<(), OperationError> {
+        let value = serde_json::to_vec(&self.position).ok().map(Bytes::from);
+        let entry = SetRegistryEntry {
+            section: POSITIONS_SECTION.into(),
+            name: self.sink,
+            value,
+            ..SetRegistryEntry::default()
+        };
+        self.cluster.registry().set_entry(entry).await.map(drop)
     }
 
     /// Stores the position if it has changed.

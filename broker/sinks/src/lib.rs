@@ -14,7 +14,8 @@
 //! - `log`: the backlog of events; `inbox`: the backlog of messages, whose session is in `messages`. Both produce a
 //!   `record`
 //! - `destination`: the trait of `webhook` (with its `permission`), `topic`, `file`, `kafka`, `postgres` and `bridge`;
-//!   `tls` serves the last three
+//!   `tls` serves the last three, and `local_publisher` those that publish in this cluster; `late_records` keeps
+//!   retries from overwriting retained state
 //! - `rule`: conditions and transforms, in the language of `expression`
 //! - `pull`: serves consumers that fetch events
 //! - `format`, with `cloudevents`, `eventgrid` and `message_event`: encodes records; `template`: renders topics, keys
@@ -35,6 +36,8 @@ mod inbox;
 pub mod journal;
 #[cfg(feature = "kafka")]
 pub mod kafka;
+mod late_records;
+mod local_publisher;
 mod log;
 mod manager;
 mod message_event;
@@ -59,6 +62,6 @@ mod webhook;
 mod worker;
 
 pub use entry::{SINKS_SECTION, SinkEntry};
-pub use manager::{PutSinkError, SinkCheck, SinkManager, http_base_url};
+pub use manager::{PutSinkError, SavedSink, SinkCheck, SinkManager, http_base_url};
 pub use outcome::{redact_stored_outcome, strip_sensitive_details};
 pub use setup::{InvalidSinkError, SinkTestError};

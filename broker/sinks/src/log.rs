@@ -1,5 +1,6 @@
 //! The backlog of a sink that receives events, which it reads from the cluster's event log.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use super::journal::{SinkJournal, StoredContent, StoredItem, event_item_name};
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
 use super::worker::SinkBacklog;
+use crate::messages::sink_client_id;
 use crate::rule::BacklogFilter;
 
 /// The number of events that are read from the log at once.
@@ -48,6 +50,8 @@ pub struct EventLogBacklog {
     last_seq: watch::Receiver<Seq>,
     /// The sequence number of the last event that was read.
     after: Seq,
+    /// The dead letters that were queued again.
+    retried: BTreeSet<Seq>,
 }
 
 impl EventLogBacklog {
@@ -59,12 +63,14 @@ impl EventLogBacklog {
         journal: &SinkJournal,
     ) -> Self {
         let waiting = journal.stored_items().into_iter().filter(|(_, stored)| stored.given_up_at.is_none());
+        let mut retried = BTreeSet::new();
         for (_, stored) in waiting {
             if let Some(event) = stored.event() {
+                retried.extend(stored.is_retried.then_some(event.seq()));
                 queue.restore(stored.into_queued_item(RecordedEvent::new(event)));
             }
         }
-        EventLogBacklog { format, last_seq: cluster.events().watch(), cluster, after: queue.last_pushed_seq() }
+        EventLogBacklog { format, last_seq: cluster.events().watch(), cluster, after: queue.last_pushed_seq(), retried }
     }
 }
 
@@ -76,7 +82,7 @@ impl SinkBacklog for EventLogBacklog {
     type Item = Arc<RecordedEvent>;
 
     fn to_record(&self, item: Arc<RecordedEvent>) -> Arc<SinkRecord> {
-        self.format.event_to_record(&item).into()
+        SinkRecord { is_late: self.retried.contains(&item.seq()), ..self.format.event_to_record(&item) }.into()
     }
 
     async fn fill(
@@ -108,9 +114,11 @@ impl SinkBacklog for EventLogBacklog {
             );
             journal.position.missed += missed;
         }
+        let own_session = sink_client_id(journal.sink());
         for record in records {
-            let is_wanted =
-                self.format.accepts_event(&record.event) && filter.matches(|| self.to_record(record.clone())).await;
+            let is_wanted = record.event.client_id != own_session
+                && self.format.accepts_event(&record.event)
+                && filter.matches(|| self.to_record(record.clone())).await;
             queue.push(record, is_wanted);
         }
         self.after = queue.last_pushed_seq();

@@ -13,7 +13,7 @@ use rollcall_core::node::BrokerNode;
 use rollcall_core::plugin::StatusFormat;
 use rollcall_proto::message::Message;
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::BRIDGES;
+use rollcall_state::roster::level::{BRIDGES, upgrade_advice};
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use tokio::sync::watch;
@@ -26,7 +26,7 @@ use super::cipher::SecretCipher;
 use super::definition::{Sink, SinkOutputMode};
 use super::entry::{SINKS_SECTION, SinkEntry};
 use super::journal::SinkJournal;
-use super::messages::sink_client_id;
+use super::messages::{is_subscribed, sink_client_id};
 use super::placement::{self, SinkDuty};
 use super::progress::{self, StallDetector};
 use super::setup::{InvalidSinkError, SinkFactory, SinkTestError};
@@ -44,6 +44,10 @@ const WORKER_START_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a changed or paused sink may take to finish its requests and store its position.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
+const NOW_EVENTS_WARNING: &str = "the sink now gets new events instead of messages: this has replaced its whole definition, and `messages` is not set";
+const NOW_MESSAGES_WARNING: &str =
+    "the sink now gets messages instead of events, beginning with any that are still in its queue";
+
 /// Creates, updates and tests sinks, and runs those that are assigned to this node.
 pub struct SinkManager {
     factory: SinkFactory,
@@ -57,6 +61,14 @@ pub enum PutSinkError {
     Invalid(#[from] InvalidSinkError),
     #[error(transparent)]
     Refused(#[from] OperationError),
+}
+
+/// The result of creating or updating a sink.
+#[derive(Debug)]
+pub struct SavedSink {
+    pub existed: bool,
+    /// Set if the sink has changed between messages and events, which happens easily by leaving out an option.
+    pub warning: Option<&'static str>,
 }
 
 /// The result of connecting to a sink's destination.
@@ -115,21 +127,22 @@ impl SinkManager {
         self.factory.cluster.status().leader_term().is_some() && self.factory.cluster.lifecycle().readiness().is_ok()
     }
 
-    /// Creates or updates a sink, and returns whether it already existed. The sink receives all messages that are
+    /// Creates or updates a sink. The sink receives all messages that are
     /// published afterwards.
     ///
     /// # Errors
     /// Fails if the definition is invalid, or the cluster does not accept it.
-    pub async fn put(&self, name: &str, sink: Sink) -> Result<bool, PutSinkError> {
+    pub async fn put(&self, name: &str, sink: Sink) -> Result<SavedSink, PutSinkError> {
         let cluster = &self.factory.cluster;
         let before = cluster.roster().registry_entry(SINKS_SECTION, name).cloned();
-        let sink = self.validate_update(before.as_ref(), sink)?;
-        self.factory.prepare(name, &sink)?;
-        if let Some(level) = sink.required_level() {
+        let mut sink = self.validate_update(before.as_ref(), sink)?;
+        let required_level = self.factory.prepare(name, &sink)?.rule.required_level(&sink);
+        if let Some(level) = required_level {
             self.require_level(level).await?;
         }
+        let warning = self.change_source(name, before.as_ref(), &mut sink).await?;
         let Some(entry) = SinkEntry::for_update(before.as_ref(), sink, cluster.events().last().0, &self.cipher) else {
-            return Ok(true);
+            return Ok(SavedSink { existed: true, warning });
         };
         self.factory.subscribe(name, &entry.sink).await.map_err(OperationError::from)?;
         let client_id = sink_client_id(name);
@@ -141,7 +154,31 @@ impl SinkManager {
             let mut applied = cluster.replica().applied();
             drop(timeout(WORKER_START_TIMEOUT, applied.wait_for(|_| session_epoch() > epoch_before)).await);
         }
-        Ok(existed)
+        Ok(SavedSink { existed, warning })
+    }
+
+    /// Lets a sink that changes from messages to events begin with the next event, unless it has a new `after`. Returns a
+    /// warning for a change in either direction.
+    async fn change_source(
+        &self,
+        name: &str,
+        before: Option<&Bytes>,
+        sink: &mut Sink,
+    ) -> Result<Option<&'static str>, OperationError> {
+        let previous = before.and_then(parse_value::<SinkEntry>).map(|entry| entry.sink);
+        let Some(previous) = previous.filter(|previous| previous.receives_events() != sink.receives_events()) else {
+            return Ok(None);
+        };
+        if !sink.receives_events() {
+            return Ok(Some(NOW_MESSAGES_WARNING));
+        }
+        let cluster = &self.factory.cluster;
+        let after = sink.after.filter(|_| sink.after != previous.after).unwrap_or_else(|| cluster.events().last().0);
+        sink.after = Some(after);
+        let mut journal = SinkJournal::open(cluster.clone(), name.to_owned(), after);
+        journal.position.after = after;
+        journal.overwrite().await?;
+        Ok(Some(NOW_EVENTS_WARNING))
     }
 
     /// Connects to the destination of a definition that [`Self::put`] would accept, and stores nothing.
@@ -175,6 +212,7 @@ impl SinkManager {
         if sink.republishes() && sink.mode == SinkOutputMode::default() {
             sink.mode = SinkOutputMode::Raw;
         }
+        sink.check_webhook_has_no_templates()?;
         sink.check()?;
         SinkEntry::check_type_change(before, &sink)?;
         Ok(sink)
@@ -189,8 +227,12 @@ impl SinkManager {
     }
 
     async fn require_level(&self, level: u32) -> Result<(), OperationError> {
-        let older =
-            || OperationError::Rejected("a node of an earlier version does not know this yet: upgrade it first".into());
+        let older = || {
+            OperationError::Rejected(format!(
+                "a node of an earlier version does not know this yet: {}",
+                upgrade_advice(level)
+            ))
+        };
         self.factory.cluster.wait_for_feature_level(level).await.then_some(()).ok_or_else(older)
     }
 
@@ -243,11 +285,12 @@ impl SinkManager {
             for (name, definition) in roster.registry_entries(SINKS_SECTION, None) {
                 let duty = placement::local_duty(&self.factory.cluster, &roster, name, definition);
                 if let Some(running) = tasks.get(name) {
-                    // The higher level may allow more of its secrets to be encrypted, which happens when it restarts.
-                    let needs_encryption = has_level_risen
-                        && parse_value::<SinkEntry>(definition)
-                            .is_some_and(|entry| self.cipher.needs_encryption(&entry.sink, level));
-                    if duty != SinkDuty::Serve || running.definition != definition || needs_encryption {
+                    // The higher level may allow it to encrypt more secrets or to queue more messages, after a restart.
+                    let is_outdated = |SinkEntry { sink, .. }| {
+                        self.cipher.needs_encryption(&sink, level) || !is_subscribed(&self.factory.cluster, name, &sink)
+                    };
+                    let needs_restart = has_level_risen && parse_value(definition).is_some_and(is_outdated);
+                    if duty != SinkDuty::Serve || running.definition != definition || needs_restart {
                         running.stop.send_replace(true);
                     }
                 } else if duty != SinkDuty::None {

@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 
 use super::cloudevents::{CloudEventSource, format_rfc3339};
 use super::definition::{PayloadDetection, Sink};
+use super::expression::trim_json;
 use super::record::SinkRecord;
 
 const EVENT_TYPE: &str = "MQTT.EventPublished";
@@ -78,7 +79,7 @@ impl<'a> PayloadData<'a> {
     /// Chooses JSON, text or base64 by inspecting the payload.
     pub fn detect(payload: &'a [u8]) -> Self {
         let Ok(text) = std::str::from_utf8(payload) else { return PayloadData::Bytes(BASE64_STANDARD.encode(payload)) };
-        serde_json::from_str(text).map_or(PayloadData::Text(text), PayloadData::Json)
+        serde_json::from_slice(trim_document(payload)).map_or(PayloadData::Text(text), PayloadData::Json)
     }
 }
 
@@ -140,7 +141,8 @@ impl MessageEvent {
                 Message { properties, publisher: self.publisher.clone().into(), ..message }
             });
         let time = DateTime::parse_from_rfc3339(attribute("time")).map_or(0, |time| time.timestamp_millis());
-        SinkRecord::new(self.id.clone(), None, time as u64, Message { payload: self.payload.clone(), ..head }.into())
+        let message = Message { payload: self.payload.clone(), ..head };
+        SinkRecord { is_late: true, ..SinkRecord::new(self.id.clone(), None, time as u64, message.into()) }
     }
 
     pub fn to_structured(&self) -> StructuredMessageEvent<'_> {
@@ -157,13 +159,19 @@ impl MessageEvent {
         let is_json = self.content_type.as_deref().map(is_json_content_type);
         let text = std::str::from_utf8(&self.payload).ok().filter(|_| self.is_text || is_json == Some(true));
         let Some(text) = text else { return PayloadData::Bytes(BASE64_STANDARD.encode(&self.payload)) };
-        let json = serde_json::from_str(text).ok().filter(|_| is_json != Some(false));
+        let json = serde_json::from_slice(trim_document(&self.payload)).ok().filter(|_| is_json != Some(false));
         json.map_or(PayloadData::Text(text), PayloadData::Json)
     }
 }
 
+/// Trims only an object or an array. A digit followed by a NUL may be a binary number.
+fn trim_document(payload: &[u8]) -> &[u8] {
+    let trimmed = trim_json(payload);
+    if matches!(trimmed.trim_ascii_start().first(), Some(b'{' | b'[')) { trimmed } else { payload }
+}
+
 fn is_valid_json(payload: &[u8]) -> bool {
-    serde_json::from_slice::<IgnoredAny>(payload).is_ok()
+    serde_json::from_slice::<IgnoredAny>(trim_document(payload)).is_ok()
 }
 
 /// Returns whether a content type denotes JSON, as CloudEvents defines it.
@@ -246,6 +254,8 @@ mod tests {
     fn undeclared_json_payload_is_detected_by_default() {
         let data = |payload: &[u8]| serialized_data_for_sink("type = \"webhook\"", payload, None, false);
         assert_eq!(data(b"[9007199254740993, 1.10]"), r#""data":[9007199254740993, 1.10]"#);
+        assert_eq!(data("\u{feff}[1]\0\0".as_bytes()), r#""data":[1]"#);
+        assert_eq!(data(b"1\0"), r#""data_base64":"MQA=""#);
         assert_eq!(data(b"warm"), r#""data_base64":"d2FybQ==""#);
     }
 }

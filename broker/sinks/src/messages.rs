@@ -12,6 +12,7 @@ use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
 use rollcall_schema::ids::{Epoch, GroupId};
 use rollcall_schema::roster::{Claim, Subscription, SubscriptionOptions};
+use rollcall_state::roster::level::QUEUED_QOS0;
 
 use super::bridge::mapping::TopicMapping;
 use super::definition::{Sink, SinkKind};
@@ -30,14 +31,25 @@ pub fn sink_client_id(sink: &str) -> String {
     format!("{CLIENT_ID_PREFIX}{sink}")
 }
 
-fn desired_subscriptions(sink: &Sink) -> SubscriptionsByFilter {
+fn desired_subscriptions(cluster: &Cluster, sink: &Sink) -> SubscriptionsByFilter {
     let filters = if sink.r#type == SinkKind::Bridge {
         TopicMapping::new(&sink.topics).unwrap_or_default().outgoing.filters()
     } else {
         sink.messages.iter().map(|filter| (filter.clone(), QoS::AtLeastOnce)).collect()
     };
     let no_local = sink.r#type == SinkKind::Bridge;
-    let options = |qos| SubscriptionOptions { qos: qos as u32, no_local, ..SubscriptionOptions::default() };
+    let is_supported = cluster.roster().level() >= QUEUED_QOS0;
+    let options = |qos| {
+        let may_queue = is_supported && qos > QoS::AtMostOnce;
+        SubscriptionOptions {
+            qos: qos as u32,
+            no_local,
+            // A retained input or output is state, so its newest value must neither be lost nor overtaken.
+            queues_qos0: may_queue && sink.republishes() && sink.retain,
+            queues_retained_qos0: may_queue && (sink.has_rule() || sink.r#type == SinkKind::Bridge),
+            ..SubscriptionOptions::default()
+        }
+    };
     filters.into_iter().map(|(filter, qos)| (filter, options(qos))).collect()
 }
 
@@ -49,7 +61,7 @@ fn current_subscriptions(cluster: &Cluster, name: &str) -> SubscriptionsByFilter
 
 /// Returns whether the sink's session has exactly the subscriptions that its definition requires.
 pub fn is_subscribed(cluster: &Cluster, name: &str, sink: &Sink) -> bool {
-    current_subscriptions(cluster, name) == desired_subscriptions(sink)
+    current_subscriptions(cluster, name) == desired_subscriptions(cluster, sink)
 }
 
 /// Claims the sink's session, and updates its subscriptions to match the definition.
@@ -67,7 +79,7 @@ pub async fn open_session(
         Claim { client_id: sink_client_id(name), session_expiry_secs: SESSION_NEVER_EXPIRES, ..Claim::default() };
     let (session, reader) = InternalSession::claim(cluster, router, limits, claim).await?;
     let reader = reader.ok_or(ClusterError::NodeNotUp)?;
-    let desired = desired_subscriptions(sink);
+    let desired = desired_subscriptions(cluster, sink);
     let current = current_subscriptions(cluster, name);
     let missing = desired.iter().filter(|(filter, options)| current.get(*filter) != Some(options));
     let missing = missing.map(|(filter, options)| Subscription { filter: filter.clone(), options: Some(*options) });

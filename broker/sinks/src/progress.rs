@@ -13,7 +13,7 @@ use super::definition::{Sink, SinkKind};
 use super::journal::{self, BacklogDepth, InboxPosition, SinkJournal, SinkPosition};
 use super::messages::sink_client_id;
 use super::outcome::{redact_stored_outcome, strip_sensitive_details};
-use super::rule::counts::ConditionCounts;
+use super::rule::counts::{ConditionCounts, NodeCounts};
 use super::{SINKS_SECTION, SinkEntry, placement, pull};
 
 /// How long a sink with a backlog may make no progress before it counts as stalled. This exceeds the interval of a
@@ -58,7 +58,15 @@ impl SinkProgress {
         let mut position = journal::read_position(roster, name).unwrap_or_else(new);
         let count = journal::count_undelivered(roster, name);
         let depth = journal::read_backlog_depth(roster, name);
-        position.missed += depth.dropped;
+        let counts = NodeCounts::read(roster, name, sink.condition.as_deref());
+        position.missed += depth.dropped + counts.missed;
+        if position.failing_since.is_none()
+            && let Some(since) = counts.failing_since()
+        {
+            let error = counts.condition.last_error.as_deref().unwrap_or_default();
+            position.failing_since = Some(since);
+            position.error = Some(format!("its condition fails for every message: {error}"));
+        }
         if position.failing_since.is_none() && depth.stalled_since.is_some() {
             position.failing_since = depth.stalled_since;
             position.error = Some("it makes no progress: see the log of the node that serves it".into());
@@ -74,7 +82,7 @@ impl SinkProgress {
             waiting: count.waiting + pull::count_unacknowledged(roster, name),
             dead_letters: count.dead_letters,
             last_error: position.error.clone().or(count.last_error),
-            matches: sink.condition.is_some().then(|| ConditionCounts::read(roster, name)),
+            matches: sink.condition.is_some().then_some(counts.condition),
             used_fraction: depth.used_fraction,
             position,
         }
@@ -100,9 +108,12 @@ impl SinkProgress {
     }
 }
 
-/// Measures a sink's backlog, or returns `None` if that is another node's job. The roster leader measures events, and
-/// the leader of the inbox's shard measures messages.
+/// Measures a sink's backlog, or returns `None` if that is another node's job. The roster leader measures events,
+/// the leader of the inbox's shard measures messages, and a Kafka source measures itself.
 pub(super) async fn measure_backlog(cluster: &Cluster, sink: &Sink, journal: &SinkJournal) -> Option<BacklogDepth> {
+    if sink.r#type == SinkKind::KafkaSource {
+        return None;
+    }
     if sink.receives_events() {
         cluster.status().leader_term()?;
         let next = events::read(cluster, journal.position.after, 1).await.ok()?;

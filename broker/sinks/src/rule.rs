@@ -1,10 +1,13 @@
-//! The rule of a sink: its condition, its transform, and the expressions in its templates.
+//! The rule of a sink: its condition, its `for_each`, its transform, and the expressions in its templates.
 //!
 //! - `condition`: evaluates conditions for the router and for backlogs; `counts`: stores how often they matched
+//! - `batch`: applies the rest to each attempt; `limiter`: shares the threads between rules and clients
 //! - `trial`: shows what a rule makes of a sample
 
+mod batch;
 mod condition;
 pub mod counts;
+mod limiter;
 pub mod trial;
 
 use std::collections::BTreeMap;
@@ -12,17 +15,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_proto::message::Message;
-use rollcall_util::blocking::spawn_blocking;
+use rollcall_state::roster::level::EXTENDED_RULES;
 
 use crate::bridge::path::BridgePath;
 use crate::definition::{Sink, SinkKind};
-use crate::destination::{Destination, SendAttempt};
-use crate::expression::{CompileError, EvaluationError, Expression, ExpressionOutput};
+use crate::expression::{CompileError, EvaluationError, Expression, ExpressionInput, ExpressionOutput, VariableScope};
 use crate::format::JSON_CONTENT_TYPE;
-use crate::outcome::SendOutcome;
-use crate::record::SinkRecord;
+use crate::record::{SinkRecord, is_deletion};
 use crate::template::{RecordTemplate, RecordTemplateError};
+pub(crate) use batch::{PartialOutcome, RuleSender};
 pub(crate) use condition::{BacklogFilter, SinkConditions};
+use limiter::EvaluationLimiter;
 
 /// Why a sink's rule is refused.
 #[derive(Debug, thiserror::Error)]
@@ -43,30 +46,62 @@ pub(crate) struct RuleError {
     source: EvaluationError,
 }
 
-/// The outcome for the first records of a batch. The others were not sent.
-pub(crate) struct PartialOutcome {
-    pub records: usize,
-    pub outcome: SendOutcome,
+/// Recognizes the records that delete a retained message, which a sink must pass on unchanged.
+#[derive(Clone, Copy)]
+enum DeletionKind {
+    /// The sink retains nothing.
+    None,
+    EmptyRetained,
+    /// Kafka's records have no RETAIN flag.
+    Tombstone,
+}
+
+impl DeletionKind {
+    fn of(sink: &Sink) -> Self {
+        if sink.retain && sink.r#type == SinkKind::KafkaSource {
+            Self::Tombstone
+        } else if sink.retain || sink.r#type == SinkKind::Bridge {
+            Self::EmptyRetained
+        } else {
+            Self::None
+        }
+    }
+
+    fn matches(self, message: &Message) -> bool {
+        match self {
+            Self::None => false,
+            Self::EmptyRetained => is_deletion(message),
+            Self::Tombstone => message.payload.is_empty(),
+        }
+    }
+
+    /// Evaluates a condition. A deletion passes one that cannot be evaluated, because it has no payload to read.
+    fn evaluate(self, condition: &Expression, input: &mut ExpressionInput<'_>) -> Result<bool, EvaluationError> {
+        condition.matches(input).or_else(|error| if self.matches(input.message) { Ok(true) } else { Err(error) })
+    }
 }
 
 /// The compiled expressions of a sink.
 pub(crate) struct SinkRule {
     condition: Option<Expression>,
+    for_each: Option<Expression>,
     transform: Option<Expression>,
     /// The expressions in all templates by their source, each with the field that has it.
     template_expressions: BTreeMap<Arc<str>, (String, Expression)>,
-    /// Whether the output is retained, so that the deletion of a retained message must be passed on unchanged.
-    retains: bool,
+    deletions: DeletionKind,
 }
 
 impl SinkRule {
     pub fn compile(sink: &Sink) -> Result<Self, InvalidRuleError> {
-        let compile = |field: &str, source: &str| {
-            Expression::compile(source, sink.variable_scope())
+        let compile = |field: &str, source: &str, has_item| {
+            Expression::compile(source, VariableScope { has_item, ..sink.variable_scope() })
                 .map_err(|source| InvalidRuleError::Expression { field: field.to_owned(), source })
         };
-        let condition = sink.condition.as_deref().map(|source| compile("condition", source)).transpose()?;
-        let transform = sink.transform.as_deref().map(|source| compile("transform", source)).transpose()?;
+        let condition = sink.condition.as_deref().map(|source| compile("condition", source, false)).transpose()?;
+        let for_each = sink.for_each.as_deref().map(|source| compile("for_each", source, false)).transpose()?;
+        let has_item = for_each.is_some();
+        let transform = sink.transform.as_deref().or(has_item.then_some("item"));
+        let transform = transform.map(|source| compile("transform", source, has_item)).transpose()?;
         let mut template_expressions = BTreeMap::new();
         for (field, text) in sink.templates().filter(|_| sink.has_rule()) {
             let template = parse_template(&field, text)?;
@@ -74,49 +109,55 @@ impl SinkRule {
                 return Err(InvalidRuleError::UsernameOfEvent { field });
             }
             for source in template.expressions() {
-                template_expressions.insert(source.into(), (field.clone(), compile(&field, source)?));
+                template_expressions.insert(source.into(), (field.clone(), compile(&field, source, has_item)?));
             }
         }
-        let retains = sink.retain || sink.r#type == SinkKind::Bridge;
-        Ok(SinkRule { condition, transform, template_expressions, retains })
+        Ok(SinkRule { condition, for_each, transform, template_expressions, deletions: DeletionKind::of(sink) })
     }
 
-    /// Applies the rule to a batch, and sends it up to the first record for which the rule fails. The queue keeps the
-    /// original records, so a dead letter can be retried with a corrected rule.
-    pub async fn send(self: Arc<Self>, destination: Arc<dyn Destination>, mut attempt: SendAttempt) -> PartialOutcome {
-        if self.transform.is_some() || !self.template_expressions.is_empty() {
-            let records = attempt.records;
-            // A whole batch may take too long for a thread that also serves clients.
-            let applied = if records.len() == 1 {
-                Ok(self.apply_until_failure(&records))
-            } else {
-                spawn_blocking(move || self.apply_until_failure(&records)).await
-            };
-            attempt.records = match applied {
-                Ok(Ok(records)) => records,
-                Ok(Err(error)) => return PartialOutcome { records: 1, outcome: SendOutcome::rejected(error) },
-                Err(error) => return PartialOutcome { records: 1, outcome: SendOutcome::retry_later(error) },
-            };
-        }
-        PartialOutcome { records: attempt.records.len(), outcome: destination.send(attempt).await }
+    /// Like [`Sink::required_level`], but also covers the functions and variables that this rule of the sink uses.
+    pub fn required_level(&self, sink: &Sink) -> Option<u32> {
+        let in_templates = self.template_expressions.values().map(|(_, expression)| expression);
+        let mut expressions = self.condition.iter().chain(&self.transform).chain(in_templates);
+        let is_extended = self.for_each.is_some()
+            || expressions.any(|expression| expression.has_extended_functions)
+            || sink
+                .templates()
+                .any(|(_, text)| RecordTemplate::new(text).is_ok_and(|template| template.has_topic_rest()));
+        is_extended.then_some(EXTENDED_RULES).or(sink.required_level())
     }
 
-    /// Returns the results before the first failure, or the error if the first record fails.
-    fn apply_until_failure(&self, records: &[Arc<SinkRecord>]) -> Result<Vec<Arc<SinkRecord>>, RuleError> {
-        let mut results = records.iter().map(|record| self.apply(record));
-        let first = results.next().transpose()?;
-        Ok(first.into_iter().chain(results.map_while(Result::ok)).map(Arc::new).collect())
+    fn changes_records(&self) -> bool {
+        self.transform.is_some() || !self.template_expressions.is_empty()
     }
 
-    /// Returns the record with its transformed payload and the values for its templates. All expressions read the
-    /// original record.
-    pub fn apply(&self, record: &SinkRecord) -> Result<SinkRecord, RuleError> {
-        let render = |field: &str, expression: &Expression| {
-            let rendered = expression.render(&record.message, record.timestamp_ms);
-            rendered.map_err(|source| RuleError { field: field.to_owned(), source })
+    /// Returns what is sent for a record, whose message `input` must have: one result, or one for each item.
+    pub fn apply(
+        &self,
+        record: &SinkRecord,
+        input: &mut ExpressionInput<'_>,
+    ) -> Result<Vec<Arc<SinkRecord>>, RuleError> {
+        let Some(for_each) = self.for_each.as_ref().filter(|_| !self.deletions.matches(&record.message)) else {
+            return Ok(vec![self.render(record, input)?.into()]);
+        };
+        let items = for_each.items(input).map_err(|source| RuleError { field: "for_each".to_owned(), source })?;
+        let render_item = |(item_index, item)| {
+            input.set_item(item);
+            Ok(SinkRecord { id: format!("{}-{item_index}", record.id), item_index, ..self.render(record, input)? }
+                .into())
+        };
+        items.into_iter().enumerate().map(render_item).collect()
+    }
+
+    /// Returns the record with its transformed payload and the values for its templates.
+    fn render(&self, record: &SinkRecord, input: &mut ExpressionInput<'_>) -> Result<SinkRecord, RuleError> {
+        let is_deletion = self.deletions.matches(&record.message);
+        let mut render = |field: &str, expression: &Expression| {
+            let output =
+                expression.render(input).map_err(|error| if is_deletion { EvaluationError::Deletion } else { error });
+            output.map_err(|source| RuleError { field: field.to_owned(), source })
         };
         let mut result = record.clone();
-        let is_deletion = self.retains && record.message.retain && record.message.payload.is_empty();
         if let Some(transform) = self.transform.as_ref().filter(|_| !is_deletion && !record.awaits_pubrel) {
             result.message = Arc::new(with_payload(&record.message, render("transform", transform)?));
         }

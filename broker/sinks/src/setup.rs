@@ -21,21 +21,24 @@ use super::definition::{Sink, SinkDefinitionError, SinkKind};
 use super::destination::{
     BatchLimits, CheckFinding, CheckResult, Destination, NOTHING_TO_CONNECT_TO, SendAttempt, with_timeout,
 };
+use super::expression::ExpressionInput;
 use super::file::FileDestination;
 use super::format::RecordFormatter;
 use super::inbox::InboxBacklog;
 use super::journal::SinkJournal;
 #[cfg(feature = "kafka")]
 use super::kafka::{KafkaBacklog, KafkaDefinitionError, KafkaDestination, KafkaSourcePublisher, SourceTopics};
+use super::local_publisher::LocalPublisher;
 use super::log::EventLogBacklog;
 use super::messages;
 use super::outcome::{SendOutcome, SharedIngressStatus};
 use super::permission::WebhookValidator;
+use super::placement::{self, SinkDuty};
 #[cfg(feature = "postgres")]
 use super::postgres::{PostgresDefinitionError, PostgresDestination};
 use super::queue::{BacklogItem, DeliveryQueue, SinkRetryPolicy};
 use super::record::SinkRecord;
-use super::rule::{BacklogFilter, InvalidRuleError, SinkConditions, SinkRule};
+use super::rule::{BacklogFilter, InvalidRuleError, RuleSender, SinkConditions, SinkRule};
 use super::topic::{TopicDestination, TopicTemplate};
 use super::webhook::{ValidationFailure, WebhookDestination};
 use super::worker::{SinkBacklog, SinkWorker, StopSignal, WorkerParts};
@@ -102,7 +105,7 @@ pub struct SinkFactory {
 
 /// A validated sink that is ready to run. Nothing is connected yet.
 pub struct PreparedSink {
-    rule: Arc<SinkRule>,
+    pub(crate) rule: Arc<SinkRule>,
     endpoint: SinkEndpoint,
 }
 
@@ -167,7 +170,7 @@ impl SinkFactory {
 
     fn prepare_endpoint(&self, name: &str, sink: &Sink) -> Result<SinkEndpoint, InvalidSinkError> {
         let format = self.formatter(sink);
-        let router = self.router.clone();
+        let publisher = LocalPublisher::new(self.cluster.clone(), self.router.clone(), name);
         let config = &self.config;
         Ok(match sink.r#type {
             SinkKind::Webhook => {
@@ -177,11 +180,9 @@ impl SinkFactory {
             }
             SinkKind::Topic => SinkEndpoint::Send(SendTarget::new(TopicDestination {
                 format,
-                router,
+                publisher,
                 topic: TopicTemplate::new(sink)?,
-                client_id: messages::sink_client_id(name).into(),
                 hop: BridgeHop::from_rule(self.cluster_id(), name),
-                published: Default::default(),
             })),
             SinkKind::File => {
                 let path = self.directory.join(format!("{name}.ndjson"));
@@ -198,8 +199,7 @@ impl SinkFactory {
             SinkKind::Kafka => SinkEndpoint::Send(SendTarget::new(KafkaDestination::new(format)?)),
             #[cfg(feature = "kafka")]
             SinkKind::KafkaSource => {
-                let publisher =
-                    KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
+                let publisher = KafkaSourcePublisher::new(publisher, sink, self.max_payload_bytes)?;
                 let default_group = format!("rollcall-{}-{name}", self.origin);
                 SinkEndpoint::KafkaSource(Box::new(SourceTopics::new(sink, default_group)?), SendTarget::new(publisher))
             }
@@ -246,15 +246,14 @@ impl SinkFactory {
             SinkEndpoint::KafkaSource(topics, destination) => {
                 let mut queue = self.new_queue(sink, Seq(0));
                 let consumer = KafkaBacklog::start(*topics, format, ingress.clone(), &mut queue, &journal);
-                return self
-                    .new_worker(consumer, queue, journal, (filter, rule), destination, Some(ingress))
-                    .run(stop)
-                    .await;
+                let worker = self.new_worker(consumer, queue, journal, (filter, rule), destination, Some(ingress));
+                return self.run_without_inbox(sink, worker, stop).await;
             }
             SinkEndpoint::Send(destination) if sink.receives_events() => {
                 let mut queue = self.new_queue(sink, Seq(journal.position.after));
                 let log = EventLogBacklog::open(format, self.cluster.clone(), &mut queue, &journal);
-                return self.new_worker(log, queue, journal, (filter, rule), destination, None).run(stop).await;
+                let worker = self.new_worker(log, queue, journal, (filter, rule), destination, None);
+                return self.run_without_inbox(sink, worker, stop).await;
             }
             SinkEndpoint::Send(destination) => {
                 let (session, reader) = open().await?;
@@ -263,6 +262,7 @@ impl SinkFactory {
             SinkEndpoint::Bridge(remote) => {
                 let (session, reader) = open().await?;
                 let local = LocalEndpoint {
+                    sink: name,
                     cluster: &self.cluster,
                     router: &self.router,
                     system_topics: &self.system_topics,
@@ -275,10 +275,35 @@ impl SinkFactory {
                 (session, reader, SendTarget::new(bridge), Some(ingress))
             }
         };
+        destination.destination.set_fence(session.fence());
         let mut inbox = InboxBacklog::new(self.cluster.clone(), format, session, reader);
         let mut queue = self.new_queue(sink, Seq(0));
         inbox.restore(&mut queue, &journal).await?;
         self.new_worker(inbox, queue, journal, (filter, rule), destination, ingress).run(stop).await
+    }
+
+    /// Runs a worker for events or Kafka's records. If it retains them, it claims the sink's session only to be fenced by it.
+    async fn run_without_inbox<B: SinkBacklog>(
+        &self,
+        sink: &Sink,
+        worker: SinkWorker<B>,
+        stop: StopSignal,
+    ) -> Result<(), OperationError> {
+        if !sink.retain {
+            return worker.run(stop).await;
+        }
+        let (session, _) = messages::open_session(&self.cluster, &self.router, self.limits, &stop.sink, sink).await?;
+        // The claim has brought the roster up to date. If the sink has moved, this worker has an outdated position.
+        let roster = self.cluster.roster().clone();
+        if placement::local_duty(&self.cluster, &roster, &stop.sink, &stop.definition) == SinkDuty::None {
+            return Err(ClusterError::Superseded.into());
+        }
+        drop(roster);
+        worker.destination().set_fence(session.fence());
+        tokio::select! {
+            result = worker.run(stop) => result,
+            () = session.wait_for_close_request() => Err(ClusterError::Superseded.into()),
+        }
     }
 
     /// Sends one test message from this node, bypassing the condition and the queue. For a Kafka source, it only checks that the topics
@@ -289,8 +314,7 @@ impl SinkFactory {
     pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), SinkTestError> {
         // A test message must not be retained.
         let PreparedSink { rule, endpoint } = self.prepare(name, &Sink { retain: false, ..sink.clone() })?;
-        let record = rule.apply(&SinkRecord::without_position(message.into()));
-        let record = record.map(Arc::new).map_err(|error| SinkTestError::NotDelivered(SendOutcome::rejected(error)));
+        let record = Arc::new(SinkRecord::without_position(message.into()));
         let limit = self.config.timeout;
         let outcome = match endpoint {
             SinkEndpoint::Pull => return Err(SinkTestError::PullSink),
@@ -299,14 +323,17 @@ impl SinkFactory {
                 return with_timeout(limit, topics.check_reachable()).await.map_err(SinkTestError::NotDelivered);
             }
             SinkEndpoint::Bridge(remote) => {
-                let testing = BridgeDestination::test(*remote, record?);
+                let outputs = rule.apply(&record, &mut ExpressionInput::new(&record.message, record.timestamp_ms));
+                let output = outputs.map_err(|error| SinkTestError::NotDelivered(SendOutcome::rejected(error)))?.pop();
+                let testing = BridgeDestination::test(*remote, output.unwrap_or(record));
                 return with_timeout(limit, testing).await.map_err(SinkTestError::NotDelivered);
             }
             SinkEndpoint::Send(SendTarget { destination, validator }) => {
                 if let Some(validator) = validator {
                     validator.request_permission().await??;
                 }
-                destination.send(SendAttempt { records: vec![record?], earlier_attempts: 0, timeout: limit }).await
+                let attempt = SendAttempt { records: vec![record], earlier_attempts: 0, timeout: limit };
+                self.new_sender(rule, destination).send(attempt).await.outcome
             }
         };
         if outcome.error().is_some() { Err(SinkTestError::NotDelivered(outcome)) } else { Ok(()) }
@@ -354,6 +381,17 @@ impl SinkFactory {
         DeliveryQueue::new(if sink.keeps_total_order() { policy.with_total_order() } else { policy }, after)
     }
 
+    fn new_sender(&self, rule: Arc<SinkRule>, destination: Arc<dyn Destination>) -> RuleSender {
+        let max_records = destination.batch_limits(&self.config).max_records;
+        RuleSender {
+            rule,
+            limiter: self.conditions.limiter.clone(),
+            destination,
+            max_records,
+            item_requests: Arc::default(),
+        }
+    }
+
     fn new_worker<B: SinkBacklog>(
         &self,
         backlog: B,
@@ -365,22 +403,17 @@ impl SinkFactory {
     ) -> SinkWorker<B> {
         let config::SinksSection { timeout, max_dead_letters, .. } = self.config;
         let SendTarget { destination, validator } = target;
-        let BatchLimits {
-            max_concurrent: max_concurrent_requests,
-            max_records: max_batch_size,
-            linger: min_request_interval,
-        } = destination.batch_limits(&self.config);
+        let BatchLimits { max_concurrent: max_concurrent_requests, linger: min_request_interval, .. } =
+            destination.batch_limits(&self.config);
         SinkWorker::new(WorkerParts {
             backlog,
             filter,
-            rule,
+            sender: self.new_sender(rule, destination),
             queue,
             journal,
-            destination,
             validator,
             ingress,
             max_concurrent_requests,
-            max_batch_size,
             min_request_interval,
             timeout,
             max_dead_letters,

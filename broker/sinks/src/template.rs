@@ -6,15 +6,17 @@ use std::collections::HashMap;
 use std::num::NonZeroUsize;
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use rollcall_proto::topic::is_disallowed_character;
 use rollcall_util::template::{Segment, segments};
 use serde_json::value::RawValue;
 
 use super::cloudevents::format_rfc3339;
+use super::expression::trim_json;
 use super::record::SinkRecord;
 
 pub(crate) const EXPRESSION_START: &str = "${{";
 const EXPRESSION_END: &str = "}}";
-const KNOWN_VARIABLES: &str = "${Id}, ${Position}, ${Time}, ${ClientId}, ${Key}, ${QoS}, ${Retain}, ${Topic}, ${Topic.1}, \
+const KNOWN_VARIABLES: &str = "${Id}, ${Position}, ${Time}, ${ClientId}, ${Key}, ${QoS}, ${Retain}, ${Topic}, ${Topic.1}, ${Topic.2..}, \
                          ${Payload}, ${Payload.FIELD}, ${Property.NAME}, ${Username} and ${{ EXPRESSION }}";
 
 /// Why a template for a topic, a key or a column is invalid.
@@ -43,6 +45,8 @@ enum TemplatePart {
     Topic,
     /// A topic level, counted from 0.
     TopicLevel(usize),
+    /// That level and all after it.
+    TopicRest(usize),
     Payload,
     /// A dot-separated path into a JSON payload.
     PayloadField(String),
@@ -94,6 +98,10 @@ impl RecordTemplate {
         self.0.iter().any(|part| matches!(part, TemplatePart::Username))
     }
 
+    pub fn has_topic_rest(&self) -> bool {
+        self.0.iter().any(|part| matches!(part, TemplatePart::TopicRest(_)))
+    }
+
     pub fn has_variables(&self) -> bool {
         self.0.iter().any(|part| !matches!(part, TemplatePart::Text(_)))
     }
@@ -112,7 +120,7 @@ impl RecordTemplate {
         Some(values?.concat().into())
     }
 
-    /// Renders an MQTT topic. No value adds a wildcard or a leading `$`, and only `${Topic}` adds levels. Returns `None`
+    /// Renders an MQTT topic. No value adds a wildcard or a leading `$`, and only `${Topic}` and `${Topic.N..}` add levels. Returns `None`
     /// if a value is missing or is not text.
     pub fn render_topic(&self, record: &SinkRecord) -> Option<String> {
         // Unlike in a URL, non-ASCII letters stay as they are, so each character is encoded on its own.
@@ -126,15 +134,31 @@ impl RecordTemplate {
             for character in std::str::from_utf8(&part.value(record)?).ok()?.chars() {
                 if character == '$' && topic.is_empty() {
                     topic.push_str("%24");
-                } else if (character.is_ascii() || character.is_control()) && !matches!(part, TemplatePart::Topic) {
+                } else if character.is_ascii() && !matches!(part, TemplatePart::Topic | TemplatePart::TopicRest(_)) {
                     topic.extend(utf8_percent_encode(character.encode_utf8(&mut [0; 4]), ESCAPED));
                 } else {
                     topic.push(character);
                 }
             }
         }
-        Some(topic)
+        Some(escape_disallowed_characters(topic))
     }
+}
+
+/// Percent-encodes the characters of a topic on which subscribers may close their connections.
+pub fn escape_disallowed_characters(topic: String) -> String {
+    if !topic.contains(is_disallowed_character) {
+        return topic;
+    }
+    let mut escaped = String::new();
+    for character in topic.chars() {
+        if is_disallowed_character(character) {
+            escaped.extend(utf8_percent_encode(character.encode_utf8(&mut [0; 4]), CONTROLS));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 /// Splits the text after `${{` at the first `}}` outside of the expression's strings and maps.
@@ -170,7 +194,10 @@ impl TemplatePart {
             ("QoS", None) => TemplatePart::QoS,
             ("Retain", None) => TemplatePart::Retain,
             ("Topic", None) => TemplatePart::Topic,
-            ("Topic", Some(level)) => TemplatePart::TopicLevel(level.parse::<NonZeroUsize>().ok()?.get() - 1),
+            ("Topic", Some(level)) => match level.strip_suffix("..") {
+                Some(first) => TemplatePart::TopicRest(parse_level(first)?),
+                None => TemplatePart::TopicLevel(parse_level(level)?),
+            },
             ("Payload", None) => TemplatePart::Payload,
             ("Payload", Some(path)) => TemplatePart::PayloadField(path.into()),
             ("Property", Some(name)) => TemplatePart::Property(name.into()),
@@ -192,6 +219,7 @@ impl TemplatePart {
             TemplatePart::Retain => message.retain.to_string().into(),
             TemplatePart::Topic => (&*message.topic).into(),
             TemplatePart::TopicLevel(level) => message.topic.split('/').nth(*level)?.into(),
+            TemplatePart::TopicRest(level) => message.topic.splitn(level + 1, '/').nth(*level)?.into(),
             TemplatePart::Payload => return Some(Cow::Borrowed(&message.payload)),
             TemplatePart::PayloadField(path) => json_field(&message.payload, path)?,
             TemplatePart::Property(name) => record.property(name)?.into(),
@@ -203,10 +231,15 @@ impl TemplatePart {
     }
 }
 
+/// Converts the number of a level, which counts from 1, to its index.
+fn parse_level(number: &str) -> Option<usize> {
+    Some(number.parse::<NonZeroUsize>().ok()?.get() - 1)
+}
+
 /// Extracts the value at `path` from a JSON payload. A string loses its quotes, and other values stay verbatim, so that
 /// no number loses precision.
 fn json_field<'a>(payload: &'a [u8], path: &str) -> Option<Cow<'a, str>> {
-    let mut json = std::str::from_utf8(payload).ok()?.trim_start();
+    let mut json = std::str::from_utf8(trim_json(payload)).ok()?.trim_start();
     for step in path.split('.') {
         let inner: &RawValue = if json.starts_with('[') {
             serde_json::from_str::<Vec<_>>(json).ok()?.into_iter().nth(step.parse().ok()?)?
@@ -243,6 +276,8 @@ mod tests {
             ("${Payload.a.b.1}", None),
             ("${Payload.n.m}", None),
             ("a${Topic.4}", None),
+            ("${Topic.2..} ${Topic.3..}", Some("${Id}/state state")),
+            ("${Topic.4..}", None),
             ("${Property.unit}", None),
         ] {
             let parsed = RecordTemplate::new(template).expect("invalid template");
@@ -251,6 +286,19 @@ mod tests {
         for bad in ["${topic}", "${Topic.0}", "${Payload.}", "${Topic", "${{ qos }", "${{ '}}"] {
             assert!(RecordTemplate::new(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn field_is_found_despite_a_byte_order_mark_and_a_terminator() {
+        assert_eq!(json_field("\u{feff}{\"a\": 1}\0".as_bytes(), "a").as_deref(), Some("1"));
+    }
+
+    #[test]
+    fn topic_has_no_character_that_disconnects_subscribers() {
+        let message = Message::from_server("in/a\r/\u{fdd0}", "\u{ffff}", QoS::AtLeastOnce);
+        let template = RecordTemplate::new("${Topic.2..}/${Payload}").expect("invalid template");
+        let topic = template.render_topic(&SinkRecord::without_position(message.into()));
+        assert_eq!(topic.as_deref(), Some("a%0D/%EF%B7%90/%EF%BF%BF"));
     }
 
     #[test]

@@ -1,13 +1,10 @@
 //! The topic sink, which publishes events, or republishes messages, on an MQTT topic in this cluster.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytestring::ByteString;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
-use rollcall_core::router::Router;
+use rollcall_core::router::internal_session::SessionFence;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
@@ -16,8 +13,9 @@ use rollcall_proto::topic::{self, TopicError};
 use super::bridge::path::{BridgeHop, BridgePath};
 use super::definition::{Sink, SinkDefinitionError, SinkOutputMode};
 use super::format::{FormattedRecord, RecordFormatter};
+use super::local_publisher::LocalPublisher;
 use super::outcome::SendOutcome;
-use super::record::SinkRecord;
+use super::record::{SinkRecord, is_deletion};
 use super::template::RecordTemplate;
 use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
 
@@ -78,52 +76,23 @@ impl TopicTemplate {
 /// Publishes a sink's events or messages in this cluster.
 pub struct TopicDestination {
     pub format: RecordFormatter,
-    pub router: Arc<Router>,
+    pub publisher: LocalPublisher,
     pub topic: TopicTemplate,
-    /// The publisher of republished messages.
-    pub client_id: ByteString,
     /// The sink's name in the path of republished messages.
     pub hop: BridgeHop,
-    /// Whether each republished record was accepted, by id, until the worker has learned that. It splits a batch with a
-    /// refused record, and the parts must not be published again.
-    pub published: Mutex<BTreeMap<String, bool>>,
 }
 
 impl TopicDestination {
-    async fn publish_events(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
-        let mut messages = Vec::with_capacity(records.len());
-        for record in records {
-            let topic = self.topic.render(record).map_err(SendOutcome::rejected)?;
-            messages.push((self.event_message(topic, record), None));
+    fn to_message(&self, record: &SinkRecord) -> Result<Message, SendOutcome> {
+        let topic = self.topic.render(record).map_err(SendOutcome::rejected)?;
+        if !self.format.sink.republishes() {
+            return Ok(self.event_message(topic, record));
         }
-        self.router.publish_all(messages).await.map_err(SendOutcome::retry_later)
-    }
-
-    async fn republish(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
-        let new: Vec<_> = records.iter().filter(|record| !self.published.lock().contains_key(&record.id)).collect();
-        let mut messages = Vec::with_capacity(new.len());
-        for record in &new {
-            // A dead letter has no position, so an operator can retry it.
-            if record.position.is_some() && BridgePath::has_looped_at_rule(&record.message, &self.hop) {
-                return Err(SendOutcome::rejected("it has passed through this sink, or too many others, before"));
-            }
-            let topic = self.topic.render(record).map_err(SendOutcome::rejected)?;
-            messages.push((self.republished(topic, record), None));
+        // A dead letter has no position, so an operator can retry it.
+        if record.position.is_some() && BridgePath::has_looped_at_rule(&record.message, &self.hop) {
+            return Err(SendOutcome::rejected("it has passed through this sink, or too many others, before"));
         }
-        let is_accepted = self.router.publish_each(messages).await.map_err(SendOutcome::unavailable)?;
-        let mut published = self.published.lock();
-        published.extend(new.iter().map(|record| record.id.clone()).zip(is_accepted));
-        let is_refused = records.iter().any(|record| published.get(&record.id) == Some(&false));
-        if !is_refused || records.len() == 1 {
-            for record in records {
-                published.remove(&record.id);
-            }
-        }
-        if is_refused {
-            Err(SendOutcome::rejected("the full queue of a shared subscription refuses it"))
-        } else {
-            Ok(())
-        }
+        Ok(self.republished(topic, record))
     }
 
     fn event_message(&self, topic: String, record: &SinkRecord) -> Message {
@@ -139,19 +108,20 @@ impl TopicDestination {
         let original = &*record.message;
         let mut message = Message {
             properties: original.properties.clone(),
-            publisher: self.client_id.clone(),
+            publisher: self.publisher.client_id.clone(),
             username: original.username.clone(),
             retain: self.format.sink.retain,
             expires_at: original.expires_at,
             ..Message::from_server(topic, original.payload.clone(), QoS::AtLeastOnce)
         };
-        if self.format.sink.mode == SinkOutputMode::Json {
+        if self.format.sink.mode == SinkOutputMode::Json && !(message.retain && is_deletion(original)) {
             let FormattedRecord { body, content_type, .. } = self.format.format_record(record);
             message.payload = body.into();
             message.properties.get_or_insert_default().content_type = content_type.map(Into::into);
         }
         let path = BridgePath::from_message(original).unwrap_or_default();
-        path.after_rule(self.hop.clone()).write_to(&mut message);
+        let order = record.order.filter(|_| message.retain);
+        path.after_rule(self.hop.clone(), &original.topic).write_with_order(&mut message, order);
         message
     }
 }
@@ -169,13 +139,14 @@ impl Destination for TopicDestination {
     }
 
     fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
+        let on_full_queue =
+            if self.format.sink.republishes() { SendOutcome::rejected } else { SendOutcome::retry_later };
         send_async(async move {
-            let records = &attempt.records;
-            if self.format.sink.republishes() {
-                self.republish(records).await
-            } else {
-                self.publish_events(records).await
-            }
+            self.publisher.publish(&attempt.records, |record| self.to_message(record), on_full_queue).await
         })
+    }
+
+    fn set_fence(&self, fence: SessionFence) {
+        self.publisher.set_fence(fence);
     }
 }

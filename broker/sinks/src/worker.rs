@@ -25,7 +25,7 @@ use super::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
 use super::permission::WebhookValidator;
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
 use super::record::SinkRecord;
-use super::rule::{BacklogFilter, PartialOutcome, SinkRule};
+use super::rule::{BacklogFilter, PartialOutcome, RuleSender};
 
 /// How often a sink's position is stored. After a crash, anything delivered since then is sent again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -117,8 +117,7 @@ struct WorkerMetrics {
 pub struct WorkerParts<B: SinkBacklog> {
     pub backlog: B,
     pub filter: BacklogFilter,
-    pub rule: Arc<SinkRule>,
-    pub destination: Arc<dyn Destination>,
+    pub sender: RuleSender,
     /// The status of the inbound connection, for bridges and Kafka sources.
     pub ingress: Option<SharedIngressStatus>,
     /// The validation that must succeed first, for webhooks.
@@ -126,8 +125,6 @@ pub struct WorkerParts<B: SinkBacklog> {
     pub queue: DeliveryQueue<B::Item>,
     pub journal: SinkJournal,
     pub max_concurrent_requests: usize,
-    /// The maximum number of items in one request.
-    pub max_batch_size: usize,
     pub max_dead_letters: usize,
     /// The minimum time between two requests. A webhook may set its own during validation.
     pub min_request_interval: Duration,
@@ -174,13 +171,17 @@ impl<B: SinkBacklog> SinkWorker<B> {
         }
     }
 
+    pub fn destination(&self) -> &Arc<dyn Destination> {
+        &self.parts.sender.destination
+    }
+
     /// Runs until a stop is requested, and then stores the position, so that nothing is sent twice.
     ///
     /// # Errors
     /// Fails if another node has taken over, or the cluster is unavailable.
     pub async fn run(mut self, mut stop: StopSignal) -> Result<(), OperationError> {
         self.wait_for_permission().await?;
-        let destination = self.parts.destination.clone();
+        let destination = self.destination().clone();
         let mut saving = interval(SAVE_INTERVAL);
         saving.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -236,6 +237,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
             match validator.request_permission().await? {
                 Ok(min_request_interval) => {
                     self.parts.min_request_interval = min_request_interval;
+                    self.parts.sender.item_requests.lock().min_interval = min_request_interval;
                     return Ok(());
                 }
                 Err(failure) => {
@@ -250,14 +252,14 @@ impl<B: SinkBacklog> SinkWorker<B> {
     /// Sends batches until the queue has none that is due, or the concurrency or rate limit is reached.
     fn start_requests(&mut self) {
         while self.sending.len() < self.parts.max_concurrent_requests && Instant::now() >= self.next_request_at {
-            let WorkerParts { backlog, queue, rule, destination, max_batch_size, timeout, .. } = &mut self.parts;
-            let items = queue.next_batch(wall_ms(), *max_batch_size);
+            let WorkerParts { backlog, queue, sender, timeout, .. } = &mut self.parts;
+            let items = queue.next_batch(wall_ms(), sender.max_records);
             let Some(first) = items.first() else { return };
             let attempts = queue.get(first.seq()).map_or(0, |queued| queued.attempts);
             let seqs = items.iter().map(BacklogItem::seq).collect();
             let records = items.into_iter().map(|item| backlog.to_record(item)).collect();
             let attempt = SendAttempt { records, earlier_attempts: attempts, timeout: *timeout };
-            let sending = rule.clone().send(destination.clone(), attempt);
+            let sending = sender.clone().send(attempt);
             self.next_request_at = Instant::now() + self.parts.min_request_interval;
             if self.sending.is_empty() {
                 self.active_at = Instant::now();

@@ -5,7 +5,7 @@ use rollcall_access::Policy;
 
 use crate::state::AdminState;
 
-/// The response header with one warning about a saved policy. A response with status 204 cannot have a body.
+/// The response header with one warning about a saved entry. A response with status 204 cannot have a body.
 const WARNING_HEADER: &str = "rollcall-warning";
 
 /// Returns one sentence for each policy that relies on a client id which clients of this node can choose freely.
@@ -22,8 +22,12 @@ pub(super) fn policy_warning_headers(state: &AdminState, policy: &Policy) -> Hea
     if policy.relies_on_client_id() {
         warnings.extend(unbound_listener_warning(state, "this policy", policy));
     }
+    warning_headers(warnings)
+}
+
+pub(super) fn warning_headers(warnings: impl IntoIterator<Item = impl AsRef<str>>) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    for value in warnings.iter().filter_map(|warning| HeaderValue::from_str(warning).ok()) {
+    for value in warnings.into_iter().filter_map(|warning| HeaderValue::from_str(warning.as_ref()).ok()) {
         headers.append(WARNING_HEADER, value);
     }
     headers

@@ -15,17 +15,20 @@ use rollcall_config::is_valid_name;
 use rollcall_core::events::EventJson;
 use rollcall_sinks::cipher::SecretCipher;
 use rollcall_sinks::definition::Sink;
-use rollcall_sinks::journal::{DEPTHS_SECTION, POSITIONS_SECTION, StoredContent, UNDELIVERED_SECTION, stored_item_key};
+use rollcall_sinks::journal::{
+    DELETIONS_SECTION, DEPTHS_SECTION, POSITIONS_SECTION, StoredContent, UNDELIVERED_SECTION, stored_item_key,
+};
 use rollcall_sinks::messages::sink_client_id;
 use rollcall_sinks::permission::{WEBHOOK_PERMISSIONS_SECTION, WebhookPermission};
 use rollcall_sinks::progress::SinkProgress;
 use rollcall_sinks::rule::counts::{self, CONDITION_COUNTS_SECTION};
-use rollcall_sinks::{PutSinkError, SINKS_SECTION, SinkCheck, SinkEntry, journal, redact_stored_outcome};
+use rollcall_sinks::{PutSinkError, SINKS_SECTION, SavedSink, SinkCheck, SinkEntry, journal, redact_stored_outcome};
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use utoipa::{IntoParams, ToSchema};
 
+use super::policy_warnings::warning_headers;
 use super::{decode_entry, encode_entry, entry_not_found, find_entry, list_entries, write_entries, write_entry};
 use crate::auth::role::Role;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
@@ -155,6 +158,7 @@ pub async fn get_sink(
 /// Creates or updates a sink.
 ///
 /// A new sink gets all events from now on, or those after `after`. An updated sink continues at its current position.
+/// One that changes from messages to events starts like a new one, and the response has a `rollcall-warning` header.
 #[utoipa::path(
     put, operation_id = "set_sink", path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "1 to 64 of a-z A-Z 0-9 . _ -")),
     request_body = Sink,
@@ -168,10 +172,12 @@ pub async fn create_or_update_sink(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
     ApiJson(sink): ApiJson<Sink>,
-) -> Result<StatusCode, Problem> {
+) -> Result<(StatusCode, HeaderMap), Problem> {
     validate_sink_name(&name)?;
     match state.sink_manager()?.put(&name, sink).await {
-        Ok(existed) => Ok(if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED }),
+        Ok(SavedSink { existed, warning }) => {
+            Ok((if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED }, warning_headers(warning)))
+        }
         Err(PutSinkError::Invalid(reason)) => Err(Problem::invalid(reason)),
         Err(PutSinkError::Refused(reason)) => Err(reason.into()),
     }
@@ -224,6 +230,7 @@ pub async fn remove_sink(
     write_entry(&state, WEBHOOK_PERMISSIONS_SECTION, &name, None).await?;
     state.cluster()?.sessions().end_internal_session(&sink_client_id(&name)).await?;
     write_entry(&state, DEPTHS_SECTION, &name, None).await?;
+    write_entry(&state, DELETIONS_SECTION, &name, None).await?;
     let roster: Roster = state.cluster()?.roster().clone();
     let letters =
         journal::read_stored_items(&roster, &name).into_iter().map(|(seq, _)| (stored_item_key(&name, &seq), None));

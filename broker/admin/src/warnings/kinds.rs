@@ -105,6 +105,8 @@ warning_kinds! {
         "runbooks#rollcallshareddeadletters", ["SharedDeadLetters"];
     ForgottenSessions: "forgotten_sessions", "Serving, but many forgotten sessions collect messages",
         "runbooks#forgotten-sessions", ["NeedsAttention"];
+    DisallowedTopic: "disallowed_topic", "Serving, but a retained topic disconnects some subscribers",
+        "runbooks#disallowed-characters-in-topics", ["NeedsAttention"];
     LinkUnreliable: "link_unreliable", "Serving, but a node often does not answer another",
         "runbooks#rollcallpeersilent", ["PeerSilent"];
     ReplicaBehind: "replica_behind", "Serving, but a replica is far behind",

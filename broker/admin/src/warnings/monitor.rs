@@ -15,7 +15,7 @@ use super::forgotten_sessions::forgotten_sessions_warning;
 use super::group_baseline::GroupBaselines;
 use super::rates::CounterHistory;
 use super::trends::{FreeSpaceHistory, StatusHistory, StatusSample};
-use super::{ClusterWarning, NODE_REPORT_QUERY, NodeReport, WarningKind, node, queue_limits};
+use super::{ClusterWarning, NODE_REPORT_QUERY, NodeReport, WarningKind, node, queue_limits, retained_topics};
 use crate::state::AdminState;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -65,6 +65,7 @@ pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
         about_node.extend(statuses.node_warnings());
         about_node.extend(free_space.filling_warning());
         about_node.extend(queue_limits::queue_limits_warning(&cluster));
+        about_node.extend(retained_topics::disallowed_topic_warnings(&cluster));
         state.monitor_findings.store(Arc::new(MonitorFindings { about_node, about_cluster }));
     }
 }

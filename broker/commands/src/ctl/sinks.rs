@@ -136,6 +136,9 @@ pub(super) struct SinkArgs {
     /// Send only what matches this CEL expression, such as 'payload.celsius > 80'
     #[arg(long, value_name = "EXPRESSION", allow_hyphen_values = true)]
     condition: Option<String>,
+    /// Send each `item` of the list that this CEL expression gives, such as 'payload.readings'
+    #[arg(long, value_name = "EXPRESSION")]
+    for_each: Option<String>,
     /// Send the result of this CEL expression instead of the payload
     #[arg(long, value_name = "EXPRESSION", allow_hyphen_values = true)]
     transform: Option<String>,

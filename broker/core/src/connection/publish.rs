@@ -234,7 +234,7 @@ impl PublishState {
         } else if let Some(token) = token {
             self.pending_acks.push(token, routed);
         } else {
-            routed.detach();
+            routed.finish_in_background();
         }
     }
 

@@ -39,7 +39,7 @@ impl Router {
     fn has_store_for(&self, letter: &Message) -> bool {
         let routes = self.topic_routes(&letter.topic);
         let mut inboxes = routes.inbox_targets.for_message(letter);
-        self.evaluate_filters(&routes, letter).apply(&mut inboxes);
+        self.evaluate_filters(&routes, letter).unwrap_or_default().apply(&mut inboxes);
         let roster = self.cluster.roster();
         let mut sessions =
             inboxes.iter().flat_map(|shard| &shard.targets).filter_map(|to| roster.session(&to.client_id));

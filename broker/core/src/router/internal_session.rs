@@ -24,9 +24,18 @@ pub struct InternalSession {
     pub mailbox: Arc<Mailbox>,
 }
 
+/// Identifies one claim of a session. What is published with it cannot take effect after a later claim.
+#[derive(Clone, Debug)]
+pub struct SessionFence {
+    pub(super) client_id: String,
+    pub(super) epoch: Epoch,
+    pub(super) connection: u64,
+}
+
 impl Drop for InternalSession {
     fn drop(&mut self) {
         self.router.unregister(self.connection);
+        self.count_missed(self.mailbox.close().len());
         let release = Release {
             client_id: std::mem::take(&mut self.client_id),
             epoch: self.epoch.0,
@@ -69,6 +78,22 @@ impl InternalSession {
         };
         session.epoch = epoch;
         Ok((session, inbox))
+    }
+
+    pub fn fence(&self) -> SessionFence {
+        SessionFence { client_id: self.client_id.clone(), epoch: self.epoch, connection: self.connection }
+    }
+
+    /// Counts QoS 0 messages that were taken from the mailbox, and will not be handled.
+    pub fn count_missed(&self, count: usize) {
+        self.router.count_missed(&self.client_id, count);
+    }
+
+    /// Waits until the session is lost, or another claim needs it.
+    pub async fn wait_for_close_request(&self) {
+        while self.mailbox.close_request().is_none() {
+            self.mailbox.changed().await;
+        }
     }
 
     /// Subscribes, and returns once the subscriptions are in effect on every node. The result says for each whether it

@@ -57,6 +57,15 @@ impl RoutedPublish {
         }
     }
 
+    /// Like [`Self::detach`], for a QoS 0 message whose publisher stays connected. If a sink queues it, a background task
+    /// waits for that, because a publish that nobody waits for is dropped when this node's lease lapses.
+    pub fn finish_in_background(mut self) {
+        if !self.confirmations.iter().any(|confirmation| matches!(confirmation, PendingConfirmation::Shard(_))) {
+            return self.detach();
+        }
+        tokio::spawn(async move { self.wait_for_confirmation().await });
+    }
+
     /// Waits until every shard and node has confirmed the message. A node that has been unresponsive for too long is
     /// not waited for. Cancel safe.
     ///

@@ -112,6 +112,11 @@ impl TopicRoutes {
 }
 
 impl LocalSubscriber {
+    /// Returns whether it is one of [`TopicRoutes::internal_sessions`].
+    pub(super) fn is_internal(&self) -> bool {
+        self.durable && self.client_id.starts_with(INTERNAL_USERNAME)
+    }
+
     /// Returns whether [`Self::delivery`] would return `Some`.
     pub(super) fn receives_live(&self, message: &Message, chosen: Option<&Qos0Connections>) -> bool {
         self.live_options(message, chosen).is_some()
@@ -119,10 +124,13 @@ impl LocalSubscriber {
 
     fn live_options(&self, message: &Message, chosen: Option<&Qos0Connections>) -> Option<&MergedOptions> {
         let options = self.options.for_message(|| *self.client_id == *message.publisher)?;
-        let bypasses_inbox = !self.durable
-            || message.qos == QoS::AtMostOnce
-            || chosen.map_or(options.qos == QoS::AtMostOnce, |chosen| chosen.contains(self.connection));
-        bypasses_inbox.then_some(options)
+        let bypasses_inbox = || match message.qos {
+            QoS::AtMostOnce => !options.queues_at_qos0(message),
+            QoS::AtLeastOnce | QoS::ExactlyOnce => {
+                chosen.map_or(options.qos == QoS::AtMostOnce, |chosen| chosen.contains(self.connection))
+            }
+        };
+        (!self.durable || bypasses_inbox()).then_some(options)
     }
 
     /// Returns the delivery for this subscriber, or `None` if No Local excludes the message or it goes through the

@@ -86,8 +86,9 @@ impl BridgeConnector {
     /// Connects and reconnects until the task is aborted.
     pub async fn run(mut self, mut incoming: InboundForwarder) {
         let notification = self.remote.notification.as_ref();
-        let mut notifier = notification
-            .map(|notification| LocalNotifier::new(notification, incoming.router.clone(), &self.inbox.client_id));
+        let mut notifier = notification.map(|notification| {
+            LocalNotifier::new(notification, self.cluster.clone(), incoming.router.clone(), &self.inbox.client_id)
+        });
         let mut backoff = RECONNECT_BACKOFF;
         loop {
             if let Some(notifier) = &mut notifier {

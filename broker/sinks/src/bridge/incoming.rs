@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use rollcall_cluster::ClusterError;
-use rollcall_core::router::Router;
+use rollcall_core::accounting::drop_cause::DropCause;
+use rollcall_core::router::internal_session::SessionFence;
+use rollcall_core::router::{PublishRefusal, Router};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{
     Ack, Packet, PacketId, Publish, QoS, RetainHandling, SubAck, Subscribe, SubscribeOptions,
@@ -23,6 +25,7 @@ use super::receipts::BridgeQos2Store;
 use super::remote::RemoteBroker;
 use super::retained::{RetainedAdmission, RetainedSync};
 use crate::outcome::SharedIngressStatus;
+use crate::template::escape_disallowed_characters;
 
 /// The maximum number of filters in one SUBSCRIBE. AWS IoT closes the connection if there are more.
 const MAX_FILTERS_PER_SUBSCRIBE: usize = 8;
@@ -47,6 +50,7 @@ pub fn subscribe_packets(mapping: &TopicMapping, retain_handling: RetainHandling
 pub struct InboundForwarder {
     pub remote: Arc<RemoteBroker>,
     pub router: Arc<Router>,
+    pub fence: SessionFence,
     pub receipts: BridgeQos2Store,
     pub ingress: SharedIngressStatus,
     pub retained: Arc<RetainedSync>,
@@ -95,7 +99,15 @@ impl InboundForwarder {
             }
         }
         let count = messages.len() as u64;
-        self.router.publish_all(messages).await?;
+        for refusal in self.router.publish_all(messages, Some(&self.fence)).await?.into_iter().flatten() {
+            match refusal {
+                PublishRefusal::QueueFull => return Err(ClusterError::QueueFull),
+                // Waiting would not help, and would hold up all other topics.
+                PublishRefusal::RetainedFull => {
+                    self.router.count_drop(self.receipts.client_id(), DropCause::RetainedFull)
+                }
+            }
+        }
         self.ingress.lock().received += count;
         self.unreleased.append(&mut unreleased);
         self.release_packet_ids(released).await?;
@@ -128,7 +140,7 @@ impl InboundForwarder {
         let (topic, _) = self.remote.mapping.incoming.map(&publish.topic)?;
         let mut message = Message::from_publish(publish, self.receipts.client_id().into(), boottime());
         let mut path = BridgePath::from_message(&message).unwrap_or_default();
-        let topic = ByteString::from(topic);
+        let topic = ByteString::from(escape_disallowed_characters(topic));
         let originated_here = path.would_loop(&self.remote.local_hop);
         if message.retain && self.remote.mapping.outgoing.map(&topic).is_some() {
             match self.retained.admit(&topic, message.payload.is_empty(), originated_here) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
+use rollcall_cluster::Cluster;
 use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Will};
@@ -89,6 +90,7 @@ impl StateNotification {
 
 /// Publishes the connection state of a bridge in this cluster. It publishes `0` when dropped.
 pub struct LocalNotifier {
+    cluster: Cluster,
     router: Arc<Router>,
     /// The notification message, without its payload.
     message: Message,
@@ -99,10 +101,10 @@ pub struct LocalNotifier {
 impl LocalNotifier {
     /// Creates the notifier. `publisher` is the client id of the bridge's own session, so that the bridge does not
     /// forward these messages.
-    pub fn new(notification: &StateNotification, router: Arc<Router>, publisher: &str) -> Self {
+    pub fn new(notification: &StateNotification, cluster: Cluster, router: Arc<Router>, publisher: &str) -> Self {
         let message = Message::from_server(notification.topic.clone(), "", QoS::AtLeastOnce);
         let message = Message { retain: true, publisher: publisher.into(), ..message };
-        LocalNotifier { router, message, is_connected: None }
+        LocalNotifier { cluster, router, message, is_connected: None }
     }
 
     pub async fn set_connected(&mut self, is_connected: bool) {
@@ -117,7 +119,15 @@ impl LocalNotifier {
         let payload = if is_connected { CONNECTED_PAYLOAD } else { DISCONNECTED_PAYLOAD };
         let message = Message { payload: payload.into(), ..self.message.clone() };
         let router = self.router.clone();
-        async move { matches!(timeout(PUBLISH_TIMEOUT, router.publish_all(vec![(message, None)])).await, Ok(Ok(()))) }
+        let cluster = self.cluster.clone();
+        let publishing = async move {
+            // The last `0` follows the release of the session, but must not follow the `1` of another node.
+            cluster.leases().wait_for_route_lease().await;
+            let owner = cluster.roster().session(&message.publisher).and_then(|session| session.owner);
+            owner.is_some_and(|owner| owner.node != cluster.node_id())
+                || router.publish_all(vec![(message, None)], None).await.is_ok_and(|refusals| refusals == [None])
+        };
+        async move { timeout(PUBLISH_TIMEOUT, publishing).await.unwrap_or(false) }
     }
 }
 

@@ -4,7 +4,8 @@
 //! forwarded to one of them again. The property starts with a fingerprint of the message, so it is ignored if a client
 //! copies all user properties into a response.
 //!
-//! The path also lists the sinks that have republished the message, and none does so twice.
+//! The path also lists the sinks that have republished the message, and none does so twice. If a client moves it to a topic
+//! that it never had, that may be a response or a loop. The sinks then republish it, but still count the hops.
 
 use bytestring::ByteString;
 use rollcall_cluster::Cluster;
@@ -12,6 +13,8 @@ use rollcall_core::plugin::LoopDetector;
 use rollcall_proto::message::Message;
 use rollcall_proto::session::ConnectRequest;
 use sha2::{Digest as _, Sha256};
+
+use crate::record::InputOrder;
 
 /// The user property that holds a message's bridge path.
 const PATH_PROPERTY: &str = "rollcall-trail";
@@ -24,6 +27,13 @@ const MAX_HOPS: usize = 64;
 const MAX_RULE_HOPS: usize = 8;
 /// The first character of a sink's name in a path. The names of brokers are hexadecimal.
 const RULE_PREFIX: char = 'r';
+/// Begins the hash of a topic on which a sink has received the message. Older versions take this word, and the following
+/// ones, for brokers.
+const INPUT_PREFIX: char = 'i';
+/// These begin the hashes of the current topic and of its last level, and the [`InputOrder`].
+const TOPIC_PREFIX: char = 't';
+const LEVEL_PREFIX: char = 'l';
+const ORDER_PREFIX: char = 'o';
 
 /// The name of one broker or sink in a bridge path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,10 +75,24 @@ fn short_hash(text: &str) -> String {
 fn fingerprint(message: &Message, path: &BridgePath) -> String {
     let mut hasher = crc32fast::Hasher::new();
     if !path.0.iter().any(BridgeHop::is_rule) {
-        hasher.update(message.topic.rsplit('/').next().unwrap_or_default().as_bytes());
+        hasher.update(last_level(message));
     }
     hasher.update(&message.payload);
     format!("{:08x}", hasher.finalize())
+}
+
+fn last_level(message: &Message) -> &[u8] {
+    message.topic.rsplit('/').next().unwrap_or_default().as_bytes()
+}
+
+fn hash_word(prefix: char, text: impl AsRef<[u8]>) -> String {
+    format!("{prefix}{:08x}", crc32fast::hash(text.as_ref()))
+}
+
+/// Iterates over the words of a message's path property.
+fn path_words(message: &Message) -> impl Iterator<Item = &str> {
+    let value = message.properties.as_ref().and_then(|properties| properties.user.get(PATH_PROPERTY));
+    value.into_iter().flat_map(|value| value.split(' '))
 }
 
 /// The brokers that a bridged message has passed through.
@@ -78,10 +102,27 @@ pub struct BridgePath(Vec<BridgeHop>);
 impl BridgePath {
     /// Reads the path of a message. Returns `None` if it has none, or one that was copied from another message.
     pub fn from_message(message: &Message) -> Option<Self> {
-        let value = message.properties.as_ref()?.user.get(PATH_PROPERTY)?;
-        let mut words = value.split(' ');
+        let mut path = Self::from_renamed_message(message)?;
+        if !path_words(message).any(|word| word.starts_with(TOPIC_PREFIX)) {
+            return Some(path);
+        }
+        let has_word = |wanted: String| path_words(message).any(|word| word == wanted);
+        if !has_word(hash_word(LEVEL_PREFIX, last_level(message))) {
+            path.remove_brokers();
+        }
+        if !has_word(hash_word(TOPIC_PREFIX, &*message.topic)) && !has_word(hash_word(INPUT_PREFIX, &*message.topic)) {
+            // Without their names, the sinks only count towards the limit.
+            path.0.iter_mut().filter(|hop| hop.is_rule()).for_each(|hop| hop.0.truncate(RULE_PREFIX.len_utf8()));
+        }
+        Some(path)
+    }
+
+    /// Like [`Self::from_message`], for a message that is known to have lost the topic on which a sink has republished it.
+    pub fn from_renamed_message(message: &Message) -> Option<Self> {
+        let mut words = path_words(message);
         let written = words.next()?;
-        let path = BridgePath(words.take(MAX_HOPS + 1).map(|hop| BridgeHop(hop.into())).collect());
+        let hops = words.filter(|word| !word.starts_with([TOPIC_PREFIX, LEVEL_PREFIX, ORDER_PREFIX]));
+        let path = BridgePath(hops.take(MAX_HOPS + 1).map(|hop| BridgeHop(hop.into())).collect());
         (written == fingerprint(message, &path)).then_some(path)
     }
 
@@ -97,10 +138,15 @@ impl BridgePath {
     }
 
     /// Returns the path of the message that a sink republishes. That is a new message, which may go to every broker.
-    pub fn after_rule(mut self, hop: BridgeHop) -> Self {
-        self.0.retain(BridgeHop::is_rule);
+    pub fn after_rule(mut self, hop: BridgeHop, input_topic: &str) -> Self {
+        self.remove_brokers();
         self.add(hop);
+        self.add(BridgeHop(hash_word(INPUT_PREFIX, input_topic)));
         self
+    }
+
+    fn remove_brokers(&mut self) {
+        self.0.retain(|hop| hop.0.starts_with([RULE_PREFIX, INPUT_PREFIX]));
     }
 
     pub fn add(&mut self, hop: BridgeHop) {
@@ -118,7 +164,27 @@ impl BridgePath {
 
     /// Stores this path in a message's user properties, replacing any other.
     pub fn write_to(&self, message: &mut Message) {
-        let value = self.0.iter().fold(fingerprint(message, self), |value, hop| format!("{value} {:.12}", hop.0));
+        self.write_with_order(message, None);
+    }
+
+    /// Returns the order that [`Self::write_with_order`] has stored.
+    pub fn read_order(message: &Message) -> Option<InputOrder> {
+        path_words(message).find_map(|word| InputOrder::parse(word.strip_prefix(ORDER_PREFIX)?))
+    }
+
+    /// Also stores which input a rule has made the message of.
+    pub fn write_with_order(&self, message: &mut Message, order: Option<InputOrder>) {
+        let mut value = self.0.iter().fold(fingerprint(message, self), |value, hop| format!("{value} {:.12}", hop.0));
+        if self.0.iter().any(BridgeHop::is_rule) {
+            value = format!(
+                "{value} {} {}",
+                hash_word(TOPIC_PREFIX, &*message.topic),
+                hash_word(LEVEL_PREFIX, last_level(message))
+            );
+        }
+        if let Some(InputOrder { incarnation, position }) = order {
+            value = format!("{value} {ORDER_PREFIX}{position}-{incarnation}");
+        }
         BridgePath::remove_from(message);
         message.properties.get_or_insert_default().user.push(PATH_PROPERTY, &value);
     }
@@ -163,10 +229,25 @@ mod tests {
     }
 
     #[test]
-    fn rule_recognizes_its_output_on_any_topic() {
+    fn response_with_the_same_payload_passes_a_rule_but_not_forever() {
+        let rule = BridgeHop::from_rule(1, "mirror");
+        let mut message = Message::from_server("lamp/set", "ON", QoS::AtLeastOnce);
+        for round in 0..MAX_RULE_HOPS {
+            assert!(!BridgePath::has_looped_at_rule(&message, &rule), "round {round}");
+            BridgePath::from_message(&message)
+                .unwrap_or_default()
+                .after_rule(rule.clone(), &message.topic)
+                .write_to(&mut message);
+            message.topic = format!("{round}/set").into();
+        }
+        assert!(BridgePath::has_looped_at_rule(&message, &rule));
+    }
+
+    #[test]
+    fn rule_recognizes_its_output_on_the_topic_of_its_input() {
         let rule = BridgeHop::from_rule(1, "hot");
         let mut message = Message::from_server("out/x", "1", rollcall_proto::packet::QoS::AtLeastOnce);
-        BridgePath::default().after_rule(rule.clone()).write_to(&mut message);
+        BridgePath::default().after_rule(rule.clone(), "in/y").write_to(&mut message);
         message.topic = "in/y".into();
         assert!(BridgePath::has_looped_at_rule(&message, &rule));
         assert!(!BridgePath::has_looped_at_rule(&message, &BridgeHop::from_rule(2, "hot")));

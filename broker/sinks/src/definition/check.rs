@@ -38,6 +38,8 @@ pub enum SinkDefinitionError {
     UnsupportedField { field: &'static str, kind: SinkKind },
     #[error("url: give names and passwords in headers (authorization), where they are redacted")]
     CredentialsInUrl,
+    #[error("{field}: a webhook does not fill in ${{…}} there. Send the value in the body, with a transform")]
+    TemplateInWebhook { field: &'static str },
     #[error("secret: this is the placeholder for a hidden secret: enter the secret itself")]
     PlaceholderAsSecret,
     #[error("mode: batch and eventgrid are for webhooks")]
@@ -122,7 +124,7 @@ impl Sink {
         if self.republishes() && matches!(self.mode, SinkOutputMode::Binary | SinkOutputMode::Native) {
             return Err(SinkDefinitionError::ModeNotRepublishable);
         }
-        if self.transform.is_some() && self.mode == SinkOutputMode::Status {
+        if (self.transform.is_some() || self.for_each.is_some()) && self.mode == SinkOutputMode::Status {
             return Err(SinkDefinitionError::TransformOfStatus);
         }
         let is_host = |b: u8| b.is_ascii_alphanumeric() || b"-._:".contains(&b);
@@ -154,11 +156,12 @@ impl Sink {
     fn check_fields(&self) -> Result<(), SinkDefinitionError> {
         use SinkKind::{Bridge, File, Kafka, KafkaSource, Postgres, Pull, Topic, Webhook};
         const CLIENT_KINDS: &[SinkKind] = &[Kafka, KafkaSource, Postgres, Bridge];
-        let fields: [(&[&'static str], &[SinkKind]); 18] = [
+        let fields: [(&[&'static str], &[SinkKind]); 19] = [
             (&["secret"], &[Webhook, Pull, Kafka, KafkaSource, Postgres, Bridge]),
             (&["ca"], &[Webhook, Kafka, KafkaSource, Postgres, Bridge]),
             (&["headers", "origin"], &[Webhook]),
             (&["condition", "transform"], &[Webhook, Topic, File, Kafka, KafkaSource, Postgres, Bridge]),
+            (&["for_each"], &[Webhook, Topic, File, Kafka, KafkaSource, Postgres]),
             (&["messages"], &[Webhook, Topic, File, Kafka, Postgres]),
             (&["keep"], &[Webhook, Topic, File, Kafka, Postgres, Bridge]),
             (
@@ -213,6 +216,16 @@ impl Sink {
             return Err(SinkDefinitionError::InvalidEnrichment { name: name.clone() });
         }
         Ok(())
+    }
+
+    /// Not part of [`Self::check`], so that the other sinks in a file from an earlier version still apply.
+    pub(crate) fn check_webhook_has_no_templates(&self) -> Result<(), SinkDefinitionError> {
+        let url = self.url.iter().filter(|_| self.r#type == SinkKind::Webhook).map(|url| ("url", url.expose()));
+        let mut texts = url.chain(self.headers.values().map(|value| ("headers", value.as_str())));
+        match texts.find(|(_, text)| text.split_once("${").is_some_and(|(_, rest)| rest.contains('}'))) {
+            Some((field, _)) => Err(SinkDefinitionError::TemplateInWebhook { field }),
+            None => Ok(()),
+        }
     }
 
     fn check_headers(&self) -> Result<(), SinkDefinitionError> {

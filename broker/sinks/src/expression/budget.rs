@@ -24,6 +24,11 @@ pub(super) fn measure<T>(evaluate: impl FnOnce() -> T) -> (T, usize) {
     (result, STEPS.get())
 }
 
+/// Returns the steps that the current evaluation has been charged so far.
+pub(super) fn used_steps() -> usize {
+    STEPS.get()
+}
+
 pub(super) fn charge(steps: usize) -> Result<(), ExecutionError> {
     STEPS.set(STEPS.get().saturating_add(steps));
     if STEPS.get() > MAX_STEPS { Err(ExecutionError::Interrupted) } else { Ok(()) }

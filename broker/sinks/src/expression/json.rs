@@ -3,8 +3,8 @@
 //! The library's own conversion copies a payload three times, makes positive integers unsigned, and writes the keys of
 //! a map in random order.
 
-use std::borrow::Cow;
-use std::collections::HashMap;
+use std::borrow::{Borrow, Cow};
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
 use base64::Engine as _;
@@ -14,23 +14,79 @@ use cel::common::types::{CelBool, CelDouble, CelInt, CelList, CelMap, CelMapKey,
 use cel::common::value::Val;
 use cel::objects::OptionalValue;
 use chrono::SecondsFormat;
-use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 
-use super::budget::charge;
+use super::budget::{BYTES_PER_STEP, charge};
 
 /// Below this, a float without a fraction is exactly an integer.
-const MAX_EXACT_FLOAT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+pub(super) const MAX_EXACT_FLOAT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
-/// Parses a payload, and charges a step for each value. Returns `None` if it is not JSON, or exhausts the budget.
-///
-/// With `fields`, the other fields of the outermost object are left out.
-pub(super) fn parse<'a>(payload: &'a [u8], fields: Option<&[String]>) -> Option<Box<dyn Val + 'a>> {
+/// The unparsed fields of an object, by name.
+pub(super) type RawFields<'a> = BTreeMap<FieldName<'a>, &'a RawValue>;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
+pub(super) struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl Borrow<str> for FieldName<'_> {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Removes a byte order mark, and the NULs that firmware in C often sends after its string.
+pub(crate) fn trim_json(payload: &[u8]) -> &[u8] {
     let payload = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload);
-    // Firmware in C often sends the terminator of its string too.
-    let payload = payload.strip_suffix(b"\0").unwrap_or(payload);
-    let mut deserializer = serde_json::Deserializer::from_slice(payload);
-    let value = deserializer.deserialize_any(ValueVisitor { fields }).ok()?;
-    deserializer.end().ok().map(|()| value)
+    match payload.iter().rposition(|byte| *byte != 0) {
+        Some(last) if matches!(payload[last], b'}' | b']') => &payload[..=last],
+        // Several NULs after a digit are more likely a binary number.
+        _ => payload.strip_suffix(b"\0").unwrap_or(payload),
+    }
+}
+
+/// Parses JSON, and charges a step for each value. Returns `None` if it is invalid, or exhausts the budget.
+///
+/// An integer beyond 64 bits becomes a string, because it is an identifier that a float would round.
+pub(super) fn parse(json: &[u8]) -> Option<Box<dyn Val + '_>> {
+    let ParsedValue(value) = serde_json::from_slice(json).ok()?;
+    if !may_be_rounded(&*value) {
+        return Some(value);
+    }
+    // Only the text shows whether such a number was an integer, so the parts are parsed again, one by one.
+    charge(json.len() / BYTES_PER_STEP).ok()?;
+    let text = std::str::from_utf8(json).ok()?.trim();
+    if text.starts_with('{') {
+        parse_fields(serde_json::from_str::<RawFields<'_>>(text).ok()?.iter())
+    } else if text.starts_with('[') {
+        let elements = serde_json::from_str::<Vec<&RawValue>>(text).ok()?.into_iter();
+        let elements: Option<Vec<_>> = elements.map(|element| parse(element.get().as_bytes())).collect();
+        Some(Box::new(CelList::from(elements?)))
+    } else if text.contains(['.', 'e', 'E']) {
+        Some(value)
+    } else {
+        Some(Box::new(CelString::from(text)))
+    }
+}
+
+/// Builds an object from these fields, like [`parse`].
+pub(super) fn parse_fields<'a: 'f, 'f>(
+    fields: impl Iterator<Item = (&'f FieldName<'a>, &'f &'a RawValue)>,
+) -> Option<Box<dyn Val + 'a>> {
+    let mut entries = HashMap::new();
+    for (FieldName(name), &raw) in fields {
+        entries.insert(CelMapKey::String(name.clone().into()), parse(raw.get().as_bytes())?);
+    }
+    Some(Box::new(CelMap::from(entries)))
+}
+
+fn may_be_rounded(value: &dyn Val) -> bool {
+    if let Some(list) = value.downcast_ref::<CelList<'_>>() {
+        list.inner().iter().any(|element| may_be_rounded(&**element))
+    } else if let Some(map) = value.downcast_ref::<CelMap<'_>>() {
+        map.inner().values().any(|field| may_be_rounded(&**field))
+    } else {
+        value.downcast_ref::<CelDouble>().is_some_and(|number| number.inner().abs() >= i64::MAX as f64)
+    }
 }
 
 /// Converts a result. Returns `None` if JSON cannot express it.
@@ -65,19 +121,13 @@ struct ParsedValue<'a>(Box<dyn Val + 'a>);
 impl<'de> Deserialize<'de> for ParsedValue<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         charge(1).map_err(D::Error::custom)?;
-        deserializer.deserialize_any(ValueVisitor { fields: None }).map(ParsedValue)
+        deserializer.deserialize_any(ValueVisitor).map(ParsedValue)
     }
 }
 
-#[derive(serde::Deserialize)]
-struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
+struct ValueVisitor;
 
-struct ValueVisitor<'a> {
-    /// The fields to keep if the value is an object, or `None` for all.
-    fields: Option<&'a [String]>,
-}
-
-impl<'de> Visitor<'de> for ValueVisitor<'_> {
+impl<'de> Visitor<'de> for ValueVisitor {
     type Value = Box<dyn Val + 'de>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -126,11 +176,7 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Self::Value, A::Error> {
         let mut entries = HashMap::new();
         while let Some(FieldName(name)) = access.next_key()? {
-            if self.fields.is_none_or(|fields| fields.binary_search_by(|field| field.as_str().cmp(&name)).is_ok()) {
-                entries.insert(CelMapKey::String(name.into()), access.next_value::<ParsedValue<'de>>()?.0);
-            } else {
-                access.next_value::<IgnoredAny>()?;
-            }
+            entries.insert(CelMapKey::String(name.into()), access.next_value::<ParsedValue<'de>>()?.0);
         }
         Ok(Box::new(CelMap::from(entries)))
     }

@@ -4,11 +4,14 @@
 //! The work of an operator or function is linear in the size of its arguments. So it is enough to charge for each value
 //! that is read from a variable or returned by a function, and for the body of a loop once per element.
 
-use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, SourceInfo, operators};
+use cel::common::ast::{
+    CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, ListExpr, LiteralValue, SourceInfo, operators,
+};
 
 use super::budget::{BYTES_PER_STEP, bytes_of};
 use super::functions::{
-    ARITHMETIC_FUNCTIONS, CHARGE_FUNCTION, CHARGE_TEXT_FUNCTION, ENVIRONMENT, compile_regex, has_overload, is_function,
+    ARITHMETIC_FUNCTIONS, CHARGE_FUNCTION, CHARGE_TEXT_FUNCTION, CHECK_DURATION_FUNCTION, ENVIRONMENT,
+    RENAMED_FUNCTIONS, compile_regex, has_overload, is_extended_function, is_function,
 };
 use super::{CompileError, Expression, MAX_DEPTH, UsedVariables, VariableScope};
 
@@ -35,10 +38,15 @@ pub(super) fn check_and_rewrite(
         variables: UsedVariables::new(),
         steps: 0,
         depth: 0,
+        has_extended_functions: false,
     };
     rewriter.visit_operand(&mut tree)?;
-    rewriter.variables.values_mut().flatten().for_each(|fields| fields.sort_unstable());
-    Ok(Expression { tree, variables: rewriter.variables, base_steps: rewriter.steps })
+    let Rewriter { mut variables, steps, has_extended_functions, .. } = rewriter;
+    for fields in variables.values_mut().flatten() {
+        fields.sort_unstable();
+        fields.dedup();
+    }
+    Ok(Expression { tree, variables, base_steps: steps, has_extended_functions })
 }
 
 struct Rewriter<'a> {
@@ -51,6 +59,7 @@ struct Rewriter<'a> {
     /// The steps of the nodes that were visited so far.
     steps: usize,
     depth: u16,
+    has_extended_functions: bool,
 }
 
 impl Rewriter<'_> {
@@ -108,7 +117,7 @@ impl Rewriter<'_> {
             }
             // These macros put source into parts of the node that `visit_loop` neither checks nor charges.
             Expr::Comprehension(_) => {
-                return Err(self.error_at(node.id, "optMap and optFlatMap are not supported; use orValue".into()));
+                return Err(self.error_at(node.id, "optMap, optFlatMap and sortBy are not supported".into()));
             }
             Expr::Struct(_) | Expr::Unspecified => {
                 return Err(self.error_at(node.id, r#"write an object as {"name": value}"#.into()));
@@ -167,12 +176,15 @@ impl Rewriter<'_> {
                 call.target = None;
             }
         }
+        let name = call.func_name.clone();
+        rename_function(call);
+        self.has_extended_functions |= is_extended_function(&name) || is_extended_function(&call.func_name);
         if !is_function(&call.func_name) {
-            return Err(self.error_at(id, format!("unknown function {}", call.func_name)));
+            return Err(self.error_at(id, format!("unknown function {name}")));
         }
         if !has_overload(&call.func_name, call.target.is_some(), call.args.len()) {
             let kind = if call.target.is_some() { "method" } else { "function" };
-            return Err(self.error_at(id, format!("no {kind} {} takes this number of arguments", call.func_name)));
+            return Err(self.error_at(id, format!("no {kind} {name} takes this number of arguments")));
         }
         if call.func_name == "matches"
             && let Some(IdedExpr { id, expr: Expr::Literal(LiteralValue::String(pattern)) }) = call.args.last()
@@ -186,7 +198,11 @@ impl Rewriter<'_> {
             self.visit(argument)?;
             wrap_in_call(argument, CHARGE_TEXT_FUNCTION, None);
         }
-        arguments.try_for_each(|argument| self.visit_operand(argument))
+        arguments.try_for_each(|argument| self.visit_operand(argument))?;
+        if let ("duration", [argument]) = (&*name, &mut call.args[..]) {
+            wrap_in_call(argument, CHECK_DURATION_FUNCTION, None);
+        }
+        Ok(())
     }
 
     fn visit_loop(&mut self, comprehension: &mut ComprehensionExpr) -> Result<(), CompileError> {
@@ -203,16 +219,26 @@ impl Rewriter<'_> {
 
     fn error_at(&self, id: u64, reason: String) -> CompileError {
         let offset = self.source_info.offset_for(id).map_or(0, |(start, _)| start as usize);
-        let source = &self.source_info.source;
-        let lines_before = source[..source.floor_char_boundary(offset)].rsplit('\n');
-        let column = lines_before.clone().next().map_or(0, |line| line.chars().count()) + 1;
-        CompileError::Invalid { line: lines_before.count(), column, reason }
+        CompileError::at(&self.source_info.source, offset, reason)
+    }
+}
+
+fn rename_function(call: &mut CallExpr) {
+    let Some((_, name)) = RENAMED_FUNCTIONS.iter().find(|(written, _)| *written == call.func_name) else { return };
+    call.func_name = (*name).to_owned();
+    // The library's minimum and maximum are no methods, and take more than two numbers only as a list.
+    if name.starts_with("math.") {
+        call.args.extend(call.target.take().map(|receiver| *receiver));
+        if call.args.len() > 2 {
+            call.args = vec![IdedExpr { id: 0, expr: Expr::List(ListExpr::new(std::mem::take(&mut call.args))) }];
+        }
     }
 }
 
 /// Returns whether the parser has generated this name of a function, such as `_+_` or `@in`.
 fn is_operator(name: &str) -> bool {
-    name.contains(|character: char| !character.is_ascii_alphanumeric() && !"_.".contains(character))
+    !name.starts_with("math.")
+        && name.contains(|character: char| !character.is_ascii_alphanumeric() && !"_.".contains(character))
 }
 
 fn is_accumulator(node: &IdedExpr) -> bool {

@@ -1,5 +1,6 @@
 //! Tests of the expression language: its variables, functions, errors and limits.
 
+use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
 
@@ -12,8 +13,8 @@ fn render(source: &str, payload: impl AsRef<[u8]>) -> Result<String, EvaluationE
         properties: Some(Box::new(PublishProperties { user, ..Default::default() })),
         ..Message::from_server("plant/7/temperature", payload.as_ref().to_vec(), QoS::AtLeastOnce)
     };
-    let expression = Expression::compile(source, VariableScope::Message).expect(source);
-    let bytes = expression.render(&message, 1_500)?.into_bytes();
+    let expression = Expression::compile(source, VariableScope::default()).expect(source);
+    let bytes = expression.render(&mut ExpressionInput::new(&message, 1_500))?.into_bytes();
     Ok(bytes.map_or("null".into(), |bytes| String::from_utf8_lossy(&bytes).into()))
 }
 
@@ -76,11 +77,14 @@ fn invalid_expression_is_refused_with_its_position() {
         ("payload.?a.optMap(a, a + 1)", "not supported"),
         ("payload.optFlatMap(a, a.?b)", "not supported"),
         ("rond(1.5)", "unknown function rond"),
-        ("topic.replace('', topic)", "unknown function replace"),
+        ("topic.indexOf(topic)", "unknown function indexOf"),
+        ("item", "unknown variable item"),
+        ("payload.or >= 1 AND topic == 'or'", "column 17: write `&&` instead of `AND`"),
+        ("'not' = topic", "column 7: write `==`"),
         ("topic.matches('(')", "column 15"),
         ("", "line 1"),
     ] {
-        let error = Expression::compile(source, VariableScope::Message).expect_err(source).to_string();
+        let error = Expression::compile(source, VariableScope::default()).expect_err(source).to_string();
         assert!(error.contains(expected), "{source}: {error}");
     }
 }
@@ -98,7 +102,7 @@ fn nesting_is_refused_before_it_exhausts_the_stack() {
         ("retain?1:", ""),
     ] {
         let nested = |depth| format!("{}qos{}", open.repeat(depth), close.repeat(depth));
-        let compiles = |depth: &usize| Expression::compile(&nested(*depth), VariableScope::Message).is_ok();
+        let compiles = |depth: &usize| Expression::compile(&nested(*depth), VariableScope::default()).is_ok();
         assert!(!compiles(&(4_000 / (open.len() + close.len()))), "{open}{close}");
         let deepest = (1..).take_while(compiles).last().expect("nothing compiles");
         assert!(deepest >= 7, "{open}{close}: {deepest}");
@@ -119,6 +123,8 @@ fn work_and_sizes_are_limited() {
         "payload.map(n, payload)",
         "payload.exists(n, -1 in payload)",
         "string(payload_bytes).matches('.{200}x')",
+        "string(payload_bytes).replace('', string(payload_bytes))",
+        "string(payload_bytes).split(',').join(string(payload_bytes))",
         &doubling,
     ] {
         assert!(matches!(render(source, &numbers), Err(EvaluationError::TooMuchWork)), "{source}");
@@ -128,4 +134,60 @@ fn work_and_sizes_are_limited() {
     assert!(matches!(render("payload + 'x'", &long), Err(EvaluationError::ResultTooLarge)));
     assert!(matches!(render("payload", long.repeat(2)), Err(EvaluationError::PayloadTooLarge)));
     assert_eq!(render("qos", long.repeat(2)).unwrap(), "1");
+}
+
+#[test]
+fn large_integers_and_durations_are_exact_or_an_error() {
+    let payload = r#"{"serial": 18446744073709551557, "sim": {"ids": [89000000000000012345, 1e20]}}"#;
+    for (source, expected) in [
+        ("payload.sim.ids[0]", Some("89000000000000012345")),
+        ("payload.sim.ids[1] > 1", Some("true")),
+        ("payload.sim.ids[0] % 10", None),
+        ("[payload.serial % 10, payload.serial - 1]", Some("[7,18446744073709551556]")),
+        ("[abs(payload.serial), round(payload.serial, 1), floor(payload.serial)].map(n, n % 10)", Some("[7,7,7]")),
+        ("payload.serial * 3 % 10", None),
+        ("floor(payload.serial / 10)", None),
+        ("hex.toInt('ffffffffffffffc5')", Some("18446744073709551557")),
+        ("duration('1h 30m')", Some("5400s")),
+        ("duration('2months')", None),
+        ("duration('1h30')", None),
+        ("duration('1 5m')", None),
+    ] {
+        assert_eq!(render(source, payload).ok().as_deref(), expected, "{source}");
+    }
+}
+
+#[test]
+fn lists_maps_and_bytes_have_their_functions() {
+    let payload = r#"{"v": [3, 1.5, 2], "s": "{\"a\": [1]}"}"#;
+    for (source, expected) in [
+        ("[min(payload.v), payload.v.max(), sum(payload.v), [1, 2].sum(), max(1, 7, 2)]", "[1.5,3,6.5,3,7]"),
+        ("[math.least(4, 2), math.bitAnd(6, 3), math.round(2)]", "[2,2,2]"),
+        ("levels.slice(1, size(levels)).join('/').replace('/', '.')", "7.temperature"),
+        ("json.decode(payload.s).merge({'b': 2})", r#"{"a":[1],"b":2}"#),
+        ("payload.merge({'s': 0, 'b': 1, 'c': 2}).map(key, key).join()", "bcsv"),
+        ("[hex.decode('fffe01').readIntBE(0, 2), hex.decode('fffe01').readUIntLE(1, 2)]", "[-2,510]"),
+        ("[hex.decode('41aa6666').readFloatBE(0, 4), hex.decode('000000000000f83f').readFloatLE(0, 8)]", "[21.3,1.5]"),
+    ] {
+        assert_eq!(render(source, payload).expect(source), expected, "{source}");
+        assert!(Expression::compile(source, VariableScope::default()).unwrap().has_extended_functions, "{source}");
+    }
+    for source in
+        ["b'ab'.readIntBE(1, 2)", "b'ab'.readIntLE(-1, 1)", "b'ab'.readFloatBE(0, 2)", "sum(levels)", "min([])"]
+    {
+        assert!(render(source, payload).is_err(), "{source}");
+    }
+}
+
+#[test]
+fn conditions_share_the_parsing_of_a_payload() {
+    let payload = serde_json::json!({ "samples": vec![0; 20_000] }).to_string();
+    let message = Message::from_server("plant", payload, QoS::AtMostOnce);
+    let mut input = ExpressionInput::new(&message, 0);
+    for number in 0..100 {
+        for source in [format!("has(payload.field{number})"), format!("size(payload.samples) < {number}")] {
+            assert!(!Expression::compile(&source, VariableScope::default()).unwrap().matches(&mut input).unwrap());
+        }
+    }
+    assert!((20_000..30_000).contains(&input.steps()), "{}", input.steps());
 }

@@ -8,52 +8,40 @@ use chrono::DateTime;
 use rollcall_proto::message::Message;
 
 use super::budget::{BYTES_PER_STEP, charge};
-use super::{EvaluationError, MAX_VALUE_BYTES, json};
+use super::{EvaluationError, MAX_VALUE_BYTES};
 
-/// Whether an expression is about messages or about events.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VariableScope {
-    Message,
-    /// The event's JSON is the payload of the message that is evaluated.
-    Event,
+const MESSAGE_VARIABLES: [&str; 10] =
+    ["payload", "payload_bytes", "topic", "levels", "client_id", "username", "qos", "retain", "time", "properties"];
+/// The variable with the current element of a rule's `for_each`.
+pub(super) const ITEM_VARIABLE: &str = "item";
+
+/// The variables that an expression may use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct VariableScope {
+    /// Whether it is about an event, whose JSON is the payload of the message that is evaluated.
+    pub is_event: bool,
+    pub has_item: bool,
 }
 
 impl VariableScope {
-    pub(super) fn names(self) -> &'static [&'static str] {
-        match self {
-            Self::Message => &[
-                "payload",
-                "payload_bytes",
-                "topic",
-                "levels",
-                "client_id",
-                "username",
-                "qos",
-                "retain",
-                "time",
-                "properties",
-            ],
-            Self::Event => &["event"],
-        }
+    pub(super) fn names(self) -> Vec<&'static str> {
+        let names: &[_] = if self.is_event { &["event"] } else { &MESSAGE_VARIABLES };
+        names.iter().copied().chain(self.has_item.then_some(ITEM_VARIABLE)).collect()
     }
 }
 
-/// Computes a variable, or at least its `fields`. Clears `is_json` if that needs the payload as JSON, and it is not.
+/// Returns whether a variable is the parsed payload.
+pub(super) fn is_payload(name: &str) -> bool {
+    matches!(name, "payload" | "event")
+}
+
+/// Computes a variable other than the parsed payload and the item.
 pub(super) fn value_of<'a>(
     name: &str,
-    fields: Option<&[String]>,
     message: &'a Message,
     time_ms: u64,
-    is_json: &mut bool,
 ) -> Result<Box<dyn Val + 'a>, EvaluationError> {
     Ok(match name {
-        "payload" | "event" => {
-            let payload = read_payload(message)?;
-            json::parse(payload, fields).unwrap_or_else(|| {
-                *is_json = false;
-                std::str::from_utf8(payload).map_or_else(|_| Box::new(CelBytes::from(payload)) as _, text)
-            })
-        }
         "payload_bytes" => Box::new(CelBytes::from(read_payload(message)?)),
         "topic" => text(&message.topic),
         "levels" => {
@@ -80,7 +68,7 @@ pub(super) fn value_of<'a>(
     })
 }
 
-fn read_payload(message: &Message) -> Result<&[u8], EvaluationError> {
+pub(super) fn read_payload(message: &Message) -> Result<&[u8], EvaluationError> {
     if message.payload.len() > MAX_VALUE_BYTES {
         return Err(EvaluationError::PayloadTooLarge);
     }

@@ -27,7 +27,7 @@ use crate::format::RecordFormatter;
 use crate::kafka::brokers::KafkaClientSettings;
 use crate::kafka::{KafkaDefinitionError, describe_unusable_topic, originates_from_topic};
 use crate::outcome::SendOutcome;
-use crate::record::SinkRecord;
+use crate::record::{SinkRecord, is_single_input};
 use client::{ClientSlot, DeliveryReport, ProducerClient};
 use errors::{ErrorScope, describe_error};
 use record::RecordEncoder;
@@ -114,7 +114,7 @@ impl KafkaDestination {
             RecordResult::Stored => None,
             RecordResult::Refused(reason) => Some(reason.clone()),
         });
-        if refusal.is_none() || records.len() == 1 {
+        if refusal.is_none() || is_single_input(records) {
             records.iter().for_each(|record| drop(results.remove(&record.id)));
         }
         refusal.map_or(Ok(()), |reason| Err(SendOutcome::Rejected(reason)))

@@ -10,6 +10,7 @@ use tokio_postgres::{Client, Error};
 use super::PostgresDefinitionError;
 use super::unix_time::convert_unix_time;
 use crate::definition::Sink;
+use crate::expression::trim_json;
 use crate::outcome::SendOutcome;
 use crate::record::SinkRecord;
 use crate::template::RecordTemplate;
@@ -166,6 +167,8 @@ impl MappedColumn {
 
     fn to_text(&self, value: Vec<u8>) -> Result<String, SendOutcome> {
         let reject = |problem: &str| SendOutcome::Rejected(format!("the value for {} {problem}", self.name));
+        let is_json = matches!(&*self.type_name, "json" | "jsonb");
+        let value = if is_json { trim_json(&value).to_vec() } else { value };
         let text = String::from_utf8(value).map_err(|_| reject("is not text, and needs a bytea column"))?;
         if !self.is_time {
             return Ok(text);

@@ -1,7 +1,7 @@
 //! Evaluates the conditions of sinks.
 //!
 //! The router does so on the publisher's node, before a message is queued. A sink's backlog does it for what has not
-//! passed the router's filter: events, wills, Kafka's records, and messages from before the sink had a condition.
+//! passed the router's filter: events, wills, Kafka's records, what the router has deferred, and messages from before the sink had a condition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,14 +10,15 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use rollcall_access::registry::parse_value;
 use rollcall_cluster::Cluster;
-use rollcall_core::router::filter::{FilterResult, MessageFilter, SessionFilters, yield_after_steps};
+use rollcall_core::router::filter::{FilterOutcome, FilterResults, SessionFilters, yield_after_steps};
 use rollcall_proto::message::Message;
 use rollcall_proto::topic::DEAD_LETTER_PREFIX;
 use rollcall_util::clock::wall_ms;
 
-use super::counts::ConditionCounter;
+use super::counts::SinkCounter;
+use super::{DeletionKind, EvaluationLimiter};
 use crate::bridge::path::{BridgeHop, BridgePath};
-use crate::expression::Expression;
+use crate::expression::{Expression, ExpressionInput};
 use crate::messages::CLIENT_ID_PREFIX;
 use crate::record::SinkRecord;
 use crate::{SINKS_SECTION, SinkEntry};
@@ -25,50 +26,52 @@ use crate::{SINKS_SECTION, SinkEntry};
 /// The compiled conditions of all sinks, on one node.
 pub(crate) struct SinkConditions {
     cluster: Cluster,
-    by_sink: RwLock<BTreeMap<String, CachedCondition>>,
-}
-
-#[derive(Default)]
-struct CachedCondition {
-    /// The registry entry from which it was compiled.
-    definition: Bytes,
-    condition: Option<Arc<SinkCondition>>,
+    by_sink: RwLock<BTreeMap<String, Arc<SinkCondition>>>,
+    pub limiter: Arc<EvaluationLimiter>,
 }
 
 struct SinkCondition {
-    expression: Expression,
-    counter: Arc<ConditionCounter>,
+    /// The registry entry from which it was compiled.
+    definition: Bytes,
+    /// `None` if the sink has no condition. One that does not compile keeps the sink from starting, so its messages wait
+    /// unfiltered.
+    expression: Option<Expression>,
+    deletions: DeletionKind,
+    counter: Arc<SinkCounter>,
 }
 
 impl SinkConditions {
     pub fn new(cluster: Cluster) -> Self {
-        SinkConditions { cluster, by_sink: RwLock::default() }
+        SinkConditions { cluster, by_sink: RwLock::default(), limiter: EvaluationLimiter::new().into() }
     }
 
     /// Returns the condition that the sink has in the registry now, so a change is in force once it is acknowledged.
-    fn get(&self, sink: &str) -> Option<Arc<SinkCondition>> {
+    fn get(&self, name: &str) -> Option<Arc<SinkCondition>> {
         let roster = self.cluster.roster();
-        let definition = roster.registry_entry(SINKS_SECTION, sink)?;
+        let definition = roster.registry_entry(SINKS_SECTION, name)?;
         // The cache keeps its buffer alive, so the same address means the same content.
-        let is_current = |cached: &&CachedCondition| std::ptr::eq(&*cached.definition, &**definition);
-        if let Some(cached) = self.by_sink.read().get(sink).filter(is_current) {
-            return cached.condition.clone();
+        if let Some(cached) =
+            self.by_sink.read().get(name).filter(|cached| std::ptr::eq(&*cached.definition, &**definition))
+        {
+            return Some(cached.clone());
         }
         let definition = definition.clone();
         drop(roster);
-        // A sink whose condition does not compile cannot start, so its messages wait unfiltered.
-        let compile =
-            |SinkEntry { sink, .. }| Expression::compile(sink.condition.as_ref()?, sink.variable_scope()).ok();
-        let expression = parse_value(&definition).and_then(compile);
+        let sink = parse_value::<SinkEntry>(&definition).map(|entry| entry.sink).unwrap_or_default();
+        let expression =
+            sink.condition.as_ref().and_then(|source| Expression::compile(source, sink.variable_scope()).ok());
         let mut by_sink = self.by_sink.write();
-        let cached = by_sink.entry(sink.to_owned()).or_default();
-        let counter = cached.condition.take().map(|previous| previous.counter.clone());
-        cached.definition = definition;
-        cached.condition = expression.map(|expression| {
-            let counter = counter.unwrap_or_else(|| Arc::new(ConditionCounter::new(sink)));
-            Arc::new(SinkCondition { expression, counter })
-        });
-        cached.condition.clone()
+        let counter = by_sink.get(name).map(|previous| previous.counter.clone()).unwrap_or_default();
+        if let Some(source) = &sink.condition {
+            counter.set_condition(name, source);
+        }
+        let condition = Arc::new(SinkCondition { definition, expression, deletions: DeletionKind::of(&sink), counter });
+        by_sink.insert(name.to_owned(), condition.clone());
+        Some(condition)
+    }
+
+    fn of_session(&self, client_id: &str) -> Option<Arc<SinkCondition>> {
+        self.get(client_id.strip_prefix(CLIENT_ID_PREFIX)?)
     }
 
     /// Adds what this node has counted to the registry, and forgets the sinks that are not in `definitions`. It also
@@ -84,25 +87,54 @@ impl SinkConditions {
 }
 
 impl SessionFilters for SinkConditions {
-    fn filter_of(&self, client_id: &str) -> Option<Arc<dyn MessageFilter>> {
-        Some(self.get(client_id.strip_prefix(CLIENT_ID_PREFIX)?)?)
+    fn evaluate<'a>(
+        &self,
+        message: &Message,
+        client_ids: &mut dyn Iterator<Item = &'a str>,
+        max_steps: usize,
+    ) -> FilterResults<'a> {
+        let now_ms = wall_ms();
+        let mut input = ExpressionInput::new(message, now_ms);
+        let mut outcomes = BTreeMap::new();
+        for client_id in client_ids {
+            if let Some(condition) = self.of_session(client_id).filter(|condition| condition.expression.is_some()) {
+                let has_steps = input.steps() < max_steps;
+                outcomes.insert(
+                    client_id,
+                    if has_steps { condition.evaluate(&mut input, now_ms) } else { FilterOutcome::Deferred },
+                );
+            }
+        }
+        FilterResults { outcomes, steps: input.steps() }
+    }
+
+    fn count(&self, client_id: &str, outcome: FilterOutcome) {
+        if !matches!(outcome, FilterOutcome::NoMatch)
+            && let Some(condition) = self.of_session(client_id)
+        {
+            condition.counter.add(outcome);
+        }
+    }
+
+    fn count_missed(&self, client_id: &str, count: usize) {
+        if let Some(condition) = self.of_session(client_id) {
+            condition.counter.add_missed(count);
+        }
     }
 }
 
 impl SinkCondition {
-    fn evaluate_at(&self, message: &Message, time_ms: u64) -> FilterResult {
-        let (outcome, steps) = self.expression.matches(message, time_ms);
-        FilterResult { outcome: outcome.map_err(Into::into), steps }
-    }
-}
-
-impl MessageFilter for SinkCondition {
-    fn evaluate(&self, message: &Message) -> FilterResult {
-        self.evaluate_at(message, wall_ms())
-    }
-
-    fn count(&self, result: FilterResult) {
-        self.counter.add(result);
+    fn evaluate(&self, input: &mut ExpressionInput<'_>, now_ms: u64) -> FilterOutcome {
+        let Some(expression) = &self.expression else { return FilterOutcome::Match };
+        let result = self.deletions.evaluate(expression, input);
+        if result.is_ok() && !self.deletions.matches(input.message) {
+            self.counter.record_success(now_ms);
+        }
+        match result {
+            Ok(true) => FilterOutcome::Match,
+            Ok(false) => FilterOutcome::NoMatch,
+            Err(error) => FilterOutcome::Failed(error.into()),
+        }
     }
 }
 
@@ -117,13 +149,29 @@ pub struct BacklogFilter {
 impl BacklogFilter {
     /// Evaluates and counts the condition. `record` is called only if the sink has one.
     pub async fn matches(&self, record: impl FnOnce() -> Arc<SinkRecord>) -> bool {
-        let Some(condition) = self.conditions.get(&self.sink) else { return true };
-        let record = record();
-        let result = condition.evaluate_at(&record.message, record.timestamp_ms);
-        let is_match = result.is_match();
-        yield_after_steps(result.steps).await;
-        condition.count(result);
+        let Some(condition) = self.condition() else { return true };
+        let outcome = self.evaluate(&condition, &record()).await;
+        let is_match = !outcome.declines();
+        condition.counter.add(outcome);
         is_match
+    }
+
+    /// Evaluates the condition for a QoS 0 message that this node's router has deferred. The publisher's node may have counted it.
+    pub async fn matches_without_counting(&self, record: &SinkRecord) -> bool {
+        let Some(condition) = self.condition() else { return true };
+        !self.evaluate(&condition, record).await.declines()
+    }
+
+    fn condition(&self) -> Option<Arc<SinkCondition>> {
+        self.conditions.get(&self.sink).filter(|condition| condition.expression.is_some())
+    }
+
+    async fn evaluate(&self, condition: &SinkCondition, record: &SinkRecord) -> FilterOutcome {
+        let _permit = self.conditions.limiter.acquire(record.message.payload.len()).await;
+        let mut input = ExpressionInput::new(&record.message, record.timestamp_ms);
+        let outcome = condition.evaluate(&mut input, wall_ms());
+        yield_after_steps(input.steps()).await;
+        outcome
     }
 
     /// Returns whether a message is skipped because this sink, or too many others, have republished it before.

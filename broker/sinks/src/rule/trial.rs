@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 
 use super::{InvalidRuleError, SinkRule, parse_template};
 use crate::definition::{Sink, SinkDefinitionError, SinkKind};
+use crate::expression::ExpressionInput;
 use crate::record::SinkRecord;
 use crate::topic::TopicTemplate;
 
@@ -60,6 +61,10 @@ pub struct SinkTrial {
     /// The text for each of `columns`, before it is converted to the column's type.
     #[serde(skip_serializing_if = "Option::is_none")]
     columns: Option<BTreeMap<String, Option<String>>>,
+    /// With `for_each`: the result for each item, instead of the fields above.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(no_recursion)]
+    items: Option<Vec<SinkTrial>>,
 }
 
 /// Why a rule cannot be tried.
@@ -125,18 +130,28 @@ impl SinkTrial {
         if !is_subscribed && !sink.messages.is_empty() {
             return Ok(Self::failed(false, "the topic matches no filter in messages"));
         }
-        match rule.condition.as_ref().map(|condition| condition.matches(&record.message, record.timestamp_ms).0) {
+        let mut input = ExpressionInput::new(&record.message, record.timestamp_ms);
+        match rule.condition.as_ref().map(|condition| rule.deletions.evaluate(condition, &mut input)) {
             None | Some(Ok(true)) => {}
             Some(Ok(false)) => return Ok(Self::default()),
             Some(Err(error)) => return Ok(Self::failed(false, format!("condition: {error}"))),
         }
-        match rule.apply(&record) {
-            Ok(record) => Ok(Self::render(sink, mqtt_topic, &record)?),
-            Err(error) => Ok(Self::failed(true, error)),
+        let outputs = match rule.apply(&record, &mut input) {
+            Ok(outputs) => outputs,
+            Err(error) => return Ok(Self::failed(true, error)),
+        };
+        let mut items = Vec::new();
+        for output in outputs {
+            let trial = Self::render(sink, mqtt_topic.as_ref(), &output)?;
+            if trial.error.is_some() || rule.for_each.is_none() {
+                return Ok(trial);
+            }
+            items.push(trial);
         }
+        Ok(SinkTrial { matched: true, items: Some(items), ..Self::default() })
     }
 
-    fn render(sink: &Sink, mqtt_topic: Option<TopicTemplate>, record: &SinkRecord) -> Result<Self, InvalidRuleError> {
+    fn render(sink: &Sink, mqtt_topic: Option<&TopicTemplate>, record: &SinkRecord) -> Result<Self, InvalidRuleError> {
         let render = |field: &str, text: Option<&String>| -> Result<Option<String>, InvalidRuleError> {
             let Some(text) = text else { return Ok(None) };
             Ok(parse_template(field, text)?.render(record).map(|value| String::from_utf8_lossy(&value).into_owned()))

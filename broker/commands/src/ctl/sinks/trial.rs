@@ -74,6 +74,14 @@ fn print_trial(trial: &Value) {
     if trial["error"].is_null() {
         println!("{}", if trial["matched"] == true { "it matches" } else { "it does not match" });
     }
+    print_output(trial);
+    if let Some(items) = trial["items"].as_array() {
+        println!("items: {}", items.len());
+        items.iter().for_each(print_output);
+    }
+}
+
+fn print_output(trial: &Value) {
     for field in ["topic", "key", "payload", "payload_base64"].into_iter().filter(|field| !trial[field].is_null()) {
         println!("{field}: {}", format_value(&trial[field]));
     }

@@ -1,0 +1,108 @@
+//! Publishes the output of topic sinks and Kafka sources in this cluster, so that each retained topic ends with its newest value.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use bytestring::ByteString;
+use parking_lot::Mutex;
+use rollcall_cluster::Cluster;
+use rollcall_core::router::internal_session::SessionFence;
+use rollcall_core::router::{PublishRefusal, Router};
+use rollcall_proto::message::Message;
+
+use crate::journal::has_stored_items;
+use crate::late_records::{LateRecordCheck, ValueAge, record_deletion, report_outdated};
+use crate::messages::sink_client_id;
+use crate::outcome::SendOutcome;
+use crate::record::{SinkRecord, is_deletion, is_single_input};
+
+/// Publishes the batches of one sink.
+pub struct LocalPublisher {
+    cluster: Cluster,
+    router: Arc<Router>,
+    sink: String,
+    pub client_id: ByteString,
+    /// Unset for a test message, and for a sink without a session.
+    fence: OnceLock<SessionFence>,
+    /// The result for each published record, by id, until the worker has learned it. The worker splits a batch with a
+    /// refused record, and the parts must not be published again.
+    published: Mutex<BTreeMap<String, Option<PublishRefusal>>>,
+}
+
+impl LocalPublisher {
+    pub fn new(cluster: Cluster, router: Arc<Router>, sink: &str) -> Self {
+        let client_id = sink_client_id(sink).into();
+        LocalPublisher {
+            cluster,
+            router,
+            sink: sink.to_owned(),
+            client_id,
+            fence: OnceLock::new(),
+            published: Mutex::default(),
+        }
+    }
+
+    pub fn set_fence(&self, fence: SessionFence) {
+        self.fence.get_or_init(|| fence);
+    }
+
+    /// Publishes a message for each record, and returns when a client would get their PUBACKs. `on_full_queue` gives the
+    /// outcome if a shared subscription refuses one.
+    pub async fn publish(
+        &self,
+        records: &[Arc<SinkRecord>],
+        to_message: impl Fn(&SinkRecord) -> Result<Message, SendOutcome>,
+        on_full_queue: fn(PublishRefusal) -> SendOutcome,
+    ) -> Result<(), SendOutcome> {
+        let mut new = Vec::with_capacity(records.len());
+        for record in records.iter().filter(|record| !self.published.lock().contains_key(&record.id)) {
+            new.push((&**record, to_message(record)?));
+        }
+        self.publish_new(new).await?;
+        let mut published = self.published.lock();
+        let outcome = match records.iter().find_map(|record| *published.get(&record.id)?) {
+            None => Ok(()),
+            Some(refusal @ PublishRefusal::QueueFull) => Err(on_full_queue(refusal)),
+            Some(refusal @ PublishRefusal::RetainedFull) => Err(SendOutcome::rejected(refusal)),
+        };
+        let will_be_split = matches!(outcome, Err(SendOutcome::Rejected(_))) && !is_single_input(records);
+        if !will_be_split {
+            for record in records {
+                published.remove(&record.id);
+            }
+        }
+        outcome
+    }
+
+    async fn publish_new(&self, outputs: Vec<(&SinkRecord, Message)>) -> Result<(), SendOutcome> {
+        let mut late_check = LateRecordCheck::new(&self.cluster, &self.sink);
+        let mut ids = Vec::with_capacity(outputs.len());
+        let mut messages = Vec::with_capacity(outputs.len());
+        let mut last_deletion = None;
+        for (record, mut message) in outputs {
+            match late_check.age_of(record, &message).await.map_err(SendOutcome::unavailable)? {
+                ValueAge::Newest => {}
+                ValueAge::Unknown => message.retain = false,
+                ValueAge::Outdated => {
+                    report_outdated(&self.router, &self.sink, record);
+                    continue;
+                }
+            }
+            if is_deletion(&message) || (message.retain && message.expires_at.is_some()) {
+                last_deletion = Some(record);
+            }
+            ids.push(record.id.clone());
+            messages.push((message, None));
+        }
+        let refusals = self.router.publish_all(messages, self.fence.get()).await.map_err(SendOutcome::unavailable)?;
+        let has_overtaken = || {
+            let is_any_refused = refusals.iter().chain(self.published.lock().values()).any(Option::is_some);
+            is_any_refused || has_stored_items(&self.cluster.roster(), &self.sink)
+        };
+        if let Some(record) = last_deletion.filter(|_| has_overtaken()) {
+            record_deletion(&self.cluster, &self.sink, record).await.map_err(SendOutcome::unavailable)?;
+        }
+        self.published.lock().extend(ids.into_iter().zip(refusals));
+        Ok(())
+    }
+}
