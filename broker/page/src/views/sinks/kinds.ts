@@ -122,7 +122,14 @@ const FILTER_SECTION: FormSection = {
 const MESSAGE_VARIABLES =
   '`payload`, `payload_bytes`, `topic`, `levels`, `client_id`, `username`, `qos`, `retain`, `time` and `properties`'
 
-const ruleSection = (variablesHelp: string): FormSection => ({
+const FOR_EACH_FIELD: FormField = {
+  name: 'for_each',
+  label: 'For each',
+  kind: 'code',
+  help: 'A CEL expression for a list, such as `payload.readings`. Each `item` is sent on its own.',
+}
+
+const ruleSection = (variablesHelp: string, { hasForEach } = { hasForEach: true }): FormSection => ({
   title: 'Rule',
   hasPreview: true,
   fields: [
@@ -132,6 +139,7 @@ const ruleSection = (variablesHelp: string): FormSection => ({
       kind: 'code',
       help: `A CEL expression that selects what is forwarded, such as \`payload.celsius > 80\`. ${variablesHelp}`,
     },
+    ...(hasForEach ? [FOR_EACH_FIELD] : []),
     {
       name: 'transform',
       label: 'Transform',
@@ -368,7 +376,7 @@ export const SINK_KINDS: Record<Sink['type'], SinkKind> = {
           },
         ],
       },
-      ruleSection(`The rule applies to outgoing messages, which have ${MESSAGE_VARIABLES}.`),
+      ruleSection(`The rule applies to outgoing messages, which have ${MESSAGE_VARIABLES}.`, { hasForEach: false }),
       advancedSection(
         {
           name: 'version',

@@ -27,6 +27,7 @@ const TRIAL_SETTINGS = [
   'subject_begins_with',
   'subject_ends_with',
   'condition',
+  'for_each',
   'transform',
   'mode',
   'payload',
@@ -80,7 +81,7 @@ const pickFilled = (values: FormValues, names: string[]) =>
   Object.fromEntries(Object.entries(values).filter(([name, value]) => names.includes(name) && !isEmpty(value)))
 
 const hasExpressions = (sink: FormValues) =>
-  'condition' in sink || 'transform' in sink || JSON.stringify(sink).includes('${{')
+  'condition' in sink || 'for_each' in sink || 'transform' in sink || JSON.stringify(sink).includes('${{')
 
 const takesMessages = (sink: FormValues) => 'messages' in sink || sink.type === 'bridge' || sink.type === 'kafka_source'
 
@@ -126,9 +127,11 @@ const TrialResult = ({ result }: { result: Trial | ApiError }) => {
   return (
     <>
       <Alert tone="good">
-        <strong>The sample matches.</strong>
+        <strong>The sample matches.</strong> {result.items && `Items: ${result.items.length}.`}
       </Alert>
-      <TrialOutput trial={result} />
+      {(result.items ?? [result]).map((trial, index) => (
+        <TrialOutput key={index} trial={trial} />
+      ))}
     </>
   )
 }
