@@ -29,6 +29,7 @@ use crate::history::pipeline::PipelineRound;
 use crate::history::presence::PresenceHistory;
 use crate::history::shared_group::SharedGroupHistory;
 use crate::load::rule::RuleHistory;
+use crate::load::state_rule::StateRuleHistory;
 use crate::run::schedule::{CriticalMoment, FaultKind};
 
 /// How many moments can wait for the fault injector. It misses older ones.
@@ -246,6 +247,7 @@ pub struct RunHistory {
     /// The `seq` of each event that the file sink has written, if the run has one.
     pub sink_seqs: Option<BTreeSet<u64>>,
     pub rule: RuleHistory,
+    pub state_rule: StateRuleHistory,
     /// The event log of the first node.
     pub events: Vec<LoggedEvent>,
     /// For each node, the `seq` and digest of every event in its log.

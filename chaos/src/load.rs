@@ -30,6 +30,7 @@ pub mod rivals;
 pub mod rule;
 pub mod shared;
 pub mod sleeper;
+pub mod state_rule;
 pub mod takeover;
 pub mod value_observer;
 pub mod value_writer;

@@ -4,6 +4,7 @@
 //! - An older connection attempt never displaces a newer one.
 //! - An older value never follows a newer one.
 //! - On every node, the retained value is the one that subscribers received last.
+//! - The retained outputs of a rule end equal to its inputs.
 //! - A rejected change never takes effect.
 
 use std::collections::{HashMap, HashSet};
@@ -36,6 +37,7 @@ pub fn check(history: &RunHistory) -> Verdict {
         check_takeover_order,
         check_value_order,
         check_final_values,
+        check_rule_outputs,
         check_rejected_limits,
     ] {
         let mut partial = Verdict::new(verdict.promise);
@@ -46,6 +48,14 @@ pub fn check(history: &RunHistory) -> Verdict {
         verdict.examples.append(&mut partial.examples);
     }
     verdict
+}
+
+fn check_rule_outputs(history: &RunHistory, verdict: &mut Verdict) {
+    for (topic, input, output) in history.state_rule.pairs() {
+        verdict.expect(input == output, || {
+            format!("a rule has retained {output:?} for {topic}, whose state is {input:?}")
+        });
+    }
 }
 
 /// Returns the graceful disconnects that no fault could have hidden from the old or the new node.

@@ -154,6 +154,12 @@ impl RecordedConnection {
         ensure_accepted(self.wait_for_puback(&message).await?)
     }
 
+    /// Publishes with RETAIN at QoS 0. It is sent together with the next packet.
+    pub fn retain_at_qos0(&mut self, topic: &str, payload: &str) {
+        let message = PublishPacket { qos: 0, retain: true, ..self.new_message(topic, payload) };
+        wire::publish(self.link.output(), self.version, &message);
+    }
+
     /// Publishes with RETAIN at QoS 1, and returns whether the broker accepted the message. A broker without disk space
     /// may reject it and keep the connection.
     pub async fn try_retain(&mut self, topic: &str, payload: &str) -> Result<bool, ConnectionError> {

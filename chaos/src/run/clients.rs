@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use crate::load::{
     LoadContext, absentee, appliance, barrier, collector, crowd, devices, filler, firmware, held, impatient,
     limited_group, limits, list, meter, one_shot, operator, presence_reader, probe, retained, rivals, rule, shared,
-    sleeper, takeover, wills,
+    sleeper, state_rule, takeover, wills,
 };
 use crate::shared_groups;
 
@@ -174,7 +174,10 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Firmware => start!(count, firmware::run),
             ClientKind::Impatient => start!(count, impatient::run),
             ClientKind::Held => start!(count, held::run),
-            ClientKind::Rules => start!(count, rule::run),
+            ClientKind::Rules => {
+                start!(count, rule::run);
+                start!(count, state_rule::run);
+            }
             ClientKind::Shared => start!(count, shared::run),
             ClientKind::Collectors => start!(count, collector::run),
             ClientKind::Fillers => start!(count, filler::run),
