@@ -1,13 +1,19 @@
 //! Sinks with conditions and transforms, and topic sinks that republish messages.
 
+mod retained_state;
+
+use std::pin::pin;
+use std::time::Duration;
+
 use reqwest::{Method, StatusCode};
-use rollcall_proto::packet::{Ack, Packet, QoS};
+use rollcall_proto::packet::{Ack, Packet, Publish, QoS};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::put;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::forwarding::{call_sink_api, kill_node_of_sink, set_sink, wait_for_sink};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::PROFILE;
 
@@ -232,6 +238,106 @@ async fn invalid_rule_is_refused_with_its_field_and_position() {
         rule[field] = value.into();
         let error = call_sink_api(&cluster, Method::PUT, "hot", rule).await.expect_err(value).to_string();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[apply(simulated!)]
+async fn each_item_of_a_list_is_a_message_and_a_bad_list_sends_none() {
+    let cluster = PROFILE.start(1).await;
+    let rule = json!({
+        "type": "topic", "messages": ["in/#"], "for_each": "payload",
+        "transform": "item.v", "topic": "out/${Topic.2..}/${{ item.n }}",
+    });
+    set_sink(&cluster, "split", rule).await;
+    let mut client = subscribe(&cluster, "out/#").await;
+    let item = |name: &str, value: u32| json!({ "n": name, "v": value });
+    for payload in
+        [json!([]), json!([item("a", 0), {}]), json!(vec![item("a", 0); 1_001]), json!([item("a", 1), item("b", 2)])]
+    {
+        client.publish("in/x/y", payload.to_string().as_bytes(), QoS::AtLeastOnce).await;
+    }
+    assert_eq!([next_line(&mut client).await, next_line(&mut client).await], ["out/x/y/a 1", "out/x/y/b 2"]);
+    let sink = wait_for_sink(&cluster, "split", |sink| sink["dead_letters"] == 2).await;
+    assert!(sink["last_error"].to_string().contains("more than 1000 items"), "{sink}");
+}
+
+#[apply(simulated!)]
+async fn conditions_beyond_the_work_limit_of_a_message_still_decide() {
+    const RULE_COUNT: usize = 12;
+    let cluster = PROFILE.start(1).await;
+    for number in 0..RULE_COUNT {
+        let condition = format!("payload.all(n, n == {})", number % 2);
+        let rule = json!({ "type": "topic", "messages": ["in"], "condition": condition, "transform": "payload[0]", "topic": format!("out/{}", number % 2) });
+        set_sink(&cluster, &format!("rule-{number}"), rule).await;
+    }
+    let mut client = subscribe(&cluster, "out/+").await;
+    for (value, qos) in [(0, QoS::AtMostOnce), (1, QoS::AtLeastOnce), (0, QoS::AtLeastOnce)] {
+        client.publish("in", json!(vec![value; 3_000]).to_string().as_bytes(), qos).await;
+        for _ in 0..RULE_COUNT / 2 {
+            assert_eq!(next_line(&mut client).await, format!("out/{value} {value}"));
+        }
+    }
+}
+
+#[apply(simulated!)]
+async fn qos_0_messages_during_an_edit_are_delivered_or_counted() {
+    let cluster = PROFILE.start(1).await;
+    let rule = |topic| json!({ "type": "topic", "messages": ["in"], "topic": topic });
+    set_sink(&cluster, "copy", rule("old")).await;
+    let mut pump = connect(&cluster, 0, "pump").await;
+    let mut edit = pin!(set_sink(&cluster, "copy", rule("new")));
+    let mut sent = 0;
+    while timeout(Duration::from_millis(2), &mut edit).await.is_err() {
+        pump.publish("in", b"1", QoS::AtMostOnce).await;
+        sent += 1;
+    }
+    let total = |sink: &Value| Some(sink["position"]["delivered"].as_u64()? + sink["position"]["missed"].as_u64()?);
+    let sink = wait_for_sink(&cluster, "copy", |sink| total(sink) == Some(sent)).await;
+    assert_ne!(sink["position"]["missed"], 0);
+}
+
+#[apply(simulated!)]
+async fn response_that_copies_payload_and_properties_is_no_loop() {
+    let cluster = PROFILE.start(1).await;
+    set_sink(&cluster, "mirror", json!({ "type": "topic", "messages": ["home/#"], "topic": "site/${Topic}" })).await;
+    let mut lamp = subscribe(&cluster, "site/#").await;
+    lamp.publish("home/lamp/set", b"ON", QoS::AtLeastOnce).await;
+    let command = lamp.next_message(HANG_TIMEOUT).await;
+    lamp.publish_with(Publish { topic: "home/state/set".into(), ..command }).await;
+    assert_eq!(next_line(&mut lamp).await, "site/home/state/set ON");
+}
+
+#[apply(simulated!)]
+async fn rule_is_failing_until_its_condition_has_a_result() {
+    let cluster = PROFILE.start(3).await;
+    set_sink(&cluster, "hot", alarm_rule()).await;
+    connect(&cluster, 1, "old").await.publish("plant/6/temperature", b"{}", QoS::AtLeastOnce).await;
+    let sink = wait_for_sink(&cluster, "hot", |sink| sink["position"]["failing_since"].is_u64()).await;
+    assert!(sink["last_error"].to_string().contains("fails for every message"), "{sink}");
+    report(&mut connect(&cluster, 2, "pump").await, 20.0, QoS::AtLeastOnce).await;
+    wait_for_sink(&cluster, "hot", |sink| sink["position"]["failing_since"].is_null()).await;
+}
+
+#[apply(simulated!)]
+async fn rule_that_becomes_a_sink_of_events_warns_and_replays_none() {
+    let cluster = PROFILE.start(1).await;
+    set_sink(&cluster, "hot", alarm_rule()).await;
+    let mut alarms = subscribe(&cluster, "alarms/#").await;
+    let events = json!({ "type": "topic", "topic": "alarms/${ClientId}" });
+    let response =
+        cluster.nodes[0].api().request(Method::PUT, "/api/v1/sinks/hot", Some(&events)).await.expect("request failed");
+    assert!(response.headers().contains_key("rollcall-warning"));
+    let _pump = connect(&cluster, 0, "pump").await;
+    assert_eq!(alarms.next_message(HANG_TIMEOUT).await.topic, "alarms/pump");
+}
+
+#[apply(simulated!)]
+async fn webhook_with_a_template_in_its_url_or_headers_is_refused() {
+    let cluster = PROFILE.start(1).await;
+    for (path, header) in [("${ClientId}", "plain"), ("plain", "${{ topic }}")] {
+        let hook = json!({ "type": "webhook", "url": format!("http://127.0.0.1:1/{path}"), "headers": { "x-device": header } });
+        let error = call_sink_api(&cluster, Method::PUT, "hook", hook).await.expect_err(path).to_string();
+        assert!(error.contains("does not fill in"), "{error}");
     }
 }
 

@@ -159,3 +159,20 @@ async fn bridge_forwards_system_topics_and_publishes_state_at_both_ends() {
         }
     }
 }
+
+#[tokio::test]
+async fn retried_dead_letter_puts_no_older_value_back_at_the_other_broker() {
+    let (cluster, mosquitto) = tokio::join!(TestCluster::start(1), BenchBroker::mosquitto(&[]));
+    let mut bridge = bridge_sink(mosquitto.node(0), "5.0", &["state/# out 1"]);
+    bridge["transform"] = "payload + 0".into();
+    set_sink(&cluster, "far", bridge.clone()).await;
+    let inputs = [("state/a", "old"), ("state/a", "1"), ("state/b", "old"), ("state/b", ""), ("state/c", "only")];
+    for (topic, payload) in inputs {
+        publish_retained(cluster.nodes[0].mqtt(), topic, payload, QoS::AtMostOnce).await;
+    }
+    wait_for_sink(&cluster, "far", |sink| sink["dead_letters"] == 3).await;
+    bridge["transform"] = "payload".into();
+    set_sink(&cluster, "far", bridge).await;
+    assert!(cluster.ctl(0, &["sinks", "retry", "far"], "").await.status.success());
+    wait_for_retained(mosquitto.node(0), "state/#", &[("state/a", "1"), ("state/c", "only")]).await;
+}

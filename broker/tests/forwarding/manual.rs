@@ -55,6 +55,20 @@ async fn rule_example_stores_unix_time() {
 }
 
 #[tokio::test]
+async fn senml_example_stores_a_row_for_each_record() {
+    let (cluster, postgres) = tokio::join!(TestCluster::start(1), TestPostgres::start());
+    let page = read_source(Path::new("docs/rules.md"));
+    let (_, recipe) = page.split_once("## Store SenML").expect("the page has no such recipe");
+    postgres.sql(first_block(recipe, "sql")).await;
+    follow_example(&cluster, recipe, &postgres.url(), TestPostgres::PASSWORD).await;
+    wait_for_sink(&cluster, "senml", |sink| sink["position"]["delivered"] == 1).await;
+    let rows = postgres
+        .sql("SELECT concat_ws(' ', extract(epoch FROM time)::int, name, value) FROM measurements ORDER BY id")
+        .await;
+    assert_eq!(rows, ["1771280100 pump-7:volts 229.5", "1771280095 pump-7:amps 2"]);
+}
+
+#[tokio::test]
 async fn database_login_example_connects_a_device() {
     let postgres = TestPostgres::start().await;
     let page = read_source(Path::new("docs/database-auth.md"));
