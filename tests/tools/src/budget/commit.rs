@@ -14,6 +14,8 @@ const NODE_COUNT: u16 = 3;
 const COMMITS_PER_NODE: usize = 30;
 /// The traffic of an idle cluster repeats after this time: one ping, two lease renewals and eight heartbeats.
 const IDLE_TRAFFIC_PERIOD: Duration = Duration::from_secs(20);
+/// For ten election timeouts after their start, nodes keep asking each other for their log positions.
+const STARTUP_PHASE_DURATION: Duration = Duration::from_secs(100);
 /// Two appends, their responses and two commit notices, and the proposal of the two nodes that do not lead.
 const FRAMES_PER_COMMIT: f64 = 6.0 + 2.0 / 3.0;
 const MAX_INSTRUCTIONS: f64 = 556_000.0;
@@ -22,7 +24,7 @@ const MAX_ALLOCATIONS: f64 = 244.0;
 /// Returns the cost of one commit, summed over the nodes.
 pub async fn measure(profile: Option<PathBuf>) -> CostCounts {
     let cluster = CallgrindCluster::start(NODE_COUNT).await;
-    cluster.wait_for_highest_level().await;
+    tokio::join!(cluster.wait_for_highest_level(), sleep(STARTUP_PHASE_DURATION));
     let mut publishers = Vec::new();
     for (number, address) in cluster.mqtt_addresses().into_iter().enumerate() {
         publishers.push(RawClient::connect(address, &ClientOptions::v311(format!("publisher-{number}"))).await);
