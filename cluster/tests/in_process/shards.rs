@@ -1,6 +1,5 @@
 //! Tests of shards on several nodes in one process, with real disks and ports.
 
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use rollcall_cluster::ShardResponse;
@@ -24,10 +23,10 @@ struct InProcessCluster {
     running: Vec<Cluster>,
 }
 
-/// Returns different loopback addresses that were free a moment ago.
+/// Reserves loopback addresses below the ephemeral ports, which an outgoing connection could take first.
 fn free_addresses(count: usize) -> Vec<String> {
-    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
+    let first_port = rollcall_harness::ports::reserve_consecutive(count as u16);
+    (first_port..).take(count).map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
 fn node_config(dir: &Path, node_index: usize, address: &str, peers: Vec<String>, replicas: u32) -> ClusterNodeConfig {
