@@ -23,6 +23,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 
 pub use file::BODY_OVERHEAD_BYTES;
+pub use index::BodyIndex;
 pub use set::{BodyFileReader, BodyFileRef, BodyFileSet, BodyFileWriter};
 
 use crate::data_dir::DataDir;
@@ -30,7 +31,6 @@ use crate::disk::{create_dir, is_unreadable_content, open_uncached, random_salt,
 use crate::reclaim::reclaim_space;
 use crate::snapshot::{SnapshotStore, SnapshotStoreError};
 use file::{BodyPlace, BodyTable};
-use index::BodyIndex;
 
 const FILE_SUFFIX: &str = ".bodies";
 /// How many files stay open for reading single bodies.
@@ -145,6 +145,14 @@ impl BodyFileStore {
     /// # Errors
     /// If the disk fails, or a snapshot is damaged.
     pub fn open(data_dir: &DataDir) -> Result<BodyFileStore, SnapshotStoreError> {
+        Self::open_with_index(data_dir, BodyIndex::new(data_dir.body_index_dir()))
+    }
+
+    /// Like [`Self::open`], with an index that was opened earlier.
+    ///
+    /// # Errors
+    /// If the disk fails, or a snapshot is damaged.
+    pub fn open_with_index(data_dir: &DataDir, index: BodyIndex) -> Result<BodyFileStore, SnapshotStoreError> {
         let dir = data_dir.bodies_dir();
         let snapshots_dir = data_dir.snapshots_dir();
         let listed = SnapshotStore::listed_body_files(&snapshots_dir)?;
@@ -159,7 +167,7 @@ impl BodyFileStore {
             snapshots_dir,
             files: Mutex::new(files),
             open_files: Mutex::new(LruCache::new(MAX_OPEN_FILES)),
-            index: BodyIndex::new(data_dir.body_index_dir()),
+            index,
         })))
     }
 

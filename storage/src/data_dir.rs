@@ -32,6 +32,7 @@ const META_TMP_FILE: &str = "meta.tmp";
 const ALLOWED_IN_EMPTY_DIR: [&str; 6] =
     [LOCK_FILE, META_TMP_FILE, DISCARD_MARKER_FILE, FORMER_CLUSTER_FILE, SET_ASIDE_DIR, LOST_AND_FOUND];
 const RAFT_LOG_DIR: &str = "raft-log";
+const BODY_INDEX_DIR: &str = "body-index";
 
 /// An open data directory. It is locked against other processes until this is dropped.
 #[derive(Debug)]
@@ -173,7 +174,11 @@ impl DataDir {
     pub fn has_been_used(&self) -> io::Result<bool> {
         for item in std::fs::read_dir(&self.path)? {
             let name = item?.file_name();
-            if !ALLOWED_IN_EMPTY_DIR.iter().chain(&[META_FILE, RAFT_LOG_DIR]).any(|early| name == *early) {
+            if !ALLOWED_IN_EMPTY_DIR
+                .iter()
+                .chain(&[META_FILE, BODY_INDEX_DIR, RAFT_LOG_DIR])
+                .any(|early| name == *early)
+            {
                 return Ok(true);
             }
         }
@@ -212,7 +217,7 @@ impl DataDir {
 
     /// Returns the directory of the index of the body files, which no restart needs.
     pub fn body_index_dir(&self) -> PathBuf {
-        self.path.join("body-index")
+        self.path.join(BODY_INDEX_DIR)
     }
 
     /// Returns the directory of the [`FileStore`](crate::FileStore).

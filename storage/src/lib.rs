@@ -29,7 +29,7 @@ mod worker_signal;
 
 pub use backup::{BackupError, BackupReader, BackupWriter};
 pub use body_files::{
-    BODY_OVERHEAD_BYTES, BodyFile, BodyFileReader, BodyFileRef, BodyFileSet, BodyFileStore, BodyFileWriter,
+    BODY_OVERHEAD_BYTES, BodyFile, BodyFileReader, BodyFileRef, BodyFileSet, BodyFileStore, BodyFileWriter, BodyIndex,
 };
 pub use data_dir::{
     DataDir, DataDirError, DataDirIdentity, DataFormat, FormerCluster, RepairMarker, discard_if_relocated,

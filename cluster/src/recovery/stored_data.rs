@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use rollcall_schema::ids::{GroupId, Seq};
 use rollcall_storage::{
-    BodyFileStore, DataDir, DataDirError, DataDirIdentity, DiskSpace, EventLog, EventLogError, EventLogOptions,
-    FileStore, FormerCluster, RaftLog, RaftLogError, RaftLogOptions, SnapshotStore, SnapshotStoreError,
+    BodyFileStore, BodyIndex, DataDir, DataDirError, DataDirIdentity, DiskSpace, EventLog, EventLogError,
+    EventLogOptions, FileStore, FormerCluster, RaftLog, RaftLogError, RaftLogOptions, SnapshotStore,
+    SnapshotStoreError,
 };
 
 use super::recover::random_node_id;
@@ -116,9 +117,10 @@ impl StoredData {
             tracing::warn!(path = %data_dir.path().display(), "the data directory has no data; starting as a new node");
             data_dir.change_node_id(&identity, random_node_id().0).map_err(io_error)?;
         }
+        let body_index = BodyIndex::open(&data_dir);
         match ReplicatedStores::open(&data_dir, config) {
-            Ok(stores) if lacks_log => NodeStorage::open(data_dir, stores, config).map(StoredData::New),
-            Ok(stores) => NodeStorage::open(data_dir, stores, config).map(StoredData::Intact),
+            Ok(stores) if lacks_log => NodeStorage::open(data_dir, stores, body_index, config).map(StoredData::New),
+            Ok(stores) => NodeStorage::open(data_dir, stores, body_index, config).map(StoredData::Intact),
             Err(cause) if cause.is_repairable() => Ok(StoredData::Repairable { data_dir, cause }),
             Err(error) => Err(error),
         }
@@ -183,10 +185,15 @@ pub(crate) struct NodeStorage {
 }
 
 impl NodeStorage {
-    fn open(data_dir: DataDir, replicated: ReplicatedStores, config: &ClusterNodeConfig) -> Result<Self, DiskError> {
+    fn open(
+        data_dir: DataDir,
+        replicated: ReplicatedStores,
+        body_index: BodyIndex,
+        config: &ClusterNodeConfig,
+    ) -> Result<Self, DiskError> {
         let io_error = |source| io_error_in(config, source);
         // This frees the space of unused files, so it comes before the disk is measured.
-        let body_files = BodyFileStore::open(&data_dir)?;
+        let body_files = BodyFileStore::open_with_index(&data_dir, body_index)?;
         let files = FileStore::open(data_dir.files_dir()).map_err(io_error)?;
         let disk_space = Arc::new(DiskSpaceMonitor::open(&data_dir, config.disk_reserve_bytes).map_err(io_error)?);
         let bodies = BodyStorage::new(

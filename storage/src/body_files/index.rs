@@ -11,8 +11,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
+use rollcall_platform::environment::simulator;
 
 use super::file::{BodyPlace, BodyTable, find_in_block};
+use crate::data_dir::DataDir;
 
 /// The number of bodies in one sled value. sled keeps about sixteen values per page, and stores a page of more than
 /// 128 KiB in a separate file. If creating that file fails, sled hangs forever.
@@ -24,9 +26,9 @@ const MAX_STALE_BYTES: u64 = 2 << 20;
 
 /// Finds the place of a body, by file id and body id.
 #[derive(Debug)]
-pub(super) struct BodyIndex {
+pub struct BodyIndex {
     dir: PathBuf,
-    /// `None` until a table is added.
+    /// `None` while it is closed. Adding a table opens it.
     database: RwLock<Option<IndexDatabase>>,
 }
 
@@ -40,7 +42,7 @@ struct IndexDatabase {
 
 impl BodyIndex {
     /// Creates an empty index in `dir`, and deletes that of an earlier process.
-    pub fn new(dir: PathBuf) -> BodyIndex {
+    pub(super) fn new(dir: PathBuf) -> BodyIndex {
         if let Err(error) = std::fs::remove_dir_all(&dir)
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -49,8 +51,22 @@ impl BodyIndex {
         BodyIndex { dir, database: RwLock::default() }
     }
 
+    /// Creates an empty index and opens its database at once. Call it before the process has freed much memory.
+    ///
+    /// sled allocates 27 MiB of zeros that it hardly touches. Fresh pages from the system then take no physical memory,
+    /// while recycled ones must be cleared, and stay resident.
+    pub fn open(data_dir: &DataDir) -> BodyIndex {
+        let index = BodyIndex::new(data_dir.body_index_dir());
+        // Simulated nodes share a process, and would gain nothing.
+        if simulator().is_none() {
+            // After a failure, adding the first table tries again.
+            *index.database.write() = catch_sled_failure(|| index.open_database()).ok();
+        }
+        index
+    }
+
     /// Returns the place of a body, unless its file has not been added or sled fails. A damaged index may return a wrong one.
-    pub fn find(&self, file_id: u64, body: u64) -> Option<BodyPlace> {
+    pub(super) fn find(&self, file_id: u64, body: u64) -> Option<BodyPlace> {
         let database = self.database.read();
         let sled = &database.as_ref()?.sled;
         let keys = block_key(file_id, body)..=block_key(file_id, u64::MAX);
@@ -59,7 +75,7 @@ impl BodyIndex {
     }
 
     /// Adds or replaces the table of a file. If that fails, the index is emptied.
-    pub fn insert(&self, file_id: u64, table: &BodyTable) {
+    pub(super) fn insert(&self, file_id: u64, table: &BodyTable) {
         let mut database = self.database.write();
         let inserted = catch_sled_failure(|| {
             let mut open = database.take().map_or_else(|| self.open_database(), Ok)?;
@@ -75,7 +91,7 @@ impl BodyIndex {
     }
 
     /// Records that a file has been deleted.
-    pub fn forget(&self, file_id: u64) {
+    pub(super) fn forget(&self, file_id: u64) {
         let wasteful = self.database.write().take_if(|open| {
             open.stale_bytes += open.live_bytes.remove(&file_id).unwrap_or(0);
             open.stale_bytes > MAX_STALE_BYTES.max(open.live_bytes.values().sum())

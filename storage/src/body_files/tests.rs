@@ -178,3 +178,13 @@ fn missing_or_truncated_file_of_a_snapshot_is_damage() {
     std::fs::remove_file(file.path()).unwrap();
     assert!(BodyFileStore::check(&fixture.data_dir).unwrap_err().is_damage());
 }
+
+#[test]
+fn first_start_that_ends_after_opening_the_index_leaves_an_unused_directory() {
+    let tmp = TempDir::new().unwrap();
+    let identity = DataDirIdentity { cluster: "cluster".into(), node: "node".into() };
+    let data_dir = DataDir::open(tmp.path(), &identity, 1).unwrap();
+    let _index = BodyIndex::open(&data_dir);
+    assert!(data_dir.body_index_dir().exists());
+    assert!(!data_dir.has_been_used().unwrap());
+}
