@@ -15,6 +15,7 @@ use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publi
 use rollcall_testkit::footprint::disk_usage_bytes;
 use rollcall_testkit::node::TestNode;
 use rollcall_testkit::wait::until;
+use tokio::time::MissedTickBehavior;
 
 use crate::PROFILE;
 use crate::damage::wait_for_repair;
@@ -274,22 +275,47 @@ async fn restarting_follower_catches_up_from_the_log_although_the_leader_has_tak
     assert_receives(&cluster.nodes[follower], 0, 0..900).await;
 }
 
+async fn wait_while_snapshot_is_written(node: &TestNode) {
+    until("no snapshot is being written", HANG_TIMEOUT, || async {
+        let entries = fs::read_dir(node.spec.data_dir.join("snapshots")).expect("failed to list directory");
+        let mut names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
+        names.find(|name| name.ends_with(".tmp")).map_or(Ok(()), Err)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_queue_needs_the_disk_space_that_the_manual_gives() {
     const QUEUE_BYTES: u64 = 256 * MIB;
     const FORMULA_BYTES: u64 = QUEUE_BYTES * 5 / 4 + 256 * MIB;
+    const DEFAULT_INBOX_MEMORY_BYTES: u64 = 256 * MIB;
     const MESSAGES_PER_ROUND: u32 = 256;
-    assert!(read_source(Path::new("docs/capacity.md")).contains("1.25 × the stored messages + 256 MiB"));
+    const ROUND_COUNT: u64 = 2 * QUEUE_BYTES / MESSAGES_PER_ROUND as u64 / PAYLOAD_BYTES as u64;
+    /// This gives 32 MiB/s.
+    const STEADY_ROUND_INTERVAL: Duration = Duration::from_millis(125);
+    let manual = read_source(Path::new("docs/capacity.md"));
+    assert!(manual.contains("1.25 × the stored messages + 256 MiB"));
+    assert!(manual.contains("up to `inbox.max_memory` more"));
     let settings = ["inbox.max_bytes=256MiB", "inbox.max_messages=1000000", "disk.reserve=0B"];
     let mut cluster = PROFILE.start_with(1, &settings).await;
     let node = &mut cluster.nodes[0];
     create_offline_sessions(node, 1).await;
     let mut peak_bytes = 0;
-    for _ in 0..3 * QUEUE_BYTES / u64::from(MESSAGES_PER_ROUND) / PAYLOAD_BYTES as u64 {
+    let mut rounds = tokio::time::interval(STEADY_ROUND_INTERVAL);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for _ in 0..ROUND_COUNT {
+        rounds.tick().await;
         publish(node, 1, 0..MESSAGES_PER_ROUND).await;
+        wait_while_snapshot_is_written(node).await;
         peak_bytes = peak_bytes.max(disk_usage_bytes(&node.spec.data_dir));
     }
     assert!((FORMULA_BYTES * 2 / 3..=FORMULA_BYTES).contains(&peak_bytes), "{} MiB", peak_bytes / MIB);
+
+    for _ in 0..ROUND_COUNT {
+        publish(node, 1, 0..MESSAGES_PER_ROUND).await;
+        let used_bytes = disk_usage_bytes(&node.spec.data_dir);
+        assert!(used_bytes <= FORMULA_BYTES + DEFAULT_INBOX_MEMORY_BYTES, "{} MiB in a flood", used_bytes / MIB);
+    }
 
     let queued_bytes = node.api().metric("rollcall_inbox_bytes").await;
     assert!(queued_bytes > 0.99 * QUEUE_BYTES as f64);
