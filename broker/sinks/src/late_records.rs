@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use bytestring::ByteString;
 use rollcall_access::registry::parse_value;
 use rollcall_cluster::{Cluster, ClusterError, OperationError, ReadLimit, RetainedReadPoint};
@@ -16,9 +17,11 @@ use rollcall_proto::message::Message;
 use rollcall_schema::ids::GroupId;
 
 use crate::bridge::path::BridgePath;
+use crate::definition::Sink;
 use crate::journal::DELETIONS_SECTION;
 use crate::messages::sink_client_id;
 use crate::record::{InputOrder, SinkRecord};
+use crate::template::RecordTemplate;
 
 const ONE_MESSAGE_LIMIT: ReadLimit = ReadLimit { messages: 1, bytes: 1 << 20 };
 
@@ -27,6 +30,20 @@ pub enum ValueAge {
     Newest,
     Outdated,
     Unknown,
+}
+
+/// Whether a rule sends all messages of one input topic to the same output topic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum TopicMapping {
+    Fixed,
+    PerMessage,
+}
+
+impl TopicMapping {
+    pub fn of(sink: &Sink) -> Self {
+        let template = sink.topic.as_deref().and_then(|text| RecordTemplate::new(text).ok());
+        if template.is_none_or(|template| template.depends_only_on_topic()) { Self::Fixed } else { Self::PerMessage }
+    }
 }
 
 /// Checks the records of one batch, in order.
@@ -43,7 +60,12 @@ impl<'a> LateRecordCheck<'a> {
         LateRecordCheck { cluster, sink, read_points: BTreeMap::new(), newest_in_batch: BTreeMap::new() }
     }
 
-    pub async fn age_of(&mut self, record: &SinkRecord, output: &Message) -> Result<ValueAge, ClusterError> {
+    pub async fn age_of(
+        &mut self,
+        record: &SinkRecord,
+        output: &Message,
+        mapping: TopicMapping,
+    ) -> Result<ValueAge, ClusterError> {
         if !record.is_late || !output.retain {
             return Ok(ValueAge::Newest);
         }
@@ -53,7 +75,7 @@ impl<'a> LateRecordCheck<'a> {
         }
         *newest = record.order;
         let Some(retained) = self.read_retained(&output.topic).await? else {
-            return self.age_without_output(record).await;
+            return self.age_without_output(record, mapping).await;
         };
         let retained_order =
             BridgePath::read_order(&retained).filter(|_| *retained.publisher == sink_client_id(self.sink));
@@ -65,9 +87,18 @@ impl<'a> LateRecordCheck<'a> {
     }
 
     /// Decides for a topic that never had a value, or whose value was deleted, cleared or has expired.
-    async fn age_without_output(&mut self, record: &SinkRecord) -> Result<ValueAge, ClusterError> {
+    async fn age_without_output(
+        &mut self,
+        record: &SinkRecord,
+        mapping: TopicMapping,
+    ) -> Result<ValueAge, ClusterError> {
         if record.original.retain {
-            return Ok(if self.is_replaced(record).await? { ValueAge::Outdated } else { ValueAge::Newest });
+            return Ok(match self.read_input_payload(record).await? {
+                current if current == record.original.payload => ValueAge::Newest,
+                current if current.is_empty() || mapping == TopicMapping::Fixed => ValueAge::Outdated,
+                // The newer input may have had its output on another topic.
+                _ => ValueAge::Unknown,
+            });
         }
         let deletion =
             self.cluster.roster().registry_entry(DELETIONS_SECTION, self.sink).map(parse_value::<InputOrder>);
@@ -80,8 +111,13 @@ impl<'a> LateRecordCheck<'a> {
         if !record.is_late || !record.original.retain {
             return Ok(false);
         }
+        Ok(self.read_input_payload(record).await? != record.original.payload)
+    }
+
+    /// Returns the payload that is now retained on the record's own topic. It is empty if there is none.
+    async fn read_input_payload(&mut self, record: &SinkRecord) -> Result<Bytes, ClusterError> {
         let current = self.read_retained(&record.original.topic).await?;
-        Ok(current.map(|message| message.payload.clone()).unwrap_or_default() != record.original.payload)
+        Ok(current.map(|message| message.payload.clone()).unwrap_or_default())
     }
 
     async fn read_retained(&mut self, topic: &str) -> Result<Option<Arc<Message>>, ClusterError> {

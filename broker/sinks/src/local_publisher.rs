@@ -11,7 +11,7 @@ use rollcall_core::router::{PublishRefusal, Router};
 use rollcall_proto::message::Message;
 
 use crate::journal::has_stored_items;
-use crate::late_records::{LateRecordCheck, ValueAge, record_deletion, report_outdated};
+use crate::late_records::{LateRecordCheck, TopicMapping, ValueAge, record_deletion, report_outdated};
 use crate::messages::sink_client_id;
 use crate::outcome::SendOutcome;
 use crate::record::{SinkRecord, is_deletion, is_single_input};
@@ -21,6 +21,7 @@ pub struct LocalPublisher {
     cluster: Cluster,
     router: Arc<Router>,
     sink: String,
+    mapping: TopicMapping,
     pub client_id: ByteString,
     /// Unset for a test message, and for a sink without a session.
     fence: OnceLock<SessionFence>,
@@ -30,12 +31,13 @@ pub struct LocalPublisher {
 }
 
 impl LocalPublisher {
-    pub fn new(cluster: Cluster, router: Arc<Router>, sink: &str) -> Self {
+    pub fn new(cluster: Cluster, router: Arc<Router>, sink: &str, mapping: TopicMapping) -> Self {
         let client_id = sink_client_id(sink).into();
         LocalPublisher {
             cluster,
             router,
             sink: sink.to_owned(),
+            mapping,
             client_id,
             fence: OnceLock::new(),
             published: Mutex::default(),
@@ -80,11 +82,12 @@ impl LocalPublisher {
         let mut messages = Vec::with_capacity(outputs.len());
         let mut last_deletion = None;
         for (record, mut message) in outputs {
-            match late_check.age_of(record, &message).await.map_err(SendOutcome::unavailable)? {
+            match late_check.age_of(record, &message, self.mapping).await.map_err(SendOutcome::unavailable)? {
                 ValueAge::Newest => {}
                 ValueAge::Unknown => message.retain = false,
                 ValueAge::Outdated => {
                     report_outdated(&self.router, &self.sink, record);
+                    self.published.lock().insert(record.id.clone(), None);
                     continue;
                 }
             }

@@ -28,6 +28,7 @@ use super::inbox::InboxBacklog;
 use super::journal::SinkJournal;
 #[cfg(feature = "kafka")]
 use super::kafka::{KafkaBacklog, KafkaDefinitionError, KafkaDestination, KafkaSourcePublisher, SourceTopics};
+use super::late_records::TopicMapping;
 use super::local_publisher::LocalPublisher;
 use super::log::EventLogBacklog;
 use super::messages;
@@ -170,7 +171,7 @@ impl SinkFactory {
 
     fn prepare_endpoint(&self, name: &str, sink: &Sink) -> Result<SinkEndpoint, InvalidSinkError> {
         let format = self.formatter(sink);
-        let publisher = LocalPublisher::new(self.cluster.clone(), self.router.clone(), name);
+        let publisher = LocalPublisher::new(self.cluster.clone(), self.router.clone(), name, TopicMapping::of(sink));
         let config = &self.config;
         Ok(match sink.r#type {
             SinkKind::Webhook => {

@@ -102,6 +102,12 @@ impl RecordTemplate {
         self.0.iter().any(|part| matches!(part, TemplatePart::TopicRest(_)))
     }
 
+    /// Returns whether all messages on one topic give the same result.
+    pub fn depends_only_on_topic(&self) -> bool {
+        use TemplatePart::{Text, Topic, TopicLevel, TopicRest};
+        self.0.iter().all(|part| matches!(part, Text(_) | Topic | TopicLevel(_) | TopicRest(_)))
+    }
+
     pub fn has_variables(&self) -> bool {
         self.0.iter().any(|part| !matches!(part, TemplatePart::Text(_)))
     }

@@ -20,7 +20,8 @@ pub const DEFERRED_SUBSCRIPTION_ID: u32 = 2;
 pub(super) const MAX_STEPS_PER_TURN: usize = 2_000;
 /// The work on one message after which the remaining filters are deferred.
 const MAX_STEPS_PER_MESSAGE: usize = 50_000;
-/// The same for one batch. That evaluates a QoS 0 message again, and a link's task cannot yield in it.
+/// The work on one batch of messages after which the remaining filters are deferred. It bounds how long a link's task
+/// runs without yielding, and leaves room for a QoS 0 message, which is evaluated twice.
 const MAX_STEPS_PER_BATCH: usize = 2 * MAX_STEPS_PER_MESSAGE + MAX_STEPS_PER_TURN;
 
 /// Decides which messages the internal sessions get. No method may block.

@@ -92,7 +92,8 @@ impl RuleSender {
         PartialOutcome { records: applied.input_count, outcome }
     }
 
-    /// Only the items of a single record can need several requests. A retry continues with the one that has failed.
+    /// Sends a rule's outputs in as many requests as the destination needs. Only the items of a single record can need
+    /// several, and a retry continues with the request that has failed.
     async fn send_outputs(&self, attempt: SendAttempt) -> SendOutcome {
         let Some(first) = attempt.records.first() else { return SendOutcome::Delivered };
         let mut progress = self.item_requests.lock().unfinished.remove(&first.id).unwrap_or_default();

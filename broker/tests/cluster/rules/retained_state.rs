@@ -94,6 +94,42 @@ async fn retried_dead_letter_is_retained_only_if_nothing_newer_has_passed() {
 }
 
 #[apply(simulated!)]
+async fn retried_dead_letter_is_delivered_if_the_newer_input_went_to_another_topic() {
+    let cluster = PROFILE.start(1).await;
+    let mut rule = rename_rule("payload.value + 0");
+    rule["topic"] = "out/${{ payload.name }}".into();
+    set_sink(&cluster, "rename", rule.clone()).await;
+    let mut client = subscribe(&cluster, "out/+").await;
+    let mut gateway = connect(&cluster, 0, "gateway").await;
+    gateway.retain("in/gateway", br#"{"name": "door", "value": "open"}"#).await;
+    gateway.retain("in/gateway", br#"{"name": "lamp", "value": 1}"#).await;
+    assert_eq!(next_line(&mut client).await, "out/lamp 1");
+    wait_for_sink(&cluster, "rename", |sink| sink["position"]["delivered"] == 1 && sink["dead_letters"] == 1).await;
+    rule["transform"] = "payload.value".into();
+    set_sink(&cluster, "rename", rule).await;
+    control(&cluster, "rename/dead-letters/retry").await;
+    assert_eq!(next_line(&mut client).await, "out/door open");
+    assert_eq!(retained_outputs(&cluster).await, ["out/lamp 1"]);
+}
+
+#[apply(simulated!)]
+async fn retried_dead_letter_is_dropped_if_the_newer_output_was_cleared() {
+    let cluster = PROFILE.start(1).await;
+    set_sink(&cluster, "rename", rename_rule("payload + 0")).await;
+    let mut device = connect(&cluster, 0, "device").await;
+    device.retain("in/lamp", b"old").await;
+    device.retain("in/lamp", b"1").await;
+    wait_for_sink(&cluster, "rename", |sink| sink["position"]["delivered"] == 1 && sink["dead_letters"] == 1).await;
+    device.retain("out/lamp", b"").await;
+    let mut client = subscribe(&cluster, "out/+").await;
+    set_sink(&cluster, "rename", rename_rule("payload")).await;
+    control(&cluster, "rename/dead-letters/retry").await;
+    wait_for_sink(&cluster, "rename", |sink| sink["position"]["delivered"] == 2).await;
+    device.retain("in/end", b"end").await;
+    assert_eq!(next_line(&mut client).await, "out/end end");
+}
+
+#[apply(simulated!)]
 async fn deletion_passes_the_mode_json_and_a_condition_on_the_payload() {
     let cluster = PROFILE.start(1).await;
     let mut rule = rename_rule("payload.a");
