@@ -10,8 +10,9 @@ export const NodeMemory = ({ name }: { name: string }) => {
   // Behind a load balancer, an older node may answer.
   const memory = data?.memory?.find((item) => item.node === name)
   if (!memory) return null
+  const subtitle = `${formatBytes(memory.used)} of ${formatBytes(memory.limit)}, without the program's code`
   return (
-    <Card title="Memory by use" subtitle={`${formatBytes(memory.used)} of ${formatBytes(memory.limit)}`}>
+    <Card title="Memory by use" subtitle={subtitle}>
       <div class="stat-strip">
         <Stat label="Stored messages" value={formatBytes(memory.stored_messages)} />
         <Stat label="Sessions" value={formatBytes(memory.sessions)} />
