@@ -33,6 +33,8 @@ JOBS_PER_ROUND = 5_000
 REST_SECONDS = 70
 SAMPLE_INTERVAL_SECONDS = 5
 MAX_GROWTH = 1.15
+# `cluster.snapshot_threshold` and one segment.
+MAX_RESTING_LOG_BYTES = 96 << 20
 FORBIDDEN_LOG_LINES = "declaring it down|does not speak TLS|lease expired"
 
 
@@ -58,6 +60,8 @@ class Soak(ClusterTest):
             f"--set=replicaCount={POD_COUNT},config.cluster.shards=1,resources.limits.memory=512Mi",
             f"--set=persistence.size=1Gi,persistence.storageClass={self.namespace}",
             "--set=services.mqtt.type=NodePort,preStopSeconds=5,http.token.enabled=false",
+            # The event history grows until it is full, which this makes it in the first round.
+            "--set=config.events.max_stored=1000",
             "--wait",
         )
         self.wait_for_nodes(POD_COUNT)
@@ -91,6 +95,15 @@ class Soak(ClusterTest):
             int(combine(sum_of(series, "process_open_fds") for series in pods)),
             combine(map(len, pods)),
         )
+
+    def measure_at_rest(self, round_number):
+        """Returns the sums of all pods. The logs grow and are purged in cycles, so they have a limit of their own."""
+        total = self.measure(sum)
+        logs = [sum(file.stat().st_blocks * 512 for file in folder.rglob("raft-log/*")) for folder in self.volumes]
+        print(f"\nround {round_number}: {total}, with {sum(logs) >> 20} MiB of logs", file=sys.stderr)
+        with self.subTest(f"logs after round {round_number}"):
+            self.assertTrue(all(0 < size <= MAX_RESTING_LOG_BYTES for size in logs), logs)
+        return total._replace(disk_mib=total.disk_mib - (sum(logs) >> 20))
 
     def print_samples(self, started_at, stop):
         while not stop.wait(SAMPLE_INTERVAL_SECONDS):
@@ -155,8 +168,7 @@ class Soak(ClusterTest):
         totals = []
         while len(totals) < 2 or time.monotonic() < started_at + DURATION_SECONDS:
             self.run_round(len(totals))
-            totals.append(self.measure(sum))
-            print(f"\nround {len(totals)}: {totals[-1]}", file=sys.stderr)
+            totals.append(self.measure_at_rest(len(totals) + 1))
 
         self.sensor.is_done = True
         until("all readings have arrived", lambda: set(self.bystander.received) == set(range(1, self.sensor.sent + 1)))
