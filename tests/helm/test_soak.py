@@ -60,7 +60,7 @@ class Soak(ClusterTest):
             f"--set=replicaCount={POD_COUNT},config.cluster.shards=1,resources.limits.memory=512Mi",
             f"--set=persistence.size=1Gi,persistence.storageClass={self.namespace}",
             "--set=services.mqtt.type=NodePort,preStopSeconds=5,http.token.enabled=false",
-            # The event history grows until it is full, which this makes it in the first round.
+            # The event history grows up to this limit, which the first round then reaches.
             "--set=config.events.max_stored=1000",
             "--wait",
         )

@@ -12,6 +12,7 @@ use rollcall_admin::reloader::ConfigReloader;
 use rollcall_config::EffectiveConfig;
 use rollcall_telemetry::LogFormat;
 use rollcall_telemetry::log_output::{self, QueuedStderr};
+use rollcall_telemetry::process::release_thread_memory_if_due;
 use rollcall_util::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -67,7 +68,9 @@ fn serve(effective: EffectiveConfig, options: ServerOptions, exit_with_parent: b
              allowed; see rollcall config"
         );
     }
-    let runtime = tokio::runtime::Runtime::new().map_err(StartError::Runtime)?;
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.enable_all().on_thread_park(release_thread_memory_if_due);
+    let runtime = builder.build().map_err(StartError::Runtime)?;
     let result = runtime.block_on(async {
         let mut stop = stop_signal(exit_with_parent).map_err(ServeError::Signals)?;
         let hangup = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;

@@ -1,7 +1,9 @@
 //! Process metrics from the operating system and the allocator. The `process_…` names are the standard ones of
 //! Prometheus client libraries.
 
+use std::cell::Cell;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use mimalloc::MiMalloc;
@@ -50,11 +52,24 @@ fn open_file_limit() -> Option<u64> {
 pub static START_TIME_SECS: LazyLock<f64> =
     LazyLock::new(|| SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64());
 
+/// How often [`release_free_memory`] has been called.
+static RELEASE_COUNT: AtomicU64 = AtomicU64::new(0);
+
 /// Makes the allocator return its free pages to the system. By itself, it does that only after a delay, and while it is used.
-#[expect(unsafe_code, reason = "the crate `mimalloc` does not wrap this function")]
 pub fn release_free_memory() {
-    // SAFETY: any thread may call it at any time.
-    unsafe { libmimalloc_sys::mi_collect(true) };
+    RELEASE_COUNT.fetch_add(1, Ordering::Relaxed);
+    release_thread_memory_if_due();
+}
+
+/// Follows up the last [`release_free_memory`] on this thread, once. Each thread has pages that no other can free.
+#[expect(unsafe_code, reason = "the crate `mimalloc` does not wrap this function")]
+pub fn release_thread_memory_if_due() {
+    thread_local!(static SEEN_COUNT: Cell<u64> = const { Cell::new(0) });
+    let count = RELEASE_COUNT.load(Ordering::Relaxed);
+    if SEEN_COUNT.replace(count) != count {
+        // SAFETY: any thread may call it at any time.
+        unsafe { libmimalloc_sys::mi_collect(true) };
+    }
 }
 
 /// Returns the allocator's current and peak committed bytes.
