@@ -13,6 +13,7 @@ mod presence;
 mod registry;
 mod retained;
 mod sessions;
+mod shard_layout;
 mod shared_groups;
 mod status;
 mod stopping;
@@ -47,6 +48,7 @@ pub use members::{Members, OperationError};
 pub use registry::Registry;
 pub use retained::RetainedStore;
 pub use sessions::{Sessions, SubscribeOutcome, SubscriptionLimits};
+pub use shard_layout::{ShardLayout, ShardStatus};
 pub use shared_groups::SharedQueues;
 pub use status::{ClusterStatus, PeerStatus, RaftGroupStatus, ShardTotals};
 

@@ -42,9 +42,10 @@ pub use consensus::lease;
 pub use handle::{
     ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, FileExchange, FileFetchError, Inboxes, Members,
     NodeLifecycle, NotReadyReason, OperationError, PeerStatus, RaftGroupStatus, Registry, RetainedStore, Sessions,
-    ShardTotals, SharedQueues, SubscribeOutcome, SubscriptionLimits,
+    ShardLayout, ShardStatus, ShardTotals, SharedQueues, SubscribeOutcome, SubscriptionLimits,
 };
 pub use membership::balance;
+pub use membership::placement::SplitObstacle;
 pub use node::clock::next_tick;
 pub use node::config::{ClusterNodeConfig, PresenceConfig};
 pub use node::damage::{DamageStatus, SECOND_CLUSTER_ADVICE};

@@ -237,10 +237,13 @@ impl RosterReplica {
     }
 
     fn apply_route_changes(&self, effects: &RosterEffects) {
-        if effects.route_changes.is_empty() && effects.queue_changes.is_empty() {
+        if effects.route_changes.is_empty() && effects.queue_changes.is_empty() && !effects.shard_map_changed {
             return;
         }
         let mut routes = self.routes.write();
+        if effects.shard_map_changed {
+            routes.invalidate_matches();
+        }
         for change in &effects.route_changes {
             routes.apply_change(change);
         }

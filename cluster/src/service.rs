@@ -560,10 +560,13 @@ impl NodeService {
     ///
     /// The node may have been a member before and have forgotten entries that it acknowledged. So it does not vote
     /// until the leader has replicated to it. During a repair the vote guard decides instead, because it has compared the
-    /// logs of all voters.
+    /// logs of all voters. A child's founder that has skipped the split has forgotten nothing, and may be needed to elect
+    /// one that has the data.
     fn reject_vote_without_log(&self, group: &RaftGroup) -> Result<(), Status> {
         let formed = self.replica.roster().placement(group.group_id).is_some_and(|placement| placement.formed);
-        if formed && !group.has_log() && !self.groups.vote_guard().is_repairing() {
+        let is_founder = self.replica.is_up()
+            && self.replica.roster().founders_with(group.group_id, self.replica.node_id()).is_some();
+        if formed && !is_founder && !group.has_log() && !self.groups.vote_guard().is_repairing() {
             return Err(Status::failed_precondition("this replica has no log yet and does not vote"));
         }
         Ok(())

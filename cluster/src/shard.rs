@@ -15,6 +15,7 @@ pub(crate) mod reader;
 mod remote_inbox;
 mod removals;
 mod response;
+mod routing;
 pub(crate) mod serve;
 mod target_packer;
 pub(crate) mod wills;
@@ -22,7 +23,7 @@ pub(crate) mod wills;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -30,7 +31,8 @@ use rollcall_schema::node::{OrderingPermitId, OrderingPermitRequest};
 use rollcall_schema::roster::ShardPlacement;
 use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
 use rollcall_state::inbox::Inbox;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use rollcall_state::shard_map::ShardMap;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::consensus::context::NodeContext;
@@ -53,6 +55,7 @@ const WILL_CONNECTION: u64 = u64::MAX;
 pub use crate::replica::shard::ShardReplica;
 use client::ShardClient;
 pub use ordering::OrderingPermit;
+use queue::ReplySlot;
 pub use read::{InboxDepth, InboxMessage, InboxState, ReadLimit, RetainedMessagePage, RetainedReadPoint};
 pub use reader::InboxReader;
 pub use response::{ShardResponse, ShardResponseFuture};
@@ -64,6 +67,10 @@ pub type RetainFuture = Pin<Box<dyn Future<Output = Result<ShardResponse, Cluste
 /// Routes this node's commands and ReadIndex requests to the right shard.
 pub struct ShardRouter {
     context: Arc<NodeContext>,
+    /// For the clients, which return their commands after a split.
+    this: Weak<Self>,
+    /// The part of the roster's map by which commands are [routed](routing).
+    active_splits: RwLock<ShardMap>,
     /// One client per shard, created on first use.
     clients: RwLock<BTreeMap<GroupId, Arc<ShardClient>>>,
     /// The payloads that were read from other nodes, and are still in use.
@@ -74,8 +81,10 @@ pub struct ShardRouter {
 
 impl ShardRouter {
     pub(crate) fn new(context: Arc<NodeContext>) -> Arc<Self> {
-        Arc::new(ShardRouter {
+        Arc::new_cyclic(|this| ShardRouter {
             context,
+            this: this.clone(),
+            active_splits: RwLock::default(),
             clients: RwLock::default(),
             payloads: PayloadPool::default(),
             fetch_permits: Semaphore::new(MAX_FETCHING_BYTES),
@@ -91,7 +100,11 @@ impl ShardRouter {
         if let Some(client) = self.clients.read().get(&shard) {
             return client.clone();
         }
-        self.clients.write().entry(shard).or_insert_with(|| ShardClient::open(self.context.clone(), shard)).clone()
+        self.clients
+            .write()
+            .entry(shard)
+            .or_insert_with(|| ShardClient::open(self.context.clone(), self.this.clone(), shard))
+            .clone()
     }
 
     fn client_if_known(&self, shard: GroupId) -> Result<Arc<ShardClient>, ClusterError> {
@@ -103,15 +116,15 @@ impl ShardRouter {
     /// leader has.
     ///
     /// Commands are applied in the order of submission. The queue never rejects one, so a caller that can wait should
-    /// check [`Self::has_capacity`] first.
+    /// check [`Self::has_capacity`] first. If the shard has split since the caller looked it up, the command follows its keys.
     pub fn submit(&self, shard: GroupId, kind: shard_command::Kind) -> ShardResponseFuture {
         self.enqueue(shard, kind, None, false)
     }
 
     /// Like [`Self::submit`], but the command may wait for another one to share its log entry, and has no response.
     pub(crate) fn submit_lazily(&self, shard: GroupId, kind: shard_command::Kind) {
-        if let Ok(client) = self.client_if_known(shard) {
-            client.submit_lazily(ShardCommand { kind: Some(kind) });
+        if self.context.replica.is_up() {
+            self.route(shard, ShardCommand { kind: Some(kind) }, ReplySlot::unused(), true);
         }
     }
 
@@ -128,9 +141,12 @@ impl ShardRouter {
         retained_by: Option<u64>,
         is_publish: bool,
     ) -> ShardResponseFuture {
-        let command = ShardCommand { kind: Some(kind) };
-        let client = self.client_if_known(shard).ok();
-        ShardResponseFuture(client.and_then(|client| client.submit(command, retained_by, is_publish)))
+        if !self.context.replica.is_up() {
+            return ShardResponseFuture(None);
+        }
+        let (sender, response) = oneshot::channel();
+        self.route(shard, ShardCommand { kind: Some(kind) }, ReplySlot { sender, retained_by, is_publish }, false);
+        ShardResponseFuture(Some(response))
     }
 
     /// Like [`Self::submit`], for a retained message from the local `connection`, or 0 if there is none. Wills
@@ -148,6 +164,7 @@ impl ShardRouter {
                 return Err(ClusterError::TooManyRetained);
             }
             if let Some(position) = &response.predecessor {
+                let shard = if position.shard == 0 { response.shard } else { GroupId(position.shard) };
                 // After one route lease, a node that is unreachable can no longer deliver anything. It counts from the
                 // commit, because a publisher awaits its messages one after another.
                 let waiting = timeout_at(
@@ -189,15 +206,15 @@ impl ShardRouter {
     /// Returns whether the shard's queue is below its limits. If not, hold back the publisher with
     /// [`Self::wait_for_capacity`].
     pub fn has_capacity(&self, shard: GroupId) -> bool {
-        self.client_if_known(shard).is_ok_and(|client| client.queue().has_capacity())
+        self.queue_of(shard).is_some_and(|shard| self.client(shard).queue().has_capacity())
     }
 
     /// Waits until the shard's queue is below its limits. For a shard that the roster does not know, it only sleeps
     /// briefly.
     pub async fn wait_for_capacity(&self, shard: GroupId) {
-        match self.client_if_known(shard) {
-            Ok(client) => client.queue().wait_for_capacity().await,
-            Err(_) => sleep(UNKNOWN_SHARD_DELAY).await,
+        match self.queue_of(shard) {
+            Some(shard) => self.client(shard).queue().wait_for_capacity().await,
+            None => sleep(UNKNOWN_SHARD_DELAY).await,
         }
     }
 

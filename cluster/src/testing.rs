@@ -59,6 +59,7 @@ pub fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         version: "0".into(),
         limits: ConnectionLimits::default(),
         shards: 2,
+        splits_automatically: false,
         replicas: 3,
         max_voters: 5,
         heartbeat_interval: Duration::from_millis(100),

@@ -1,11 +1,12 @@
-//! Routes for the cluster's status and connection limits. The submodules have those for nodes, activity, backups and
-//! upgrades.
+//! Routes for the cluster's status and connection limits. The submodules have those for nodes, shards, activity, backups
+//! and upgrades.
 
 pub(super) mod activity;
 pub(super) mod backup;
 pub(super) mod changes;
 pub(super) mod diagnostics;
 pub(super) mod nodes;
+pub(super) mod shards;
 pub(super) mod upgrade;
 
 use axum::{Json, extract::State};

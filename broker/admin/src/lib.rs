@@ -172,6 +172,8 @@ fn cluster_and_node_routes() -> ApiRoutes {
         .route(Viewer, routes!(cluster::get_cluster_status))
         .route(Viewer, routes!(cluster::get_connection_limits))
         .route(Admin, routes!(cluster::set_connection_limits))
+        .route(Viewer, routes!(cluster::shards::list_shards))
+        .route(Admin, routes!(cluster::shards::change_shards))
         .route(Viewer, routes!(activity::list_node_load_history))
         .route(Admin, routes!(backup::download_backup))
         .route(Viewer, routes!(changes::get_undecided_write_outcome))

@@ -165,31 +165,12 @@ async fn read_retained_page_across_shards(
     if parsed.group.is_some() {
         return Err(Problem::bad_request(format!("filter={filter}: a shared subscription has no retained messages")));
     }
-    let shards = if parsed.has_wildcard() { cluster.all_shards() } else { vec![cluster.shard_of(filter)] };
     let read_limit = ReadLimit { messages: limit, bytes: MAX_PAGE_BYTES_PER_SHARD };
-    let pages = shards.into_iter().map(async |shard| {
-        let read_point = cluster.retained().retained_read_point(shard).await?;
-        cluster.retained().read_retained_page(shard, filter, after, read_limit, read_point).await
+    let pages = cluster.retained().ranges_for(filter).into_iter().map(async |range| {
+        let read_point = cluster.retained().retained_read_point(range.shard).await?;
+        cluster.retained().read_retained_page(range, filter, after, read_limit, read_point).await
     });
-    Ok(merge_shard_pages(try_join_all(pages).await?, limit))
-}
-
-/// Merges the shards' pages of retained messages into one, in topic order. The result ends at the lowest `next` of any
-/// shard, because later topics of that shard are not known yet.
-fn merge_shard_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessagePage {
-    let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
-    let mut lost_topics: Vec<_> = pages.iter().flat_map(|page| page.lost_topics.clone()).collect();
-    let mut messages: Vec<_> = pages.into_iter().flat_map(|page| page.messages).collect();
-    if let Some(last) = &next {
-        messages.retain(|message| *message.topic <= **last);
-    }
-    messages.sort_unstable_by(|left, right| left.topic.cmp(&right.topic));
-    if messages.len() > limit {
-        messages.truncate(limit);
-        next = messages.last().map(|message| message.topic.to_string());
-    }
-    lost_topics.retain(|topic| next.as_ref().is_none_or(|last| topic <= last));
-    RetainedMessagePage { messages, lost_topics, next }
+    Ok(RetainedMessagePage::merge(try_join_all(pages).await?, limit))
 }
 
 #[cfg(test)]
@@ -206,7 +187,7 @@ mod tests {
     }
 
     fn merged_topics_and_cursor(pages: Vec<RetainedMessagePage>, limit: usize) -> (Vec<String>, Option<String>) {
-        let RetainedMessagePage { messages, next, .. } = merge_shard_pages(pages, limit);
+        let RetainedMessagePage { messages, next, .. } = RetainedMessagePage::merge(pages, limit);
         (messages.iter().map(|message| message.topic.to_string()).collect(), next)
     }
 

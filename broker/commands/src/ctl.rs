@@ -21,6 +21,7 @@ mod publish;
 mod rankings;
 mod retained;
 mod sessions;
+mod shards;
 mod shared_groups;
 mod sinks;
 mod stats;
@@ -209,6 +210,11 @@ enum CtlCommand {
         #[command(subcommand)]
         command: certificates::AuthorityCommand,
     },
+    /// List the shards, or change their number and replicas
+    Shards {
+        #[command(subcommand)]
+        command: Option<shards::ShardCommand>,
+    },
     /// Show or change the connection limits
     Limits(nodes::LimitsArgs),
     /// Reload the node's configuration without a restart
@@ -271,6 +277,7 @@ impl AdminClient<'_> {
                 | CtlCommand::Top(_)
                 | CtlCommand::Presence(_)
                 | CtlCommand::SharedGroups { .. }
+                | CtlCommand::Shards { .. }
                 | CtlCommand::Sinks { .. }
                 | CtlCommand::Bridges { .. }
                 | CtlCommand::Activity
@@ -313,6 +320,7 @@ impl AdminClient<'_> {
             CtlCommand::Ota { command } => node.run_ota(command),
             CtlCommand::Certs { command } => node.run_certs(command),
             CtlCommand::Authorities { command } => node.run_authorities(command),
+            CtlCommand::Shards { command } => node.run_shards(command.as_ref()),
             CtlCommand::Limits(change) => node.run_limits(change),
             CtlCommand::Reload => {
                 node.print(&node.request_json("POST", "reload")?, print_reload_result);

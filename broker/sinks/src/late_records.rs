@@ -121,13 +121,13 @@ impl<'a> LateRecordCheck<'a> {
     }
 
     async fn read_retained(&mut self, topic: &str) -> Result<Option<Arc<Message>>, ClusterError> {
-        let shard = self.cluster.shard_of(topic);
+        let range = self.cluster.retained().range_of(topic);
         let store = self.cluster.retained();
-        let read_point = match self.read_points.entry(shard) {
+        let read_point = match self.read_points.entry(range.shard) {
             Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(unknown) => *unknown.insert(store.retained_read_point(shard).await?),
+            Entry::Vacant(unknown) => *unknown.insert(store.retained_read_point(range.shard).await?),
         };
-        Ok(store.read_retained_page(shard, topic, None, ONE_MESSAGE_LIMIT, read_point).await?.messages.pop())
+        Ok(store.read_retained_page(range, topic, None, ONE_MESSAGE_LIMIT, read_point).await?.messages.pop())
     }
 }
 

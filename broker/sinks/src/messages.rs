@@ -123,13 +123,13 @@ pub async fn queue_retained(
     filter: &str,
     select: impl Fn(Arc<Message>) -> Option<Arc<Message>>,
 ) -> Result<(), ClusterError> {
-    for shard in cluster.all_shards() {
-        let read_point = cluster.retained().retained_read_point(shard).await?;
+    for range in cluster.retained().ranges_for(filter) {
+        let read_point = cluster.retained().retained_read_point(range.shard).await?;
         let mut after = None;
         loop {
             let page = cluster
                 .retained()
-                .read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, read_point)
+                .read_retained_page(range, filter, after.as_deref(), RETAINED_PAGE_LIMIT, read_point)
                 .await?;
             let mut queued = Vec::new();
             for message in page.messages.into_iter().filter_map(&select) {

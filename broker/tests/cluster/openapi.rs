@@ -55,6 +55,8 @@ const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("post", "/api/v1/publish"),
     ("get", "/api/v1/limits"),
     ("put", "/api/v1/limits"),
+    ("get", "/api/v1/shards"),
+    ("put", "/api/v1/shards"),
     ("get", "/api/v1/access/settings"),
     ("get", "/api/v1/users"),
     ("put", "/api/v1/users/{name}"),

@@ -55,6 +55,7 @@ fields! {
     node::GroupMessagesRequest { shard: GroupId, index: LogIndex }
     roster::RosterBatch { node: NodeId, node_epoch: NodeEpoch }
     roster::ShardPlacement { shard: GroupId }
+    shard::ShardSplit { parent: GroupId, child: GroupId }
     roster::NodeDown { node: NodeId, epoch: NodeEpoch }
     roster::NodeLeaving { node: NodeId }
     roster::NodeRemoved { node: NodeId }

@@ -103,10 +103,18 @@ impl NodeContext {
     }
 
     fn shard_summary(&self, shard: GroupId) -> Option<ShardSummary> {
-        let stored_bytes = self.groups.shard(shard)?.shard().body_bytes();
+        let replica = self.groups.shard(shard)?;
         let encode = |voters: &BTreeSet<NodeId>| VoterSet { ids: voters.iter().map(|voter| voter.0).collect() };
         let voter_sets = self.groups.get(shard)?.voter_sets().iter().map(encode).collect();
-        Some(ShardSummary { shard: shard.0, voter_sets, stored_bytes })
+        let state = replica.shard();
+        Some(ShardSummary {
+            shard: shard.0,
+            voter_sets,
+            stored_bytes: state.body_bytes(),
+            message_count: state.body_count() as u64,
+            inbox_count: state.inbox_count() as u64,
+            messages_per_second: replica.messages_per_second(),
+        })
     }
 
     /// Returns this node's status, with which it responds to a ping.

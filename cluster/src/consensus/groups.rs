@@ -398,6 +398,10 @@ impl RaftGroups {
         &self.env.bodies
     }
 
+    pub(crate) fn snapshot_dir(&self) -> PathBuf {
+        self.env.snapshot_dir.clone()
+    }
+
     pub(crate) fn damage(&self) -> &DamageTracker {
         &self.env.damage
     }

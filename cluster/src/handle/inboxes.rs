@@ -54,14 +54,17 @@ impl Inboxes {
         if !matches!(response.outcome, shard_outcome::Kind::Opened(_)) {
             return Err(ClusterError::Superseded);
         }
+        let shard = response.shard;
         let locator = InboxLocator { shard, client_id: client_id.into(), incarnation, index: response.index };
-        let reader = match self.shards.replica(shard) {
-            Some(replica) if replica.wait_until_readable(response.index).await => {
-                InboxReader::local(replica, locator, Some(self.shards.clone()))
+        if let Some(replica) = self.shards.replica(shard)
+            && replica.wait_until_readable(response.index).await
+        {
+            let reader = InboxReader::local(replica.clone(), locator.clone(), Some(self.shards.clone()));
+            if reader.is_some() || !replica.shard().has_split_off(client_id) {
+                return reader.ok_or(ClusterError::ShardMoving);
             }
-            Some(_) | None => InboxReader::remote(self.shards.clone(), locator).await,
-        };
-        reader.ok_or(ClusterError::ShardMoving)
+        }
+        InboxReader::remote(self.shards.clone(), locator).await.ok_or(ClusterError::ShardMoving)
     }
 
     /// Returns how much is queued for a session after the position `after`, or `None` unless this node leads its shard.

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_proto::message::Message;
-use rollcall_schema::ids::GroupId;
+use rollcall_schema::ids::{GroupId, Slot};
 use rollcall_schema::node::{ReadRetainedRequest, RetainedChunk};
 use rollcall_schema::shard::SetRetained;
 use rollcall_state::message::{self, from_wire, to_body};
+use rollcall_state::shard_map::ShardRange;
 use rollcall_util::clock::boottime;
+use rollcall_util::retry::wait_until;
 use tokio::time::{sleep, timeout};
 
 use super::inboxes::remaining_lifetime_ms;
@@ -16,6 +18,7 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
 use crate::node::payload_pool::PayloadPool;
 use crate::replica::retained_watermarks::RetainedWatermarks;
+use crate::replica::shard::children::ANY_APPLIED_INDEX;
 use crate::shard::{ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardRouter};
 
 /// How long a failed read of retained messages waits before it returns, so that callers can retry in a loop.
@@ -42,13 +45,14 @@ impl RetainedStore {
     /// Deliver the message to subscribers only after the response, and keep the response's ordering permit until they
     /// all have it.
     pub fn retain(&self, message: &Message, connection: u64) -> RetainFuture {
+        let shard = self.context.replica.shard_of(&message.topic);
         let retain = SetRetained {
             message: to_body(message),
             expires_in_ms: remaining_lifetime_ms(message),
             origin: None,
-            limits: self.context.config.retained_limits_per_shard(&self.context.replica.roster()),
+            limits: self.context.config.retained_limits_of(shard, &self.context.replica.roster()),
         };
-        self.shards.retain(self.context.replica.shard_of(&message.topic), retain, connection)
+        self.shards.retain(shard, retain, connection)
     }
 
     /// Returns whether a message cannot be retained now, because its shard needs a node that is low on disk space. An
@@ -67,6 +71,21 @@ impl RetainedStore {
         }
     }
 
+    /// Returns the range that has a topic. It can still be read after its shard has split.
+    pub fn range_of(&self, topic: &str) -> ShardRange {
+        let roster = self.context.replica.roster();
+        roster.shard_map().range_of(roster.shard_of(topic))
+    }
+
+    /// Returns the ranges that may have matches of a valid filter.
+    pub fn ranges_for(&self, filter: &str) -> Vec<ShardRange> {
+        if filter.contains(['+', '#']) {
+            self.context.replica.roster().shard_map().ranges().collect()
+        } else {
+            vec![self.range_of(filter)]
+        }
+    }
+
     /// Returns the current position in a shard's history of retained messages. Everything that is committed by now lies
     /// before it, and all later writes after it.
     ///
@@ -78,26 +97,31 @@ impl RetainedStore {
             if let Some(replica) = self.shards.replica(shard)
                 && replica.wait_until_readable(index).await
             {
-                return Ok(RetainedReadPoint { index, before: replica.shard().retained_mark() });
+                let state = replica.shard();
+                let end_slot = state.range().map(|range| range.end_slot);
+                return Ok(RetainedReadPoint { index, before: state.retained_mark(), end_slot });
             }
             // A request without a filter returns no messages, only the position.
             let request = ReadRetainedRequest { shard: shard.0, index: index.0, ..ReadRetainedRequest::default() };
-            Ok(RetainedReadPoint { index, before: self.read_retained_from_replicas(request).await?.mark })
+            let chunk = self.read_retained_from_replicas(request).await?;
+            Ok(RetainedReadPoint { index, before: chunk.mark, end_slot: chunk.end_slot })
         };
         timeout(self.context.config.rpc_timeout, reading).await.unwrap_or(Err(ClusterError::Timeout))
     }
 
     /// Returns `false` if the local replica shows that [`Self::read_retained_page`] would find nothing.
-    pub fn may_have_retained(&self, shard: GroupId, filter: &str, read_point: RetainedReadPoint) -> bool {
-        let replica = self.shards.replica(shard).filter(|replica| *replica.applied().borrow() >= read_point.index);
+    pub fn may_have_retained(&self, range: ShardRange, filter: &str, read_point: RetainedReadPoint) -> bool {
+        let replica =
+            self.shards.replica(range.shard).filter(|replica| *replica.applied().borrow() >= read_point.index);
         replica.is_none_or(|replica| {
             let now = replica.log_time_now();
             let page = replica.shard().find_retained(filter, None, 1, None, now);
-            !page.items.is_empty() || page.next_cursor.is_some()
+            let has_split = replica.shard().range().is_some_and(|current| current.end_slot < range.end_slot);
+            has_split || !page.items.is_empty() || page.next_cursor.is_some()
         })
     }
 
-    /// Reads a page of a shard's retained messages that match `filter` and whose topics sort after `after`. Messages
+    /// Reads a page of a range's retained messages that match `filter` and whose topics sort after `after`. Messages
     /// that were retained after `read_point` are left out.
     ///
     /// # Errors
@@ -105,13 +129,13 @@ impl RetainedStore {
     /// immediately.
     pub async fn read_retained_page(
         &self,
-        shard: GroupId,
+        range: ShardRange,
         filter: &str,
         after: Option<&str>,
         limit: ReadLimit,
         read_point: RetainedReadPoint,
     ) -> Result<RetainedMessagePage, ClusterError> {
-        let read = self.try_read_retained_page(shard, filter, after, limit, read_point);
+        let read = self.read_range(range, filter, after, limit, read_point);
         let page = timeout(self.context.config.claim_timeout, read).await.unwrap_or(Err(ClusterError::Timeout));
         if page.is_err() {
             sleep(READ_RETRY_DELAY).await;
@@ -119,7 +143,45 @@ impl RetainedStore {
         page
     }
 
-    /// Reads the page from the local replica if there is one, and otherwise from another node.
+    /// Reads a page from the range's shard, and from each child that has taken over a part of the range.
+    async fn read_range(
+        &self,
+        range: ShardRange,
+        filter: &str,
+        after: Option<&str>,
+        limit: ReadLimit,
+        mut read_point: RetainedReadPoint,
+    ) -> Result<RetainedMessagePage, ClusterError> {
+        let mut pages = Vec::new();
+        let mut shard = range.shard;
+        loop {
+            let (mut page, end_slot) = self.try_read_retained_page(shard, filter, after, limit, read_point).await?;
+            // A replica that has yet to split has more than the range.
+            page.messages.retain(|message| range.contains(&message.topic));
+            page.lost_topics.retain(|topic| range.contains(topic));
+            pages.push(page);
+            let Some(next_slot) = end_slot.filter(|end| *end < range.end_slot) else { break };
+            shard = self.wait_for_shard_at(next_slot).await;
+            read_point = if read_point.end_slot.is_none_or(|end| next_slot < end) {
+                // The child has split off after the read point, and continues its parent's marks.
+                RetainedReadPoint { index: ANY_APPLIED_INDEX, ..read_point }
+            } else {
+                Box::pin(self.retained_read_point(shard)).await?
+            };
+        }
+        Ok(RetainedMessagePage::merge(pages, limit.messages))
+    }
+
+    /// Returns the shard that begins at a slot, once the local roster has its split.
+    async fn wait_for_shard_at(&self, first_slot: u32) -> GroupId {
+        let replica = &self.context.replica;
+        let is_known = || replica.roster().shard_map().splits.iter().any(|split| split.first_slot == first_slot);
+        wait_until(READ_RETRY_DELAY, is_known).await;
+        replica.roster().shard_map().shard_of_slot(Slot(first_slot))
+    }
+
+    /// Reads the page from the local replica if there is one, and otherwise from another node. Also returns where that
+    /// replica's slots end.
     async fn try_read_retained_page(
         &self,
         shard: GroupId,
@@ -127,8 +189,8 @@ impl RetainedStore {
         after: Option<&str>,
         limit: ReadLimit,
         read_point: RetainedReadPoint,
-    ) -> Result<RetainedMessagePage, ClusterError> {
-        let RetainedReadPoint { index, before } = read_point;
+    ) -> Result<(RetainedMessagePage, Option<u32>), ClusterError> {
+        let RetainedReadPoint { index, before, .. } = read_point;
         // Older versions respond without a position.
         let before = Some(before).filter(|before| *before != 0);
         if let Some(replica) = self.shards.replica(shard)
@@ -149,7 +211,9 @@ impl RetainedStore {
             max_bytes: limit.bytes as u64,
         };
         let _permit = self.shards.acquire_fetch_permit(limit.bytes.max(ASSUMED_PAGE_BYTES)).await;
-        Ok(decode_retained_page(self.read_retained_from_replicas(request).await?, &self.shards.payloads))
+        let chunk = self.read_retained_from_replicas(request).await?;
+        let end_slot = chunk.end_slot;
+        Ok((decode_retained_page(chunk, &self.shards.payloads), end_slot))
     }
 
     /// Sends the request to the shard's replicas in turn, and returns the first response.

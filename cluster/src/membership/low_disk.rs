@@ -120,7 +120,10 @@ mod tests {
 
     fn voter_of(voter_sets: &[&[u64]]) -> PingReply {
         let voter_sets = voter_sets.iter().map(|ids| VoterSet { ids: ids.to_vec() }).collect();
-        PingReply { shards: vec![ShardSummary { shard: 1, voter_sets, stored_bytes: 0 }], ..PingReply::default() }
+        PingReply {
+            shards: vec![ShardSummary { shard: 1, voter_sets, ..ShardSummary::default() }],
+            ..PingReply::default()
+        }
     }
 
     /// Returns whether node 1 is dispensable if these are the replies of the nodes from 2 on.

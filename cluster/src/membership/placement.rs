@@ -2,8 +2,9 @@
 //!
 //! The roster leader plans which nodes hold each shard (`planner`). Each shard's leader changes its Raft membership to
 //! match (`shard_membership`). And the [`ShardManager`] of every node starts the shards that are placed on it and
-//! removes the others.
+//! removes the others. The planner also splits shards, whose `children` begin as parts of the local replicas.
 
+mod children;
 mod planner;
 mod roster_membership;
 mod shard_membership;
@@ -16,6 +17,7 @@ use openraft::errors::{Fatal, RaftError};
 use rollcall_schema::roster::ShardPlacement;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::BODY_FILES;
+use rollcall_util::clock::boottime;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -29,7 +31,8 @@ use crate::shard::cleanup::ShardCleanupTask;
 use crate::shard::handoff::HandoffTask;
 use crate::shard::{ShardReplica, ShardRouter};
 
-pub(crate) use planner::PlacementController;
+pub use planner::SplitObstacle;
+pub(crate) use planner::{PlacementController, split_obstacle};
 use rollcall_schema::ids::{GroupId, NodeId};
 use shard_membership::ShardMembership;
 
@@ -71,6 +74,7 @@ impl ShardManager {
             self.retry_at.retain(|_, until| *until > Instant::now());
             let mut has_work = !self.retry_at.is_empty();
             for placement in &placements {
+                self.maintain_replica(placement.shard());
                 if self.retry_at.contains_key(&placement.shard()) {
                     continue;
                 }
@@ -112,18 +116,43 @@ impl ShardManager {
         self.absent.insert(shard) && self.context.groups.has_files(shard)
     }
 
+    fn maintain_replica(&self, shard: GroupId) {
+        let Some(replica) = self.context.groups.shard(shard) else { return };
+        replica.set_budget(self.budget_bytes(shard));
+        replica.sample_rate(boottime());
+        children::release_children(&self.context, &replica);
+    }
+
+    /// Returns a shard's share of `inbox.max_memory`.
+    fn budget_bytes(&self, shard: GroupId) -> u64 {
+        self.context.replica.roster().shard_map().range_of(shard).share_of(self.context.config.inbox_memory_bytes)
+    }
+
     async fn start(&mut self, shard: GroupId) {
+        let parent = self.context.replica.roster().shard_map().origin_of(shard).map(|split| split.parent());
+        if let Some(parent) = parent {
+            match children::prepare_child(&self.context, parent, shard).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => {
+                    tracing::error!(shard = shard.0, %error, "failed to store new shard; will retry");
+                    return self.retry_later(shard);
+                }
+            }
+        }
         let client = self.shards.client(shard);
         let roster = &self.context.replica;
-        let budget_bytes = self.context.config.inbox_memory_bytes / u64::from(roster.roster().shard_count().max(1));
         let replica = ShardReplica::new(
             shard,
             roster.node_id(),
             client,
             self.context.groups.bodies().clone(),
-            budget_bytes,
+            self.budget_bytes(shard),
             roster.clock().clone(),
         );
+        if let Some(parent) = parent.and_then(|parent| self.context.groups.shard(parent)) {
+            replica.inherit_retained_writers(&parent);
+        }
         match self.context.groups.start_shard(replica.clone()).await {
             Ok(group) => {
                 self.spawn_leader_tasks(&group, replica);

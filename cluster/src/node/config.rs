@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rollcall_schema::ids::GroupId;
 use rollcall_schema::roster::{ConnectionLimits, NodePresenceConfig, PresenceSettings};
 use rollcall_schema::shard::{InboxLimits, RetainedLimits};
 use rollcall_state::roster::Roster;
@@ -54,6 +55,8 @@ pub struct ClusterNodeConfig {
     pub limits: ConnectionLimits,
     /// `cluster.shards`: the number of shards. It is used only when the cluster is formed.
     pub shards: u32,
+    /// Whether `cluster.shards` is `auto`.
+    pub splits_automatically: bool,
     /// `cluster.replicas`: the number of replicas of each shard. It is used only when the cluster is formed.
     pub replicas: u32,
     /// `cluster.voters`: the maximum number of voters in the roster group.
@@ -150,9 +153,9 @@ impl ClusterNodeConfig {
     ///
     /// Returns `None` below the feature level that has these limits, because older replicas would keep what newer ones
     /// reject.
-    pub(crate) fn retained_limits_per_shard(&self, roster: &Roster) -> Option<RetainedLimits> {
-        let shards = u64::from(roster.shard_count().max(1));
-        let share = |total: u64| if shards == 1 { total } else { (total + total / 8).div_ceil(shards) };
+    pub(crate) fn retained_limits_of(&self, shard: GroupId, roster: &Roster) -> Option<RetainedLimits> {
+        let range = roster.shard_map().range_of(shard);
+        let share = |total: u64| if roster.shard_count() <= 1 { total } else { range.share_of(total + total / 8) };
         let RetainedLimits { max_messages, max_bytes } = self.retained_limits;
         (roster.level() >= ORDERED_TAKEOVER)
             .then(|| RetainedLimits { max_messages: share(max_messages), max_bytes: share(max_bytes) })

@@ -50,7 +50,9 @@ enum CaptureError {
         "failed to pause the cluster for a backup: {0}; see whether every group has a leader (/api/v1/cluster), and try \
          again"
     )]
-    Pause(RaftGroupCaptureError),
+    Pause(#[from] RaftGroupCaptureError),
+    #[error("shards are splitting, or this node is far behind the others: try again")]
+    ShardsChanged,
     #[error("the backup would lack the presence history: {0}")]
     Presence(HistoryError),
 }
@@ -76,7 +78,7 @@ impl ClusterBackup {
             match capture_all_groups(context).await {
                 Ok(parts) => return Ok(ClusterBackup { context: context.clone(), parts, presence }),
                 Err(error) if attempt == MAX_PAUSE_ATTEMPTS => {
-                    return Err(BackupPauseError(CaptureError::Pause(error)));
+                    return Err(BackupPauseError(error));
                 }
                 Err(error) => tracing::debug!(%error, attempt, "failed to pause all groups for a backup"),
             }
@@ -95,13 +97,22 @@ async fn export_presence(context: &NodeContext) -> Result<Option<PresenceExport>
 }
 
 /// Pauses all groups, and resumes them once every leader has frozen its state.
-async fn capture_all_groups(context: &Arc<NodeContext>) -> Result<Vec<RaftGroupBackupStream>, RaftGroupCaptureError> {
-    let groups = GroupId::ROSTER.0..=context.replica.roster().shard_count();
+async fn capture_all_groups(context: &Arc<NodeContext>) -> Result<Vec<RaftGroupBackupStream>, CaptureError> {
+    let shard_count = context.replica.roster().shard_count();
+    let groups = GroupId::ROSTER.0..=shard_count;
     let leaders = try_join_all(groups.map(|group| LeaderConnection::connect(context, GroupId(group)))).await?;
     let started_at = Instant::now();
     let mut parts =
         try_join_all(leaders.into_iter().map(|leader| RaftGroupBackupStream::pause(context, leader))).await?;
     try_join_all(parts.iter_mut().map(RaftGroupBackupStream::resume)).await?;
+    // The captured roster must have no other shards. Each of these has a leader, so its parent has split.
+    let roster_index = parts[0].index;
+    let mut applied = context.replica.applied();
+    let is_applied =
+        timeout(context.config.rpc_timeout, applied.wait_for(|applied| *applied >= roster_index)).await.is_ok();
+    if !is_applied || context.replica.roster().shard_count() != shard_count {
+        return Err(CaptureError::ShardsChanged);
+    }
     tracing::info!(paused_for = ?started_at.elapsed(), "captured the state of all groups for a backup");
     Ok(parts)
 }

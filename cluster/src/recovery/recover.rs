@@ -9,6 +9,7 @@
 mod inspect;
 mod plan;
 mod report;
+mod splits;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -123,6 +124,9 @@ impl OfflineStorage {
     async fn apply_plan(mut self, plan: &RecoveryPlan, target: &RecoveryTarget) -> Result<(), RecoverError> {
         let me = plan.new_id(&target.node_name);
         for planned in plan.groups.iter().filter(|planned| planned.source == target.node_name) {
+            if planned.is_in_parent && self.last_log_id(planned.group).await?.is_none() {
+                self.create_child(planned.group, &plan.shard_map, me).await?;
+            }
             let leader_id = LeaderId { term: planned.new_term, node_id: me };
             self.append_committed(planned.group, leader_id, recovery_entries(plan, planned)?).await?;
         }

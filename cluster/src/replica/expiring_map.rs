@@ -11,7 +11,7 @@ use rollcall_util::clock::boottime;
 ///
 /// It has two generations, which rotate on insertion. So while there are insertions, an entry is gone after about twice
 /// the `ttl`.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ExpiringMap<K, V> {
     ttl: Duration,
     rotated_at: BootTime,
@@ -26,6 +26,10 @@ impl<K: Eq + Hash, V: Copy> ExpiringMap<K, V> {
 
     pub(crate) fn get(&self, key: &K) -> Option<V> {
         self.current.get(key).or_else(|| self.previous.get(key)).copied()
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.current.values_mut().chain(self.previous.values_mut())
     }
 
     /// Inserts a value, and returns the previous one for this key.

@@ -87,7 +87,7 @@ pub(crate) trait FrozenState: Send + Sync {
     fn write_to(&self, out: &mut dyn Write) -> io::Result<()>;
 
     /// Writes and compacts the files that its snapshot will refer to. The file lock must have been held since the state was
-    /// frozen.
+    /// frozen. `ResourceBusy` postpones the snapshot.
     fn update_files(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_schema::ids::{NodeEpoch, NodeId};
+use rollcall_schema::ids::{GroupId, NodeEpoch, NodeId};
 use rollcall_schema::node::{OrderingPermitId, RetainPredecessor};
 
 use crate::replica::expiring_map::ExpiringMap;
@@ -29,6 +29,13 @@ impl Default for RetainedWriters {
 }
 
 impl RetainedWriters {
+    /// Returns the writes that a child of this shard, `parent`, must order its own after.
+    pub(crate) fn for_child(&self, parent: GroupId) -> Self {
+        let mut last = self.last.clone();
+        last.values_mut().filter(|write| write.shard == 0).for_each(|write| write.shard = parent.0);
+        RetainedWriters { last, predecessors: BTreeMap::new() }
+    }
+
     /// Records the retained messages of a batch. `topics` has the position of each command in the batch, and its topic.
     pub(crate) fn record_batch(
         &mut self,
@@ -37,7 +44,8 @@ impl RetainedWriters {
     ) {
         let predecessors = topics.iter().filter_map(|(at, topic)| {
             let command_index = *at;
-            let position = OrderingPermitId { node: node.0, node_epoch: node_epoch.0, batch_number, command_index };
+            let position =
+                OrderingPermitId { node: node.0, node_epoch: node_epoch.0, batch_number, command_index, shard: 0 };
             let last = self.last.insert(topic.clone(), position)?;
             Some(RetainPredecessor { command_index, permit: Some(last) })
         });
@@ -63,7 +71,7 @@ mod tests {
     use super::*;
 
     fn permit_id(node: NodeId, batch_number: u64, command_index: u32) -> OrderingPermitId {
-        OrderingPermitId { node: node.0, node_epoch: 1, batch_number, command_index }
+        OrderingPermitId { node: node.0, node_epoch: 1, batch_number, command_index, shard: 0 }
     }
 
     #[test]

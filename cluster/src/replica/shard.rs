@@ -1,8 +1,10 @@
 //! The local replica of one shard. Applying an entry also completes pending proposals and wakes inbox readers.
 
 mod bodies;
+pub(crate) mod children;
 mod compaction;
 mod frozen;
+mod rate;
 mod repair;
 
 use std::collections::HashMap;
@@ -29,7 +31,9 @@ use crate::node::clock::LogClock;
 use crate::replica::progress::ReplicaProgress;
 use crate::replica::replicated::{FrozenState, ReplicatedState, SnapshotCost};
 use bodies::ReplicaBodies;
+use children::PendingChildren;
 use frozen::FrozenShard;
+use rate::StoreRate;
 
 /// How much log a packed target counts as. It takes almost none, so a restart could otherwise replay billions.
 const LOG_BYTES_PER_PACKED_TARGET: u64 = 16;
@@ -64,6 +68,9 @@ pub struct ShardReplica {
     /// The index of the last batch that was applied to `shard`. It is written under that lock.
     last_batch_index: AtomicU64,
     bodies: ReplicaBodies,
+    /// A child is added under the write lock of `shard`.
+    children: Mutex<PendingChildren>,
+    rate: Mutex<StoreRate>,
     /// How many packed targets have been applied since the last snapshot.
     packed_target_count: AtomicU64,
     /// Set when the shard has moved off this node. Nothing is applied after that.
@@ -125,6 +132,8 @@ impl ShardReplica {
             roster_clock,
             last_batch_index: AtomicU64::new(0),
             bodies: ReplicaBodies::new(storage, budget_bytes),
+            children: Mutex::default(),
+            rate: Mutex::default(),
             packed_target_count: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
@@ -184,6 +193,20 @@ impl ShardReplica {
     /// Returns whether this replica [keeps up](super::progress) with its leader.
     pub(crate) fn has_caught_up(&self) -> bool {
         !self.is_paused() && self.progress.lock().has_caught_up()
+    }
+
+    /// Updates [`Self::messages_per_second`]. What a replica applies while it catches up does not count.
+    pub(crate) fn sample_rate(&self, now: BootTime) {
+        let total = self.shard().bodies().next_id();
+        if self.has_caught_up() {
+            self.rate.lock().sample(total, now)
+        } else {
+            *self.rate.lock() = StoreRate::default()
+        }
+    }
+
+    pub(crate) fn messages_per_second(&self) -> u64 {
+        self.rate.lock().per_second
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -329,6 +352,9 @@ impl ReplicatedState for ShardReplica {
         let effects = {
             let mut shard = self.shard.write();
             self.last_batch_index.store(index.0, Ordering::Release);
+            if let Some(map) = &batch.map {
+                self.adopt_map(&mut shard, map, index);
+            }
             let effects = shard.apply(time, &batch);
             self.clock.observe(shard.time());
             self.bodies.evict(&mut shard);

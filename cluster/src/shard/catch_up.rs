@@ -48,7 +48,7 @@ impl ShardRouter {
         }
     }
 
-    fn is_placed_here(&self, shard: GroupId) -> bool {
+    pub(super) fn is_placed_here(&self, shard: GroupId) -> bool {
         let me = self.context.replica.node_id();
         let roster = self.context.replica.roster();
         roster.placement(shard).is_some_and(|placement| placement.is_on(me))

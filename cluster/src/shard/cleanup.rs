@@ -51,6 +51,7 @@ impl ShardCleanupTask {
         let mut origin = None;
         while self.leader_term.wait_for(|term| *term != 0).await.is_ok() {
             next_tick(CLEANUP_INTERVAL).await;
+            self.deliver_new_splits();
             self.end_overflowed_sessions().await;
             let used = if self.replica.shard().inbox_count() == 0 { 0..0 } else { pages.clone() };
             for _ in 0..MAX_STEPS_PER_TICK {
@@ -62,6 +63,16 @@ impl ShardCleanupTask {
             }
             origin = self.forget_origins(origin).await;
             pages = if pages.end >= PAGE_COUNT { 0..PAGES_PER_TICK } else { pages.end..pages.end + PAGES_PER_TICK };
+        }
+    }
+
+    /// Makes an idle shard carry out the splits that the roster has decided. Any batch brings it the new map.
+    fn deliver_new_splits(&self) {
+        let version = self.replica.shard().map().version();
+        let shard = self.replica.shard_id();
+        let has_new_split = self.roster.roster().shard_map().splits_since(version, shard).next().is_some();
+        if has_new_split && self.shards.has_capacity(shard) {
+            drop(self.shards.submit(shard, shard_command::Kind::Sweep(SweepExpired::default())));
         }
     }
 

@@ -1,7 +1,7 @@
 //! This node's client for one shard. It proposes commands in numbered batches, one at a time, and merges concurrent
 //! ReadIndex requests.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,10 +14,12 @@ use rollcall_state::inbox::{ShardEffects, is_client_publish};
 use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{GROUP_ACCOUNTING, ORDERED_TAKEOVER, PACKED_TARGETS, RETAINED_ORDER};
+use rollcall_state::shard_map::ShardMap;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
+use super::ShardRouter;
 use super::ordering::OrderingPermits;
 use super::queue::{ReplySlot, ShardProposal, ShardQueue};
 use super::removals::RemovalReporter;
@@ -58,6 +60,8 @@ struct RefusedCommands {
     is_late: bool,
     /// Whether the shard lacked the batch's target table.
     has_unknown_targets: bool,
+    /// Whether the shard has split since the batch was routed.
+    has_outdated_map: bool,
 }
 
 /// How long lazy commands wait for others.
@@ -65,7 +69,7 @@ const MAX_LAZY_DELAY: Duration = Duration::from_millis(200);
 
 impl ShardClient {
     /// Creates the client and spawns its background tasks.
-    pub(crate) fn open(context: Arc<NodeContext>, shard_id: GroupId) -> Arc<Self> {
+    pub(crate) fn open(context: Arc<NodeContext>, router: Weak<ShardRouter>, shard_id: GroupId) -> Arc<Self> {
         let queue = ShardQueue::new(context.config.shard_queue_capacity, context.config.shard_queue_bytes);
         let client = Arc::new(ShardClient {
             shard_id,
@@ -82,6 +86,9 @@ impl ShardClient {
         let leader_client = LeaderClient::new(context.clone(), shard_id);
         let source = ShardProposalSource {
             client: client.clone(),
+            router,
+            map: ShardMap::default(),
+            map_sent_in: None,
             lapse_count: context.leases.lapse_count(),
             packer: TargetPacker::new(PackingLimits::for_environment()),
         };
@@ -101,29 +108,9 @@ impl ShardClient {
         &self.ordering_permits
     }
 
-    /// Queues a command and returns the receiver for its response, or `None` while this node is not up. `retained_by`
-    /// is the connection that has published a retained message.
-    pub(super) fn submit(
-        &self,
-        command: ShardCommand,
-        retained_by: Option<u64>,
-        is_publish: bool,
-    ) -> Option<oneshot::Receiver<ShardResponse>> {
-        if !self.context.replica.is_up() {
-            return None;
-        }
-        let (sender, response) = oneshot::channel();
-        self.queue.push(ShardProposal::new(command, ReplySlot { sender, retained_by, is_publish }));
-        Some(response)
-    }
-
-    /// Queues a command that waits up to [`MAX_LAZY_DELAY`] for one that is not lazy. It is dropped while this node is
-    /// not up.
-    pub(super) fn submit_lazily(&self, command: ShardCommand) {
-        if self.context.replica.is_up() {
-            let reply = ReplySlot { sender: oneshot::channel().0, retained_by: None, is_publish: false };
-            self.queue.push_lazy(ShardProposal::new(command, reply));
-        }
+    /// Records a lower bound of the shard's log time.
+    pub(super) fn observe_time(&self, time: LogTime) {
+        self.clock.observe(time);
     }
 
     /// Returns an index that covers everything committed in the shard before the call.
@@ -178,11 +165,13 @@ impl BatchListener for ShardClient {
                 let Some(outcome) = outcome.kind else { continue };
                 let is_late = matches!(outcome, shard_outcome::Kind::DeadlineExceeded(_));
                 let has_unknown_targets = matches!(outcome, shard_outcome::Kind::UnknownTargets(_));
-                if is_late || has_unknown_targets {
+                let has_outdated_map = matches!(outcome, shard_outcome::Kind::OutdatedMap(_));
+                if is_late || has_unknown_targets || has_outdated_map {
                     let mut refused = self.refused.lock();
                     refused.replies.push((at, reply));
                     refused.is_late |= is_late;
                     refused.has_unknown_targets |= has_unknown_targets;
+                    refused.has_outdated_map |= has_outdated_map;
                     continue;
                 }
                 if let shard_outcome::Kind::QueueFull(_) = outcome {
@@ -196,7 +185,14 @@ impl BatchListener for ShardClient {
                     .find(|predecessor| predecessor.command_index == at as u32)
                     .and_then(|predecessor| predecessor.permit);
                 // The caller may have been cancelled.
-                let _ = reply.sender.send(ShardResponse { outcome, index, ordering_permit, predecessor, committed_at });
+                let _ = reply.sender.send(ShardResponse {
+                    outcome,
+                    shard: self.shard_id,
+                    index,
+                    ordering_permit,
+                    predecessor,
+                    committed_at,
+                });
             }
             self.ordering_permits.mark_committed(epoch, number);
         });
@@ -219,6 +215,11 @@ impl BatchListener for ShardClient {
 /// Feeds a [`ShardClient`]'s queue to its batch proposer, and drops publishes that have become obsolete.
 struct ShardProposalSource {
     client: Arc<ShardClient>,
+    router: Weak<ShardRouter>,
+    /// The map that the batches name. All of this shard's splits in it are activated.
+    map: ShardMap,
+    /// The node epoch in which a batch has carried that map.
+    map_sent_in: Option<NodeEpoch>,
     /// The node's count of lease lapses when the queue was last checked for obsolete publishes.
     lapse_count: u64,
     packer: TargetPacker,
@@ -253,6 +254,9 @@ impl ProposalSource for ShardProposalSource {
         let (mut commands, mut replies): (Vec<_>, Vec<_>) =
             proposals.into_iter().map(|proposal| (proposal.command, proposal.reply)).unzip();
         while !commands.is_empty() {
+            if !self.update_map_unless_split() {
+                return self.reroute(commands, replies, sequencer).await;
+            }
             let mut deadline_ms = 0;
             if self.needs_deadline(&commands) {
                 if !self.wait_for_route_lease(&mut commands, &mut replies, sequencer).await || commands.is_empty() {
@@ -268,6 +272,7 @@ impl ProposalSource for ShardProposalSource {
                 let roster = self.client.context.replica.roster();
                 (roster.level(), roster.time())
             };
+            let is_map_new = self.map_sent_in.replace(epoch) != Some(epoch);
             let mut batch = ShardBatch {
                 node,
                 node_epoch: epoch.0,
@@ -277,6 +282,8 @@ impl ProposalSource for ShardProposalSource {
                 orders_retained: level >= RETAINED_ORDER,
                 accounts_for_groups: level >= GROUP_ACCOUNTING,
                 packed_targets: None,
+                map_version: self.map.version(),
+                map: if is_map_new { self.map.to_wire() } else { None },
             };
             let removed =
                 if level >= PACKED_TARGETS { self.packer.pack(&mut batch, now) } else { RemovedTargets::default() };
@@ -284,12 +291,57 @@ impl ProposalSource for ShardProposalSource {
             drop(batch);
             self.client.in_flight.start(epoch, number, replies);
             self.send_batch(encoded.clone(), number, sequencer).await;
+            let has_outdated_map = self.client.refused.lock().has_outdated_map;
             (commands, replies) = self.take_refused_commands(encoded, removed);
+            if has_outdated_map && !self.wait_for_newer_map(sequencer).await {
+                return;
+            }
         }
     }
 }
 
 impl ShardProposalSource {
+    /// Takes over the roster's map. Returns false instead if that has a new split of this shard.
+    fn update_map_unless_split(&mut self) -> bool {
+        let roster = self.client.context.replica.roster();
+        let map = roster.shard_map();
+        let has_split = map.splits_since(self.map.version(), self.client.shard_id).next().is_some();
+        if !has_split && map.version() != self.map.version() {
+            self.map = map.clone();
+            self.map_sent_in = None;
+        }
+        !has_split
+    }
+
+    /// Activates this shard's new splits, and returns all commands to the queues. No batch may be in flight.
+    async fn reroute(
+        &mut self,
+        mut commands: Vec<ShardCommand>,
+        mut replies: Vec<ReplySlot>,
+        sequencer: &mut BatchSequencer,
+    ) {
+        // A child's proposer would not know that the lease has lapsed, or the epoch ended, since these were queued.
+        let has_lease = self.wait_for_route_lease(&mut commands, &mut replies, sequencer).await;
+        let is_current = has_lease && *sequencer.node_epoch.borrow() == sequencer.epoch;
+        let Some(router) = self.router.upgrade().filter(|_| is_current) else { return };
+        self.map = self.client.context.replica.roster().shard_map().clone();
+        self.map_sent_in = None;
+        router.activate_splits(self.client.shard_id, &self.map, commands.into_iter().zip(replies));
+    }
+
+    /// Waits until the local roster has a newer map than the last batch. Returns false if the node epoch ends first.
+    async fn wait_for_newer_map(&self, sequencer: &mut BatchSequencer) -> bool {
+        let replica = &self.client.context.replica;
+        let mut applied = replica.applied();
+        while replica.roster().shard_map().version() == self.map.version() {
+            tokio::select! {
+                _ = applied.changed() => {}
+                () = sequencer.wait_for_epoch_end() => return false,
+            }
+        }
+        true
+    }
+
     /// Proposes one batch, and waits until it is settled or the node epoch ends.
     async fn send_batch(&self, batch: Bytes, number: u64, sequencer: &mut BatchSequencer) {
         let client = &self.client;
@@ -364,7 +416,7 @@ impl ShardProposalSource {
 
     /// Returns the commands of `batch` that were refused and are still wanted, to be proposed again.
     fn take_refused_commands(&mut self, batch: Bytes, removed: RemovedTargets) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
-        let RefusedCommands { replies, is_late, has_unknown_targets } =
+        let RefusedCommands { replies, is_late, has_unknown_targets, .. } =
             std::mem::take(&mut *self.client.refused.lock());
         if replies.is_empty() {
             return Default::default();

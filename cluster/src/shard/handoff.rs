@@ -74,15 +74,25 @@ impl HandoffTask {
 
     /// Submits one handoff to each of its target shards.
     async fn send(&self, pending: PendingHandoff) -> Result<Vec<ShardResponseFuture>, ClusterError> {
+        // The router drops a command for a shard that the roster does not know yet, and later handoffs would overtake it.
+        let shard_count = self.shards.context.replica.roster().shard_count();
+        if pending.handoff.targets.iter().any(|targets| targets.shard > shard_count) {
+            return Err(ClusterError::ShardMoving);
+        }
         let now = self.replica.log_time_now();
         let message = self.replica.load_body(pending.body).map_err(|error| {
-            tracing::error!(%error, "failed to read message for handoff");
+            // A split may just have moved the handoff.
+            if error.kind() != std::io::ErrorKind::NotFound {
+                tracing::error!(%error, "failed to read message for handoff");
+            }
             ClusterError::MessageUnreadable
         })?;
         // Expired messages are sent too, because they have a sequence number. The target shards drop them.
         let expires_in_ms = (pending.expires_at != LogTime::NEVER).then(|| pending.expires_at.since(now));
         let mut responses = Vec::with_capacity(pending.handoff.targets.len());
-        for targets in &pending.handoff.targets {
+        // Two lists must not reach the same shard, which would take the second for a duplicate.
+        let by_shard = self.shards.context.replica.roster().shard_map().regroup(&pending.handoff.targets);
+        for targets in &by_shard {
             self.shards.wait_for_capacity(targets.shard()).await;
             let enqueue = Enqueue {
                 copy_as_of: 0,

@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn permit_blocks_other_connections_until_dropped() {
         let permits = Arc::new(OrderingPermits::default());
-        let position = OrderingPermitId { node: 1, node_epoch: 1, batch_number: 2, command_index: 0 };
+        let position = OrderingPermitId { node: 1, node_epoch: 1, batch_number: 2, command_index: 0, shard: 0 };
         let mut early = Box::pin(permits.wait_for_release(&position, Some(6)));
         assert!(early.as_mut().now_or_never().is_none(), "its batch is not committed yet");
         let permit = permits.issue((2, 0), LogIndex(9), 5);

@@ -19,6 +19,13 @@ pub(crate) struct ReplySlot {
     pub is_publish: bool,
 }
 
+impl ReplySlot {
+    /// Returns the slot of a command whose response nobody waits for.
+    pub(crate) fn unused() -> Self {
+        ReplySlot { sender: oneshot::channel().0, retained_by: None, is_publish: false }
+    }
+}
+
 /// A queued shard command with its reply channel.
 pub(crate) struct ShardProposal {
     pub command: ShardCommand,

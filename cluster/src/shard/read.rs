@@ -10,11 +10,13 @@ use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex, LogTime};
 use rollcall_state::inbox::{BodyRef, QueuedMessage, RetainedItem};
 use rollcall_state::message::{self, QueueStamp};
+use rollcall_state::shard_map::ShardMap;
 use rollcall_util::clock::boottime;
 use rollcall_util::retry::{Backoff, retry_blocking};
 
 use crate::replica::body_storage::is_damaged_body;
 use crate::replica::shard::ShardReplica;
+use crate::replica::shard::children::ANY_APPLIED_INDEX;
 use crate::transport::peers::MAX_BATCH_BYTES;
 
 /// How many times a read is attempted if spilled bodies keep being removed during it.
@@ -28,6 +30,19 @@ pub(crate) struct InboxLocator {
     pub incarnation: Epoch,
     /// The log index at which the inbox was opened. A replica must have applied it before it is read.
     pub index: LogIndex,
+}
+
+impl InboxLocator {
+    /// Points to the child that has the inbox in `map`, if there is one. Returns whether that is a change.
+    pub(super) fn follow_split(&mut self, map: &ShardMap) -> bool {
+        let shard = map.shard_of(&self.client_id);
+        let has_moved = shard > self.shard;
+        if has_moved {
+            self.shard = shard;
+            self.index = ANY_APPLIED_INDEX;
+        }
+        has_moved
+    }
 }
 
 /// A message from an inbox, ready to be sent to the client.
@@ -86,6 +101,26 @@ pub struct RetainedMessagePage {
     pub next: Option<String>,
 }
 
+impl RetainedMessagePage {
+    /// Merges the shards' pages of retained messages into one, in topic order. The result ends at the lowest `next` of any
+    /// shard, because later topics of that shard are not known yet.
+    pub fn merge(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessagePage {
+        let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
+        let mut lost_topics: Vec<_> = pages.iter().flat_map(|page| page.lost_topics.clone()).collect();
+        let mut messages: Vec<_> = pages.into_iter().flat_map(|page| page.messages).collect();
+        if let Some(last) = &next {
+            messages.retain(|message| *message.topic <= **last);
+        }
+        messages.sort_unstable_by(|left, right| left.topic.cmp(&right.topic));
+        if messages.len() > limit {
+            messages.truncate(limit);
+            next = messages.last().map(|message| message.topic.to_string());
+        }
+        lost_topics.retain(|topic| next.as_ref().is_none_or(|last| topic <= last));
+        RetainedMessagePage { messages, lost_topics, next }
+    }
+}
+
 /// The maximum number and total size of the messages that one read returns.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadLimit {
@@ -101,6 +136,8 @@ pub struct RetainedReadPoint {
     /// Only retained messages with a lower write number are read. It is 0 if the responding version does not report
     /// one.
     pub before: u64,
+    /// The end of the shard's slots at this position, if it knew of any split.
+    pub(crate) end_slot: Option<u32>,
 }
 
 impl ShardReplica {
@@ -194,7 +231,7 @@ impl ShardReplica {
 
     /// Returns the retained messages that match `filter` and whose topics sort after `after`, within `limit` but at
     /// least one. With `before`, later writes are left out. So are messages that no replica can read, which would
-    /// otherwise hold up all later topics for ever.
+    /// otherwise hold up all later topics for ever. Also returns where the shard's slots end, if it knows of any split.
     ///
     /// # Errors
     /// If a message cannot be read from its file.
@@ -204,10 +241,13 @@ impl ShardReplica {
         after: Option<&str>,
         limit: ReadLimit,
         before: Option<u64>,
-    ) -> io::Result<RetainedMessagePage> {
+    ) -> io::Result<(RetainedMessagePage, Option<u32>)> {
         retry_if_body_removed(|| {
             let clock = &ClockReading::take(self);
-            let page = self.shard().find_retained(filter, after, limit.messages, before, clock.log);
+            let shard = self.shard();
+            let page = shard.find_retained(filter, after, limit.messages, before, clock.log);
+            let end_slot = shard.range().map(|range| range.end_slot);
+            drop(shard);
             let mut messages = Vec::new();
             let mut lost_topics = Vec::new();
             let mut bytes = 0;
@@ -222,10 +262,16 @@ impl ShardReplica {
                 bytes += message.memory_bytes();
                 messages.push(message);
                 if bytes >= limit.bytes.min(MAX_BATCH_BYTES) {
-                    return Ok(RetainedMessagePage { messages, lost_topics, next: Some(topic.to_string()) });
+                    return Ok((
+                        RetainedMessagePage { messages, lost_topics, next: Some(topic.to_string()) },
+                        end_slot,
+                    ));
                 }
             }
-            Ok(RetainedMessagePage { messages, lost_topics, next: page.next_cursor.map(|topic| topic.to_string()) })
+            Ok((
+                RetainedMessagePage { messages, lost_topics, next: page.next_cursor.map(|topic| topic.to_string()) },
+                end_slot,
+            ))
         })
     }
 

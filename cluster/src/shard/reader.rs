@@ -19,12 +19,12 @@ use crate::replica::shard::{InboxWatch, ShardReplica};
 const MAX_READ_BYTES: usize = 1 << 20;
 
 /// A connection's cursor in its session's inbox. It returns each message once, in order, and follows the shard when it
-/// moves.
+/// moves or splits.
 pub struct InboxReader {
     locator: InboxLocator,
     state: InboxState,
     source: InboxSource,
-    /// Used to switch to a remote replica when the shard moves off this node, or the local one is paused.
+    /// Used to switch replicas when the shard splits or moves off this node, or the local one is paused.
     failover: Option<Arc<ShardRouter>>,
     /// The position of the last message that was read.
     position: u64,
@@ -44,7 +44,7 @@ enum ReadEnd {
     Complete,
     /// The next read must follow without a wait.
     Truncated,
-    /// The node has too little memory for the next message.
+    /// The node has too little memory for the next message, or the inbox is in a shard that is still starting.
     HeldBack,
 }
 
@@ -112,26 +112,52 @@ impl InboxReader {
 
     pub(super) fn read_within(&mut self, limit: ReadLimit) -> io::Result<Vec<InboxMessage>> {
         if let InboxSource::Local { replica, .. } = &self.source
-            && (replica.is_closed() || replica.is_paused())
+            && (replica.is_closed() || replica.is_paused() || replica.shard().has_split_off(&self.locator.client_id))
         {
-            let Some(shards) = self.failover.take() else {
-                return Err(io::Error::other("the shard has moved off this node, or its replica is paused"));
+            let Some(source) = self.next_source(replica.clone())? else {
+                self.last_read = ReadEnd::HeldBack;
+                return Ok(Vec::new());
             };
-            // The delivery state is known already, so ignore the one that the stream sends.
-            let (opened, _) = oneshot::channel();
-            self.source = InboxSource::Remote(RemoteInbox::spawn(shards, self.locator.clone(), self.position, opened));
+            self.source = source;
         }
         let (messages, is_truncated) = match &mut self.source {
             InboxSource::Local { replica, .. } => {
                 replica.read_inbox(&self.locator.client_id, self.locator.incarnation, self.position, limit)?
             }
-            InboxSource::Remote(remote) => remote.take(limit),
+            InboxSource::Remote(remote) => {
+                self.locator.shard = remote.shard();
+                remote.take(limit)
+            }
         };
         self.last_read = if is_truncated { ReadEnd::Truncated } else { ReadEnd::Complete };
         if let Some(last) = messages.last() {
             self.position = last.position;
         }
         Ok(messages)
+    }
+
+    /// Returns what replaces a local replica that can no longer be read, or `None` if its child is about to start here.
+    fn next_source(&mut self, former: Arc<ShardReplica>) -> io::Result<Option<InboxSource>> {
+        let Some(shards) = self.failover.clone() else {
+            return Err(io::Error::other("the inbox has left this replica, or the replica is paused"));
+        };
+        if !former.is_closed() && !former.is_paused() {
+            self.locator.follow_split(shards.context.replica.roster().shard_map());
+            let child = self.locator.shard;
+            if child == former.shard_id() || shards.groups().shard(child).is_none() && shards.is_placed_here(child) {
+                return Ok(None);
+            }
+            if let Some(replica) = shards.replica(child) {
+                // Subscribe first, so that the next split is not missed.
+                let filled = replica.watch_inbox(&self.locator.client_id);
+                if replica.shard().inbox(&self.locator.client_id).is_some() && !replica.is_closed() {
+                    return Ok(Some(InboxSource::Local { replica, filled }));
+                }
+            }
+        }
+        // The delivery state is known already, so ignore the one that the stream sends.
+        let (opened, _) = oneshot::channel();
+        Ok(Some(InboxSource::Remote(RemoteInbox::spawn(shards, self.locator.clone(), self.position, opened))))
     }
 
     /// Continues after `position`, because the remote reader has the messages up to it.

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::GroupId;
 use rollcall_schema::node as wire;
 use rollcall_state::message::{self, QueueStamp};
 use rollcall_util::clock::boottime;
@@ -51,6 +52,8 @@ struct ReceiveBuffer {
 
 #[derive(Default)]
 struct ReceiveState {
+    /// The shard that has the inbox.
+    shard: GroupId,
     /// The messages that the reader has not taken yet.
     messages: VecDeque<InboxMessage>,
     content_bytes: usize,
@@ -69,6 +72,7 @@ impl RemoteInbox {
         opened: oneshot::Sender<InboxState>,
     ) -> Self {
         let buffer = Arc::new(ReceiveBuffer::default());
+        buffer.state.lock().shard = locator.shard;
         let task = RemoteInboxTask { shards, locator, buffer: buffer.clone(), after, opened: Some(opened) };
         RemoteInbox { buffer, task: spawn_boxed(task.run()).abort_handle(), window: 1 }
     }
@@ -87,6 +91,10 @@ impl RemoteInbox {
         }
         self.buffer.read.notify_one();
         (taken, state.paused_before_bytes.is_some() && state.demand.is_none())
+    }
+
+    pub(super) fn shard(&self) -> GroupId {
+        self.buffer.state.lock().shard
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -140,6 +148,9 @@ impl RemoteInboxTask {
                     tracing::debug!(%error, client_id = %self.locator.client_id, "failed to stream inbox from replica");
                     failures += 1;
                     sleep(RECONNECT_DELAY).await;
+                    if self.locator.follow_split(shards.context.replica.roster().shard_map()) {
+                        self.buffer.state.lock().shard = self.locator.shard;
+                    }
                 }
             }
         }

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use rollcall_schema::ids::LogIndex;
+use rollcall_schema::ids::{GroupId, LogIndex};
 use rollcall_schema::node::OrderingPermitId;
 use rollcall_schema::shard::shard_outcome;
 use tokio::sync::oneshot;
@@ -17,6 +17,8 @@ use crate::consensus::error::ClusterError;
 #[derive(Debug)]
 pub struct ShardResponse {
     pub outcome: shard_outcome::Kind,
+    /// The shard that has applied the command.
+    pub shard: GroupId,
     /// The index of the command's entry in the shard's log.
     pub index: LogIndex,
     /// Set for a retained message. While it is held, later retained messages on the topic wait.

@@ -152,7 +152,7 @@ pub(crate) async fn serve_retained(
     let bytes = if request.max_bytes == 0 { usize::MAX } else { request.max_bytes as usize };
     let limit = ReadLimit { messages: request.limit as usize, bytes };
     let page = replica.read_retained(&request.filter, after, limit, before);
-    let page = page.map_err(|error| data_loss(&error))?;
+    let (page, end_slot) = page.map_err(|error| data_loss(&error))?;
     let now = boottime();
     let messages = page.messages.iter().map(|message| wire::WireRetainedMessage {
         message: Some(message::to_wire(message)),
@@ -162,6 +162,7 @@ pub(crate) async fn serve_retained(
         messages: messages.collect(),
         next_cursor: page.next,
         mark,
+        end_slot,
         lost_topics: page.lost_topics,
     })
 }

@@ -134,7 +134,7 @@ impl SharedGroupDispatchers {
 enum StopReason {
     #[error("the shard's leader has changed")]
     LeaderChanged,
-    #[error("the queue has ended or has another strategy")]
+    #[error("the queue has ended, has moved or has another strategy")]
     QueueChanged,
     #[error("the queue has no members and no messages")]
     Unused,
@@ -167,7 +167,9 @@ struct SharedGroupDispatcher {
 impl SharedGroupDispatcher {
     async fn run(mut self, new_streams: mpsc::Receiver<NodeStream>, leader_term: watch::Receiver<u64>) {
         match self.serve(new_streams, leader_term).await {
-            Err(reason @ StopReason::Read(_)) => tracing::error!(%reason, "stopped dispatching; will retry"),
+            Err(reason @ StopReason::Read(_)) if !self.source.has_moved() => {
+                tracing::error!(%reason, "stopped dispatching; will retry")
+            }
             Err(reason) => tracing::debug!(%reason, "stopped dispatching"),
         }
         // The command goes to whichever node leads now, and saves the members some duplicates.
@@ -309,13 +311,16 @@ impl SharedGroupDispatcher {
 
     /// Passes the group's current settings to the scheduler and the nodes.
     fn refresh_group(&mut self) -> Result<(), StopReason> {
+        if self.source.has_moved() {
+            return Err(StopReason::QueueChanged);
+        }
         let context = &self.dispatchers.context;
         let roster = context.replica.roster();
         let group = roster.shared_group(&self.queue.subscription);
         let queue = group.and_then(SharedGroup::queue).filter(|queue| queue.incarnation == self.queue.incarnation);
         let (group, queue) = group.zip(queue).ok_or(StopReason::QueueChanged)?;
         let settings = context.config.shared.settings_of(Some(queue));
-        if settings.strategy != self.source.strategy {
+        if settings.strategy != self.source.strategy || queue.shard != self.queue.shard {
             return Err(StopReason::QueueChanged);
         }
         if self.awaits_members {

@@ -28,6 +28,9 @@ pub(crate) async fn serve_group_depths(
         return Err(replica_unavailable());
     }
     let depths = request.inbox_ids.iter().map(|inbox_id| read_depth(replica, inbox_id)).collect::<Option<_>>();
+    if request.inbox_ids.iter().any(|inbox_id| replica.shard().has_split_off(inbox_id)) {
+        return Err(replica_unavailable());
+    }
     Ok(GroupDepthsReply { depths: depths.ok_or_else(|| Status::data_loss("failed to read the oldest message"))? })
 }
 
@@ -80,7 +83,7 @@ pub(crate) async fn serve_group_messages(
         after = stored.position;
         page.messages.push(stored);
     }
-    Ok(page)
+    if replica.shard().has_split_off(&request.inbox_id) { Err(replica_unavailable()) } else { Ok(page) }
 }
 
 fn read_next(replica: &ShardReplica, inbox_id: &str, after: u64) -> io::Result<Option<StoredGroupMessage>> {

@@ -112,9 +112,14 @@ impl SharedGroupLink {
     }
 
     async fn stay_connected(&self) {
-        let mut leader_client = LeaderClient::new(self.links.context.clone(), self.members.queue.shard);
+        let mut shard = self.shard();
+        let mut leader_client = LeaderClient::new(self.links.context.clone(), shard);
         let mut backoff = RECONNECT_BACKOFF;
         loop {
+            if shard != self.shard() {
+                shard = self.shard();
+                leader_client = LeaderClient::new(self.links.context.clone(), shard);
+            }
             let started_at = Instant::now();
             if let Err(status) = self.exchange(&mut leader_client).await {
                 tracing::debug!(%status, "failed to connect to the group's dispatcher");
@@ -147,12 +152,14 @@ impl SharedGroupLink {
         Ok(())
     }
 
+    /// Returns the queue's shard, which a split can change.
+    fn shard(&self) -> GroupId {
+        self.links.context.replica.shard_of(&self.members.queue.subscription)
+    }
+
     fn connect_permits(&self) -> Arc<Semaphore> {
         let mut by_shard = self.links.connect_permits.lock();
-        by_shard
-            .entry(self.members.queue.shard)
-            .or_insert_with(|| Semaphore::new(MAX_CONNECTING_PER_SHARD).into())
-            .clone()
+        by_shard.entry(self.shard()).or_insert_with(|| Semaphore::new(MAX_CONNECTING_PER_SHARD).into()).clone()
     }
 
     async fn open_stream(
@@ -190,7 +197,7 @@ impl SharedGroupLink {
 
     /// Waits until the local replica names another leader. That is faster than the keep-alive of a silent connection.
     async fn wait_for_other_leader(&self, leader: NodeId) {
-        let local_leader = || self.links.context.groups.get(self.members.queue.shard)?.leader();
+        let local_leader = || self.links.context.groups.get(self.shard())?.leader();
         // A replica that is cut off or moving away may be wrong for good, so only a change of its opinion counts.
         let before = local_leader();
         while local_leader().is_none_or(|current| current == leader || Some(current) == before) {

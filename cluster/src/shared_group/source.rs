@@ -34,6 +34,11 @@ pub(super) struct ReplicaQueueSource {
 }
 
 impl ReplicaQueueSource {
+    /// Returns whether a split has moved the queue out of this replica.
+    pub fn has_moved(&self) -> bool {
+        self.replica.shard().has_split_off(&self.inbox_id)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.replica.shard().inbox(&self.inbox_id).is_none_or(|inbox| inbox.is_empty())
     }
@@ -50,7 +55,13 @@ impl ReplicaQueueSource {
 
     fn read(&self, positions: &RangeInclusive<u64>) -> io::Result<Option<QueueItem<StoredMessage>>> {
         let queued = self.replica.shard().first_message_in(&self.inbox_id, positions);
-        let Some((queued, note)) = queued else { return Ok(None) };
+        let Some((queued, note)) = queued else {
+            return if self.has_moved() {
+                Err(io::Error::other("the queue has moved to another shard"))
+            } else {
+                Ok(None)
+            };
+        };
         let body = self.replica.load_body(queued.body.ok_or(io::ErrorKind::InvalidData)?)?;
         Ok(Some(QueueItem {
             position: queued.position,
@@ -85,7 +96,9 @@ impl QueueSource for ReplicaQueueSource {
     }
 
     fn contains(&self, position: u64) -> bool {
-        self.replica.shard().inbox(&self.inbox_id).is_some_and(|inbox| inbox.contains(position))
+        let is_here = self.replica.shard().inbox(&self.inbox_id).is_some_and(|inbox| inbox.contains(position));
+        // A message that counts as gone may be reported as completed, which would remove it from the child.
+        is_here || self.has_moved()
     }
 
     fn requirements(&self, message: &StoredMessage) -> MessageRequirements {

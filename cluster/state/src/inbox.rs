@@ -35,6 +35,7 @@ mod retained;
 mod retained_order;
 mod session;
 mod snapshot;
+mod split;
 mod target_tables;
 #[cfg(test)]
 mod tests;
@@ -45,7 +46,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rollcall_schema::shard::{
-    DeadlineExceeded, Handoff, ProposerRecord, ShardBatch, ShardCommand, UnknownTargets, shard_command, shard_outcome,
+    DeadlineExceeded, Handoff, OutdatedMap, ProposerRecord, ShardBatch, ShardCommand, UnknownTargets, shard_command,
+    shard_outcome,
 };
 
 pub use bodies::{BodyRef, BodyStore, BodyTotals};
@@ -56,6 +58,7 @@ pub use queue::{Inbox, InboxEntry, MAX_INBOX_PACKET_ID, packet_id};
 pub use read::{PendingHandoff, QueuedMessage};
 pub use reshard::Resharded;
 pub use retained::{RetainedItem, RetainedPage};
+pub use split::ChildShard;
 pub use target_tables::target_lists_mut;
 
 use effects::{done, stale, wrap_outcome};
@@ -66,6 +69,7 @@ use target_tables::TargetTables;
 use topics::RetainedTopics;
 
 use crate::page_map::PageMap;
+use crate::shard_map::ShardMap;
 use crate::sorted_map::SortedMap;
 
 /// One replica's state of a shard: inboxes, retained messages and pending handoffs.
@@ -73,6 +77,8 @@ use crate::sorted_map::SortedMap;
 pub struct Shard {
     /// The id of its Raft group, starting at 1.
     group_id: GroupId,
+    /// The newest map that a batch has brought.
+    map: ShardMap,
     /// The log time of the last applied entry.
     time: LogTime,
     /// By node id: the node's current epoch, and the number and outcomes of its last batch, by which retries are
@@ -101,6 +107,7 @@ impl Shard {
     pub fn new(group_id: GroupId) -> Self {
         Shard {
             group_id,
+            map: ShardMap::default(),
             time: LogTime::NEVER,
             proposers: BTreeMap::new(),
             target_tables: TargetTables::default(),
@@ -122,6 +129,9 @@ impl Shard {
     /// A batch from an older epoch of its node is stale. A retry of the node's last batch changes nothing and returns
     /// the same outcomes, and an even older batch returns none.
     pub fn apply(&mut self, time: LogTime, batch: &ShardBatch) -> ShardEffects {
+        if let Some(map) = &batch.map {
+            self.adopt_map(map);
+        }
         self.time = self.time.max(time);
         let mut effects = ShardEffects::default();
         let fresh = || ProposerRecord { id: batch.node, epoch: batch.node_epoch, ..ProposerRecord::default() };
@@ -142,6 +152,8 @@ impl Shard {
         }
         effects.outcomes.reserve_exact(batch.commands.len());
         let is_late = batch.deadline_ms != 0 && self.time > LogTime(batch.deadline_ms);
+        // This follows the check for a retry: a batch that was applied before a split must not be routed again.
+        let is_misrouted = self.map.splits_since(batch.map_version, self.group_id).next().is_some();
         self.accounts_for_groups = batch.accounts_for_groups;
         if batch.orders_retained {
             self.retained_order.rotate_if_due(self.time);
@@ -151,6 +163,8 @@ impl Shard {
         for command in unpacked.as_deref().unwrap_or(&batch.commands) {
             let kind = if is_late && is_client_publish(command) {
                 shard_outcome::Kind::DeadlineExceeded(DeadlineExceeded {})
+            } else if is_misrouted {
+                shard_outcome::Kind::OutdatedMap(OutdatedMap {})
             } else if unpacked.is_none() {
                 // All commands are refused, so that they keep their order when they are proposed again.
                 shard_outcome::Kind::UnknownTargets(UnknownTargets {})

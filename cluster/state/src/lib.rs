@@ -3,6 +3,7 @@
 //! - [`roster`] is replicated to every node. It holds nodes, sessions, subscriptions, wills, shard placements and the
 //!   registry.
 //! - [`inbox`] has the state of a shard: retained messages and the inboxes of persistent sessions.
+//! - [`shard_map`] says which shard has a key, and plans splits.
 //! - [`routes`], [`targets`] and [`delivery_options`] derive from the roster where a publish goes.
 //! - [`shared_group`] has the queues of shared subscriptions, and decides which member gets each message.
 //! - [`group_query`] selects registered clients by their attributes.
@@ -19,6 +20,7 @@ pub mod message;
 pub mod page_map;
 pub mod roster;
 pub mod routes;
+pub mod shard_map;
 pub mod shared_group;
 pub mod snapshot_records;
 pub mod sorted_map;

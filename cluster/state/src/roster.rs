@@ -33,6 +33,7 @@ mod session;
 mod shared_groups;
 mod snapshot;
 mod sorted_list;
+mod splits;
 mod subscription;
 mod subscription_map;
 mod suspended_queues;
@@ -48,23 +49,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rollcall_schema::roster::{
     ConnectionLimits, DeadlineExceeded, InitCluster, NodeRecord, NodeState, OrphanedSessions, RosterBatch,
-    RosterCommand, ShardPlacement, Stale, roster_command, roster_outcome,
+    RosterCommand, ShardFounders, ShardPlacement, Stale, roster_command, roster_outcome,
 };
 
 pub use effects::{LostConnection, QueueChange, RegistryChange, RosterEffects, RouteChange};
 pub use internal::INTERNAL_USERNAME;
 pub use list::{SessionFilter, SessionPage};
 pub use peer::PeerInfo;
-pub use placement::{SLOT_COUNT, slot_of};
 pub use plan::{plan_placements, plan_placements_in_zones};
 pub use session::{NEVER_EXPIRES, OVERFLOW_DISCONNECT_DETAIL, ReplacedConnection, RosterSession, SessionOwner};
 pub use sorted_list::{SessionOrder, SortKey, SortedPage};
+pub use splits::AUTOMATIC_SHARD_COUNT;
 pub use subscription::is_events_filter;
 pub use subscription_map::{SubscriptionMap, subscription_cost_bytes};
 pub use will::PendingWill;
 pub use zones::NodeZones;
 
 pub use crate::page_map::PageMap;
+pub use crate::shard_map::{SLOT_COUNT, slot_of};
 use effects::{ProposingNode, conflict, done, stale, unknown_command, wrap_outcome};
 use index::{ClientSessionCounts, DeviceSessions};
 use internal::InternalConnections;
@@ -73,6 +75,7 @@ use rollcall_schema::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
 use shared_groups::SharedGroupIndex;
 use will::WillStore;
 
+use crate::shard_map::ShardMap;
 use crate::sorted_map::SortedMap;
 
 /// One node's copy of the roster. The large collections are copy-on-write, so it is cheap to clone for a snapshot or a
@@ -108,6 +111,12 @@ pub struct Roster {
     wills: WillStore,
     /// The placement of shard `n` is at index `n - 1`.
     placements: Vec<ShardPlacement>,
+    shard_map: ShardMap,
+    founders: Vec<ShardFounders>,
+    /// The number of shards that an operator has asked for, or [`AUTOMATIC_SHARD_COUNT`].
+    requested_shard_count: Option<u32>,
+    /// The highest number of nodes for which the shards have been fair.
+    balanced_nodes: u32,
     /// The number of replicas that each shard should have.
     replicas: u32,
     /// Nodes that were removed from the cluster and can never come up again.
@@ -224,6 +233,9 @@ impl Roster {
             Some(Kind::RevokeWills(revoke)) => self.revoke_wills(revoke),
             Some(Kind::DropWills(drop_wills)) => self.drop_wills(drop_wills),
             Some(Kind::PlaceShards(place_shards)) => self.place_shards(place_shards, effects),
+            Some(Kind::SplitShard(split)) => self.split_shard(split, effects),
+            Some(Kind::RecordShardBalance(record)) => self.record_shard_balance(record),
+            Some(Kind::ResizeShards(resize)) => self.resize_shards(resize),
             Some(Kind::SetLimits(limits)) => {
                 self.limits = *limits;
                 done()

@@ -125,6 +125,8 @@ pub struct RouteTable {
     /// The number of changes so far.
     version: u64,
     removed_filter_count: u64,
+    /// The version at the last [`Self::invalidate_matches`].
+    min_match_version: u64,
 }
 
 /// Identifies the filters that match a topic, and their state. Equal ids and versions mean equal subscribers.
@@ -141,7 +143,13 @@ pub type FilterIds = SmallVec<[u64; 4]>;
 
 impl RouteTable {
     pub fn new(this_node: NodeId) -> Self {
-        RouteTable { this_node, trie: TopicTrie::new(), version: 0, removed_filter_count: 0 }
+        RouteTable { this_node, trie: TopicTrie::new(), version: 0, removed_filter_count: 0, min_match_version: 0 }
+    }
+
+    /// Raises the version of all matches, because the inboxes of their subscribers may be in other shards now.
+    pub fn invalidate_matches(&mut self) {
+        self.version += 1;
+        self.min_match_version = self.version;
     }
 
     /// Removes all routes. Their ids are not used again.
@@ -153,7 +161,7 @@ impl RouteTable {
     /// Returns which filters match the topic, without reading their subscribers.
     pub fn matched_filters(&self, topic: &str) -> MatchedFilters {
         let mut ids = FilterIds::new();
-        let mut version = 0;
+        let mut version = self.min_match_version;
         let deciding_levels = self.trie.visit_matches(topic, |route| {
             ids.push(route.id);
             version = version.max(route.version);

@@ -34,7 +34,7 @@ pub(super) fn collect_membership_warnings(
     warnings.extend(slow_disk_warnings(cluster));
     warnings.extend(zone_loss_majority_warnings(cluster, roster));
     warnings.extend(missing_peers_warnings(cluster));
-    warnings.extend(too_few_shards_warning(roster));
+    warnings.extend(too_few_shards_warning(cluster, roster));
     warnings
 }
 
@@ -121,15 +121,15 @@ fn missing_peers_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarn
     })
 }
 
-/// Returns a warning if the cluster has more nodes than its shards have replicas.
-fn too_few_shards_warning(roster: &Roster) -> Option<ClusterWarning> {
+/// Returns a warning if nodes have no replica, and no split will change that.
+fn too_few_shards_warning(cluster: &Cluster, roster: &Roster) -> Option<ClusterWarning> {
     let nodes = roster.nodes().filter(|node| !node.leaving).count() as u32;
-    let shards = roster.shard_count();
+    let shards = roster.target_shard_count(cluster.config().splits_automatically);
     let replicas = roster.replicas_per_shard();
     let without_shard = nodes.checked_sub(shards * replicas).filter(|count| *count > 0)?;
     let text = format!(
         "{without_shard} of {nodes} nodes can hold no shard (shards: {shards}, replicas: {replicas}). They serve clients, but \
-         add no room for stored messages. To change that, restore a backup with --shards"
+         add no room for stored messages. To change that, run `rollcall ctl shards set --count auto`"
     );
     Some(ClusterWarning::new(WarningKind::TooFewShards, text))
 }

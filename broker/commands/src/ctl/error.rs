@@ -73,6 +73,8 @@ pub enum ArgumentError {
     InvalidUrl,
     #[error("a whole number, or none")]
     InvalidLimit,
+    #[error("a whole number, or auto")]
+    InvalidShardCount,
     #[error("write a name, then =, then its value")]
     InvalidPair,
     #[error("a time such as '2026-12-25 14:00', 2026-12-25, 14:00, 'yesterday 14:00', or 2h for two hours ago")]

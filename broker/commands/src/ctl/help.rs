@@ -11,7 +11,10 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Messages", &["publish", "messages", "retained", "shared-groups"]),
     ("Access", &["access", "users", "policies", "block-rules", "clients", "certs", "authorities"]),
     ("Integrations", &["sinks", "bridges", "products", "devices", "ota", "openapi"]),
-    ("Cluster", &["nodes", "node", "drain", "rebalance", "limits", "reload", "upgrade", "wait", "change", "audit"]),
+    (
+        "Cluster",
+        &["nodes", "node", "drain", "rebalance", "shards", "limits", "reload", "upgrade", "wait", "change", "audit"],
+    ),
 ];
 const NAME_COLUMN_WIDTH: usize = 15;
 

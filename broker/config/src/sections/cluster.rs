@@ -31,12 +31,12 @@ config_section! {
         /// Allows a non-loopback `rpc_bind` without TLS. Anyone who reaches the port can then act as a node.
         #[config(ValueType::Bool, default = "false")]
         pub plaintext: bool,
-        /// The number of Raft groups that store inboxes and retained messages. With `auto`, it is the fewest that give each
-        /// of the `peers` an equal share. Fixed when the cluster is formed, so set it if you plan to grow beyond `replicas`.
+        /// The number of Raft groups that store inboxes and retained messages. With `auto`, shards split when the cluster
+        /// grows, until each node has a fair share. Once the cluster is formed, change it with `rollcall ctl shards set`.
         #[config(ValueType::AutoInteger { min: 1, max: MAX_SHARDS as u64 }, default = "auto")]
         pub shards: Option<u32>,
-        /// The odd number of nodes that store each shard, or all nodes if there are fewer. Fixed when the cluster is
-        /// formed.
+        /// The odd number of nodes that store each shard, or all nodes if there are fewer. Once the cluster is formed,
+        /// change it with `rollcall ctl shards set`.
         #[config(integer(1, 7), default = "3")]
         pub replicas: u32,
         /// The odd maximum of voters in the roster's Raft group. Joining nodes become voters up to it, keeping the

@@ -142,8 +142,8 @@ impl DeliveryState {
         let topic = &delivery.message.topic;
         let is_copy = delivery.retain && delivery.message.retained_index == 0 && !delivery.dup;
         let page = self.inbox.as_ref().and_then(|inbox| inbox.retained_read_point).filter(|_| is_copy);
-        page.is_some_and(|(shard, index)| {
-            shard == cluster.shard_of(topic) && cluster.retained().watermarks().has_newer_than(topic, index.0)
+        page.is_some_and(|(range, index)| {
+            range.contains(topic) && cluster.retained().watermarks().has_newer_than(topic, index.0)
         })
     }
 
@@ -306,7 +306,7 @@ impl DeliveryState {
         let page = match page {
             Ok(page) => page,
             Err(error) => {
-                tracing::debug!(%error, shard = scan.shard.0, "failed to read retained messages, retrying");
+                tracing::debug!(%error, shard = scan.range.shard.0, "failed to read retained messages, retrying");
                 self.retained.release_input();
                 return self.retained.on_page_delivered();
             }
@@ -317,7 +317,7 @@ impl DeliveryState {
         self.retained.use_allowance(page.messages.len());
         let read_point = scan.read_point;
         if let Some(inbox) = &mut self.inbox {
-            inbox.retained_read_point = read_point.map(|read_point| (scan.shard, read_point.index));
+            inbox.retained_read_point = read_point.map(|read_point| (scan.range, read_point.index));
         }
         let (mut deliveries, rest) = scan.into_deliveries(page, client.listener.cluster.retained().watermarks());
         // Drop denied messages now, so that they take no space in the inbox.

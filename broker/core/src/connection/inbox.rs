@@ -7,6 +7,7 @@ use rollcall_cluster::{InboxMessage, InboxReader, MemoryBudget};
 use rollcall_proto::packet::PacketId;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
 use rollcall_schema::shard::{Acknowledge, InboxLimits};
+use rollcall_state::shard_map::ShardRange;
 use tokio::task::coop::consume_budget;
 
 use super::inbox_progress::InboxProgress;
@@ -22,8 +23,8 @@ pub(super) struct InboxCursor {
     awaiting_packet_id: Vec<InboxMessage>,
     /// Whether the last read filled its batch, so that more messages may be available.
     has_more: bool,
-    /// The shard and log index at which the last page of retained messages for this inbox was read.
-    pub retained_read_point: Option<(GroupId, LogIndex)>,
+    /// The range and log index at which the last page of retained messages for this inbox was read.
+    pub retained_read_point: Option<(ShardRange, LogIndex)>,
 }
 
 impl InboxCursor {

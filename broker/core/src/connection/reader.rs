@@ -76,7 +76,7 @@ impl RetainedReader {
                     return Some(deliveries);
                 }
                 Err(error) => {
-                    tracing::debug!(%error, shard = scan.shard.0, "failed to read retained messages, retrying");
+                    tracing::debug!(%error, shard = scan.range.shard.0, "failed to read retained messages, retrying");
                     self.scans.push(scan);
                 }
             }

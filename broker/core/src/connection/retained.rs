@@ -13,6 +13,7 @@ use rollcall_proto::message::{Delivery, SubscriptionIds};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
 use rollcall_proto::topic::TopicFilter;
 use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_state::shard_map::ShardRange;
 use tokio::time::sleep;
 
 use super::lazy_queue::LazyQueue;
@@ -34,7 +35,7 @@ pub(super) struct RetainedScan {
     pub filter: ByteString,
     pub qos: QoS,
     pub subscription_id: Option<u32>,
-    pub shard: GroupId,
+    pub range: ShardRange,
     /// The shard's position at the SUBACK, or at the first page if the shard did not respond then. Messages retained
     /// after it reach the subscriber as live messages.
     pub read_point: Option<RetainedReadPoint>,
@@ -57,17 +58,17 @@ pub(super) async fn plan_retained_scans(
     requests: Vec<Vec<(NewSubscription, bool)>>,
 ) -> Vec<Vec<RetainedScan>> {
     let mut planned: Vec<_> = requests.into_iter().map(|subscriptions| list_scans(cluster, subscriptions)).collect();
-    let shards: BTreeSet<GroupId> = planned.iter().flatten().map(|scan| scan.shard).collect();
+    let shards: BTreeSet<GroupId> = planned.iter().flatten().map(|scan| scan.range.shard).collect();
     let read_points = join_all(
         shards.into_iter().map(async |shard| (shard, cluster.retained().retained_read_point(shard).await.ok())),
     )
     .await;
     let read_points: BTreeMap<GroupId, Option<RetainedReadPoint>> = read_points.into_iter().collect();
     for scans in &mut planned {
-        scans.iter_mut().for_each(|scan| scan.read_point = read_points.get(&scan.shard).copied().flatten());
+        scans.iter_mut().for_each(|scan| scan.read_point = read_points.get(&scan.range.shard).copied().flatten());
         // Most filters match no retained message, and each scan would cost the connection a request and a turn.
         scans.retain(|scan| {
-            scan.read_point.is_none_or(|at| cluster.retained().may_have_retained(scan.shard, &scan.filter, at))
+            scan.read_point.is_none_or(|at| cluster.retained().may_have_retained(scan.range, &scan.filter, at))
         });
     }
     planned
@@ -79,15 +80,14 @@ fn list_scans(cluster: &Cluster, subscriptions: Vec<(NewSubscription, bool)>) ->
     let mut scans = Vec::new();
     for (NewSubscription { filter, options, subscription_id }, existed) in subscriptions {
         let is_wanted = options.retain_handling.sends_retained(existed);
-        let Some(parsed) = TopicFilter::parse(&filter).ok().filter(|parsed| is_wanted && parsed.group.is_none()) else {
+        if !is_wanted || !TopicFilter::parse(&filter).is_ok_and(|parsed| parsed.group.is_none()) {
             continue;
-        };
-        let shards = if parsed.has_wildcard() { cluster.all_shards() } else { vec![cluster.shard_of(&filter)] };
-        scans.extend(shards.into_iter().map(|shard| RetainedScan {
+        }
+        scans.extend(cluster.retained().ranges_for(&filter).into_iter().map(|range| RetainedScan {
             filter: filter.clone(),
             qos: options.qos,
             subscription_id,
-            shard,
+            range,
             read_point: None,
             after_topic: None,
         }));
@@ -125,7 +125,7 @@ impl RetainedScan {
         let read_point = match self.read_point {
             Some(read_point) => read_point,
             // The read point is needed to detect messages that are replaced during the scan.
-            None => match cluster.retained().retained_read_point(self.shard).await {
+            None => match cluster.retained().retained_read_point(self.range.shard).await {
                 Ok(read_point) => *self.read_point.insert(read_point),
                 Err(error) => {
                     sleep(READ_RETRY_DELAY).await;
@@ -140,7 +140,7 @@ impl RetainedScan {
         };
         cluster
             .retained()
-            .read_retained_page(self.shard, &self.filter, self.after_topic.as_deref(), limit, read_point)
+            .read_retained_page(self.range, &self.filter, self.after_topic.as_deref(), limit, read_point)
             .await
     }
 
@@ -204,7 +204,7 @@ impl RetainedScanQueue {
         let mut seen = BTreeSet::new();
         let mut kept = VecDeque::new();
         for scan in std::mem::take(&mut self.waiting).into_iter().rev() {
-            if seen.insert((scan.filter.clone(), scan.shard)) {
+            if seen.insert((scan.filter.clone(), scan.range.shard)) {
                 kept.push_front(scan);
             }
         }
@@ -291,7 +291,7 @@ impl RetainedScanQueue {
             let page = match scan.read_page(cluster).await {
                 Ok(page) => page,
                 Err(error) => {
-                    tracing::debug!(%error, shard = scan.shard.0, "failed to read retained messages, retrying");
+                    tracing::debug!(%error, shard = scan.range.shard.0, "failed to read retained messages, retrying");
                     scans.push_front(scan);
                     continue;
                 }

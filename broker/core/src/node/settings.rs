@@ -38,6 +38,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
             max_connections_per_node: config.limits.max_connections_per_node,
         },
         shards: cluster.initial_shard_count(),
+        splits_automatically: cluster.shards.is_none(),
         replicas: cluster.replicas,
         max_voters: cluster.voters,
         heartbeat_interval: cluster.heartbeat_interval,

@@ -1,15 +1,17 @@
 //! Implements openraft's state machine on top of a [`ReplicatedState`]: applies entries, and builds and installs
 //! snapshots.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::{Stream, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend};
+use openraft::{EntryPayload, Membership, OptionalSend};
 use prost::Message as _;
-use rollcall_schema::ids::{GroupId, LogIndex};
+use rollcall_schema::ids::{GroupId, LogIndex, NodeId, Seq};
 use rollcall_schema::node as wire;
 use rollcall_state::inbox::{AttachedSize, BodyAttacher};
 use rollcall_storage::{SnapshotStore, StoredSnapshot};
@@ -17,12 +19,13 @@ use rollcall_util::open_files;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::state_capture::StateCapture;
-use super::types::{LogId, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig};
-use super::wire::{decode_snapshot_meta, encode_snapshot_meta};
+use super::types::{LogId, MemberInfo, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig};
+use super::wire::{decode_log_id, decode_snapshot_meta, encode_snapshot_meta};
 use crate::consensus::groups::group_name;
 use crate::node::blocking::run_blocking;
 use crate::replica::body_storage::BodyStorage;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
+use crate::replica::shard::children::PendingChild;
 
 pub type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
@@ -253,16 +256,39 @@ impl RaftSnapshotBuilder<TypeConfig> for RaftGroupSnapshotBuilder {
         };
         match run_blocking(write).await? {
             Ok(stored) => Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(stored) }),
-            // This is not fatal, because the log still has everything. Raft ignores a snapshot that covers no entry.
+            // These are not fatal, because the log still has everything.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(ignored_snapshot()),
             Err(error) if is_lack_of_resources(&error) => {
                 let group = group_name(self.group);
                 tracing::warn!(group, %error, "not enough disk space or open files for a snapshot; will retry later");
-                let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
-                Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(StoredSnapshot::default()) })
+                Ok(ignored_snapshot())
             }
             Err(error) => Err(error),
         }
     }
+}
+
+/// Returns a snapshot that Raft ignores, because it covers no entry.
+fn ignored_snapshot() -> RaftSnapshot {
+    let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
+    RaftSnapshot { meta, snapshot: SnapshotFile::new(StoredSnapshot::default()) }
+}
+
+/// Stores the first state of a child as its snapshot, from which its group then starts. It does blocking I/O.
+pub(crate) fn store_first_snapshot(
+    snapshot_dir: &Path,
+    child: PendingChild,
+    voters: BTreeMap<NodeId, MemberInfo>,
+    max_file_bytes: u64,
+) -> io::Result<()> {
+    let index = child.index.0;
+    // As for the first entry of any log, no leader has written it.
+    let last_log_id = Some(decode_log_id(&wire::LogId { term: 0, node: 0, index }));
+    let membership = Membership::new(vec![voters.keys().copied().collect()], voters).map_err(io::Error::other)?;
+    let meta = SnapshotMeta { last_log_id, last_membership: StoredMembership::new(last_log_id, membership) };
+    let mut writer = SnapshotStore::open(snapshot_dir, child.shard_id().0).map_err(io::Error::other)?.begin()?;
+    child.write_to(&mut writer, max_file_bytes)?;
+    writer.finish(index, &encode_snapshot_meta(&meta, Seq(0)).encode_to_vec()).map(drop)
 }
 
 fn is_lack_of_resources(error: &io::Error) -> bool {

@@ -1,12 +1,14 @@
-//! The roster leader's planning of which nodes hold which shards. It also drives the changes of the roster's own
-//! membership.
+//! The roster leader's planning of splits, and of which nodes hold which shards. It also drives the changes of the
+//! roster's own membership.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use rollcall_schema::ids::{GroupId, NodeId};
-use rollcall_schema::roster::{PlaceShards, ShardPlacement, roster_command};
-use rollcall_state::roster::plan_placements_in_zones;
+use rollcall_schema::ids::{GroupId, NodeEpoch, NodeId};
+use rollcall_schema::roster::{NodeState, PlaceShards, ShardPlacement, SplitShard, roster_command};
+use rollcall_state::roster::Roster;
+use rollcall_state::roster::level::SHARD_SPLITS;
 use tokio::time::Instant;
 
 use super::roster_membership::RosterMembership;
@@ -17,6 +19,9 @@ use crate::consensus::propose::RosterClient;
 
 /// How many unsettled shards are asked for their membership per tick.
 const MAX_SHARDS_CHECKED_PER_TICK: usize = 8;
+/// How long no node may have joined, restarted or left before a shard splits by itself. Nodes are added one after another,
+/// and a split for a passing size cannot be undone.
+const STEADY_TIME: Duration = Duration::from_secs(30);
 
 /// Proposes shard placements that match the current nodes and zones, moving one replica at a time.
 pub(crate) struct PlacementController {
@@ -30,6 +35,11 @@ pub(crate) struct PlacementController {
     /// The shards whose Raft membership may not match their placement yet. While there are any, no other shard is
     /// moved.
     unsettled: BTreeSet<GroupId>,
+    /// The shards above this number have not been added to `unsettled` yet.
+    seen_shard_count: u32,
+    /// The nodes with their epochs, which have been the same since `steady_since`.
+    nodes: Vec<(NodeId, NodeEpoch)>,
+    steady_since: Instant,
 }
 
 impl PlacementController {
@@ -44,6 +54,9 @@ impl PlacementController {
             term: 0,
             leader_since: Instant::now(),
             unsettled: BTreeSet::new(),
+            seen_shard_count: 0,
+            nodes: Vec::new(),
+            steady_since: Instant::now(),
         }
     }
 
@@ -53,15 +66,69 @@ impl PlacementController {
         if term != self.term {
             self.term = term;
             self.leader_since = Instant::now();
-            let roster = self.context.replica.roster();
-            self.unsettled = roster.placements().iter().map(|placement| placement.shard()).collect();
+            self.seen_shard_count = 0;
         }
-        self.propose_placements().await;
+        let map_version = self.observe_roster();
+        self.remove_settled_shards().await;
+        match self.plan_split() {
+            Some(split) => self.propose_split(split).await,
+            None => self.propose_placements(map_version).await,
+        }
+        self.record_balance().await;
         self.roster_membership.tick(self.unsettled.is_empty()).await;
     }
 
-    async fn propose_placements(&mut self) {
-        self.remove_settled_shards().await;
+    /// Records new shards and changes of the nodes. Returns the version of the map, if shards can split.
+    fn observe_roster(&mut self) -> Option<u32> {
+        let roster = self.context.replica.roster();
+        self.unsettled.extend((self.seen_shard_count + 1..=roster.shard_count()).map(GroupId));
+        self.seen_shard_count = roster.shard_count();
+        let nodes: Vec<_> = roster.nodes().map(|node| (node.id(), node.epoch())).collect();
+        if nodes != self.nodes {
+            self.nodes = nodes;
+            self.steady_since = Instant::now();
+        }
+        (roster.level() >= SHARD_SPLITS).then(|| roster.shard_map().version())
+    }
+
+    async fn record_balance(&self) {
+        let record = self.context.replica.roster().unrecorded_shard_balance(self.context.config.splits_automatically);
+        if let Some(record) = record
+            && let Err(error) = self.proposals.propose(roster_command::Kind::RecordShardBalance(record)).await
+        {
+            tracing::debug!(%error, "failed to record the balance of shards; will retry");
+        }
+    }
+
+    /// Returns the next split, if one is due and nothing else is changing.
+    fn plan_split(&self) -> Option<SplitShard> {
+        let roster = self.context.replica.roster();
+        let is_automatic_by_default = self.context.config.splits_automatically;
+        let is_early =
+            roster.splits_automatically(is_automatic_by_default) && self.steady_since.elapsed() < STEADY_TIME;
+        let is_settled = self.unsettled.is_empty() && self.seen_shard_count == roster.shard_count();
+        if is_early || !is_settled || split_obstacle(&self.context, &roster).is_some() {
+            return None;
+        }
+        let split = roster.shard_map().next_split(roster.target_shard_count(is_automatic_by_default))?;
+        Some(SplitShard { split: Some(split), voters: roster.placement(split.parent())?.members.clone() })
+    }
+
+    async fn propose_split(&mut self, command: SplitShard) {
+        let split = command.split.unwrap_or_default();
+        // A move whose proposal has timed out may have begun after all.
+        let voters = LeaderClient::new(self.context.clone(), split.parent()).stable_voters().await;
+        if voters.map(BTreeSet::from_iter) != Some(command.voters.iter().copied().map(NodeId).collect()) {
+            self.unsettled.insert(split.parent());
+            return;
+        }
+        tracing::info!(shard = split.parent, child = split.child, "splitting shard");
+        if let Err(error) = self.proposals.propose(roster_command::Kind::SplitShard(command)).await {
+            tracing::warn!(%error, "failed to propose split of shard");
+        }
+    }
+
+    async fn propose_placements(&mut self, map_version: Option<u32>) {
         let changes = self.plan_changes();
         if changes.is_empty() {
             return;
@@ -78,11 +145,11 @@ impl PlacementController {
             return;
         }
         let shards: Vec<GroupId> = step.iter().map(|placement: &ShardPlacement| placement.shard()).collect();
-        let command = roster_command::Kind::PlaceShards(PlaceShards { placements: step });
-        match self.proposals.propose(command).await {
-            Ok(_) => self.unsettled.extend(shards),
-            Err(error) => tracing::warn!(%error, "failed to propose shard placement"),
+        let command = roster_command::Kind::PlaceShards(PlaceShards { placements: step, map_version });
+        if let Err(error) = self.proposals.propose(command).await {
+            tracing::warn!(%error, "failed to propose shard placement");
         }
+        self.unsettled.extend(shards);
     }
 
     /// Returns the placements that differ from the roster's.
@@ -101,15 +168,7 @@ impl PlacementController {
         if !all_voters_known && self.leader_since.elapsed() < self.context.config.node_timeout {
             return Vec::new();
         }
-        let down: Vec<NodeId> = nodes.iter().copied().filter(|node| roster.is_down(*node)).collect();
-        plan_placements_in_zones(
-            &nodes,
-            &down,
-            &roster.zones(),
-            roster.shard_count(),
-            roster.replicas_per_shard(),
-            roster.placements(),
-        )
+        roster.plan_next_placements(&nodes)
     }
 
     /// Splits the changes into those that alter the members of an existing shard, and the rest.
@@ -139,6 +198,28 @@ impl PlacementController {
             }
         }
     }
+}
+
+/// What keeps all shards from splitting.
+#[derive(Debug, thiserror::Error)]
+pub enum SplitObstacle {
+    #[error("the upgrade is not finalized")]
+    PendingUpgrade,
+    #[error("{0} is down, stopping or leaving")]
+    UnsteadyNode(String),
+    #[error("{0} is low on disk space")]
+    LowDisk(String),
+}
+
+pub(crate) fn split_obstacle(context: &NodeContext, roster: &Roster) -> Option<SplitObstacle> {
+    if roster.level() < SHARD_SPLITS {
+        return Some(SplitObstacle::PendingUpgrade);
+    }
+    if let Some(node) = roster.nodes().find(|node| node.leaving || node.state() != NodeState::Up) {
+        return Some(SplitObstacle::UnsteadyNode(node.name.clone()));
+    }
+    let low = roster.nodes().find(|node| context.disk_space.is_low_on_any([node.id()]))?;
+    Some(SplitObstacle::LowDisk(low.name.clone()))
 }
 
 fn member_set(placement: &ShardPlacement) -> BTreeSet<NodeId> {

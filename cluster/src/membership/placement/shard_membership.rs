@@ -97,7 +97,7 @@ impl ShardMembership {
 
     /// Proposes a placement of this shard. A failure is only logged, because the next tick retries.
     async fn propose_placement(&self, placement: ShardPlacement) {
-        let place = PlaceShards { placements: vec![placement] };
+        let place = PlaceShards { placements: vec![placement], map_version: None };
         if let Err(error) = self.proposals.propose(roster_command::Kind::PlaceShards(place)).await {
             tracing::debug!(%error, "failed to propose shard placement");
         }
@@ -114,7 +114,11 @@ impl ShardMembership {
         let wanted: BTreeSet<NodeId> = placement.members().collect();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let known: BTreeSet<NodeId> = membership.nodes().map(|(id, _)| *id).collect();
-        if wanted.difference(&voters).any(|newcomer| self.context.replica.roster().is_down(*newcomer)) {
+        let is_down = |node: &NodeId| self.context.replica.roster().is_down(*node);
+        let is_shrinking = wanted.len() < voters.len() && membership.get_joint_config().len() == 1;
+        let would_lose_majority =
+            is_shrinking && wanted.iter().filter(|node| is_down(node)).count() * 2 >= wanted.len();
+        if wanted.difference(&voters).any(is_down) || would_lose_majority {
             // The node may never return, and an unfinished move holds up all other moves and removals.
             tracing::info!("canceling move of shard to a node that is down");
             let kept = placement.members().filter(|member| voters.contains(member));
@@ -140,6 +144,10 @@ impl ShardMembership {
         if !wanted.difference(&voters).all(|newcomer| is_caught_up(&metrics, *newcomer)) {
             return true;
         }
+        // The roster learns only after `cluster.node_timeout` that a node has failed.
+        if is_shrinking && !self.has_responsive_majority(&wanted).await {
+            return true;
+        }
         let me = self.context.replica.node_id();
         let has_room = |node: NodeId| !self.context.disk_space.is_low_on_any([node]);
         if !wanted.contains(&me)
@@ -151,8 +159,21 @@ impl ShardMembership {
             self.transfer_leadership(*next).await;
             return true;
         }
+        tracing::info!(voters = wanted.len(), "changing shard voters");
         let promoting = self.group.wake_raft().await.change_membership(wanted, false);
         log_change_error(promoting.await.err())
+    }
+
+    async fn has_responsive_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let NodeContext { replica, peers, .. } = &*self.context;
+        let mut responsive = 0;
+        for node in nodes {
+            let Some(address) = replica.rpc_address(*node) else { continue };
+            if *node == replica.node_id() || peers.ping(*node, &address, PROBE_TIMEOUT).await.is_some() {
+                responsive += 1;
+            }
+        }
+        responsive * 2 > nodes.len()
     }
 
     fn may_transfer(&self) -> bool {

@@ -1,15 +1,12 @@
 //! Reads a stopped node's logs and snapshots, to report what it holds.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use openraft::storage::RaftLogStorage as _;
 use openraft::{EntryPayload, Membership, RaftLogReader as _};
-use prost::Message as _;
 use rollcall_schema::ids::{GroupId, NodeId};
-use rollcall_schema::roster::RosterBatch;
-use rollcall_state::roster::{Roster, SLOT_COUNT};
+use rollcall_state::roster::SLOT_COUNT;
 use rollcall_storage::SnapshotStore;
 
 use super::report::{LastEntry, StoredReplica, SurvivorReport};
@@ -36,7 +33,7 @@ impl OfflineStorage {
             node_id: self.dir.node_id(),
             rpc_address: target.rpc_address.clone(),
             nonce: rand::random(),
-            shard_count: self.shard_count().await?,
+            shard_count: self.read_maps(GroupId::ROSTER).await?.latest.initial_count,
             is_diverged: self.dir.repair_marker().divergence()?.is_some(),
             replicas,
         })
@@ -48,35 +45,19 @@ impl OfflineStorage {
         let store = LogStore::new(self.log.clone(), group).with_catch_up_target(catch_up_target.clone())?;
         let membership = self.latest_membership(group).await?.unwrap_or_default();
         let voter_sets = membership.get_joint_config().iter();
+        let maps = self.read_maps(group).await?;
         Ok(Some(StoredReplica {
             last: LastEntry { term: last.leader_id.term, leader: last.leader_id.node_id.0, index: last.index },
             voted_term: store.vote()?.map_or(0, |vote| vote.leader_id.term),
             members: membership.nodes().map(|(id, member)| (id.0, member.name.clone())).collect(),
             voter_sets: voter_sets.map(|voters| voters.iter().map(|voter| voter.0).collect()).collect(),
+            splits: maps.latest.splits.iter().map(|split| (split.parent, split.first_slot)).collect(),
+            snapshot_split_count: maps.snapshot_version as usize,
             is_complete: catch_up_target.get() <= Some(last) && !self.dir.repair_marker().is_set(),
         }))
     }
 
-    /// Returns the number of shards, from the roster's snapshot or the first entries of its log.
-    async fn shard_count(&self) -> Result<u32, RecoverError> {
-        let mut roster = match self.snapshot(GroupId::ROSTER)? {
-            Some(file) => Roster::read_from(&mut file.open()?).map_err(io::Error::other)?,
-            None => Roster::default(),
-        };
-        let store = LogStore::new(self.log.clone(), GroupId::ROSTER);
-        let mut index = self.log.first_index(GroupId::ROSTER.0).unwrap_or(0);
-        while roster.cluster_id() == 0
-            && let Some(entry) = store.entry(index).await?
-        {
-            if let EntryPayload::Normal(stamped) = entry.payload {
-                roster.apply(stamped.time, &RosterBatch::decode(stamped.batch).map_err(io::Error::other)?);
-            }
-            index += 1;
-        }
-        Ok(roster.shard_count())
-    }
-
-    fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotFile>, RecoverError> {
+    pub(super) fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotFile>, RecoverError> {
         Ok(SnapshotStore::open(&self.dir.snapshots_dir(), group.0)?.latest().map(SnapshotFile::new))
     }
 

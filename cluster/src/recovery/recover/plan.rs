@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::roster::{ClusterRecovered, RecoveredNode, ShardPlacement};
+use rollcall_schema::shard::ShardSplit;
+use rollcall_state::shard_map::ShardMap;
 use rollcall_state::stable_hash::stable_hash;
 
 use super::report::{StoredReplica, SurvivorReport};
@@ -57,6 +59,8 @@ pub struct GroupPlan {
     pub(super) voters: BTreeSet<String>,
     /// Higher than any term that a survivor has seen.
     pub(super) new_term: u64,
+    /// Whether the source has it only as a part of its parent, because a split was interrupted.
+    pub(super) is_in_parent: bool,
 }
 
 /// The outcome of a recovery, for all groups and survivors.
@@ -68,6 +72,7 @@ pub struct RecoveryPlan {
     pub lost_shards: Vec<String>,
     /// By name.
     pub(super) survivors: BTreeMap<String, SurvivorReport>,
+    pub(super) shard_map: ShardMap,
 }
 
 impl RecoveryPlan {
@@ -80,11 +85,12 @@ impl RecoveryPlan {
                 return Err(RecoveryPlanError::DuplicateReport(duplicate.name));
             }
         }
-        let mut plan = RecoveryPlan { groups: Vec::new(), lost_shards: Vec::new(), survivors };
+        let mut plan =
+            RecoveryPlan { groups: Vec::new(), lost_shards: Vec::new(), survivors, shard_map: ShardMap::default() };
         plan.check_survivors()?;
-        let shard_count = plan.survivors.values().map(|report| report.shard_count).max().unwrap_or(0);
-        for group in (GroupId::ROSTER.0..=shard_count).map(GroupId) {
-            match plan.plan_group(group) {
+        plan.shard_map = plan.newest_shard_map();
+        for group in (GroupId::ROSTER.0..=plan.shard_map.shard_count()).map(GroupId) {
+            match plan.plan_group(group).or_else(|| plan.plan_from_parent(group)) {
                 Some(planned) => plan.groups.push(planned),
                 None => plan.lost_shards.push(group_name(group)),
             }
@@ -126,6 +132,38 @@ impl RecoveryPlan {
         self.replicas(group).max_by_key(|(_, replica)| (replica.last, replica.is_complete))
     }
 
+    /// Returns the map of the best roster, or a newer one that a shard has seen. Other rosters may end in a split that was
+    /// never committed.
+    fn newest_shard_map(&self) -> ShardMap {
+        let initial_count = self.survivors.values().map(|report| report.shard_count).max().unwrap_or(0);
+        let roster = self.best_replica(GroupId::ROSTER).map(|(_, roster)| roster);
+        let shards = self.survivors.values().flat_map(|report| report.replicas.range(1..)).map(|(_, shard)| shard);
+        let newest = roster.into_iter().chain(shards).max_by_key(|replica| replica.splits.len());
+        let splits = newest.into_iter().flat_map(|replica| &replica.splits).zip(initial_count + 1..);
+        let splits = splits.map(|(&(parent, first_slot), child)| ShardSplit { parent, child, first_slot });
+        ShardMap { initial_count, splits: splits.collect() }
+    }
+
+    /// Plans a child without a replica, if the best replica of its parent still contains it.
+    fn plan_from_parent(&self, group: GroupId) -> Option<GroupPlan> {
+        let parent_id = self.shard_map.origin_of(group)?.parent();
+        let (_, best) = self.best_replica(parent_id)?;
+        if group.0 <= self.shard_map.initial_count + best.snapshot_split_count as u32 {
+            return None;
+        }
+        let parent = self.plan_group(parent_id)?;
+        // The child may have gone on without the survivors.
+        let is_partial = parent.surviving == SurvivingReplicas::PartialCopy;
+        let surviving = if is_partial { SurvivingReplicas::PartialCopy } else { SurvivingReplicas::Minority };
+        Some(GroupPlan {
+            group,
+            surviving,
+            voters: BTreeSet::from([parent.source.clone()]),
+            is_in_parent: true,
+            ..parent
+        })
+    }
+
     fn plan_group(&self, group: GroupId) -> Option<GroupPlan> {
         let (source, best) = self.best_replica(group)?;
         let complete = self.replicas(group).filter(|(_, replica)| replica.is_complete).map(|(report, _)| report);
@@ -150,6 +188,7 @@ impl RecoveryPlan {
             former_voters: former_voters.map(|(_, name)| name.clone()).collect(),
             voters: voters.into_iter().chain([source]).map(|report| report.name.clone()).collect(),
             new_term: voted_terms.fold(best.last.term, u64::max) + 1,
+            is_in_parent: false,
         })
     }
 
@@ -167,9 +206,12 @@ impl RecoveryPlan {
         let is_unchanged = |(now, then): (&StoredReplica, &StoredReplica)| {
             now.last == then.last || now.last.leader == self.new_id(name).0
         };
+        let mut replicas = current.replicas.clone();
+        replicas
+            .retain(|group, _| !self.groups.iter().any(|planned| planned.group.0 == *group && planned.is_in_parent));
         let is_same = current.node_id == reported.node_id
-            && current.replicas.keys().eq(reported.replicas.keys())
-            && current.replicas.values().zip(reported.replicas.values()).all(is_unchanged);
+            && replicas.keys().eq(reported.replicas.keys())
+            && replicas.values().zip(reported.replicas.values()).all(is_unchanged);
         if is_same { Ok(()) } else { Err(RecoveryPlanError::Outdated(name.clone())) }
     }
 
@@ -190,6 +232,7 @@ impl RecoveryPlan {
             node: proposer.0,
             shards: shards.clone().map(|planned| planned.group.0).collect(),
             unique_ids: true,
+            splits: self.shard_map.splits.clone(),
             survivors: self.survivors.values().map(node).collect(),
             placements: shards.map(placement).collect(),
         }
@@ -215,6 +258,8 @@ mod tests {
             members: voters.iter().map(|id| (*id, format!("n{id}"))).collect(),
             voter_sets: vec![voters.iter().copied().collect()],
             is_complete: true,
+            splits: Vec::new(),
+            snapshot_split_count: 0,
         }
     }
 

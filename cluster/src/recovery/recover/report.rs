@@ -12,7 +12,7 @@ pub struct SurvivorReport {
     pub(super) rpc_address: String,
     /// Random, so that no two recoveries assign the same node ids.
     pub(super) nonce: u64,
-    /// 0 if the node has not received the start of the roster's log.
+    /// The number of shards before any split. 0 if the node has not received the start of the roster's log.
     pub(super) shard_count: u32,
     /// Whether the node has found that its data contradicts the cluster's.
     pub(super) is_diverged: bool,
@@ -31,6 +31,12 @@ pub(super) struct StoredReplica {
     pub voter_sets: Vec<BTreeSet<u64>>,
     /// False if it was still being copied or repaired.
     pub is_complete: bool,
+    /// The parent and the first slot of each split that it knows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub splits: Vec<(u32, u32)>,
+    /// How many of those its snapshot knows. The data of a later child is still in this replica.
+    #[serde(default)]
+    pub snapshot_split_count: usize,
 }
 
 /// The id of a log's last entry. As in Raft's elections, the greater one belongs to the better log.

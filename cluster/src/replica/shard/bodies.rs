@@ -43,7 +43,7 @@ const MIN_LOG_BYTES_PER_BODY: u64 = 48;
 pub(super) struct ReplicaBodies {
     pub storage: Arc<BodyStorage>,
     /// This shard's share of `inbox.max_memory`.
-    budget_bytes: u64,
+    budget_bytes: AtomicU64,
     /// Replaced only under the shard's write lock.
     files: Mutex<BodyFileSet>,
     /// The garbage that the last compaction has left in the files.
@@ -60,12 +60,16 @@ impl ReplicaBodies {
         ReplicaBodies {
             files: Mutex::new(storage.store.empty_set()),
             storage,
-            budget_bytes,
+            budget_bytes: AtomicU64::new(budget_bytes),
             kept_garbage_bytes: AtomicU64::new(0),
             inline_bytes: AtomicU64::new(0),
             spill_failed_at: Mutex::default(),
             partial_repairs: Mutex::default(),
         }
+    }
+
+    fn budget_bytes(&self) -> u64 {
+        self.budget_bytes.load(Ordering::Relaxed)
     }
 
     pub fn files(&self) -> BodyFileSet {
@@ -77,8 +81,8 @@ impl ReplicaBodies {
         // The index cannot be evicted, so it reduces the budget. But the newest bodies keep a quarter, or every live message
         // would be written to a file and read back. Another quarter is for the evicted bodies that the allocator has not
         // returned to the system yet.
-        let quarter = self.budget_bytes / 4;
-        self.budget_bytes.saturating_sub(bodies.index_memory_bytes()).clamp(quarter, 3 * quarter)
+        let quarter = self.budget_bytes() / 4;
+        self.budget_bytes().saturating_sub(bodies.index_memory_bytes()).clamp(quarter, 3 * quarter)
     }
 
     /// Evicts saved bodies until the bodies take half of their memory, or only unsaved ones are left. The other half is for
@@ -171,6 +175,13 @@ impl ShardReplica {
         shard.bodies().memory_totals().memory_bytes() + shard.bodies().index_memory_bytes()
     }
 
+    /// Changes this shard's share of `inbox.max_memory`, which a split lowers.
+    pub(crate) fn set_budget(&self, budget_bytes: u64) {
+        if self.bodies.budget_bytes.swap(budget_bytes, Ordering::Relaxed) > budget_bytes {
+            self.bodies.evict(&mut self.shard.write());
+        }
+    }
+
     /// Frees the memory of the bodies that are also in files.
     pub(crate) fn evict_saved_bodies(&self) {
         self.bodies.storage.evicted.increment(self.shard.write().bodies_mut().evict(0));
@@ -198,7 +209,7 @@ impl ShardReplica {
     /// Saves and evicts the oldest bodies if the shard is over its budget.
     pub(super) fn spill_excess(&self) {
         let Some(excess_bytes) = self.excess_memory_bytes() else { return };
-        let extra_bytes = MAX_EXTRA_SPILL_BYTES.min(self.bodies.budget_bytes / 8);
+        let extra_bytes = MAX_EXTRA_SPILL_BYTES.min(self.bodies.budget_bytes() / 8);
         let oldest = self.shard().bodies().oldest_unsaved(excess_bytes + extra_bytes);
         if let Some((last_id, _)) = oldest.last()
             && let Some(files) = self.try_spill(&self.bodies.files(), &oldest)
@@ -231,7 +242,7 @@ impl ShardReplica {
     pub(super) fn read_self_contained(&self, mut reader: &mut dyn Read) -> io::Result<(Shard, BodyFileSet)> {
         // The state that is being replaced stays in memory until the new one is complete.
         let used_bytes = self.shard().bodies().memory_totals().memory_bytes();
-        let free_bytes = self.bodies.budget_bytes.saturating_sub(used_bytes).max(self.bodies.budget_bytes / 8);
+        let free_bytes = self.bodies.budget_bytes().saturating_sub(used_bytes).max(self.bodies.budget_bytes() / 8);
         let mut files = self.bodies.storage.store.empty_set();
         let mut spill = |bodies: &[(u64, Bytes)]| self.try_spill(&files, bodies).map(|more| files = more).is_some();
         let shard = Shard::read_spilling(&mut reader, free_bytes, &mut spill)?;

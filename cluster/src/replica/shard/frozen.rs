@@ -111,6 +111,9 @@ impl FrozenState for FrozenShard {
     }
 
     fn update_files(&mut self) -> io::Result<()> {
+        if !self.replica.children.lock().is_empty() {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "a child of the shard still needs its log"));
+        }
         self.replica.packed_target_count.store(0, Ordering::Relaxed);
         if self.is_detached {
             self.save_bodies()?;

@@ -14,7 +14,7 @@ use super::queue::Inbox;
 use crate::shared_group::subscription_of_inbox;
 
 /// The start of the origin under which a shard returns messages to their groups. No client id can contain it.
-const RETURN_ORIGIN_PREFIX: &str = "\0shard-";
+pub(super) const RETURN_ORIGIN_PREFIX: &str = "\0shard-";
 
 impl Shard {
     /// Creates an inbox of a group if this is its first message, and applies the current limits.

@@ -49,6 +49,9 @@ impl Shard {
         targets: &[ShardTargets],
         effects: &mut ShardEffects,
     ) {
+        // The targets may have been grouped before a split.
+        let regrouped = (self.map.version() > 0).then(|| self.map.regroup(targets));
+        let targets = regrouped.as_deref().unwrap_or(targets);
         let this_shard = self.group_id;
         for targets in targets.iter().filter(|targets| targets.shard() == this_shard) {
             self.enqueue_for_targets(lazy_body, &targets.targets, MessageOrigin::Accepted, effects);

@@ -16,7 +16,6 @@ use super::read::PendingHandoff;
 use super::{Shard, ShardEffects};
 use crate::roster::Roster;
 use crate::roster::level::GROUP_ACCOUNTING;
-use crate::shared_group::subscription_of_inbox;
 
 /// A callback that loads a spilled body, by its old shard and its id there.
 pub type FetchBody<'a> = dyn Fn(GroupId, u64) -> io::Result<Bytes> + 'a;
@@ -36,7 +35,11 @@ impl Resharded {
     /// If the body of a handoff cannot be loaded.
     pub fn new(mut old: Vec<Shard>, roster: &Roster, fetch: &FetchBody<'_>) -> io::Result<Self> {
         let time = old.iter().map(Shard::time).max().unwrap_or(LogTime::NEVER);
+        let newest_map = old.iter().map(Shard::map).max_by_key(|map| map.version()).and_then(|map| map.to_wire());
         for shard in &mut old {
+            if let Some(map) = &newest_map {
+                shard.adopt_map(map);
+            }
             shard.time = time;
             shard.accounts_for_groups = roster.level() >= GROUP_ACCOUNTING;
         }
@@ -75,7 +78,7 @@ impl Resharded {
         self.old_bodies.push((source.group_id, source.bodies.clone(), offset));
         let mut pool = BlockInterner::default();
         for entry in source.inboxes.iter() {
-            let shard = &mut self.shards[index_of(shard_of_inbox(roster, &entry.key))];
+            let shard = &mut self.shards[index_of(roster.shard_map().shard_of_inbox(&entry.key))];
             let mut inbox = Inbox { queue: PackedQueue::default(), bytes: 0, ..entry.value.clone() };
             for (position, mut queued) in entry.value.queue.iter() {
                 queued.body_id = shard.bodies.copy_from(&source.bodies, queued.body_id, offset);
@@ -84,7 +87,8 @@ impl Resharded {
             }
             for (position, _) in entry.value.notes() {
                 if let Some(ShardTargets { targets, .. }) = entry.value.return_target(position) {
-                    let shard = targets.first().map_or(0, |target| shard_of_inbox(roster, &target.client_id).0);
+                    let shard =
+                        targets.first().map_or(0, |target| roster.shard_map().shard_of_inbox(&target.client_id).0);
                     let note = entry_note::Kind::ReturnTo(ShardTargets { shard, targets: targets.clone() });
                     inbox.extras_mut().notes.insert(position, note);
                 }
@@ -110,11 +114,6 @@ fn index_of(shard: GroupId) -> usize {
     shard.0 as usize - 1
 }
 
-/// Returns the shard of an inbox. The queue and the dead letters of a shared subscription are in the same one.
-fn shard_of_inbox(roster: &Roster, inbox_id: &str) -> GroupId {
-    roster.shard_of(subscription_of_inbox(inbox_id).unwrap_or(inbox_id))
-}
-
 fn first_pending_handoff(shards: &[Shard]) -> Option<(GroupId, PendingHandoff)> {
     shards.iter().find_map(|shard| Some((shard.group_id, shard.pending_handoffs(0, 1).pop()?)))
 }
@@ -130,7 +129,7 @@ fn apply_handoff(
     let message = load_body(source, body.clone(), fetch)?;
     // Nobody has to be woken, and each inbox counts what it drops.
     let mut effects = ShardEffects::default();
-    for targets in &handoff.targets {
+    for targets in &shards[index_of(source)].map.regroup(&handoff.targets) {
         let shard = &mut shards[index_of(targets.shard())];
         let enqueue = Enqueue {
             message: message.clone(),

@@ -19,6 +19,7 @@ use super::extras::InboxExtras;
 use super::origins::HandoffDeduplicator;
 use super::queue::{Inbox, InboxEntry, to_qos};
 use super::topics::RetainedTopics;
+use crate::shard_map::ShardMap;
 use crate::snapshot_records::{SnapshotDecodeError, read_record, write_record};
 
 /// The maximum number of inbox entries in one snapshot record. A longer queue is split, because the size of a record is
@@ -95,6 +96,7 @@ impl Shard {
     fn snapshot_header(&self) -> ShardSnapshotHeader {
         ShardSnapshotHeader {
             number: self.group_id.0,
+            map: self.map.to_wire(),
             log_time_ms: self.time.0,
             next_body_id: self.bodies.next_id(),
             next_handoff_number: self.next_handoff_number,
@@ -108,6 +110,12 @@ impl Shard {
             target_table_count: self.target_tables.len() as u64,
             recent_retained_since_ms: self.retained_order.period_start.0,
         }
+    }
+
+    /// Reads only the map of a snapshot in either form.
+    pub fn read_map(input: &mut impl Read) -> Result<ShardMap, SnapshotDecodeError> {
+        let header: ShardSnapshotHeader = read_record(input)?;
+        Ok(header.map.as_ref().map(ShardMap::from_wire).unwrap_or_default())
     }
 
     /// Reads a self-contained snapshot, keeping all bodies in memory.
@@ -145,6 +153,7 @@ impl Shard {
         input: &mut impl Read,
     ) -> Result<Shard, SnapshotDecodeError> {
         let mut shard = Shard::new(GroupId(header.number));
+        shard.map = header.map.as_ref().map(ShardMap::from_wire).unwrap_or_default();
         shard.time = LogTime(header.log_time_ms);
         shard.next_handoff_number = header.next_handoff_number;
         shard.proposers = header.nodes.iter().map(|node| (node.id, node.clone())).collect();

@@ -14,6 +14,7 @@ mod reshard;
 mod retained;
 mod round_trip;
 mod snapshots;
+mod splits;
 mod sweeps;
 
 use bytes::Bytes;

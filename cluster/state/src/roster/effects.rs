@@ -104,6 +104,8 @@ pub struct RosterEffects {
     pub has_kick: bool,
     /// Whether shard placements or the set of nodes have changed.
     pub placements_changed: bool,
+    /// Whether keys have moved to another shard.
+    pub shard_map_changed: bool,
     /// The registry entries that were created, changed or removed.
     pub registry_changes: Vec<RegistryChange>,
     /// One outcome per command, in order.

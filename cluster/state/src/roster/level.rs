@@ -93,6 +93,8 @@ pub const LOW_DISK_WITHDRAWAL: u32 = BODY_FILES;
 pub const QUEUED_QOS0: u32 = BODY_FILES;
 /// The feature level from which rules may have `for_each`, `${Topic.N..}`, and the functions for lists, maps and bytes.
 pub const EXTENDED_RULES: u32 = BODY_FILES;
+/// The feature level from which shards split, and their number of replicas can change.
+pub const SHARD_SPLITS: u32 = BODY_FILES;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = BODY_FILES;
 

@@ -139,6 +139,7 @@ impl Roster {
                 node.leaving = true;
             }
         }
+        self.recover_splits(&cluster_recovered.splits, effects);
         for placement in &mut self.placements {
             placement.formed = cluster_recovered.shards.contains(&placement.shard);
             placement.members = if placement.formed { vec![cluster_recovered.node] } else { Vec::new() };

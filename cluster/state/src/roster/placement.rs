@@ -1,22 +1,13 @@
-//! Maps keys to shards, and records which nodes hold each shard.
+//! Records which nodes hold each shard.
 
 use std::collections::BTreeSet;
 
-use rollcall_schema::ids::{GroupId, Slot};
+use rollcall_schema::ids::GroupId;
 use rollcall_schema::roster::{InitCluster, PlaceShards, ShardPlacement, roster_outcome};
 
 use super::Roster;
-use super::effects::{RosterEffects, conflict, done};
-use crate::page_map::fnv1a;
-
-/// The number of slots that client ids and retained topics are hashed into. Each shard owns an equal, contiguous range
-/// of them.
-pub const SLOT_COUNT: u32 = 4_096;
-
-/// Returns the slot of a client id or topic. The result is the same on every node and in every version.
-pub fn slot_of(key: &str) -> Slot {
-    Slot((fnv1a(key) % u64::from(SLOT_COUNT)) as u32)
-}
+use super::effects::{RosterEffects, conflict, done, stale};
+use crate::shard_map::ShardMap;
 
 /// The reason why a `PlaceShards` command is rejected. The messages become part of the replicated state: see
 /// [`conflict`].
@@ -31,7 +22,7 @@ enum PlacementError {
 }
 
 impl Roster {
-    /// Creates the shards, without members. Their number never changes in a running cluster, because keys would move.
+    /// Creates the shards, without members.
     pub(super) fn init_shards(&mut self, init: &InitCluster, effects: &mut RosterEffects) {
         self.replicas = init.replicas;
         self.set_shard_count(init.shards);
@@ -41,6 +32,10 @@ impl Roster {
     /// Replaces all shards by `count` others, without members. For a cluster that has data, this is only valid in a
     /// snapshot whose shards are [replaced](crate::inbox::Resharded) too.
     pub fn set_shard_count(&mut self, count: u32) {
+        self.shard_map = ShardMap::new(count);
+        self.founders.clear();
+        self.requested_shard_count = None;
+        self.balanced_nodes = 0;
         self.placements = (1..=count).map(|shard| ShardPlacement { shard, ..ShardPlacement::default() }).collect();
     }
 
@@ -50,6 +45,10 @@ impl Roster {
         place_shards: &PlaceShards,
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
+        // A plan from before a split could move the parent away before its child exists.
+        if place_shards.map_version.is_some_and(|version| version != self.shard_map.version()) {
+            return stale();
+        }
         for placement in &place_shards.placements {
             if let Err(error) = self.validate_placement(placement) {
                 return conflict(&format!("shard {}: {error}", placement.shard));
@@ -59,6 +58,7 @@ impl Roster {
             let current = &mut self.placements[placement.shard as usize - 1];
             let formed = current.formed || placement.formed;
             *current = ShardPlacement { formed, ..placement.clone() };
+            self.remove_departed_founders(placement);
             effects.placements_changed = true;
         }
         done()
@@ -100,7 +100,10 @@ impl Roster {
 
     /// Returns the shard of a client id or a retained topic, or group 0 if the cluster has no shards.
     pub fn shard_of(&self, key: &str) -> GroupId {
-        let count = self.shard_count();
-        GroupId(if count == 0 { 0 } else { slot_of(key).0 * count / SLOT_COUNT + 1 })
+        self.shard_map.shard_of(key)
+    }
+
+    pub fn shard_map(&self) -> &ShardMap {
+        &self.shard_map
     }
 }

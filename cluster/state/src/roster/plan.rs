@@ -22,21 +22,21 @@ pub fn plan_placements(
     replicas: u32,
     current: &[ShardPlacement],
 ) -> Vec<ShardPlacement> {
-    plan_placements_in_zones(nodes, &[], &NodeZones::default(), shards, replicas, current)
+    plan_placements_in_zones(nodes, &[], &NodeZones::default(), &vec![1; shards as usize], replicas, current)
 }
 
 /// Like [`plan_placements`], but spreading each shard over the zones takes priority over an even load.
 ///
-/// Those of `nodes` that are `down` keep their replicas, but no replica moves to them.
+/// Those of `nodes` that are `down` keep their replicas, but no replica moves to them. `weights` has each shard's relative size.
 pub fn plan_placements_in_zones(
     nodes: &[NodeId],
     down: &[NodeId],
     zones: &NodeZones,
-    shards: u32,
+    weights: &[usize],
     replicas: u32,
     current: &[ShardPlacement],
 ) -> Vec<ShardPlacement> {
-    let mut planner = PlacementPlanner::new(nodes, down, zones, shards, replicas, current);
+    let mut planner = PlacementPlanner::new(nodes, down, zones, weights, replicas, current);
     if planner.nodes.is_empty() {
         return Vec::new();
     }
@@ -53,6 +53,7 @@ pub fn plan_placements_in_zones(
 struct PlannedShard {
     /// The placement before this step.
     before: ShardPlacement,
+    weight: usize,
     members: Vec<NodeId>,
     /// No more replicas may move in this step, because one already has or the shard is forming.
     members_fixed: bool,
@@ -70,7 +71,7 @@ struct PlacementPlanner {
     /// The number of members that each shard should have.
     target_replicas: usize,
     shards: Vec<PlannedShard>,
-    /// The number of replicas on each node in `nodes`.
+    /// The total weight of the replicas on each node in `nodes`.
     loads: BTreeMap<NodeId, usize>,
 }
 
@@ -79,27 +80,31 @@ impl PlacementPlanner {
         nodes: &[NodeId],
         down: &[NodeId],
         zones: &NodeZones,
-        shards: u32,
+        weights: &[usize],
         replicas: u32,
         current: &[ShardPlacement],
     ) -> PlacementPlanner {
         let nodes: BTreeSet<NodeId> = nodes.iter().copied().collect();
-        let shards: Vec<PlannedShard> = (1..=shards)
-            .map(|shard| {
+        let shards: Vec<PlannedShard> = (1..)
+            .zip(weights.iter().copied())
+            .map(|(shard, weight)| {
                 let known = current.iter().find(|placement| placement.shard == shard);
                 let before = known.cloned().unwrap_or_else(|| ShardPlacement { shard, ..ShardPlacement::default() });
                 let forming = !before.formed && !before.members.is_empty();
                 PlannedShard {
                     members: before.members().collect(),
                     before,
+                    weight,
                     members_fixed: forming,
                     can_reorder: !forming,
                 }
             })
             .collect();
         let mut loads: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
-        for member in shards.iter().flat_map(|shard| &shard.members) {
-            loads.entry(*member).and_modify(|load| *load += 1);
+        for shard in &shards {
+            for member in &shard.members {
+                loads.entry(*member).and_modify(|load| *load += shard.weight);
+            }
         }
         PlacementPlanner {
             target_replicas: nodes.len().min(replicas.max(1) as usize),
@@ -138,7 +143,8 @@ impl PlacementPlanner {
                 let busiest = (1..members.len()).max_by_key(|member_index| {
                     (neighbors(*member_index), self.loads[&members[*member_index]], *member_index)
                 });
-                self.drop_member(shard_index, busiest.unwrap_or(0));
+                let down = members.iter().position(|member| self.down.contains(member));
+                self.drop_member(shard_index, down.or(busiest).unwrap_or(0));
             }
             None => self.spread_over_zones(shard_index),
         }
@@ -160,7 +166,7 @@ impl PlacementPlanner {
     /// Adds the best candidate as a member. Returns false if there is none.
     fn add_member(&mut self, shard_index: usize) -> bool {
         let Some(node) = self.best_new_member(shard_index, None) else { return false };
-        self.loads.entry(node).and_modify(|load| *load += 1);
+        self.loads.entry(node).and_modify(|load| *load += self.shards[shard_index].weight);
         let shard = &mut self.shards[shard_index];
         shard.members.push(node);
         shard.members_fixed = true;
@@ -169,8 +175,8 @@ impl PlacementPlanner {
 
     fn replace_member(&mut self, shard_index: usize, member_index: usize, node: NodeId) {
         let old = std::mem::replace(&mut self.shards[shard_index].members[member_index], node);
-        self.loads.entry(old).and_modify(|load| *load -= 1);
-        self.loads.entry(node).and_modify(|load| *load += 1);
+        self.loads.entry(old).and_modify(|load| *load -= self.shards[shard_index].weight);
+        self.loads.entry(node).and_modify(|load| *load += self.shards[shard_index].weight);
         self.shards[shard_index].members_fixed = true;
     }
 
@@ -182,7 +188,7 @@ impl PlacementPlanner {
         let others_up = others.filter(|member| !self.down.contains(member)).count();
         if others_up * 2 > shard.members.len() - 1 {
             let old = shard.members.remove(member_index);
-            self.loads.entry(old).and_modify(|load| *load -= 1);
+            self.loads.entry(old).and_modify(|load| *load -= shard.weight);
         }
     }
 
@@ -224,6 +230,7 @@ impl PlacementPlanner {
     fn find_movable_replica(&self, from: NodeId, to: NodeId) -> Option<(usize, usize)> {
         let candidates =
             self.shards.iter().enumerate().filter(|(_, shard)| !shard.members_fixed && !shard.members.contains(&to));
+        let candidates = candidates.filter(|(_, shard)| self.loads[&from] > self.loads[&to] + shard.weight);
         let candidates = candidates
             .filter_map(|(shard_index, shard)| Some((shard_index, shard.members.iter().position(|id| *id == from)?)));
         let candidates = candidates

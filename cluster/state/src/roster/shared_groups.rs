@@ -296,6 +296,17 @@ impl Roster {
         (entry.filter == filter).then_some(entry)
     }
 
+    /// Updates the queues that a split has moved.
+    pub(super) fn update_shards_of_queues(&mut self, effects: &mut RosterEffects) {
+        let queues = self.shared_groups().filter_map(SharedGroup::queue);
+        let moved = queues.filter(|queue| queue.shard != self.shard_of(&queue.subscription));
+        for queue in moved.map(|queue| self.build_queue(&queue.to_record())).collect::<Vec<_>>() {
+            let subscription = queue.subscription.clone();
+            self.shared_groups.update(&subscription, |group| group.queue = Some(queue.clone()));
+            effects.queue_changes.push(QueueChange { subscription, queue: Some(queue), is_new: false, deleted: None });
+        }
+    }
+
     /// Adds a queue from a snapshot, after the registry and the shard placements.
     pub(super) fn restore_queue(&mut self, record: &GroupQueueRecord) {
         let queue = self.build_queue(record);

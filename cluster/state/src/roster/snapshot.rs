@@ -18,6 +18,7 @@ use super::subscription_map::SubscriptionMap;
 use super::will::WillStore;
 use super::{PeerInfo, Roster, RosterSession, SessionOwner, registry};
 use crate::page_map::PageMap;
+use crate::shard_map::ShardMap;
 use crate::snapshot_records::{SnapshotDecodeError, read_record, write_record};
 use crate::sorted_map::SortedMap;
 
@@ -37,6 +38,10 @@ impl Roster {
             will_count: self.wills.len() as u64,
             last_will_number: self.last_will_number(),
             placements: self.placements.clone(),
+            splits: self.shard_map.splits.clone(),
+            founders: self.founders.clone(),
+            requested_shard_count: self.requested_shard_count,
+            balanced_nodes: self.balanced_nodes,
             replicas: self.replicas,
             removed: self.removed_nodes.iter().map(|node| node.0).collect(),
             levels_above_first: self.levels_above_initial,
@@ -114,6 +119,7 @@ impl Roster {
         for _ in 0..header.absence_count {
             presence.absences.restore(read_record(input)?);
         }
+        let initial_count = header.placements.len().saturating_sub(header.splits.len()) as u32;
         let mut roster = Roster {
             cluster_id: header.cluster_id,
             limits: header.limits.unwrap_or_default(),
@@ -130,6 +136,10 @@ impl Roster {
             devices,
             wills,
             placements: header.placements,
+            shard_map: ShardMap { initial_count, splits: header.splits },
+            founders: header.founders,
+            requested_shard_count: header.requested_shard_count,
+            balanced_nodes: header.balanced_nodes,
             replicas: header.replicas,
             removed_nodes: header.removed.into_iter().map(NodeId).collect(),
             levels_above_initial: header.levels_above_first,

@@ -94,11 +94,11 @@ pub(super) async fn store_retained_if_absent(
     if message.is_expired(boottime()) {
         return Ok(ImportItemOutcome::Expired);
     }
-    let shard = cluster.shard_of(&message.topic);
-    let read_point = cluster.retained().retained_read_point(shard).await?;
+    let range = cluster.retained().range_of(&message.topic);
+    let read_point = cluster.retained().retained_read_point(range.shard).await?;
     let found = cluster
         .retained()
-        .read_retained_page(shard, &message.topic, None, ReadLimit { messages: 1, bytes: usize::MAX }, read_point)
+        .read_retained_page(range, &message.topic, None, ReadLimit { messages: 1, bytes: usize::MAX }, read_point)
         .await?;
     if let Some(present) = found.messages.first() {
         return Ok(if present.payload == message.payload {

@@ -54,7 +54,7 @@ const NodeShards = ({ name }: { name: string }) => {
         rowKey={(group) => group.group}
         empty={
           <EmptyState icon={Layers} title="This node stores no shards">
-            Run <code>rollcall ctl rebalance</code> to spread them over all nodes.
+            <code>rollcall ctl shards</code> shows whether they are still spreading.
           </EmptyState>
         }
         columns={[

@@ -15,6 +15,7 @@ import { formatBytes, formatNumber, formatOptional, formatPercent, formatRate, N
 import { PageHeader } from '../../ui/navigation'
 import { Table } from '../../ui/table'
 import { Time } from '../../ui/text'
+import { ShardCard } from './shards'
 
 const NODES_POLL_INTERVAL_MS = 2_000
 
@@ -132,5 +133,6 @@ export const NodeListView = ({ parameters }: { parameters: URLSearchParams }) =>
       <NodeTable />
     </Card>
     <NodeCharts parameters={parameters} />
+    <ShardCard />
   </>
 )

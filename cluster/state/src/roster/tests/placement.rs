@@ -1,7 +1,7 @@
 //! Tests of slots and shard placements.
 
 use rollcall_schema::ids::{Epoch, GroupId, NodeId, Slot};
-use rollcall_schema::roster::{Done, PlaceShards, ShardPlacement};
+use rollcall_schema::roster::{Done, PlaceShards, RaiseLevel, SetZone, ShardPlacement, SplitShard};
 
 use super::*;
 use crate::roster::{SLOT_COUNT, slot_of};
@@ -23,7 +23,7 @@ fn placement(shard: GroupId, members: &[NodeId]) -> ShardPlacement {
 }
 
 fn place_command(placements: &[ShardPlacement]) -> roster_command::Kind {
-    roster_command::Kind::PlaceShards(PlaceShards { placements: placements.to_vec() })
+    roster_command::Kind::PlaceShards(PlaceShards { placements: placements.to_vec(), map_version: None })
 }
 
 #[test]
@@ -104,4 +104,44 @@ fn snapshot_keeps_placements() {
     let copy = snapshot_round_trip(&harness.roster);
     assert_eq!(copy.placements(), harness.roster.placements());
     assert_eq!((copy.replicas_per_shard(), copy.shard_count()), (3, 2));
+}
+
+fn harness_that_can_split() -> RosterHarness {
+    let mut harness = harness_with_shards(1);
+    for level in 2..=crate::roster::level::SHARD_SPLITS {
+        harness.run(A, roster_command::Kind::RaiseLevel(RaiseLevel { level }));
+    }
+    harness.run(A, place_command(&[ShardPlacement { formed: true, ..placement(GroupId(1), &[A, B]) }]));
+    harness
+}
+
+#[test]
+fn split_happens_once_and_never_together_with_a_move() {
+    let mut harness = harness_that_can_split();
+    let split = harness.roster.shard_map().next_split(2);
+    for (voters, expected_count) in [([A.0, C.0], 1), ([A.0, B.0], 2), ([A.0, B.0], 2)] {
+        harness.run(A, roster_command::Kind::SplitShard(SplitShard { split, voters: voters.to_vec() }));
+        assert_eq!(harness.roster.shard_count(), expected_count);
+    }
+    let outdated = PlaceShards { placements: vec![placement(GroupId(1), &[A, C])], map_version: Some(0) };
+    harness.run(A, roster_command::Kind::PlaceShards(outdated));
+    assert!(harness.roster.placements().iter().all(|placement| placement.formed && placement.members == [A.0, B.0]));
+
+    // A node that has left the child is no founder when it returns.
+    harness.run(A, place_command(&[placement(GroupId(2), &[A, C])]));
+    harness.run(A, place_command(&[placement(GroupId(2), &[A, B])]));
+    let restored = snapshot_round_trip(&harness.roster);
+    assert_eq!([A, B, C].map(|node| restored.founders_with(GroupId(2), node).is_some()), [true, false, false]);
+    assert_eq!(restored.shard_map(), harness.roster.shard_map());
+}
+
+#[test]
+fn zone_with_most_nodes_would_hold_the_majority_of_five_replicas() {
+    let mut harness = harness_that_can_split();
+    let others = [NodeId(1_001), NodeId(1_002)];
+    others.iter().for_each(|node| drop(harness.start_node(*node, 77)));
+    for (node, zone) in [A, B, C].into_iter().chain(others).zip(["a", "a", "a", "b", "c"]) {
+        harness.run(node, roster_command::Kind::SetZone(SetZone { zone: zone.into() }));
+    }
+    assert_eq!([3, 5].map(|replicas| harness.roster.zone_with_majority_of(replicas)), [None, Some("a".into())]);
 }
