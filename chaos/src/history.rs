@@ -353,6 +353,11 @@ impl RunRecorder {
         let _ = self.moments.send((moment, node));
     }
 
+    /// Returns whether a fault waits for its moment.
+    pub fn is_moment_awaited(&self) -> bool {
+        self.moments.receiver_count() > 0
+    }
+
     /// Waits until a client announces `wanted`, and returns the node.
     pub async fn wait_for_moment(&self, wanted: CriticalMoment) -> usize {
         let mut moments = self.moments.subscribe();

@@ -13,13 +13,15 @@ use crate::history::{DrainRecord, FaultSpan, RunRecorder, RunTime};
 use crate::load::LoadContext;
 use crate::net::LinkCondition;
 use crate::run::disk_faults;
-use crate::run::schedule::{FaultKind, FaultSchedule, PlannedFault};
+use crate::run::schedule::{CriticalMoment, FaultKind, FaultSchedule, PlannedFault};
 
 /// How long it may take until probes succeed on every node again: longer than any rejoin on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a fault waits for its moment. The clients of a run may never cause it.
 const MOMENT_TIMEOUT: Duration = Duration::from_millis(700);
+/// The same for a change of the shards, whose last steps follow an election.
+const SHARD_CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 const SLOW_LINK: LinkCondition = LinkCondition { delay: Duration::from_millis(120), ..LinkCondition::GOOD };
 const DISTANT_LINK: LinkCondition = LinkCondition { delay: Duration::from_millis(125), ..LinkCondition::GOOD };
 const LOSSY_LINK: LinkCondition = LinkCondition { loss: 0.05, ..LinkCondition::GOOD };
@@ -97,7 +99,8 @@ impl ChaosInjector {
     /// Waits for the fault's moment, and makes the node of that moment its first target.
     async fn aim(&self, planned: &mut PlannedFault) {
         let Some(moment) = planned.moment else { return };
-        let Ok(node) = tokio::time::timeout(MOMENT_TIMEOUT, self.recorder.wait_for_moment(moment)).await else {
+        let max_wait = if moment == CriticalMoment::ShardChange { SHARD_CHANGE_TIMEOUT } else { MOMENT_TIMEOUT };
+        let Ok(node) = tokio::time::timeout(max_wait, self.recorder.wait_for_moment(moment)).await else {
             return;
         };
         if let Some(position) = planned.node_order.iter().position(|other| *other == node) {

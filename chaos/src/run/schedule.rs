@@ -223,13 +223,15 @@ const MIN_LONG_PAUSE_MS: u64 = 11_000;
 /// replicas.
 const MIN_MEMBERSHIP_FAULT_MS: u64 = 6_000;
 
-/// A moment in a client's work at which a fault of its node is most likely to break a promise.
+/// A moment at which a fault of one node is most likely to break a promise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CriticalMoment {
     /// The node has just acknowledged a subscription or a retained message.
     Acknowledgement,
     /// The node has the old or the new connection of a takeover that is under way.
     Takeover,
+    /// The node has just taken a step of splitting or moving a shard.
+    ShardChange,
 }
 
 /// One fault with all its random parameters.
@@ -264,6 +266,8 @@ pub struct FaultSchedule {
     max_duration: Duration,
     /// The times at which all nodes are still to be killed, in addition to the faults of `kinds`.
     kill_all_times: VecDeque<Duration>,
+    /// The moment for which all faults wait, instead of a random one.
+    moment: Option<CriticalMoment>,
 }
 
 impl FaultSchedule {
@@ -278,7 +282,13 @@ impl FaultSchedule {
             nodes,
             max_duration,
             kill_all_times: VecDeque::new(),
+            moment: None,
         }
+    }
+
+    /// Makes every fault wait for this moment.
+    pub fn aimed_at(self, moment: CriticalMoment) -> Self {
+        Self { moment: Some(moment), ..self }
     }
 
     /// Adds `count` kills of all nodes, spread evenly over `run_time`.
@@ -312,7 +322,7 @@ impl FaultSchedule {
             if self.rng.random_bool(0.5) { seconds } else { -seconds }
         });
         let moments = [None, Some(CriticalMoment::Acknowledgement), Some(CriticalMoment::Takeover)];
-        let moment = moments[self.rng.random_range(0..moments.len())];
+        let moment = self.moment.or(moments[self.rng.random_range(0..moments.len())]);
         PlannedFault { fault, pause_before, moment, duration, node_order, target_count, alternate, clock_offsets_secs }
     }
 }

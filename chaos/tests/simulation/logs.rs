@@ -70,7 +70,7 @@ impl<S: Subscriber> Layer<S> for LineKeeper {
         let mut line = String::new();
         event.record(&mut |_: &Field, value: &dyn fmt::Debug| line.push_str(&format!("{value:?} ")));
         KEPT_LINES.lock().push((clock::current_node(), line));
-        LINE_ADDED.notify_one();
+        LINE_ADDED.notify_waiters();
     }
 }
 

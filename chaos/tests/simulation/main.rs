@@ -15,6 +15,7 @@ mod plan;
 mod procedures;
 mod seed;
 mod seeds;
+mod splits;
 mod tools;
 
 use clap::ValueEnum as _;
@@ -62,6 +63,21 @@ fn every_seed_survives_its_procedures() {
         |name: &str| name.ends_with("compared") || name.ends_with("checked") || seeds.len() >= SEEDS_FOR_ALL_PROCEDURES;
     let never: Vec<_> = totals.iter().filter(|(name, count)| is_required(name) && *count == 0).collect();
     assert!(never.is_empty(), "these seeds leave out {never:?}");
+}
+
+#[test]
+fn every_seed_keeps_every_promise_while_shards_change() {
+    let seeds = selected_seeds();
+    let totals = run_seeds(RunKind::Splits, &seeds);
+    let steps = totals.iter().filter(|(name, _)| name.starts_with("at "));
+    let (hit, never): (Vec<_>, Vec<_>) = steps.partition(|(_, count)| *count > 0);
+    assert!(!hit.is_empty(), "no fault has hit a change of the shards");
+    assert!(seeds.len() < SEEDS_FOR_ALL_PROCEDURES || never.is_empty(), "these seeds leave out {never:?}");
+}
+
+#[test]
+fn splits_survive_a_recovery_and_a_restore() {
+    run_procedures("recover-during-split,grow-to-five,split,change-replicas,back-up-during-split", 0).unwrap();
 }
 
 #[test]
@@ -116,6 +132,7 @@ fn one_seed() {
         RunKind::Faults => seed::simulate,
         RunKind::Accidents => seed::simulate_accidents,
         RunKind::Procedures => seed::simulate_procedures,
+        RunKind::Splits => seed::simulate_splits,
     };
     let summary = simulate(seed).unwrap_or_else(|error| panic!("{error:#}"));
     seeds::print_summary(&summary);

@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom as _;
 use rollcall_chaos::cluster::{ClusterLayout, DiskMode};
 use rollcall_chaos::durable::plan::StreamPlan;
 use rollcall_chaos::run::clients::ClientKind;
-use rollcall_chaos::run::schedule::{FaultKind, FaultSchedule};
+use rollcall_chaos::run::schedule::{CriticalMoment, FaultKind, FaultSchedule};
 use rollcall_chaos::run::{Scenario, StreamLoad};
 use rollcall_config::Config;
 use rollcall_harness::node::{NodePorts, NodeSpec};
@@ -40,6 +40,16 @@ const MAX_FAULT_DURATION: Duration = Duration::from_secs(14);
 /// With this `node.max_memory`, a few messages are a large share of it. How much is in use is simulated.
 const NODE_MEMORY_BYTES: u64 = 512 << 10;
 const LOAD_DIVISOR: usize = 6;
+/// The cluster sizes, clients and faults of the seeds that [change shards](crate::splits).
+const SPLIT_CLUSTER_SIZES: [usize; 5] = [1, 3, 3, 3, 5];
+const SPLIT_CLIENTS: [ClientKind; 5] =
+    [ClientKind::Streams, ClientKind::Consumers, ClientKind::Rules, ClientKind::Wills, ClientKind::Retained];
+/// Each of those seeds also has one of these.
+const EXTRA_SPLIT_CLIENTS: [ClientKind; 4] =
+    [ClientKind::Appliances, ClientKind::Rivals, ClientKind::Meters, ClientKind::Firmware];
+const SPLIT_FAULTS: [FaultKind; 5] =
+    [FaultKind::Kill, FaultKind::Kill, FaultKind::KillAll, FaultKind::Pause, FaultKind::Partition];
+const MAX_SPLIT_FAULT_DURATION: Duration = Duration::from_secs(3);
 /// Each seed picks one value for each of these keys. The last one is usually the default.
 const LIMIT_CHOICES: [(&str, &[&str]); 10] = [
     ("cluster.shards", &["auto", "1", "2", "3"]),
@@ -63,6 +73,7 @@ pub struct SeedPlan {
     pub socket_buffer_bytes: usize,
     /// Replaces `disk.reserve`, unless clients fill the disks.
     pub disk_reserve_bytes: u64,
+    pub changes_shards: bool,
     limits: Vec<String>,
     snapshot_threshold_bytes: u64,
     inbox_memory_bytes: u64,
@@ -92,6 +103,7 @@ impl SeedPlan {
             scenario,
             layout,
             disk_reserve_bytes: 0,
+            changes_shards: false,
             limits,
             socket_buffer_bytes: if fills_disks { 4 << 20 } else { pick(&[4 << 10, 256 << 10], rng) },
             snapshot_threshold_bytes: pick(&[2 << 10, 4 << 10, 16 << 10], rng),
@@ -112,7 +124,30 @@ impl SeedPlan {
         plan
     }
 
+    /// Returns a plan with the same limits, whose clients use all that shards store.
+    pub fn for_splits(seed: u64) -> Self {
+        let rng = &mut SmallRng::seed_from_u64(!seed);
+        let mut plan = SeedPlan { changes_shards: true, ..SeedPlan::new(seed) };
+        let scenario = &mut plan.scenario;
+        scenario.nodes = pick(&SPLIT_CLUSTER_SIZES, rng);
+        scenario.clients = [&SPLIT_CLIENTS[..], &[pick(&EXTRA_SPLIT_CLIENTS, rng)]].concat();
+        scenario.faults = SPLIT_FAULTS.into_iter().filter(|fault| can_inject(*fault, scenario.nodes)).collect();
+        scenario.streams.plan.publishers = 4;
+        scenario.streams.plan.subscribers = 4;
+        scenario.declares_shared_group = true;
+        plan.limits.push(format!("cluster.shards={}", pick(&[1, 1, 2], rng)));
+        plan.limits.push(format!("cluster.replicas={}", pick(&[3, 5], rng)));
+        plan.layout = plan.scenario.layout();
+        plan.layout.settings.extend_from_slice(&plan.limits);
+        plan
+    }
+
     pub fn schedule(&self) -> FaultSchedule {
+        if self.changes_shards {
+            let schedule =
+                FaultSchedule::new(self.seed, &self.scenario.faults, self.scenario.nodes, MAX_SPLIT_FAULT_DURATION);
+            return schedule.aimed_at(CriticalMoment::ShardChange);
+        }
         FaultSchedule::new(self.seed, &self.scenario.faults, self.scenario.nodes, MAX_FAULT_DURATION)
     }
 

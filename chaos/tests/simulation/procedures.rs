@@ -11,6 +11,7 @@ mod low_memory;
 mod messages;
 mod nodes;
 mod recovery;
+mod shards;
 mod slow_copies;
 mod steps;
 mod subscriptions;
@@ -141,6 +142,9 @@ impl<'a> ProcedureRun<'a> {
     }
 
     fn pick_disturbance(&self, procedure: Procedure) -> Option<Disturbance> {
+        if procedure == Procedure::Split && rand::random() {
+            return Some(Disturbance::PowerCutDuringSplit);
+        }
         if procedure.moves_shards() && rand::random() {
             return Some(Disturbance::PowerCutDuringMove);
         }

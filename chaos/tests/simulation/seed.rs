@@ -17,6 +17,7 @@ use crate::hosts::SimulatedHosts;
 use crate::logs;
 use crate::plan::SeedPlan;
 use crate::procedures::{self, Procedure, ProcedureRun};
+use crate::splits;
 
 /// Metrics that show whether the small limits have had an effect, with their names in the summary.
 const REPORTED_METRICS: [(&str, &str); 2] = [
@@ -41,8 +42,19 @@ pub struct SeedSummary {
 
 /// Runs the simulation. A process can do that only once.
 pub fn simulate(seed: u64) -> anyhow::Result<SeedSummary> {
+    simulate_plan(SeedPlan::new(seed))
+}
+
+/// Like [`simulate`], but each fault hits a [change of the shards](splits).
+pub fn simulate_splits(seed: u64) -> anyhow::Result<SeedSummary> {
+    let mut summary = simulate_plan(SeedPlan::for_splits(seed))?;
+    summary.counts.extend(splits::hit_counts());
+    Ok(summary)
+}
+
+fn simulate_plan(plan: SeedPlan) -> anyhow::Result<SeedSummary> {
     logs::init();
-    let plan = Arc::new(SeedPlan::new(seed));
+    let plan = Arc::new(plan);
     let history = run_cluster(plan.clone(), plan.layout.size, run_clients)?;
     ensure!(logs::count(DIVERGENCE_MESSAGE) == 0, "P14: a node has found that it differs from the others");
     let disk_faults = history.spans.iter().filter(|span| FAULTS_THAT_DAMAGE_DATA.contains(&span.fault));
@@ -116,7 +128,14 @@ fn run_cluster<T: Send + 'static>(
 async fn run_clients(plan: Arc<SeedPlan>, mut cluster: SimulatedCluster) -> anyhow::Result<RunHistory> {
     let recorder = Arc::new(RunRecorder::default());
     eprintln!("the times of the history count from {:.3?} in the nodes' logs", clock::now());
-    run::execute(&mut cluster, &plan.scenario, plan.schedule(), plan.seed, &recorder).await
+    if plan.changes_shards {
+        tokio::spawn(splits::change_before_each_fault(cluster.api.clone(), cluster.size(), recorder.clone()));
+    }
+    let history = run::execute(&mut cluster, &plan.scenario, plan.schedule(), plan.seed, &recorder).await?;
+    if plan.changes_shards {
+        splits::wait_until_complete(&cluster.api, 0, cluster.size()).await?;
+    }
+    Ok(history)
 }
 
 /// Adds up all series of a counter on a page of metrics.

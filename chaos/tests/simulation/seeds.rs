@@ -24,6 +24,8 @@ pub enum RunKind {
     Accidents,
     /// An operator's [procedures](crate::procedures).
     Procedures,
+    /// Like `Faults`, while [shards split and replicas change](crate::splits).
+    Splits,
 }
 
 pub fn env_number(name: &str) -> Option<u64> {

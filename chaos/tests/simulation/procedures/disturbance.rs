@@ -9,6 +9,7 @@ use rollcall_simulator::machines::{self, CpuShare};
 use super::sleep_up_to;
 use crate::hosts::SimulatedHosts;
 use crate::logs;
+use crate::splits::{SPLIT_STEPS, wait_for_step};
 
 const MAX_PAUSE_MS: u64 = 4_000;
 /// What a shard's leader logs, with the name of the new replica's node, when it begins to move the shard.
@@ -25,6 +26,8 @@ pub enum Disturbance {
     Paused(usize),
     /// The power fails on the node that sends or receives the next shard that moves. It starts again by itself.
     PowerCutDuringMove,
+    /// The same for a node that has just taken a step of a split.
+    PowerCutDuringSplit,
 }
 
 impl Disturbance {
@@ -40,15 +43,20 @@ impl Disturbance {
                 sleep_up_to(MOVE_DURATION_MS).await;
                 // A node that was being removed may have finished.
                 if machines::exit_of(node).is_none() {
-                    eprintln!("{:.3?}: node-{node} loses power", clock::now());
                     INTERRUPTED_MOVES.fetch_add(1, Ordering::Relaxed);
-                    machines::cut_power(node).unwrap();
-                    hosts.spawn(node).unwrap();
-                    pause(node).await;
+                    cut_power_and_restart(&mut hosts, node).await;
                 }
             }
+            Self::PowerCutDuringSplit => cut_power_and_restart(&mut hosts, wait_for_step(&SPLIT_STEPS).await).await,
         }
     }
+}
+
+async fn cut_power_and_restart(hosts: &mut SimulatedHosts, node: usize) {
+    eprintln!("{:.3?}: node-{node} loses power", clock::now());
+    machines::cut_power(node).unwrap();
+    hosts.spawn(node).unwrap();
+    pause(node).await;
 }
 
 async fn pause(node: usize) {

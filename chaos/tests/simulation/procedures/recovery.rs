@@ -78,7 +78,7 @@ impl ProcedureRun<'_> {
         self.rebuild_from(&survivors).await
     }
 
-    async fn recover_disks(&mut self, survivors: &[usize]) -> anyhow::Result<RecoveryPlan> {
+    pub(super) async fn recover_disks(&mut self, survivors: &[usize]) -> anyhow::Result<RecoveryPlan> {
         let mut reports = Vec::new();
         for node in survivors {
             let (output, report) = oneshot::channel();
@@ -117,13 +117,13 @@ impl ProcedureRun<'_> {
         self.nodes.cluster.wait_for_clean_exit(node, SETTLE_TIMEOUT).await
     }
 
-    async fn kill_all(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn kill_all(&mut self) -> anyhow::Result<()> {
         let members: Vec<usize> = self.nodes.members.iter().copied().collect();
         self.nodes.cluster.kill(&members).await
     }
 
     /// Starts the recovered or restored nodes one by one, and lets the other members join with empty disks.
-    async fn rebuild_from(&mut self, survivors: &[usize]) -> anyhow::Result<()> {
+    pub(super) async fn rebuild_from(&mut self, survivors: &[usize]) -> anyhow::Result<()> {
         self.was_recovered = true;
         let first = survivors[0];
         let members = std::mem::replace(&mut self.nodes.members, survivors.iter().copied().collect());

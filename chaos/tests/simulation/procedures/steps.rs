@@ -59,17 +59,21 @@ pub enum Procedure {
     RestartWithSlowCopies,
     GrowWithSlowCopies,
     ChangeSubscriptions,
+    Split,
+    ChangeReplicas,
+    RecoverDuringSplit,
+    BackUpDuringSplit,
 }
 
 impl Procedure {
     /// Returns whether it moves shards while the operator stops no node.
     pub(super) fn moves_shards(self) -> bool {
-        matches!(self, Self::Grow | Self::GrowToFive | Self::Shrink | Self::ReplaceDisk)
+        matches!(self, Self::Grow | Self::GrowToFive | Self::Shrink | Self::ReplaceDisk | Self::ChangeReplicas)
     }
 }
 
 /// Each procedure with its weight.
-pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 27] = [
+pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 31] = [
     (Procedure::Grow, 5),
     (Procedure::Shrink, 5),
     (Procedure::GrowToFive, 3),
@@ -97,6 +101,10 @@ pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 27] = [
     (Procedure::RestartWithSlowCopies, 3),
     (Procedure::GrowWithSlowCopies, 2),
     (Procedure::ChangeSubscriptions, 4),
+    (Procedure::Split, 5),
+    (Procedure::ChangeReplicas, 4),
+    (Procedure::RecoverDuringSplit, 3),
+    (Procedure::BackUpDuringSplit, 2),
 ];
 
 impl ProcedureRun<'_> {
@@ -125,7 +133,8 @@ impl ProcedureRun<'_> {
             | Procedure::RestartWithSlowCopies => size >= 3,
             Procedure::Upgrade => self.old_level.is_some(),
             Procedure::RollBack => self.old_level.is_some() && size > 1,
-            Procedure::FillOneDisk => self.old_level.is_none() && size >= 3,
+            Procedure::Split | Procedure::RecoverDuringSplit | Procedure::BackUpDuringSplit => self.old_level.is_none(),
+            Procedure::FillOneDisk | Procedure::ChangeReplicas => self.old_level.is_none() && size >= 3,
             Procedure::ReplaceCertificates => self.certificates.is_some() && size > 1,
             Procedure::RollingRestart
             | Procedure::ReloadConfiguration
@@ -179,6 +188,10 @@ impl ProcedureRun<'_> {
             Procedure::RestartWithSlowCopies => self.restart_with_slow_copies().await,
             Procedure::GrowWithSlowCopies => self.grow_with_slow_copies().await,
             Procedure::ChangeSubscriptions => self.change_subscriptions().await,
+            Procedure::Split => self.split().await,
+            Procedure::ChangeReplicas => self.change_replicas().await,
+            Procedure::RecoverDuringSplit => self.recover_during_split().await,
+            Procedure::BackUpDuringSplit => self.back_up_during_split().await,
         }
     }
 
