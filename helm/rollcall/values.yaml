@@ -1,6 +1,6 @@
 # Each comment below is the description of the key that follows it in docs/reference/chart-values.md.
 
-# The number of nodes. Three or more survive the loss of one. To survive the loss of two, install five with `config.cluster.replicas: 5`. If you plan to raise it, install with `config.cluster.shards` set to the number of nodes that you expect. On a scale-down, the surplus nodes leave the cluster first.
+# The number of nodes. Three or more survive the loss of one. To survive the loss of two, run five with `config.cluster.replicas: 5`. On a scale-up, the new nodes take their share of the stored messages. On a scale-down, the surplus nodes leave the cluster first.
 replicaCount: 3
 # The odd number of nodes, from ordinal 0, that form the cluster at installation; later nodes join through them. Keep it when `replicaCount` changes. If `replicaCount` is lower, that many form it.
 initialMembers: 3

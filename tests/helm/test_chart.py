@@ -271,7 +271,7 @@ class Values(unittest.TestCase):
         ]:
             after = render(values)
             self.assertEqual(canonical(before.nodes()) != canonical(after.nodes()), restarts, values)
-            is_told = "image" not in values and "access" not in values.get("config", {})
+            is_told = values.keys().isdisjoint(["image", "replicaCount"]) and "access" not in values.get("config", {})
             self.assertEqual(before.toml() != after.toml(), is_told, values)
         secret = lambda text: canonical(render({"config": {"access": {"jwt": {"secret": text}}}}).nodes())
         self.assertNotEqual(secret("one"), secret("other"))
@@ -341,14 +341,17 @@ class Values(unittest.TestCase):
         peers, = (variable["value"] for variable in container["env"] if variable["name"] == "ROLLCALL__CLUSTER__PEERS")
         self.assertEqual([peer.split(".")[0] for peer in peers.split(",")], ["rollcall-0", "$(POD_NAME)"])
 
-    def test_shards_are_chosen_for_all_pods_unless_a_number_is_set(self):
-        def shards(count, **cluster):
-            return re.findall(r"cluster\.shards = (.*)", render({"replicaCount": count, "config": {"cluster": cluster}}).toml())
+    def test_a_job_applies_shards_and_replicas_and_no_pod_restarts(self):
+        default = render({})
+        changed = render({"replicaCount": 6, "config": {"cluster": {"shards": 4, "replicas": 5}}})
+        self.assertEqual(canonical(default.nodes()), canonical(changed.nodes()))
+        self.assertNotIn("cluster.shards", render({"replicaCount": 6}).toml())
 
-        self.assertEqual([shards(count) for count in (3, 4, 5, 6)], [[], ["4"], ["5"], ["2"]])
-        self.assertEqual([shards(5, replicas=5), shards(6, shards="auto"), shards(5, shards=9)], [["1"], ["2"], ["9"]])
-        pods = [canonical(render({"replicaCount": count, "config": {"cluster": {"shards": "auto"}}}).nodes()) for count in (3, 5)]
-        self.assertEqual(*pods, "a scale-up restarts no pod")
+        def options(manifests):
+            jobs = manifests.hooks("post-upgrade")
+            return [" ".join(job["spec"]["template"]["spec"]["containers"][0]["args"][4:]) for job in jobs]
+
+        self.assertEqual([options(default), options(changed)], [[], ["--wait-for-nodes 6 --count 4 --replicas 5"]])
 
     def test_an_issuer_is_asked_only_for_names_that_it_knows(self):
         def names(listeners):

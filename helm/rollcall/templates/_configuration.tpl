@@ -85,11 +85,8 @@ images, and renaming a key in the values restarts no pod. `.prefix` is the map's
 {{- end }}
 {{- include "rollcall.useFormerNames" (dict "prefix" "" "values" $config "formerNames" $formerNames) }}
 {{- $_ := set $config "drain" (merge (default dict $config.drain) (dict "timeout" (printf "%ds" (include "rollcall.drainSeconds" . | int)))) }}
-{{- /* `auto` is the default. Without its line, a change of `replicaCount` leaves the pods' checksum as it is. */}}
+{{- /* `auto` is the default. */}}
 {{- if eq (dig "cluster" "shards" "" $config | toString) "auto" }}{{ $_ := unset $config.cluster "shards" }}{{ end }}
-{{- with include "rollcall.shards" . }}
-{{- $_ := set $config "cluster" (merge (dict "shards" (int .)) (default dict $config.cluster)) }}
-{{- end }}
 {{- with include "rollcall.messageMemory" . }}
 {{- $inbox := dict "max_memory" . }}
 {{- include "rollcall.useFormerNames" (dict "prefix" "inbox." "values" $inbox "formerNames" $formerNames) }}
@@ -194,8 +191,8 @@ clients at `drain.rate`. Clients are disconnected within the first four fifths o
 {{/* A checksum of exactly those values whose change needs a restart of the pods. */}}
 {{- define "rollcall.restartChecksum" -}}
 {{- $live := .Files.Lines "files/live-keys" }}
-{{- /* It follows `replicaCount`, and a cluster that has formed ignores it. */}}
-{{- if include "rollcall.shards" . }}{{ $live = append $live "cluster.shards" }}{{ end }}
+{{- /* A Job applies these. */}}
+{{- $live = concat $live (list "cluster.shards" "cluster.replicas") }}
 {{- $lasting := list }}
 {{- range $line := splitList "\n" (include "rollcall.toml" .) }}
 {{- if not (has (include "rollcall.keyOf" $line) $live) }}{{ $lasting = append $lasting $line }}{{ end }}
@@ -205,16 +202,4 @@ clients at `drain.rate`. Clients are disconnected within the first four fifths o
 {{- if ne . "{}" }}{{ $lasting = append $lasting (derivePassword 1 "maximum" (sha256sum .) "rollcall" "secrets") }}{{ end }}
 {{- end }}
 {{- $lasting | join "\n" | sha256sum }}
-{{- end }}
-
-{{/* What `cluster.shards = "auto"` would be if all pods formed the cluster. Empty if they do, or if a number is set. */}}
-{{- define "rollcall.shards" -}}
-{{- $nodes := int .Values.replicaCount }}
-{{- $isAuto := eq (dig "cluster" "shards" "" .Values.config | default "auto" | toString) "auto" }}
-{{- if and $isAuto (gt $nodes (int .Values.initialMembers)) }}
-{{- $replicas := min $nodes (dig "cluster" "replicas" "" .Values.config | default 3 | int) }}
-{{- range $shards := untilStep 1 (add1 $nodes | int) 1 }}
-{{- if eq (mod (mul $shards $replicas) $nodes) 0 }}{{ $shards }}{{ break }}{{ end }}
-{{- end }}
-{{- end }}
 {{- end }}

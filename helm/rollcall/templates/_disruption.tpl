@@ -27,8 +27,8 @@
 {{/*
 The budget's `maxUnavailable`. Too high a value is lowered instead of refused, so that a release which has one can be upgraded.
 
-An upgrade does not raise it above 1 by itself, because the new values may overstate the groups: `cluster.replicas` is fixed when the
-cluster is formed, and added pods are ready before they have their replicas.
+An upgrade does not raise it above 1 by itself, because the new values may overstate the groups: further replicas are copied after the
+upgrade, and added pods are ready before they have theirs.
 */}}
 {{- define "rollcall.maxUnavailable" -}}
 {{- $allowed := include "rollcall.toleratedFailures" . | int }}

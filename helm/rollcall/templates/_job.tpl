@@ -53,7 +53,7 @@ spec:
 {{- end }}
 
 {{/*
-A Job that runs before an install, an upgrade or a rollback (`hook`). What Kubernetes does not let change in a Job is a part of its name, for
+A Job that runs around an install, an upgrade or a rollback (`hook`). What Kubernetes does not let change in a Job is a part of its name, for
 those who apply what `helm template` prints.
 */}}
 {{- define "rollcall.hookJob" -}}
@@ -68,8 +68,10 @@ spec: {{- $spec | nindent 2 }}
 {{- define "rollcall.hookSpec" -}}
 backoffLimit: 5
 activeDeadlineSeconds: {{ .seconds }}
+{{- if not .keepsFailure }}
 # Long enough to read why it failed.
 ttlSecondsAfterFinished: 3600
+{{- end }}
 template: {{- include "rollcall.jobPod" . | nindent 2 }}
 {{- end }}
 
