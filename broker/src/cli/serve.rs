@@ -1,5 +1,7 @@
 //! `rollcall serve`: runs one node, and turns signals into shutdowns and configuration reloads.
 
+mod allocator;
+
 use std::backtrace::Backtrace;
 use std::env;
 use std::io::{self, Read, Write as _};
@@ -18,6 +20,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
 use crate::server::{NodeFailure, Server, ServerOptions, StartError};
+use allocator::ImmediatePurge;
 
 /// How long work on the blocking pool may delay the exit after the drain.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,6 +64,7 @@ fn print_and_flush(text: &str) {
 }
 
 fn serve(effective: EffectiveConfig, options: ServerOptions, exit_with_parent: bool) -> Result<(), ServeError> {
+    let immediate_purge = ImmediatePurge::begin();
     open_files::raise_limit();
     if effective.is_default() {
         tracing::info!(
@@ -81,6 +85,11 @@ fn serve(effective: EffectiveConfig, options: ServerOptions, exit_with_parent: b
             _ = stop.wait_for(|stop| *stop) => return Ok(()),
         };
         server.node.cluster.supervisor().spawn("SIGHUP", reload_on_hangup(hangup, server.reloader.clone()));
+        let cluster = server.node.cluster.clone();
+        server.node.cluster.supervisor().spawn("allocator", async move {
+            cluster.lifecycle().wait_until_ready().await;
+            drop(immediate_purge);
+        });
         // An error means that the sender is gone, which also means to stop.
         let result = server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await;
         if matches!(result, Err(NodeFailure::Diverged(_))) && !*stop.borrow() {
