@@ -3194,6 +3194,64 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/shards": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description All shards */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["ShardList"];
+                    };
+                };
+            };
+        };
+        put: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody: {
+                content: {
+                    "application/json": components["schemas"]["ShardChange"];
+                };
+            };
+            responses: {
+                /** @description The change has begun */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["ShardList"];
+                    };
+                };
+            };
+        };
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/shared-groups": {
         parameters: {
             query?: never;
@@ -7206,6 +7264,73 @@ export interface components {
         };
         /** @description A lifecycle event. Its first fields match the events of other brokers; `seq`, `epoch` and other extensions follow. */
         Shape: components["schemas"]["ConnectedShape"] | components["schemas"]["DisconnectedShape"] | components["schemas"]["SubscriptionShape"] | components["schemas"]["CertificateShape"] | components["schemas"]["ClientShape"] | components["schemas"]["OnlineShape"] | components["schemas"]["OfflineShape"] | components["schemas"]["ErasedShape"] | components["schemas"]["UnknownShape"];
+        /** @description A change of the shards. A field that is left out keeps its value. */
+        ShardChange: {
+            /** @description Whether shards split by themselves when the cluster grows. A `count` turns that off. */
+            automatic?: boolean | null;
+            /**
+             * Format: int32
+             * @description A fixed number of shards, which must be at least the current one.
+             */
+            count?: number | null;
+            /**
+             * Format: int32
+             * @description 1, 3, 5 or 7.
+             */
+            replicas?: number | null;
+        };
+        /** @description The shards, which store queued and retained messages. */
+        ShardList: {
+            /** @description Whether shards split by themselves when the cluster grows. */
+            automatic: boolean;
+            /**
+             * Format: int32
+             * @description The number of shards that the cluster should have.
+             */
+            count: number;
+            items: components["schemas"]["ShardView"][];
+            /** @description What is still changing. Null once all shards exist, and each has all its replicas. */
+            progress?: string | null;
+            /**
+             * Format: int32
+             * @description How many nodes should store each shard, if there are that many.
+             */
+            replicas: number;
+        };
+        /** @description One shard. Its figures are null if no replica responds that is up to date. */
+        ShardView: {
+            /**
+             * Format: int64
+             * @description The size of its messages.
+             */
+            bytes?: number | null;
+            /** @description Those of them that are still copying it, are behind, or do not respond. */
+            incomplete_nodes: string[];
+            /**
+             * Format: int64
+             * @description Its queued and retained messages. One that several sessions wait for counts once.
+             */
+            messages?: number | null;
+            /**
+             * Format: int64
+             * @description How many messages it stores in a second, over about five seconds.
+             */
+            messages_per_second?: number | null;
+            /** @description The name of its Raft group, such as `shard-1`. */
+            name: string;
+            /** @description The nodes that should store it, with the preferred leader first. */
+            nodes: string[];
+            /**
+             * Format: int64
+             * @description The queues of its persistent sessions and shared subscriptions.
+             */
+            queues?: number | null;
+            /**
+             * Format: double
+             * @description Its fraction of all client ids and topics, from 0 to 1.
+             */
+            share: number;
+        };
         /**
          * @description How a shared subscription assigns messages: in turn, or keeping those of one publisher or topic in order.
          * @enum {string}
