@@ -330,3 +330,17 @@ async fn batch_is_readable_as_soon_as_its_proposer_has_the_outcome() {
     assert!(fixture.replica.wait_until_readable(LogIndex(1)).await);
     assert!(!fixture.replica.wait_until_readable(LogIndex(2)).await, "no leader has been heard");
 }
+
+#[test]
+fn parent_takes_no_snapshot_until_its_child_is_released() {
+    let mut fixture = ReplicaFixture::new(1 << 20);
+    fixture.retain(0..100, b"state");
+    let mut map = rollcall_state::shard_map::ShardMap::new(1);
+    map.splits.extend(map.next_split(2));
+    let batch = ShardBatch { map: map.to_wire(), ..ShardBatch::default() };
+    fixture.replica.apply(LogIndex(2), LogTime(1), &batch.encode_to_vec().into()).unwrap();
+    let begin_snapshot = || fixture.replica.clone().freeze().update_files().map_err(|error| error.kind());
+    assert_eq!(begin_snapshot(), Err(io::ErrorKind::ResourceBusy));
+    fixture.replica.release_child(GroupId(2));
+    assert_eq!(begin_snapshot(), Ok(()));
+}
