@@ -88,6 +88,7 @@ SECTIONS = [
         ctl("node log node-1 --search listening --last 1"), ctl("node config node-1 --changed"),
         ctl("limits --max-connections 100000"), ctl("reload"), ctl("rebalance"), ctl("metrics rollcall_cluster_nodes"),
         ctl("upgrade"), ctl("upgrade finalize"),
+        ctl("shards", most=0), ctl("shards set --count auto --replicas 3", most=0),
         ctl("change 17", code=1),
         ctl("openapi", most=0), Step("rollcall backup --out monday.rollcall"),
     ]),
