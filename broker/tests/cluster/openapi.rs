@@ -101,6 +101,7 @@ fn request_body_for(path: &str) -> Value {
     match path {
         "/api/v1/sessions" => json!({ "action": "disconnect", "clientids": ["nobody"] }),
         "/api/v1/import" => json!({ "items": [] }),
+        "/api/v1/shards" => json!({ "count": 2 }),
         "/api/v1/publish" => json!({ "topic": "documented", "payload": "hello" }),
         "/api/v1/users/{name}" => json!({ "password": "secret" }),
         "/api/v1/policies/{name}" => json!({ "effect": "allow", "actions": ["connect"] }),
