@@ -3,18 +3,22 @@
 //!
 //! Each group's replication is a lane with its own window of unanswered requests, so that a slow group cannot block the
 //! others. Any other request has a lane to itself. Heartbeats and read index requests overtake everything that is queued.
+//!
+//! tonic's buffers keep the size of the largest message, at both ends. After large requests, a stream is therefore replaced.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use futures_util::stream::{self, BoxStream, PollNext};
+use futures_util::stream::{self, AbortHandle, BoxStream, PollNext};
 use futures_util::{Stream, StreamExt as _};
 use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_schema::node::{PeerReply, PeerRequest, peer_reply, peer_request};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::node::task::spawn_boxed;
@@ -29,6 +33,10 @@ pub(crate) const LANE_BUFFER_SIZE: usize = 2 * MAX_UNANSWERED_APPENDS;
 const MAX_QUEUED_REQUESTS: usize = 16;
 /// How many urgent requests may wait for the connection. It is far more than the number of groups.
 const MAX_URGENT_REQUESTS: usize = 1024;
+/// A request above this size leaves buffers that are worth freeing.
+const LARGE_REQUEST_BYTES: usize = 64 << 10;
+/// A stream is retired this long after its last large request.
+const RETIREMENT_DELAY: Duration = Duration::from_secs(10);
 
 /// The peer stream has failed, or cannot take the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -55,19 +63,30 @@ impl<T> Stream for MessageStream<T> {
 
 /// Where the responses of a lane are sent.
 enum ReplySender {
-    Many(mpsc::Sender<PeerReply>),
+    /// The handle makes the lane take no further appends.
+    Many(mpsc::Sender<PeerReply>, AbortHandle),
     One(oneshot::Sender<PeerReply>),
+}
+
+impl ReplySender {
+    fn stop_appends(&self) {
+        if let ReplySender::Many(_, appends) = self {
+            appends.abort();
+        }
+    }
 }
 
 /// The open lanes of a stream, by number.
 #[derive(Default)]
 struct LaneTable {
     is_closed: bool,
+    is_retired: bool,
+    large_request_at: Option<Instant>,
     last_lane: u64,
     open: BTreeMap<u64, ReplySender>,
 }
 
-/// The sending end of the stream to one node.
+/// The sending end of the stream to one node. Dropping it ends the call.
 pub(crate) struct PeerStream {
     urgent: mpsc::Sender<PeerRequest>,
     requests: mpsc::Sender<PeerRequest>,
@@ -88,7 +107,7 @@ impl PeerStream {
             ReceiverStream::new(request_receiver),
             |(): &mut ()| PollNext::Left,
         );
-        spawn_boxed(stream.clone().receive_replies(connect(MessageStream::new(outgoing))));
+        spawn_boxed(Self::receive_replies(Arc::downgrade(&stream), connect(MessageStream::new(outgoing))));
         stream
     }
 
@@ -96,14 +115,34 @@ impl PeerStream {
         !self.lanes.lock().is_closed
     }
 
-    async fn receive_replies(self: Arc<Self>, connecting: impl Future<Output = Option<MessageStream<PeerReply>>>) {
+    /// Returns whether the stream should be replaced to free its buffers. If so, its lanes end without an error once they
+    /// have their responses, and Raft continues on new ones.
+    pub(super) fn retire_if_due(&self) -> bool {
+        let mut lanes = self.lanes.lock();
+        if lanes.large_request_at.is_some_and(|at| at.elapsed() >= RETIREMENT_DELAY) {
+            lanes.is_retired = true;
+            lanes.open.values().for_each(ReplySender::stop_appends);
+        }
+        lanes.is_retired
+    }
+
+    fn record_request_size(&self, bytes: usize) {
+        if bytes > LARGE_REQUEST_BYTES {
+            self.lanes.lock().large_request_at = Some(Instant::now());
+        }
+    }
+
+    async fn receive_replies(stream: Weak<Self>, connecting: impl Future<Output = Option<MessageStream<PeerReply>>>) {
         if let Some(mut replies) = connecting.await {
             while let Some(reply) = replies.next().await {
-                self.dispatch_reply(reply);
+                if let Some(stream) = stream.upgrade() {
+                    stream.dispatch_reply(reply);
+                }
             }
         }
+        let Some(stream) = stream.upgrade() else { return };
         // Dropping the senders tells everyone who waits for a response.
-        let mut lanes = self.lanes.lock();
+        let mut lanes = stream.lanes.lock();
         lanes.is_closed = true;
         lanes.open.clear();
     }
@@ -114,7 +153,9 @@ impl PeerStream {
         let mut lanes = self.lanes.lock();
         let number = reply.lane;
         let still_open = match lanes.open.remove(&number) {
-            Some(ReplySender::Many(replies)) => replies.try_send(reply).is_ok().then_some(replies),
+            Some(ReplySender::Many(replies, appends)) => {
+                replies.try_send(reply).is_ok().then_some(ReplySender::Many(replies, appends))
+            }
             Some(ReplySender::One(sender)) => {
                 // Sending fails if the caller has timed out.
                 drop(sender.send(reply));
@@ -123,7 +164,7 @@ impl PeerStream {
             None => None,
         };
         if let Some(replies) = still_open {
-            lanes.open.insert(number, ReplySender::Many(replies));
+            lanes.open.insert(number, replies);
         }
     }
 
@@ -131,6 +172,9 @@ impl PeerStream {
         let mut lanes = self.lanes.lock();
         if lanes.is_closed {
             return Err(StreamClosed);
+        }
+        if lanes.is_retired {
+            replies.stop_appends();
         }
         lanes.last_lane += 1;
         let number = lanes.last_lane;
@@ -144,7 +188,8 @@ impl PeerStream {
         request.lane = self.add_lane(ReplySender::One(replies))?;
         request.closes_lane = true;
         let _lane = LaneGuard { stream: self.clone(), number: request.lane, is_end_sent: true };
-        if let Some(peer_request::Call::Propose(_)) = request.call {
+        if let Some(peer_request::Call::Propose(proposal)) = &request.call {
+            self.record_request_size(proposal.batch.len());
             self.requests.send(request).await.map_err(|_| StreamClosed)?;
         } else {
             self.urgent.try_send(request).map_err(|_| StreamClosed)?;
@@ -164,7 +209,8 @@ impl PeerStream {
         appends: impl Stream<Item = PeerRequest> + Unpin + Send + 'static,
     ) -> impl Stream<Item = Result<PeerReply, StreamClosed>> + Send + 'static {
         let (sender, replies) = mpsc::channel(LANE_BUFFER_SIZE);
-        let opened = self.add_lane(ReplySender::Many(sender)).map(|number| AppendLane {
+        let (appends, abort_handle) = stream::abortable(appends);
+        let opened = self.add_lane(ReplySender::Many(sender, abort_handle)).map(|number| AppendLane {
             guard: LaneGuard { stream: self.clone(), number, is_end_sent: false },
             appends: appends.fuse(),
             next_append: None,
@@ -223,12 +269,11 @@ impl LaneWindow {
     }
 
     /// Adds an append, unless it only announces a commit. The first one also finds out whether the logs match.
-    fn record_append(&mut self, append: &PeerRequest) {
+    fn record_append(&mut self, append: &PeerRequest, bytes: usize) {
         if append.entries.is_empty() && self.has_sent {
             return;
         }
         let last = append.entries.last().map_or(append.prev_log_id, |entry| entry.log_id);
-        let bytes = append.encoded_len();
         self.unanswered.push_back((last.map(|id| id.index), bytes));
         self.bytes += bytes;
         self.has_sent = true;
@@ -269,7 +314,9 @@ impl<S: Stream<Item = PeerRequest> + Unpin> AppendLane<S> {
                     let (Ok(permit), Some(append)) = (permit, self.next_append.take()) else {
                         return Some(Err(StreamClosed));
                     };
-                    self.window.record_append(&append);
+                    let bytes = append.encoded_len();
+                    self.window.record_append(&append, bytes);
+                    self.guard.stream.record_request_size(bytes);
                     permit.send(PeerRequest { lane: self.guard.number, omit_repeated_replies: true, ..append });
                 }
                 append = self.appends.next(), if may_take => self.next_append = append,

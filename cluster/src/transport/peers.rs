@@ -129,14 +129,14 @@ impl PeerConnections {
         Some(response.ok()?.ok()?.into_inner())
     }
 
-    /// Returns the peer stream to a node, and reopens it if it has closed.
+    /// Returns the peer stream to a node, and replaces it if it has closed or retired.
     ///
     /// # Errors
     /// If the address is invalid.
     pub(crate) fn stream(&self, node: NodeId, address: &str) -> Result<Arc<PeerStream>, tonic::transport::Error> {
         let mut streams = self.streams.lock();
         let by_address = streams.entry(Some(node)).or_default();
-        if let Some(stream) = by_address.get(address).filter(|stream| stream.is_open()) {
+        if let Some(stream) = by_address.get(address).filter(|stream| stream.is_open() && !stream.retire_if_due()) {
             return Ok(stream.clone());
         }
         let client = self.client(node, address)?;

@@ -165,3 +165,31 @@ async fn dropped_lane_notifies_peer() {
     peer.respond(first.lane, 1).await;
     assert!(stream.is_open());
 }
+
+#[tokio::test(start_paused = true)]
+async fn stream_retires_after_a_large_request_and_ends_when_its_lanes_have_their_responses() {
+    let (stream, mut peer) = connect_to_fake_peer().await;
+    let (appends, receiver) = mpsc::channel(1);
+    let lane = run_lane(&stream, ReceiverStream::new(receiver));
+    appends.send(append(1)).await.unwrap();
+    let number = peer.next().await.lane;
+    tokio::time::advance(RETIREMENT_DELAY).await;
+    assert!(!stream.retire_if_due());
+
+    let batch = LoggedBatch { batch: vec![0; LARGE_REQUEST_BYTES].into(), ..LoggedBatch::default() };
+    let mut large = append(2);
+    large.entries[0].payload = Some(raft_entry::Payload::Command(batch));
+    appends.send(large).await.unwrap();
+    peer.next().await;
+    assert!(!stream.retire_if_due());
+    tokio::time::advance(RETIREMENT_DELAY).await;
+    assert!(stream.retire_if_due());
+    drop(stream);
+
+    appends.send(append(3)).await.unwrap();
+    assert_eq!(peer.drain().await, []);
+    peer.respond(number, 2).await;
+    assert!(matches!(lane.await.unwrap()[..], [Ok(_)]));
+    assert!(peer.next().await.closes_lane);
+    assert_eq!(peer.requests.next().await, None);
+}
