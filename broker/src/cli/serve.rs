@@ -24,6 +24,9 @@ use allocator::ImmediatePurge;
 
 /// How long work on the blocking pool may delay the exit after the drain.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A thread of the blocking pool keeps some MiB of free pages until it exits. With Tokio's default of 10 s, the tasks that
+/// run every second would keep several alive for good.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
 
 /// Why `rollcall serve` failed.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +76,7 @@ fn serve(effective: EffectiveConfig, options: ServerOptions, exit_with_parent: b
         );
     }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.enable_all().on_thread_park(release_thread_memory_if_due);
+    builder.enable_all().on_thread_park(release_thread_memory_if_due).thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE);
     let runtime = builder.build().map_err(StartError::Runtime)?;
     let result = runtime.block_on(async {
         let mut stop = stop_signal(exit_with_parent).map_err(ServeError::Signals)?;
