@@ -27,6 +27,8 @@ const DEFAULT_SEED_COUNT: u64 = 2;
 const SEEDS_FOR_ALL_COMPARISONS: usize = 10;
 /// A range of at least this many seeds must follow every procedure.
 const SEEDS_FOR_ALL_PROCEDURES: usize = 200;
+/// Seeds with splits are the slowest, so more of them need an optimized build, as in `cargo xtask chaos/simulation --long`.
+const MAX_UNOPTIMIZED_SPLIT_SEEDS: usize = 8;
 
 /// Returns `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
 fn selected_seeds() -> Vec<u64> {
@@ -67,7 +69,10 @@ fn every_seed_survives_its_procedures() {
 
 #[test]
 fn every_seed_keeps_every_promise_while_shards_change() {
-    let seeds = selected_seeds();
+    let mut seeds = selected_seeds();
+    if cfg!(debug_assertions) {
+        seeds.truncate(MAX_UNOPTIMIZED_SPLIT_SEEDS);
+    }
     let totals = run_seeds(RunKind::Splits, &seeds);
     let steps = totals.iter().filter(|(name, _)| name.starts_with("at "));
     let (hit, never): (Vec<_>, Vec<_>) = steps.partition(|(_, count)| *count > 0);
