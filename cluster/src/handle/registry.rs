@@ -1,15 +1,21 @@
 //! Changes what operators manage in the roster: registry entries, limits and the presence history.
 
 use bytes::Bytes;
+use rollcall_schema::ids::GroupId;
 use rollcall_schema::roster::{
-    ConnectionLimits, ErasePresence, ExpectedValue, SetRegistryEntry, roster_command, roster_outcome,
+    ConnectionLimits, ErasePresence, ExpectedValue, RegistryTransaction, SetRegistryEntry, roster_command,
+    roster_outcome,
 };
-use rollcall_state::roster::level::{DEVICE_PRESENCE, REGISTERED_CLIENTS, REGISTRY};
+use rollcall_state::roster::level::{
+    DEVICE_PRESENCE, REGISTERED_CLIENTS, REGISTRY, REGISTRY_TRANSACTIONS, upgrade_advice,
+};
+use tokio::time::timeout;
 
 use super::OperationError;
 use super::commands::{RosterCommands, unexpected_outcome};
 use crate::consensus::changes::ChangeStatus;
 use crate::consensus::error::ClusterError;
+use crate::consensus::leader_client::LeaderClient;
 
 /// Makes operators' changes, and tracks those whose outcome is open.
 pub struct Registry {
@@ -50,6 +56,42 @@ impl Registry {
             roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason.clone())),
             other => Err(unexpected_outcome(other).into()),
         }
+    }
+
+    /// Like [`Self::set_entry`], for several different entries. All of them change together, or none does.
+    ///
+    /// # Errors
+    /// As [`Self::set_entry`].
+    pub async fn set_entries(&self, entries: Vec<SetRegistryEntry>) -> Result<(), OperationError> {
+        if !self.commands.wait_for_feature_level(REGISTRY_TRANSACTIONS).await {
+            let advice = upgrade_advice(REGISTRY_TRANSACTIONS);
+            return Err(OperationError::Rejected(format!(
+                "this needs feature level {REGISTRY_TRANSACTIONS}: {advice}"
+            )));
+        }
+        let command = roster_command::Kind::RegistryTransaction(RegistryTransaction { entries });
+        let response = self.commands.proposals.propose_tracked(command).await?;
+        match response.outcome {
+            roster_outcome::Kind::Done(_) => {
+                Ok(self.commands.wait_for_barrier(response.index).await.map_err(|_| ClusterError::BarrierTimeout)?)
+            }
+            roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason)),
+            other => Err(unexpected_outcome(&other).into()),
+        }
+    }
+
+    /// Waits until this node has applied everything that was committed before the call.
+    ///
+    /// # Errors
+    /// [`ClusterError::Timeout`] if no majority confirms that within `cluster.claim_timeout`.
+    pub async fn confirm_is_current(&self) -> Result<(), ClusterError> {
+        let context = &self.commands.context;
+        let catching_up = async {
+            let index = LeaderClient::new(context.clone(), GroupId::ROSTER).read_index_with_retries().await;
+            context.replica.applied().wait_for(|applied| *applied >= index).await.is_ok()
+        };
+        let is_current = timeout(context.config.claim_timeout, catching_up).await == Ok(true);
+        is_current.then_some(()).ok_or(ClusterError::Timeout)
     }
 
     /// Like [`Self::set_entry`], but only if the entry still has `expected_value`. `None` stands for a missing

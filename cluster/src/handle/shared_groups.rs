@@ -140,6 +140,12 @@ impl SharedQueues {
         depths
     }
 
+    /// Like [`Self::group_queue_depths`], for the number of messages in one session's queue.
+    pub async fn session_queue_length(&self, client_id: &str) -> Option<u64> {
+        let reading = self.read_group_depths(self.context.replica.shard_of(client_id), vec![client_id.to_owned()]);
+        Some(timeout(self.context.config.rpc_timeout, reading).await.ok()??.pop()?.messages)
+    }
+
     /// Reads backlogs from the local replica if there is one, and otherwise from another node.
     async fn read_group_depths(&self, shard: GroupId, inbox_ids: Vec<String>) -> Option<Vec<GroupDepth>> {
         let index = timeout(READ_INDEX_TIMEOUT, self.shards.read_index(shard)).await.ok().and_then(Result::ok);

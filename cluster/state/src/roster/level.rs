@@ -95,6 +95,8 @@ pub const QUEUED_QOS0: u32 = BODY_FILES;
 pub const EXTENDED_RULES: u32 = BODY_FILES;
 /// The feature level from which shards split, and their number of replicas can change.
 pub const SHARD_SPLITS: u32 = BODY_FILES;
+/// The feature level from which several registry entries can change in one command.
+pub const REGISTRY_TRANSACTIONS: u32 = BODY_FILES;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = BODY_FILES;
 

@@ -31,17 +31,14 @@ impl Roster {
         command: &SetRegistryEntry,
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
-        let SetRegistryEntry { section, name, value, expected, certificate, peername, client } = command;
+        let SetRegistryEntry { section, name, value, expected: _, certificate, peername, client } = command;
         if self.level() < if client.is_some() { level::REGISTERED_CLIENTS } else { level::REGISTRY } {
             return unknown_command();
         }
-        if section.is_empty() || section.contains(KEY_SEPARATOR) {
-            return conflict("no section of the registry is called so");
+        if let Some(conflict) = self.registry_conflict(command) {
+            return conflict;
         }
         let key = registry_key(section, name);
-        if expected.as_ref().is_some_and(|expected| expected.value.as_ref() != self.registry.get(&*key)) {
-            return conflict("another has changed it meanwhile: look again");
-        }
         let before = match value {
             Some(value) => self.registry.insert(key.into(), value.clone()),
             None => self.registry.remove(&*key),
@@ -59,6 +56,35 @@ impl Roster {
             }
         }
         roster_outcome::Kind::RegistryUpdated(RegistryUpdated { existed: before.is_some() })
+    }
+
+    /// Sets all of these entries, or none.
+    pub(super) fn set_registry_entries(
+        &mut self,
+        proposer: &ProposingNode,
+        commands: &[SetRegistryEntry],
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
+        if self.level() < level::REGISTRY_TRANSACTIONS {
+            return unknown_command();
+        }
+        if let Some(conflict) = commands.iter().find_map(|command| self.registry_conflict(command)) {
+            return conflict;
+        }
+        for command in commands {
+            self.set_registry_entry(proposer, command, effects);
+        }
+        done()
+    }
+
+    /// Returns the outcome of a command that must be refused.
+    fn registry_conflict(&self, command: &SetRegistryEntry) -> Option<roster_outcome::Kind> {
+        let SetRegistryEntry { section, name, expected, .. } = command;
+        if section.is_empty() || section.contains(KEY_SEPARATOR) {
+            return Some(conflict("no section of the registry is called so"));
+        }
+        let has_changed = expected.as_ref()?.value.as_ref() != self.registry_entry(section, name);
+        has_changed.then(|| conflict("another has changed it meanwhile: look again"))
     }
 
     /// Emits the event for a rejected device certificate.
@@ -101,12 +127,17 @@ impl Roster {
     /// Returns this roster with an entry set or removed, bypassing the log. Use it only on a clone, to preview a
     /// change, or on a backup that is being restored.
     pub fn preview_registry_change(mut self, section: &str, name: &str, value: Option<Bytes>) -> Self {
+        self.preview_registry_entry(section, name, value);
+        self
+    }
+
+    /// Like [`Self::preview_registry_change`], in place.
+    pub fn preview_registry_entry(&mut self, section: &str, name: &str, value: Option<Bytes>) {
         let key = registry_key(section, name);
         match value {
             Some(value) => drop(self.registry.insert(key.into(), value)),
             None => drop(self.registry.remove(&*key)),
         }
-        self
     }
 
     /// Returns the value of a registry entry.

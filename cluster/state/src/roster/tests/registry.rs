@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use rollcall_schema::roster::{
-    CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, RegistryUpdated, SetRegistryEntry,
+    CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, RegistryTransaction, RegistryUpdated,
+    SetRegistryEntry,
 };
 
 use super::*;
 use crate::roster::RegistryChange;
-use crate::roster::level::REGISTRY;
+use crate::roster::level::{REGISTRY, REGISTRY_TRANSACTIONS};
 
 fn set_entry(
     harness: &mut RosterHarness,
@@ -115,4 +116,22 @@ fn registry_command_is_unknown_below_feature_level() {
     let mut harness = RosterHarness::new();
     assert!(matches!(set_entry(&mut harness, "users", "a", Some("1")).0, roster_outcome::Kind::Conflict(_)));
     assert_eq!(harness.roster.registry_entry("users", "a"), None);
+}
+
+#[test]
+fn transaction_changes_all_entries_or_none() {
+    let create = |harness: &mut RosterHarness, names: [&str; 2]| {
+        let entries = names.map(|name| SetRegistryEntry {
+            section: "users".into(),
+            name: name.into(),
+            value: Some("new".into()),
+            expected: Some(ExpectedValue { value: None }),
+            ..SetRegistryEntry::default()
+        });
+        let transaction = RegistryTransaction { entries: entries.into() };
+        harness.run(A, roster_command::Kind::RegistryTransaction(transaction)).1.registry_changes.len()
+    };
+    assert_eq!(create(&mut harness_with_registry(), ["a", "b"]), 0);
+    let mut harness = RosterHarness::at_level(REGISTRY_TRANSACTIONS);
+    assert_eq!([["a", "b"], ["c", "b"], ["c", "d"]].map(|names| create(&mut harness, names)), [2, 0, 2]);
 }
