@@ -319,6 +319,11 @@ impl AccessDirectory {
             .or_else(|| self.cluster.roster().registry_entry(USERS_SECTION, username).cloned())
     }
 
+    /// Returns the configuration key of a users file that has this user.
+    pub fn file_with_user(&self, username: &str) -> Option<String> {
+        self.files.file_with_user(&self.cluster, username).map(|id| id.to_string())
+    }
+
     /// Returns whether the user's account on this listener is a superuser's.
     pub(super) fn is_superuser(&self, listener: &str, username: Option<&str>) -> bool {
         username.and_then(|name| self.account(listener, name)).is_some_and(|account| Account::is_superuser(&account))

@@ -7,7 +7,7 @@
 //! - `id`: identifies a file by its configuration key
 //! - `source`: polls one file on disk; `content`: parses it
 //! - `stored`: the copy in the registry, and which file may replace it
-//! - `watch`: copies changes from disk to the registry
+//! - `synced`: copies changes from disk to the registry, also for `sinks.file`; `watch`: runs that for access files
 //! - `current`: the users and policies that are in effect on this node
 
 mod content;
@@ -15,8 +15,11 @@ pub(super) mod current;
 mod id;
 mod source;
 pub(super) mod stored;
+mod synced;
 mod watch;
 
+pub use content::{FileContent, FileContentError};
 pub(super) use id::PolicyFile;
-pub use stored::file_warnings;
+pub use stored::{copy_warnings, file_warnings};
+pub use synced::{FileSharing, SyncedFile, withdraw_file};
 pub use watch::{AccessFileError, AccessFileWatcher, check_files, withdraw_unconfigured};

@@ -11,7 +11,10 @@ use toml::Spanned;
 use super::id::AccessFileKind;
 use crate::{Account, LineError, LineErrorKind, Policy, PolicyError, hash, mosquitto};
 
-/// The text of a users file or an ACL file is invalid.
+/// Validates the text of a file, and returns its entries as JSON.
+pub type FileParser = fn(&str) -> Result<Bytes, FileContentError>;
+
+/// The text of a file is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum FileContentError {
     #[error("it is empty, as if it were half written; if that is meant, put a comment into it")]
@@ -20,13 +23,16 @@ pub enum FileContentError {
     Line(#[from] LineError),
     #[error(transparent)]
     Serialize(#[from] serde_json::Error),
+    /// From the parser of another kind of file.
+    #[error(transparent)]
+    Other(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// The parsed content of a users file or an ACL file.
+/// The parsed content of a file.
 pub struct FileContent {
     /// A hash of the text that ignores its encoding, line endings and whitespace around lines.
     pub version: u64,
-    /// A JSON list of names with their accounts or policies.
+    /// The result of its [`FileParser`].
     pub entries: Bytes,
     /// See [`login_hashes`].
     pub login_hashes: BTreeSet<u64>,
@@ -47,31 +53,41 @@ struct AclFile {
 }
 
 impl FileContent {
-    /// Parses a file's text. It is read as TOML if it begins with a `users` or `policies` table, and otherwise in
-    /// Mosquitto's format.
-    pub fn parse(kind: AccessFileKind, text: &str, modified_at_ms: u64) -> Result<Self, FileContentError> {
-        if text.trim().is_empty() {
-            return Err(FileContentError::Empty);
-        }
-        let first = mosquitto::content_lines(text).next().map(|(_, line)| line).unwrap_or_default();
-        let is_toml = ["[users", "[policies"].iter().any(|table| first.starts_with(table));
-        let entries = match (kind, is_toml) {
-            (AccessFileKind::Users, false) => to_json(&mosquitto::parse_password_file(text)?)?,
-            (AccessFileKind::Users, true) => to_json(&parse_toml_users(text)?)?,
-            (AccessFileKind::Acl, false) => to_json(&mosquitto::parse_acl_file(text)?)?,
-            (AccessFileKind::Acl, true) => to_json(&parse_toml_policies(text)?)?,
-        };
+    pub fn parse(parser: FileParser, text: &str, modified_at_ms: u64) -> Result<Self, FileContentError> {
+        let entries = parser(text)?;
         let version = hash_lines(text.lines().map(str::trim_ascii).filter(|line| !line.is_empty()));
-        Ok(FileContent { version, login_hashes: login_hashes(kind, &entries), entries, modified_at_ms })
+        Ok(FileContent { version, login_hashes: login_hashes(&entries), entries, modified_at_ms })
     }
 }
 
-/// Returns one hash for each pair of username and password hash in `entries`. An ACL file has none.
-pub fn login_hashes(kind: AccessFileKind, entries: &[u8]) -> BTreeSet<u64> {
-    let users: Vec<(String, Account)> = match kind {
-        AccessFileKind::Users => serde_json::from_slice(entries).unwrap_or_default(),
-        AccessFileKind::Acl => Vec::new(),
-    };
+impl AccessFileKind {
+    pub(super) fn parser(self) -> FileParser {
+        match self {
+            AccessFileKind::Users => |text| parse_access_file(AccessFileKind::Users, text),
+            AccessFileKind::Acl => |text| parse_access_file(AccessFileKind::Acl, text),
+        }
+    }
+}
+
+/// Returns a list of names with their accounts or policies. The text is read as TOML if it begins with a `users` or
+/// `policies` table, and otherwise in Mosquitto's format.
+fn parse_access_file(kind: AccessFileKind, text: &str) -> Result<Bytes, FileContentError> {
+    if text.trim().is_empty() {
+        return Err(FileContentError::Empty);
+    }
+    let first = mosquitto::content_lines(text).next().map(|(_, line)| line).unwrap_or_default();
+    let is_toml = ["[users", "[policies"].iter().any(|table| first.starts_with(table));
+    Ok(match (kind, is_toml) {
+        (AccessFileKind::Users, false) => to_json(&mosquitto::parse_password_file(text)?)?,
+        (AccessFileKind::Users, true) => to_json(&parse_toml_users(text)?)?,
+        (AccessFileKind::Acl, false) => to_json(&mosquitto::parse_acl_file(text)?)?,
+        (AccessFileKind::Acl, true) => to_json(&parse_toml_policies(text)?)?,
+    })
+}
+
+/// Returns one hash for each pair of username and password hash in `entries`. Only a users file has any.
+pub fn login_hashes(entries: &[u8]) -> BTreeSet<u64> {
+    let users: Vec<(String, Account)> = serde_json::from_slice(entries).unwrap_or_default();
     users.iter().map(|(name, account)| hash_lines([name.as_str(), account.password_hash()])).collect()
 }
 

@@ -66,6 +66,15 @@ impl ActiveFiles {
         users.by_listener.get(listener).unwrap_or(&users.shared).get(username).cloned()
     }
 
+    pub fn file_with_user(&self, cluster: &Cluster, username: &str) -> Option<AccessFileId> {
+        let mut users = self.users.lock();
+        let users = users.get_or_insert_with(|| self.read_users(cluster));
+        let of_listeners = users.by_listener.iter().map(|(listener, accounts)| (Some(listener), accounts));
+        let mut files = [(None, &users.shared)].into_iter().chain(of_listeners);
+        let (listener, _) = files.find(|(_, accounts)| accounts.contains_key(username))?;
+        Some(AccessFileId { kind: AccessFileKind::Users, listener: listener.cloned() })
+    }
+
     fn read_users(&self, cluster: &Cluster) -> FileUsers {
         let files = self.active_files(&cluster.roster(), AccessFileKind::Users);
         let mut users = FileUsers::default();

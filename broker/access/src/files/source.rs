@@ -10,8 +10,7 @@ use rollcall_platform::WriteWatcher;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::text::{self, TextEncodingError};
 
-use super::content::{FileContent, FileContentError};
-use super::id::AccessFileKind;
+use super::content::{FileContent, FileContentError, FileParser};
 
 /// The size limit of a file, whose content becomes one entry of the replicated log. It is enough for about 60,000
 /// users.
@@ -43,9 +42,9 @@ enum PollErrorKind {
     Content(#[from] FileContentError),
 }
 
-/// Detects changes of one users file or ACL file, and parses it.
+/// Detects changes of one file, and parses it.
 pub struct FilePoller {
-    kind: AccessFileKind,
+    parser: FileParser,
     path: PathBuf,
     /// The stamp at the last poll.
     stamp: FileStamp,
@@ -56,8 +55,8 @@ pub struct FilePoller {
 }
 
 impl FilePoller {
-    pub fn new(kind: AccessFileKind, path: PathBuf) -> Self {
-        let mut poller = FilePoller { kind, path, stamp: None, is_read: false, writers: WriteWatcher::default() };
+    pub fn new(parser: FileParser, path: PathBuf) -> Self {
+        let mut poller = FilePoller { parser, path, stamp: None, is_read: false, writers: WriteWatcher::default() };
         poller.refresh_stamp();
         poller
     }
@@ -101,6 +100,6 @@ impl FilePoller {
         self.is_read = bytes.is_ok();
         let text = text::decode(&bytes?)?;
         let modified = file.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-        Ok(FileContent::parse(self.kind, &text, wall_ms().min(modified.as_millis() as u64))?)
+        Ok(FileContent::parse(self.parser, &text, wall_ms().min(modified.as_millis() as u64))?)
     }
 }

@@ -1,4 +1,4 @@
-//! The registry entries for a users file or an ACL file: its active content, its history, and each node's report about
+//! The registry entries for a file: its active content, its history, and each node's report about
 //! its local copy.
 
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 
 use super::content::{FileContent, login_hashes};
-use super::id::{AccessFileId, AccessFileKind};
+use super::id::AccessFileId;
 use crate::registry::parse_value;
 
 /// The registry section with the active content of each file, by configuration key. A value is a [`FileHistory`] as one
@@ -73,9 +73,10 @@ impl FileHistory {
             && !self.removed_logins.iter().any(|login| file.login_hashes.contains(login))
     }
 
-    /// Builds the registry value that replaces `before`, whose history is `self`, with `file`.
-    pub fn next_entry(&self, kind: AccessFileKind, before: Option<&Bytes>, file: &FileContent, node: &str) -> Bytes {
-        let previous_logins = before.map(|value| login_hashes(kind, &entries_of(value))).unwrap_or_default();
+    /// Builds the registry value that replaces `before`, whose history is `self`, with `file` and those `entries` of it
+    /// that are shared.
+    pub fn next_entry(&self, before: Option<&Bytes>, file: &FileContent, entries: &[u8], node: &str) -> Bytes {
+        let previous_logins = before.map(|value| login_hashes(&entries_of(value))).unwrap_or_default();
         let removed =
             previous_logins.iter().chain(&self.removed_logins).filter(|login| !file.login_hashes.contains(login));
         let next = FileHistory {
@@ -92,13 +93,13 @@ impl FileHistory {
                 .collect(),
             removed_logins: removed.copied().take(MAX_REMOVED_LOGINS).collect(),
         };
-        [&serde_json::to_vec(&next).unwrap_or_default()[..], b"\n", &file.entries].concat().into()
+        [&serde_json::to_vec(&next).unwrap_or_default()[..], b"\n", entries].concat().into()
     }
 }
 
 /// Returns the name of a node's entry in [`REPORTS_SECTION`].
-pub fn report_name(id: &AccessFileId, node: &str) -> String {
-    format!("{id}/{node}")
+pub fn report_name(key: &str, node: &str) -> String {
+    format!("{key}/{node}")
 }
 
 /// Returns the files whose content is in the registry.
@@ -115,33 +116,38 @@ pub fn known_files(roster: &Roster) -> BTreeSet<AccessFileId> {
 }
 
 /// Returns each node's name with its report. A node that does not have the file configured has no report.
-pub fn reports_by_node<'a>(
-    roster: &'a Roster,
-    id: &AccessFileId,
-) -> impl Iterator<Item = (&'a str, Option<FileReport>)> {
+pub fn reports_by_node<'a>(roster: &'a Roster, key: &str) -> impl Iterator<Item = (&'a str, Option<FileReport>)> {
     roster.nodes().map(move |node| {
-        (node.name.as_str(), roster.registry_entry(REPORTS_SECTION, &report_name(id, &node.name)).and_then(parse_value))
+        (
+            node.name.as_str(),
+            roster.registry_entry(REPORTS_SECTION, &report_name(key, &node.name)).and_then(parse_value),
+        )
     })
 }
 
-/// Returns a warning for each node whose copy of a file is invalid, missing or different from the active one.
+/// Returns the [`copy_warnings`] of all users files and ACL files.
 pub fn file_warnings(roster: &Roster) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for id in known_files(roster) {
-        let key = id.to_string();
-        let FileHistory { generation, version, node: origin, .. } =
-            FileHistory::from_entry(roster.registry_entry(FILES_SECTION, &key));
-        warnings.extend(reports_by_node(roster, &id).filter_map(|(node, report)| match report {
-            Some(FileReport { error: Some(error), .. }) => {
-                let outcome = if generation == 0 { "this node refuses all clients" } else { "changes nothing" };
-                Some(format!("{key} of {node} cannot be used, and {outcome}: {error}"))
-            }
-            _ if generation == 0 => None,
-            Some(report) => (report.version != Some(version)).then(|| {
-                format!("{key} of {node} differs from the active one, which came from {origin}: give all nodes the same file")
-            }),
-            None => Some(format!("{key} is not set on {node}, but the file of {origin} is active there too")),
-        }));
-    }
-    warnings
+    let warnings_of = |id: AccessFileId| copy_warnings(roster, &id.to_string(), "this node refuses all clients");
+    known_files(roster).into_iter().flat_map(warnings_of).collect()
+}
+
+/// Returns a warning for each node whose copy of a file is invalid, missing or different from the active one.
+/// `without_content` says what follows if no copy has ever been valid.
+pub fn copy_warnings(roster: &Roster, key: &str, without_content: &str) -> Vec<String> {
+    let FileHistory { generation, version, node: origin, .. } =
+        FileHistory::from_entry(roster.registry_entry(FILES_SECTION, key));
+    let warnings = reports_by_node(roster, key).filter_map(|(node, report)| match report {
+        Some(FileReport { error: Some(error), .. }) => {
+            let outcome = if generation == 0 { without_content } else { "changes nothing" };
+            Some(format!("{key} of {node} cannot be used, and {outcome}: {error}"))
+        }
+        _ if generation == 0 => None,
+        Some(report) => (report.version != Some(version)).then(|| {
+            format!(
+                "{key} of {node} differs from the active one, which came from {origin}: give all nodes the same file"
+            )
+        }),
+        None => Some(format!("{key} is not set on {node}, but the file of {origin} is active there too")),
+    });
+    warnings.collect()
 }
