@@ -2,17 +2,19 @@
 //!
 //! - `query`: turns the placeholders of a query into parameters
 //! - `pool`: runs queries on a limited number of connections, behind the circuit breaker
-//! - `driver`: the interface to PostgreSQL, MySQL and Redis
+//! - `driver`: the interface to PostgreSQL, MySQL and Redis; `password_file`: follows changes of their password
 //! - `rules`: converts rows to policies
 //! - `names`: the names that a row proves; `spelling`: detects those that are not spelled as their key
 
 mod driver;
 mod names;
+mod password_file;
 mod pool;
 mod query;
 mod rules;
 mod spelling;
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 
@@ -27,6 +29,7 @@ use crate::{Account, AuthenticationOutage, ClaimedIdentity, LoginError, Policy, 
 use driver::{DatabaseKind, DatabaseRow};
 pub use names::DatabaseWeaknesses;
 use names::key_columns;
+use password_file::PasswordFileConnector;
 use pool::DatabasePool;
 use query::{QueryPurpose, QueryTemplate, QueryTemplateError, QueryValues};
 
@@ -52,6 +55,8 @@ pub enum DatabaseConfigError {
     MissingFeature(&'static str),
     #[error("access.database.password_file: {0}")]
     PasswordFile(std::io::Error),
+    #[error("access.database.password_file: it may have two lines, each with one password")]
+    TooManyPasswords,
     #[error("access.database: set either password or password_file")]
     TwoPasswords,
     #[error("access.database.url needs access.database.password_query")]
@@ -96,11 +101,13 @@ impl DatabaseAuthenticator {
     /// Fails if the URL, a query or a file is invalid.
     pub fn new(config: &DatabaseAuthSection) -> Result<Option<Self>, DatabaseConfigError> {
         let Some(url) = &config.url else { return Ok(None) };
-        let password = driver::read_password(config)?;
-        let (kind, pool) = create_pool(url.expose(), password.as_deref(), config)?;
+        let (kind, pool) =
+            create_pool(url.expose(), config.password.as_deref(), config.password_file.as_deref(), config)?;
         let (acl_kind, acl_pool) = match &config.acl_url {
-            Some(url) => create_pool(url.expose(), config.acl_password.as_deref(), config)
-                .map_err(|error| DatabaseConfigError::AclUrl(Box::new(error)))?,
+            Some(url) => {
+                create_pool(url.expose(), config.acl_password.as_deref(), config.acl_password_file.as_deref(), config)
+                    .map_err(|error| DatabaseConfigError::AclUrl(Box::new(error)))?
+            }
             None => (kind, pool.clone()),
         };
         let parse = |text: Option<&str>, purpose: QueryPurpose, kind| {
@@ -292,10 +299,16 @@ impl DatabaseAuthenticator {
 fn create_pool(
     url: &str,
     password: Option<&str>,
+    password_file: Option<&Path>,
     config: &DatabaseAuthSection,
 ) -> Result<(DatabaseKind, Arc<DatabasePool>), DatabaseConfigError> {
     let kind = DatabaseKind::from_url(url).ok_or(DatabaseConfigError::InvalidUrl)?;
-    Ok((kind, DatabasePool::new(driver::connector(kind, url, password, config)?, config)))
+    let connector = match (password, password_file) {
+        (_, None) => driver::connector(kind, url, password, config)?,
+        (None, Some(path)) => Box::new(PasswordFileConnector::new(kind, url, path, config)?),
+        (Some(_), Some(_)) => return Err(DatabaseConfigError::TwoPasswords),
+    };
+    Ok((kind, DatabasePool::new(connector, config)))
 }
 
 fn is_true(value: &[u8]) -> bool {

@@ -21,7 +21,8 @@ config_section! {
         /// The password with which the node logs in to the database. It replaces one in `url`.
         #[config(ValueType::Password)]
         pub password: Option<SecretString>,
-        /// A file with that password, instead of `password`.
+        /// A file with that password, instead of `password`. It is read for each new connection, and may have
+        /// a second password in a second line.
         #[config(ValueType::OptionalPath)]
         pub password_file: Option<PathBuf>,
         /// PEM file with the CAs of the database, which makes TLS mandatory. Unset: the system's CAs.
@@ -47,6 +48,9 @@ config_section! {
         /// The password for `acl_url`.
         #[config(ValueType::Password)]
         pub acl_password: Option<SecretString>,
+        /// Like `password_file`, for `acl_url`.
+        #[config(ValueType::OptionalPath)]
+        pub acl_password_file: Option<PathBuf>,
         /// The algorithm of hashes that do not name their own. `auto` and `bcrypt` accept only those that do.
         #[config(choice(&["auto", "plain", "md5", "sha", "sha256", "sha512", "bcrypt", "pbkdf2"]), default = "auto")]
         pub password_hash: String,

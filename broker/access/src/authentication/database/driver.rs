@@ -29,7 +29,7 @@ pub const MAX_ROWS: usize = 1_000;
 const CA_CONFIG_KEY: &str = "access.database.ca";
 
 pub type QueryResult = Result<Vec<DatabaseRow>, DatabaseError>;
-type ConnectResult = Result<Box<dyn DatabaseConnection>, DatabaseError>;
+pub type ConnectResult = Result<Box<dyn DatabaseConnection>, DatabaseError>;
 
 /// Opens connections to one database. The caller limits the time.
 pub trait DatabaseConnector: Send + Sync {
@@ -187,16 +187,6 @@ pub fn connector(
         #[cfg(not(feature = "redis"))]
         DatabaseKind::Redis => Err(DatabaseConfigError::MissingFeature("redis")),
     }
-}
-
-/// Returns the password from `password` or `password_file`.
-pub fn read_password(config: &DatabaseAuthSection) -> Result<Option<String>, DatabaseConfigError> {
-    let Some(path) = &config.password_file else { return Ok(config.password.as_deref().map(str::to_owned)) };
-    if config.password.is_some() {
-        return Err(DatabaseConfigError::TwoPasswords);
-    }
-    let text = rollcall_util::text::read(path).map_err(DatabaseConfigError::PasswordFile)?;
-    Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
 /// Returns the file of the private CA and the name of its setting. `in_url` is the value of the URL's `parameter`.
