@@ -15,6 +15,7 @@ use std::{ffi::OsString, fmt::Display, fs, num::NonZeroU32, path::PathBuf, proce
 use clap::error::ErrorKind;
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
+use rollcall_commands::ctl::CtlError;
 use rollcall_config::{ConfigSources, EffectiveConfig, MAX_SHARDS, json_schema};
 use rollcall_telemetry::LogFormat;
 
@@ -221,12 +222,7 @@ pub fn run() -> ExitCode {
             }
             Err(errors) => report_invalid_config(&errors),
         },
-        CliCommand::Ctl(options) => match rollcall_commands::ctl::run(options) {
-            Err(error) if error.is_usage_error() => {
-                clap::Error::raw(ErrorKind::InvalidValue, format!("{error}\n")).exit()
-            }
-            result => exit_code(result),
-        },
+        CliCommand::Ctl(options) => ctl_exit_code(rollcall_commands::ctl::run(options)),
         #[cfg(feature = "tui")]
         CliCommand::Top(options) => exit_code(rollcall_commands::ctl::top::run(&options)),
         CliCommand::Bench(options) => exit_code(rollcall_commands::bench::run(options)),
@@ -278,6 +274,18 @@ fn exit_code<E: std::error::Error>(result: Result<(), E>) -> ExitCode {
             eprintln!("rollcall: {error}");
             ExitCode::FAILURE
         }
+    }
+}
+
+fn ctl_exit_code(result: Result<(), CtlError>) -> ExitCode {
+    match result {
+        Err(error) if error.is_usage_error() => clap::Error::raw(ErrorKind::InvalidValue, format!("{error}\n")).exit(),
+        Err(CtlError::Differs) => ExitCode::FAILURE,
+        Err(CtlError::DiffFailed(error)) => {
+            eprintln!("rollcall: {error}");
+            ExitCode::from(2)
+        }
+        result => exit_code(result),
     }
 }
 

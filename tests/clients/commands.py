@@ -29,6 +29,7 @@ FILES = {
     "users.csv": "username,password\npump-1,one\npump-2,two\n",
     "mosquitto.conf": "listener 1883\nallow_anonymous true\npassword_file passwd\nlog_dest syslog\n",
     "passwd": f"meter:$7$101${'A' * 16}${'A' * 86}==\n",
+    "limits.yaml": "limits:\n  max_connections: 200000\n",
     "pump.json": '{"attributes": {"type": "pump"}}',
     "pumps.json": '{"query": "attributes.type = \'pump\'"}',
     "own.json": '{"templates": ["plant/${client.name}/#"]}',
@@ -86,11 +87,14 @@ SECTIONS = [
     ("Cluster", [
         ctl("status"), ctl("nodes"), ctl("health"), ctl("wait --nodes 3 --replicas 3"), ctl("activity"), ctl("limits"),
         ctl("node log node-1 --search listening --last 1"), ctl("node config node-1 --changed"),
-        ctl("limits --max-connections 100000"), ctl("reload"), ctl("rebalance"), ctl("metrics rollcall_cluster_nodes"),
+        ctl("limits --max-connections 100000"), ctl("reload"), ctl("reload --all"), ctl("rebalance"), ctl("metrics rollcall_cluster_nodes"),
         ctl("upgrade"), ctl("upgrade finalize"),
         ctl("shards", most=0), ctl("shards set --count auto --replicas 3", most=0),
         ctl("change 17", code=1),
         ctl("openapi", most=0), Step("rollcall backup --out monday.rollcall"),
+    ]),
+    ("Documents", [
+        ctl("export"), ctl("export --schema", most=0), ctl("diff -f limits.yaml", code=1), ctl("apply -f limits.yaml --prune"),
     ]),
     ("Top clients and topics", [
         ctl("top", before=publish_readings), ctl("top clients --by messages_out"), ctl("top topics --by bytes"),

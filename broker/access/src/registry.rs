@@ -4,6 +4,8 @@ use bytes::Bytes;
 use rollcall_state::roster::Roster;
 use serde::de::DeserializeOwned;
 
+pub use crate::sections::APPLIED_SECTION;
+
 /// Parses a registry value. Returns `None` if it is not a valid `T`.
 pub fn parse_value<T: DeserializeOwned>(value: &Bytes) -> Option<T> {
     serde_json::from_slice(value).ok()
@@ -36,4 +38,14 @@ pub fn entries_with_prefix<'a>(
     roster
         .registry_entries(section, Some(&after))
         .map_while(move |(name, value)| Some((name.strip_prefix(prefix)?, value)))
+}
+
+/// Returns the name under which [`APPLIED_SECTION`] records an entry.
+pub fn applied_name(section: &str, name: &str) -> String {
+    format!("{section}/{name}")
+}
+
+/// Returns whether `rollcall ctl apply` manages an entry.
+pub fn is_applied(roster: &Roster, section: &str, name: &str) -> bool {
+    roster.registry_entry(APPLIED_SECTION, &applied_name(section, name)).is_some()
 }

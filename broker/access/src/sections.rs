@@ -9,6 +9,8 @@ pub const CA_CERTIFICATES_SECTION: &str = "ca-certificates";
 pub const DEVICE_CERTIFICATES_SECTION: &str = "device-certificates";
 pub const TOPIC_SPACES_SECTION: &str = "topic-spaces";
 pub const PERMISSION_BINDINGS_SECTION: &str = "permission-bindings";
+/// Has an entry `SECTION/NAME` for each entry that `rollcall ctl apply` manages.
+pub const APPLIED_SECTION: &str = "applied";
 
 /// The maximum length of the name of a user or a rule.
 pub const MAX_NAME_CHARS: usize = 256;

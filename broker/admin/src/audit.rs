@@ -37,6 +37,7 @@ use super::{
     relay,
     state::AdminState,
 };
+use crate::document;
 use crate::responses::{BadRequest, NodeStarting};
 use journal::{AuditEntry, AuditJournal};
 
@@ -72,6 +73,8 @@ pub(super) struct AuditRecordGuard {
     entry: AuditEntry,
     /// Whether the entry goes into the on-disk journal as well as the log.
     should_persist: bool,
+    /// Set if the request turned out to change nothing.
+    is_discarded: bool,
 }
 
 impl AuditRecordGuard {
@@ -100,7 +103,13 @@ impl AuditRecordGuard {
             path: escape_and_truncate(path),
             status: None,
         };
-        Self { journal: journal.clone(), peer, entry, should_persist: principal.is_some() && !is_high_volume }
+        Self {
+            journal: journal.clone(),
+            peer,
+            entry,
+            should_persist: principal.is_some() && !is_high_volume,
+            is_discarded: false,
+        }
     }
 
     /// Sets the audit entry's user, role and description after an OIDC sign-in, and marks the entry to be stored on
@@ -127,6 +136,11 @@ impl AuditRecordGuard {
         self
     }
 
+    pub(super) fn discard_if(mut self, is_unchanged: bool) -> Self {
+        self.is_discarded = is_unchanged;
+        self
+    }
+
     /// Sets the response's HTTP status, and records the audit entry by dropping the guard.
     pub(super) fn record_with_status(mut self, status: StatusCode) {
         self.entry.status = Some(status.as_u16());
@@ -135,6 +149,9 @@ impl AuditRecordGuard {
 
 impl Drop for AuditRecordGuard {
     fn drop(&mut self) {
+        if self.is_discarded {
+            return;
+        }
         let AuditEntry { user, role, method, path, status, .. } = &self.entry;
         let role = role.map_or_else(|| "none".to_owned(), |role| role.to_string());
         let peer = self.peer.map(|peer| peer.to_string());
@@ -146,10 +163,12 @@ impl Drop for AuditRecordGuard {
 }
 
 /// Returns whether an HTTP request belongs in the audit trail: its method is neither GET nor HEAD, or it downloads a
-/// backup. Trials of rules change nothing, and the live page sends one whenever its user pauses in typing.
+/// backup or password hashes. Diffs and trials of rules change nothing,
+/// and the live page sends a trial whenever its user pauses in typing.
 pub(super) fn should_audit_request<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
-    (!is_safe_method(request.method()) && !is_trial_path(path)) || path == BACKUP_PATH
+    let may_change = !is_safe_method(request.method()) && !is_trial_path(path) && path != document::DIFF_PATH;
+    may_change || path == BACKUP_PATH || document::is_export_with_hashes(request.uri())
 }
 
 /// Prepares text for an audit entry: escapes control characters and truncates it to [`MAX_AUDIT_TEXT_CHARS`].

@@ -6,6 +6,7 @@
 mod api_keys;
 pub(super) mod credentials;
 pub(super) mod role;
+mod tokens;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use super::{
     problem::Problem,
     state::AdminState,
 };
+use crate::registry::saving::UNCHANGED_HEADER;
 use crate::routes::RequiredRolesByRoute;
 use credentials::{API_KEY_PRINCIPAL_PREFIX, AdminCredentials, LoginSession};
 use role::{Role, is_emqx_path, is_safe_method};
@@ -65,7 +67,7 @@ impl AdminState {
         if let Some(principal) = authenticate_api_key(&credentials, request) {
             return Some(principal);
         }
-        if let Some(token) = authorization_credentials_for_scheme(request, "bearer") {
+        if let Some(token) = authorization_credentials_for_scheme(request.headers(), "bearer") {
             let role = credentials.role_of_token(token)?;
             return Some(AdminPrincipal { user: Some(role.token_config_key().to_owned()), role, session: None });
         }
@@ -92,13 +94,14 @@ pub(super) fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a
 /// Authenticates a request to the EMQX API by an API key, or by the token from `/api/v5/login`.
 fn authenticate_api_key(credentials: &AdminCredentials, request: &Request<()>) -> Option<AdminPrincipal> {
     let path = Some(request.uri().path()).filter(|path| is_emqx_path(path))?;
-    let (user, key) = match authorization_credentials_for_scheme(request, "basic") {
+    let (user, key) = match authorization_credentials_for_scheme(request.headers(), "basic") {
         Some(encoded) => {
             let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
             let (name, secret) = pair.split_once(':')?;
             (format!("{API_KEY_PRINCIPAL_PREFIX}{name}"), credentials.api_keys.verify(name, secret)?)
         }
-        None => credentials.verify_api_key_login_token(authorization_credentials_for_scheme(request, "bearer")?)?,
+        None => credentials
+            .verify_api_key_login_token(authorization_credentials_for_scheme(request.headers(), "bearer")?)?,
     };
     // Roles are ordered, so none can express "publish only". Outside the publish routes such a key gets the lowest
     // role, which has no access to this API.
@@ -107,8 +110,11 @@ fn authenticate_api_key(credentials: &AdminCredentials, request: &Request<()>) -
 }
 
 /// Returns the credentials in the `Authorization` header if it has the expected scheme.
-fn authorization_credentials_for_scheme<'a>(request: &'a Request<()>, expected_scheme: &str) -> Option<&'a str> {
-    let value = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
+pub(super) fn authorization_credentials_for_scheme<'a>(
+    headers: &'a HeaderMap,
+    expected_scheme: &str,
+) -> Option<&'a str> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
     scheme.eq_ignore_ascii_case(expected_scheme).then(|| token.trim())
 }
@@ -162,6 +168,7 @@ pub(super) async fn authorize_and_audit_request(
     if let Some(audit_guard) = audit_guard {
         audit_guard
             .override_principal_or_description(response.extensions().get())
+            .discard_if(response.headers().contains_key(UNCHANGED_HEADER))
             .record_with_status(response.status());
     }
     // A body of unknown length is a stream, which must end when the caller loses the role.

@@ -6,6 +6,7 @@ pub(super) mod backup;
 pub(super) mod changes;
 pub(super) mod diagnostics;
 pub(super) mod nodes;
+pub(super) mod reload;
 pub(super) mod shards;
 pub(super) mod upgrade;
 
@@ -25,6 +26,7 @@ use super::{
     state::AdminState,
     warnings::{ClusterWarning, CollectedWarnings, collect_warnings},
 };
+use crate::registry::saving::SaveOutcome;
 use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting};
 use nodes::node_name;
 use upgrade::PendingUpgradeView;
@@ -229,8 +231,11 @@ pub(super) async fn get_connection_limits(
 pub(super) async fn set_connection_limits(
     State(state): State<AdminState>,
     ApiJson(body): ApiJson<ConnectionLimitsBody>,
-) -> Result<Json<ConnectionLimitsBody>, Problem> {
+) -> Result<(SaveOutcome, Json<ConnectionLimitsBody>), Problem> {
     let ConnectionLimitsBody { max_connections, max_connections_per_node } = body;
-    state.cluster()?.registry().set_limits(ConnectionLimits { max_connections, max_connections_per_node }).await?;
-    Ok(Json(body))
+    let limits = ConnectionLimits { max_connections, max_connections_per_node };
+    let cluster = state.cluster()?;
+    let outcome = SaveOutcome::of_update(cluster.roster().limits() != limits);
+    cluster.registry().set_limits(limits).await?;
+    Ok((outcome, Json(body)))
 }

@@ -8,6 +8,7 @@ mod audit;
 mod auth;
 mod cluster;
 mod condition;
+mod document;
 mod emqx;
 #[cfg(test)]
 mod event_schema;
@@ -58,7 +59,7 @@ use rollcall_cluster::Cluster;
 use utoipa_axum::{router::UtoipaMethodRouterExt as _, routes};
 
 use auth::role::Role::{Admin, Metrics, Operator, Viewer};
-use cluster::{activity, backup, changes, diagnostics, nodes};
+use cluster::{activity, backup, changes, diagnostics, nodes, reload};
 use registry::{access, access_check, ca_certificates, clients, device_certificates, dry_run, sinks};
 use sessions::{bulk, connection, drops, import, packets};
 
@@ -113,6 +114,7 @@ fn node_to_node_routes() -> Router<AdminState> {
         .route(drops::NODE_DROPS_PATH, get(drops::get_node_drops))
         .route(presence::last_seen::NODE_SILENCES_PATH, get(presence::last_seen::get_node_silences))
         .route(warnings::NODE_REPORT_PATH, get(warnings::get_node_report))
+        .route(reload::NODE_RELOAD_PATH, get(reload::reload_for_peer))
 }
 
 /// Builds the router with all API routes, `extra_routes` from other crates, and the web UI.
@@ -164,6 +166,7 @@ fn openapi_documented_routes(extra_routes: ApiRoutes) -> ApiRoutes {
         .merge(shared_group_routes())
         .merge(access_control_routes())
         .merge(sink_routes())
+        .merge(document_routes())
         .merge(extra_routes)
 }
 
@@ -181,7 +184,8 @@ fn cluster_and_node_routes() -> ApiRoutes {
         .route(Admin, routes!(nodes::remove_node))
         .route(Operator, routes!(nodes::drain_node))
         .route(Operator, routes!(nodes::rebalance_clients))
-        .route(Admin, routes!(nodes::reload_local_config))
+        .route(Admin, routes!(reload::reload_local_config))
+        .route(Admin, routes!(reload::reload_all))
         .route(Admin, routes!(cluster::upgrade::finalize_upgrade))
         // The log may contain topics, which viewers must not see.
         .route(Operator, routes!(diagnostics::get_node_log_tail))
@@ -283,6 +287,16 @@ fn access_control_routes() -> ApiRoutes {
         .route(Viewer, routes!(device_certificates::get_device_certificate))
         .route(Admin, routes!(device_certificates::remove_device_certificate))
         .route(Admin, routes!(device_certificates::set_device_certificate_status))
+}
+
+fn document_routes() -> ApiRoutes {
+    ApiRoutes::new()
+        // The handler gives password hashes only to admins.
+        .route(Viewer, routes!(document::export_document))
+        .route(Viewer, routes!(document::get_document_schema))
+        // A diff tells whether a secret is the stored one.
+        .route(Admin, routes!(document::diff_document).layer(DefaultBodyLimit::max(document::MAX_BODY_BYTES)))
+        .route(Admin, routes!(document::apply_document).layer(DefaultBodyLimit::max(document::MAX_BODY_BYTES)))
 }
 
 fn sink_routes() -> ApiRoutes {

@@ -31,6 +31,20 @@ pub struct Problem {
     /// its outcome.
     #[serde(skip_serializing_if = "Option::is_none")]
     change: Option<u32>,
+    /// For a document: its first mistakes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    errors: Vec<EntryMessage>,
+}
+
+/// An error or a warning about one entry of a document.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct EntryMessage {
+    /// The top-level key, such as `users`.
+    pub kind: String,
+    /// Null if the message is about the whole kind.
+    pub name: Option<String>,
+    /// It begins with the path of the field, if it is about one.
+    pub detail: String,
 }
 
 impl Problem {
@@ -40,7 +54,14 @@ impl Problem {
     }
 
     fn new(status: StatusCode, kind: &str, title: &'static str, detail: impl Display) -> Self {
-        Self { kind: format!("urn:rollcall:problem:{kind}"), title, status, detail: detail.to_string(), change: None }
+        Self {
+            kind: format!("urn:rollcall:problem:{kind}"),
+            title,
+            status,
+            detail: detail.to_string(),
+            change: None,
+            errors: Vec::new(),
+        }
     }
 
     /// 400: the path, query or a header is invalid.
@@ -136,6 +157,13 @@ impl Problem {
     /// 504: something behind the broker, such as a device, did not respond in time.
     pub fn gateway_timeout(detail: impl Display) -> Self {
         Self::new(StatusCode::GATEWAY_TIMEOUT, "too-late", "There was no answer in time", detail)
+    }
+
+    /// Adds the mistakes of a document.
+    pub(crate) fn with_errors(self, mut errors: Vec<EntryMessage>) -> Self {
+        const MAX_LISTED_ERRORS: usize = 100;
+        errors.truncate(MAX_LISTED_ERRORS);
+        Self { errors, ..self }
     }
 
     /// Returns the error's human-readable explanation of what went wrong.

@@ -10,7 +10,9 @@ pub(super) mod clients;
 pub(super) mod device_certificates;
 pub(super) mod dry_run;
 pub(super) mod policy_warnings;
+pub(super) mod saving;
 pub(super) mod sinks;
+pub(super) mod users;
 
 use axum::{Json, http::StatusCode};
 use bytes::Bytes;
@@ -18,6 +20,7 @@ use futures_util::future::try_join_all;
 use rollcall_access::registry::entries_with_prefix;
 use rollcall_schema::roster::SetRegistryEntry;
 use rollcall_state::roster::Roster;
+use rollcall_state::roster::level::upgrade_advice;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
@@ -141,4 +144,12 @@ pub async fn write_entries(
 pub(super) async fn remove_entry(state: &AdminState, section: &str, name: &str) -> Result<StatusCode, Problem> {
     let existed = write_entry(state, section, name, None).await?;
     if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(section, name)) }
+}
+
+/// Fails with 409 unless the cluster reaches this feature level after a short wait. All nodes need it to read a newer
+/// kind of registry entry.
+async fn require_cluster_feature_level(state: &AdminState, level: u32) -> Result<(), Problem> {
+    let is_reached = state.cluster()?.wait_for_feature_level(level).await;
+    let reason = format!("such an entry needs feature level {level}: {}", upgrade_advice(level));
+    if is_reached { Ok(()) } else { Err(Problem::conflict(reason)) }
 }

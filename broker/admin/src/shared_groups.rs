@@ -60,7 +60,7 @@ fn count_online_members(roster: &Roster, group: &SharedGroup) -> usize {
 }
 
 /// Returns the backlog of one queue, or `None` if its shard cannot be read.
-async fn read_queue_depth(cluster: &Cluster, queue: &Arc<GroupQueue>) -> Option<GroupDepth> {
+pub(crate) async fn read_queue_depth(cluster: &Cluster, queue: &Arc<GroupQueue>) -> Option<GroupDepth> {
     cluster.shared_queues().group_queue_depths(slice::from_ref(queue)).await.pop().flatten()
 }
 

@@ -31,6 +31,7 @@ use super::{
     state::AdminState,
     web_ui,
 };
+use crate::auth::authorization_credentials_for_scheme;
 use oidc::{OidcError, OidcProvider, OidcUser, format_oauth_error};
 
 const OIDC_START_PATH: &str = "/api/v1/signin/start";
@@ -91,13 +92,9 @@ pub(super) async fn get_sign_in_status(
     post, operation_id = "sign_in", path = "/api/v1/signin", tag = "operators",
     responses((status = 204, description = "The response sets the cookie, unless authentication is disabled"))
 )]
-pub(super) async fn exchange_token_for_session_cookie(
-    State(state): State<AdminState>,
-    Extension(principal): Extension<Option<AdminPrincipal>>,
-    headers: HeaderMap,
-) -> Response {
-    let with_token = principal.filter(|principal| principal.user.is_some() && principal.session.is_none());
-    let issued = with_token.and_then(|principal| state.credentials.load().issue_session_for_role_token(principal.role));
+pub(super) async fn exchange_token_for_session_cookie(State(state): State<AdminState>, headers: HeaderMap) -> Response {
+    let token = authorization_credentials_for_scheme(&headers, "bearer");
+    let issued = token.and_then(|token| state.credentials.load().issue_session_for_token(token));
     let Some((session, value)) = issued else { return StatusCode::NO_CONTENT.into_response() };
     // `Origin` has the scheme that the browser used, even if a load balancer terminates TLS.
     let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok());

@@ -87,6 +87,8 @@ pub struct SharedAdminState {
     pub(super) message_stream_permits: Arc<Semaphore>,
     /// Allows one backup at a time, because each keeps a copy of the whole state.
     pub(super) backup_permits: Arc<Semaphore>,
+    /// Allows one export, diff or apply at a time, which bounds their memory.
+    pub(super) document_permits: Arc<Semaphore>,
     /// The limits and caches of queries about presence.
     pub(super) presence: Arc<PresenceQueries>,
     /// Whether events name their node by its address or by its name (`events.node_format`).
@@ -113,7 +115,7 @@ impl AdminState {
     /// Creates the state of a node that is still starting.
     ///
     /// # Errors
-    /// If the API keys cannot be loaded.
+    /// If the tokens or API keys cannot be loaded.
     pub fn new(
         config: &Config,
         metrics: PrometheusHandle,
@@ -131,6 +133,7 @@ impl AdminState {
             event_stream_permits: Arc::new(Semaphore::new(config.http.max_event_streams)),
             message_stream_permits: Arc::new(Semaphore::new(MAX_MESSAGE_STREAMS)),
             backup_permits: Arc::new(Semaphore::new(1)),
+            document_permits: Arc::new(Semaphore::new(1)),
             presence: Arc::default(),
             event_node_format: config.events.node_format,
             max_message_bytes: config.inbox.max_bytes,
@@ -174,7 +177,7 @@ impl AdminState {
     /// access settings.
     ///
     /// # Errors
-    /// If the API keys cannot be loaded. Nothing is changed in that case.
+    /// If the tokens or API keys cannot be loaded. Nothing is changed in that case.
     pub fn apply_config(&self, config: &Config) -> Result<(), ConfigErrors> {
         self.credentials.store(Arc::new(AdminCredentials::new(&config.http)?));
         self.oidc_provider.store(oidc_provider_from_config(&config.http).map(Arc::new));

@@ -15,6 +15,7 @@ mod presence;
 mod queue_limits;
 mod rates;
 mod retained_topics;
+mod settings;
 mod sinks;
 mod trends;
 
@@ -24,6 +25,7 @@ use std::time::Duration;
 use axum::{Json, extract::State};
 use rollcall_access::files;
 use rollcall_core::node_query::{NodeQuery, is_responding};
+use rollcall_sinks::sinks_file;
 use rollcall_state::roster::Roster;
 use rollcall_telemetry::exposition::MetricsText;
 use rollcall_telemetry::table;
@@ -37,6 +39,7 @@ use crate::registry::policy_warnings::unbound_client_id_warnings;
 use crate::state::AdminState;
 use clients::NodeClientProblems;
 pub use kinds::WarningKind;
+use settings::NodeSettings;
 
 /// The path at which a node serves its [`NodeReport`] to other nodes. Earlier versions serve the part about clients.
 pub(crate) const NODE_REPORT_PATH: &str = "/client-problems";
@@ -85,6 +88,8 @@ pub(crate) struct NodeReport {
     /// Why a certificate keeps this node from calling others, by their names. Only leaders call a node that is down.
     #[serde(default)]
     rejected_nodes: BTreeMap<String, String>,
+    /// Missing from earlier versions.
+    settings: Option<NodeSettings>,
     #[serde(flatten)]
     clients: NodeClientProblems,
 }
@@ -97,6 +102,7 @@ impl NodeReport {
             node: cluster.config().node_name.clone(),
             warnings: warnings.iter().map(|warning| serde_json::json!(warning)).collect(),
             rejected_nodes: cluster.status().rejected_nodes(),
+            settings: NodeSettings::local(state),
             clients: NodeClientProblems::local(state)?,
         })
     }
@@ -135,7 +141,10 @@ pub(crate) fn render_warning_metrics(state: &AdminState) -> String {
     let Ok(warnings) = NodeReport::local(state).and_then(|report| evaluate_conditions(state, &[report])) else {
         return String::new();
     };
-    let count = |kind: WarningKind| warnings.iter().filter(|warning| warning.about == kind).count() as f64;
+    let findings = state.monitor_findings.load();
+    let count = |kind: WarningKind| {
+        warnings.iter().chain(&findings.settings_differences).filter(|warning| warning.about == kind).count() as f64
+    };
     let mut page = MetricsText::default();
     page.add_labeled(&table::HEALTH_WARNINGS, WarningKind::ALL.iter().map(|kind| ([kind.as_str()], count(*kind))));
     page.into_text()
@@ -154,6 +163,8 @@ fn evaluate_conditions(state: &AdminState, reports: &[NodeReport]) -> Result<Vec
     warnings.extend(clients::collect_client_warnings(&roster, reports));
     warnings.extend(connection_limit_warning(&roster));
     let of_kind = |about| move |text: String| ClusterWarning::new(about, text);
+    warnings.extend(compare_settings(reports));
+    warnings.extend(sinks_file::copies_warnings(&roster).into_iter().map(of_kind(WarningKind::Drift)));
     warnings.extend(files::file_warnings(&roster).into_iter().map(of_kind(WarningKind::AccessFile)));
     warnings.extend(
         unbound_client_id_warnings(state)
@@ -163,6 +174,11 @@ fn evaluate_conditions(state: &AdminState, reports: &[NodeReport]) -> Result<Vec
     );
     warnings.sort_by_key(|warning| warning.about);
     Ok(warnings)
+}
+
+fn compare_settings(reports: &[NodeReport]) -> Vec<ClusterWarning> {
+    let by_node = reports.iter().filter_map(|report| Some((report.node.as_str(), report.settings.as_ref()?)));
+    settings::difference_warnings(&by_node.collect())
 }
 
 /// Returns each distinct warning in `reports` once, with the names of its nodes at the start of its text.

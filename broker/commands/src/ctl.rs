@@ -9,6 +9,7 @@ mod choices;
 mod client;
 mod devices;
 mod diagnostics;
+mod document;
 mod error;
 mod events;
 mod help;
@@ -19,6 +20,7 @@ mod ota;
 mod presence;
 mod publish;
 mod rankings;
+mod reload;
 mod retained;
 mod sessions;
 mod shards;
@@ -37,7 +39,6 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use serde_json::Value;
 
 use crate::terminal::{format_value, parse_duration_arg};
 
@@ -217,8 +218,20 @@ enum CtlCommand {
     },
     /// Show or change the connection limits
     Limits(nodes::LimitsArgs),
-    /// Reload the node's configuration without a restart
-    Reload,
+    /// Print users, policies, groups, sinks and limits as a document
+    Export(document::ExportArgs),
+    /// Show what applying a document would change
+    ///
+    /// Exits with 0 if nothing would change, with 1 if anything would, and with 2 on an error.
+    Diff(document::DocumentArgs),
+    /// Make the cluster match a document
+    Apply(document::ApplyArgs),
+    /// Reload a node's configuration without a restart
+    Reload {
+        /// Reload every node, not only the one that --url reaches
+        #[arg(long)]
+        all: bool,
+    },
     /// Show or finalize an upgrade, which ends the time to roll back
     Upgrade {
         #[command(subcommand)]
@@ -322,33 +335,14 @@ impl AdminClient<'_> {
             CtlCommand::Authorities { command } => node.run_authorities(command),
             CtlCommand::Shards { command } => node.run_shards(command.as_ref()),
             CtlCommand::Limits(change) => node.run_limits(change),
-            CtlCommand::Reload => {
-                node.print(&node.request_json("POST", "reload")?, print_reload_result);
-                Ok(())
-            }
+            CtlCommand::Export(args) => node.export_document(args),
+            CtlCommand::Diff(args) => node.diff_document(args),
+            CtlCommand::Apply(args) => node.apply_document(args),
+            CtlCommand::Reload { all } => node.reload(*all),
             CtlCommand::Rebalance { no_wait } => node.rebalance(!no_wait),
             CtlCommand::Upgrade { command } => node.run_upgrade(command.as_ref()),
             CtlCommand::Drain(args) => node.drain_node(args),
             CtlCommand::Wait { nodes, replicas, timeout } => node.wait_until_ready(*nodes, *replicas, *timeout),
         }
-    }
-}
-
-/// Prints each key that a reload found changed, and whether the new value is in effect.
-fn print_reload_result(changes: &Value) {
-    let results = [
-        ("applied", "applied"),
-        ("needs_restart", "applied after a restart"),
-        ("only_seeds", "no effect: this applies only when a cluster is formed; use `rollcall ctl limits` instead"),
-    ];
-    let mut is_unchanged = true;
-    for (list, result) in results {
-        for key in changes[list].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            println!("{key}: {result}");
-            is_unchanged = false;
-        }
-    }
-    if is_unchanged {
-        println!("nothing has changed");
     }
 }

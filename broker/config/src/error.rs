@@ -7,6 +7,9 @@ use super::source::ValueOrigin;
 /// One error in a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
+    /// A running node cannot switch to the key's new value.
+    #[error("{key}: {reason}")]
+    Unusable { key: &'static str, reason: String },
     #[error("cannot read the configuration file {path}: {cause}", path = .path.display())]
     ReadFile { path: PathBuf, cause: std::io::Error },
     #[error("{path} is not TOML: {cause}", path = .path.display())]

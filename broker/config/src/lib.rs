@@ -7,6 +7,7 @@
 //! - `reload` applies a changed configuration to a running node.
 //! - `reference`, `schema` and `listing` render the keys as Markdown, as a JSON Schema and for the admin API.
 
+mod comparison;
 mod error;
 mod keep_alive;
 mod key;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::error::ConfigErrors;
 use super::key::ReloadBehavior;
@@ -10,8 +10,8 @@ use super::resolve::EffectiveConfig;
 use super::table::key_name_with_alias;
 
 /// The keys whose values a reload found changed. A renamed key is listed under both its current and its former name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Changes))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConfigChanges {
     /// Keys whose new values are now in effect.
     pub applied: Vec<String>,

@@ -229,7 +229,8 @@ fn check_http_auth(config: &Config, validator: &mut Validator<'_>) {
          where the network is trusted"
             .to_owned()
     };
-    let requires_auth = !set.is_empty() || http.oidc.issuer.is_some();
+    let has_token_file = http.token_files().iter().any(|(_, path)| path.is_some());
+    let requires_auth = !set.is_empty() || has_token_file || http.oidc.issuer.is_some();
     validator.require(http.allow_unauthenticated || requires_auth || http.bind.ip().is_loopback(), "http.bind", rule);
 }
 

@@ -1270,6 +1270,172 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/document": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: {
+                    password_hashes?: boolean;
+                };
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The document */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": {
+                            [key: string]: unknown;
+                        };
+                    };
+                };
+            };
+        };
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/document/apply": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: {
+            parameters: {
+                query?: {
+                    prune?: boolean;
+                    force?: boolean;
+                    owner?: string;
+                };
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody: {
+                content: {
+                    "application/json": {
+                        [key: string]: unknown;
+                    };
+                };
+            };
+            responses: {
+                /** @description The changes were made */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["DocumentReport"];
+                    };
+                };
+            };
+        };
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/document/diff": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: {
+            parameters: {
+                query?: {
+                    prune?: boolean;
+                    force?: boolean;
+                    owner?: string;
+                };
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody: {
+                content: {
+                    "application/json": {
+                        [key: string]: unknown;
+                    };
+                };
+            };
+            responses: {
+                /** @description The changes */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["DocumentReport"];
+                    };
+                };
+            };
+        };
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/document/schema": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The schema */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": {
+                            [key: string]: unknown;
+                        };
+                    };
+                };
+            };
+        };
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/events": {
         parameters: {
             query?: never;
@@ -2842,6 +3008,41 @@ export interface paths {
                     };
                     content: {
                         "application/json": components["schemas"]["Changes"];
+                    };
+                };
+            };
+        };
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/reload/all": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The result of each node, which may be an error */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["ClusterReload"];
                     };
                 };
             };
@@ -4505,7 +4706,9 @@ export interface paths {
         };
         put: {
             parameters: {
-                query?: never;
+                query?: {
+                    merge?: boolean;
+                };
                 header?: never;
                 path: {
                     name: string;
@@ -4675,7 +4878,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, from the most severe to the least.
          * @enum {string}
          */
-        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
+        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "settings_differ" | "drift" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -4951,8 +5154,12 @@ export interface components {
             detail: string;
             state: components["schemas"]["ChangeState"];
         };
-        /** @description The keys whose values a reload found changed. A renamed key is listed under both its current and its former name. */
+        /** @description The keys whose values a node's reload found changed. A renamed key is listed under both its current and its former name. */
         Changes: {
+            /** @description Why the node has refused its configuration, and changed nothing. */
+            error?: string | null;
+            /** @description The name of the node. */
+            node: string;
             /** @description Keys whose new values are now in effect. */
             applied: string[];
             /** @description Keys that keep their old values until the node is restarted. */
@@ -5081,6 +5288,12 @@ export interface components {
             };
             certificate?: null | components["schemas"]["ClientCertificate"];
             state?: components["schemas"]["ClientState"];
+        };
+        /** @description The results of reloading all nodes. */
+        ClusterReload: {
+            items: components["schemas"]["Changes"][];
+            /** @description The nodes that are down, did not respond within 10 s, or run a version that other nodes cannot reload. */
+            missing_nodes: string[];
         };
         /** @description The totals of the whole cluster. */
         ClusterTotals: {
@@ -5467,6 +5680,15 @@ export interface components {
              */
             uncertain: number;
         };
+        /** @description How a document differs from the cluster. */
+        DocumentReport: {
+            changes: components["schemas"]["EntryChange"][];
+            /** @description How many more entries `prune` would delete. */
+            prunable: number;
+            /** @description How many of its entries the cluster has already. */
+            unchanged: number;
+            warnings: components["schemas"]["EntryMessage"][];
+        };
         /**
          * @description Whether a policy allows or denies the requests that it matches.
          * @enum {string}
@@ -5477,6 +5699,26 @@ export interface components {
          * @enum {string}
          */
         Encoding: "plain" | "base64";
+        /** @enum {string} */
+        EntryAction: "create" | "update" | "delete";
+        /** @description A change of one entry. */
+        EntryChange: {
+            action: components["schemas"]["EntryAction"];
+            /** @description For an update: the fields that differ. */
+            fields: components["schemas"]["FieldChange"][];
+            /** @description The top-level key, such as `users`. */
+            kind: string;
+            name: string;
+        };
+        /** @description An error or a warning about one entry of a document. */
+        EntryMessage: {
+            /** @description It begins with the path of the field, if it is about one. */
+            detail: string;
+            /** @description The top-level key, such as `users`. */
+            kind: string;
+            /** @description Null if the message is about the whole kind. */
+            name?: string | null;
+        };
         /** @description Clients were erased from the presence history. */
         ErasedShape: {
             /** @description The client id or registered name that an operator has retired. Empty for one-time clients. */
@@ -5512,6 +5754,13 @@ export interface components {
              * @description The `seq` of the last event that this node has.
              */
             seq: number;
+        };
+        /** @description The values of a field, which are null if it is not set. Secrets are shown as `…`. */
+        FieldChange: {
+            after: unknown;
+            before: unknown;
+            /** @description Its name, `value` for a limit, `owner`, or `secrets` for any that are not shown. */
+            field: string;
         };
         /** @description The result of finalizing an upgrade. */
         FinalizedUpgrade: {
@@ -6814,6 +7063,8 @@ export interface components {
             change?: number | null;
             /** @description What went wrong, and how to fix it. */
             detail: string;
+            /** @description For a document: its first mistakes. */
+            errors?: components["schemas"]["EntryMessage"][];
             /**
              * Format: int32
              * @description The HTTP status.

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use parking_lot::RwLock;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
-use rollcall_config as config;
+use rollcall_config::{self as config, SecretString};
 use rollcall_outbound::SecretUrl;
 use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, ORDERED_TAKEOVER, SEALED_TOKEN_URL};
 use rollcall_util::text;
@@ -22,73 +23,142 @@ const MIN_KEY_CHARS: usize = 32;
 /// The key for encrypting secrets cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsKeyError {
-    #[error("node.secrets_key_file: {path}: {source}", path = .path.display())]
+    #[error("{path}, the file of a key for secrets: {source}", path = .path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("node.secrets_key has to have at least {MIN_KEY_CHARS} characters: `openssl rand -hex 32` makes one")]
+    #[error(
+        "node.secrets_key and its previous key have to have at least {MIN_KEY_CHARS} characters: `openssl rand -hex 32` makes one"
+    )]
     TooShort,
 }
 
 /// A sink's secrets cannot be decrypted with this node's key.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "its secrets are encrypted by another key than this node has (node.secrets_key): give all nodes the same, or recreate the sink"
+    "its secrets are encrypted by another key than this node has (node.secrets_key): give all nodes the same, set node.previous_secrets_key, or recreate the sink"
 )]
 pub struct DecryptionError;
 
 /// Encrypts and decrypts the secrets of sinks with AES-256-GCM. Without a key, it leaves them in plaintext.
-pub struct SecretCipher(Option<LessSafeKey>);
+#[derive(Default)]
+pub struct SecretCipher(RwLock<KeySet>);
 
-impl SecretCipher {
-    /// Loads the key from `node.secrets_key` or `node.secrets_key_file`, if either is set.
-    ///
-    /// # Errors
-    /// Fails if the file is unreadable or the key is too short.
-    pub fn new(config: &config::NodeSection) -> Result<Self, SecretsKeyError> {
-        let from_file =
-            |path: &PathBuf| text::read(path).map_err(|source| SecretsKeyError::File { path: path.clone(), source });
-        let text = match (&config.secrets_key, &config.secrets_key_file) {
-            (Some(key), _) => key.to_string(),
-            (None, Some(path)) => from_file(path)?,
-            (None, None) => return Ok(SecretCipher(None)),
+#[derive(Default)]
+struct KeySet {
+    current: Option<SecretKey>,
+    previous: Option<SecretKey>,
+    /// The id of the key that all nodes have as their current one.
+    agreed_id: Option<String>,
+}
+
+struct SecretKey {
+    aead: LessSafeKey,
+    /// Identifies the key without revealing it.
+    id: String,
+}
+
+impl SecretKey {
+    fn load(text: Option<&SecretString>, path: Option<&PathBuf>) -> Result<Option<Self>, SecretsKeyError> {
+        let text = match (text, path) {
+            (Some(text), _) => text.to_string(),
+            (None, Some(path)) => {
+                text::read(path).map_err(|source| SecretsKeyError::File { path: path.clone(), source })?
+            }
+            (None, None) => return Ok(None),
         };
-        let text = text.trim();
-        if text.len() < MIN_KEY_CHARS {
+        if text.trim().len() < MIN_KEY_CHARS {
             return Err(SecretsKeyError::TooShort);
         }
-        Ok(SecretCipher::with_key(text))
+        Ok(SecretKey::derive(text.trim()))
     }
 
-    fn with_key(text: &str) -> Self {
-        let key = UnboundKey::new(&AES_256_GCM, digest(&SHA256, text.as_bytes()).as_ref());
-        SecretCipher(key.ok().map(LessSafeKey::new))
+    fn derive(text: &str) -> Option<Self> {
+        let bytes = digest(&SHA256, text.as_bytes());
+        let aead = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, bytes.as_ref()).ok()?);
+        Some(SecretKey { aead, id: hex::encode(digest(&SHA256, bytes.as_ref())) })
     }
 
-    #[cfg(test)]
-    pub fn without_key() -> Self {
-        SecretCipher(None)
+    /// Returns `None` for plaintext, and for the ciphertext of another key.
+    fn decrypt(&self, text: &str) -> Option<String> {
+        let mut bytes = BASE64_STANDARD.decode(text.strip_prefix(CIPHERTEXT_PREFIX)?).ok()?;
+        let (nonce, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
+        let text = self.aead.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed).ok()?;
+        String::from_utf8(text.to_vec()).ok()
+    }
+}
+
+impl KeySet {
+    fn agreed_key(&self) -> Option<&SecretKey> {
+        self.current.as_ref().filter(|key| self.agreed_id.as_ref() == Some(&key.id))
     }
 
-    /// Returns whether the sink has plaintext secrets that could be encrypted. `level` is the cluster's feature level:
-    /// below [`ORDERED_TAKEOVER`], some node cannot read encrypted secrets.
+    /// Until all nodes have the current key, only the previous one can be decrypted everywhere.
+    fn encryption_key(&self) -> Option<&SecretKey> {
+        self.agreed_key().or(self.previous.as_ref()).or(self.current.as_ref())
+    }
+
+    /// Decrypts a text that only the previous key can decrypt.
+    fn decrypt_outdated(&self, text: &str) -> Option<String> {
+        let is_other_key = |key: &&SecretKey| self.current.as_ref().is_none_or(|current| current.id != key.id);
+        self.previous.as_ref().filter(is_other_key)?.decrypt(text)
+    }
+
+    /// Returns the plaintext of a secret that should be encrypted, or encrypted anew.
+    fn text_to_encrypt(&self, text: &str) -> Option<String> {
+        if text.starts_with(CIPHERTEXT_PREFIX) {
+            self.agreed_key().and_then(|_| self.decrypt_outdated(text))
+        } else {
+            self.encryption_key().map(|_| text.to_owned())
+        }
+    }
+}
+
+impl SecretCipher {
+    /// Loads `node.secrets_key` and `node.previous_secrets_key`, or their files.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or a key is too short.
+    pub fn new(config: &config::NodeSection) -> Result<Self, SecretsKeyError> {
+        let current = SecretKey::load(config.secrets_key.as_ref(), config.secrets_key_file.as_ref())?;
+        let previous =
+            SecretKey::load(config.previous_secrets_key.as_ref(), config.previous_secrets_key_file.as_ref())?;
+        Ok(SecretCipher(RwLock::new(KeySet { current, previous, agreed_id: None })))
+    }
+
+    /// Uses the keys of `other` from now on.
+    pub fn replace_keys(&self, other: SecretCipher) {
+        let mut keys = self.0.write();
+        *keys = KeySet { agreed_id: keys.agreed_id.take(), ..other.0.into_inner() };
+    }
+
+    pub(crate) fn current_key_id(&self) -> Option<String> {
+        self.0.read().current.as_ref().map(|key| key.id.clone())
+    }
+
+    /// Records which key all nodes have as their current one.
+    pub(crate) fn set_agreed_key_id(&self, id: Option<String>) {
+        self.0.write().agreed_id = id;
+    }
+
+    /// Returns whether the sink's secrets could not be decrypted without the previous key.
+    pub(crate) fn needs_previous_key(&self, sink: &Sink) -> bool {
+        any_secret(sink, MAX_SUPPORTED_LEVEL, |text| self.0.read().decrypt_outdated(text).is_some())
+    }
+
+    /// Returns whether [`Self::encrypt`] would change the sink. `level` is the cluster's feature level: below
+    /// [`ORDERED_TAKEOVER`], some node cannot read encrypted secrets.
     pub fn needs_encryption(&self, sink: &Sink, level: u32) -> bool {
-        let mut has_plaintext = false;
-        let _ = for_each_secret(&mut sink.clone(), level, |text| {
-            has_plaintext |= !text.starts_with(CIPHERTEXT_PREFIX);
-            Ok(())
-        });
-        self.0.is_some() && level >= ORDERED_TAKEOVER && has_plaintext
+        level >= ORDERED_TAKEOVER && any_secret(sink, level, |text| self.0.read().text_to_encrypt(text).is_some())
     }
 
     /// Encrypts the sink's secrets, if there is a key and all nodes at feature level `level` can read them.
     pub fn encrypt(&self, mut sink: Sink, level: u32) -> Sink {
-        let Some(key) = self.0.as_ref().filter(|_| level >= ORDERED_TAKEOVER) else { return sink };
+        let keys = self.0.read();
+        let Some(key) = keys.encryption_key().filter(|_| level >= ORDERED_TAKEOVER) else { return sink };
         let _ = for_each_secret(&mut sink, level, |text| {
-            if text.starts_with(CIPHERTEXT_PREFIX) {
-                return Ok(());
-            }
+            let Some(mut bytes) = keys.text_to_encrypt(text).map(String::into_bytes) else { return Ok(()) };
             let nonce: [u8; NONCE_LEN] = rand::random();
-            let mut bytes = text.as_bytes().to_vec();
-            let sealed = key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes);
+            let sealed =
+                key.aead.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes);
             // This only fails for texts of several gigabytes.
             if sealed.is_ok() {
                 *text = format!("{CIPHERTEXT_PREFIX}{}", BASE64_STANDARD.encode([&nonce[..], &bytes].concat()));
@@ -103,9 +173,15 @@ impl SecretCipher {
     /// # Errors
     /// Fails if they were encrypted with another key.
     pub fn decrypt(&self, mut sink: Sink) -> Result<Sink, DecryptionError> {
+        let keys = self.0.read();
         for_each_secret(&mut sink, MAX_SUPPORTED_LEVEL, |text| {
-            if let Some(sealed) = text.strip_prefix(CIPHERTEXT_PREFIX) {
-                *text = self.decrypt_text(sealed).ok_or(DecryptionError)?;
+            if text.starts_with(CIPHERTEXT_PREFIX) {
+                *text = keys
+                    .current
+                    .iter()
+                    .chain(&keys.previous)
+                    .find_map(|key| key.decrypt(text))
+                    .ok_or(DecryptionError)?;
             }
             Ok(())
         })?;
@@ -122,15 +198,15 @@ impl SecretCipher {
             }
         }
     }
+}
 
-    fn decrypt_text(&self, sealed: &str) -> Option<String> {
-        let bytes = BASE64_STANDARD.decode(sealed).ok()?;
-        let (nonce, sealed) = bytes.split_first_chunk::<NONCE_LEN>()?;
-        let mut sealed = sealed.to_vec();
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        let text = self.0.as_ref()?.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?;
-        String::from_utf8(text.to_vec()).ok()
-    }
+fn any_secret(sink: &Sink, level: u32, predicate: impl Fn(&str) -> bool) -> bool {
+    let mut is_found = false;
+    let _ = for_each_secret(&mut sink.clone(), level, |text| {
+        is_found |= predicate(text);
+        Ok(())
+    });
+    is_found
 }
 
 /// Calls `change` for each secret that nodes at feature level `level` can decrypt: header values, the secret, the
@@ -158,28 +234,42 @@ fn for_each_secret(
 mod tests {
     use super::*;
 
+    fn with_key(text: &str) -> SecretCipher {
+        SecretCipher(RwLock::new(KeySet { current: SecretKey::derive(text), ..KeySet::default() }))
+    }
+
+    #[test]
+    fn previous_key_encrypts_until_all_nodes_have_the_new_one() {
+        let rotating = with_key("new");
+        rotating.0.write().previous = SecretKey::derive("old");
+        let sink = Sink { secret: Some("hush".into()), ..Sink::default() };
+        let stored = rotating.encrypt(sink.clone(), ORDERED_TAKEOVER);
+        assert_eq!(with_key("old").decrypt(stored.clone()).unwrap(), sink);
+        assert!(rotating.needs_previous_key(&stored) && !rotating.needs_encryption(&stored, ORDERED_TAKEOVER));
+
+        rotating.set_agreed_key_id(rotating.current_key_id());
+        assert!(rotating.needs_encryption(&stored, ORDERED_TAKEOVER));
+        assert_eq!(with_key("new").decrypt(rotating.encrypt(stored, ORDERED_TAKEOVER)).unwrap(), sink);
+    }
+
     #[test]
     fn secrets_decrypt_only_with_the_same_key() {
         let text =
             r#"{"type":"webhook","url":"https://a/b?code=1","secret":"hush","headers":{"authorization":"Bearer 1"}}"#;
         let sink: Sink = serde_json::from_str(text).expect("invalid sink definition");
-        let encrypted = SecretCipher::with_key("one").encrypt(sink.clone(), ORDERED_TAKEOVER);
+        let encrypted = with_key("one").encrypt(sink.clone(), ORDERED_TAKEOVER);
         let stored = serde_json::to_string(&encrypted).expect("JSON conversion failed");
         assert!(!["code=1", "hush", "Bearer"].iter().any(|secret| stored.contains(secret)), "{stored}");
-        assert_eq!(SecretCipher::with_key("one").decrypt(encrypted.clone()).expect("failed to decrypt"), sink);
+        assert_eq!(with_key("one").decrypt(encrypted.clone()).expect("failed to decrypt"), sink);
         assert!(
-            SecretCipher::with_key("other").decrypt(encrypted.clone()).is_err()
-                && SecretCipher(None).decrypt(encrypted.clone()).is_err()
+            with_key("other").decrypt(encrypted.clone()).is_err()
+                && SecretCipher::default().decrypt(encrypted.clone()).is_err()
         );
         assert!(
-            SecretCipher::with_key("one").needs_encryption(&sink, ORDERED_TAKEOVER)
-                && !SecretCipher::with_key("one").needs_encryption(&encrypted, ORDERED_TAKEOVER)
+            with_key("one").needs_encryption(&sink, ORDERED_TAKEOVER)
+                && !with_key("one").needs_encryption(&encrypted, ORDERED_TAKEOVER)
         );
-        assert_eq!(
-            SecretCipher::with_key("one").encrypt(sink.clone(), ORDERED_TAKEOVER - 1),
-            sink,
-            "some node cannot read it yet"
-        );
-        assert_eq!(SecretCipher(None).encrypt(sink.clone(), ORDERED_TAKEOVER), sink);
+        assert_eq!(with_key("one").encrypt(sink.clone(), ORDERED_TAKEOVER - 1), sink, "some node cannot read it yet");
+        assert_eq!(SecretCipher::default().encrypt(sink.clone(), ORDERED_TAKEOVER), sink);
     }
 }

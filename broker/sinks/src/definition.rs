@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 use super::cloudevents::{subject_of, type_of};
 use super::expression::VariableScope;
 use super::template::EXPRESSION_START;
+use crate::tls::without_private_keys;
 pub use check::SinkDefinitionError;
 
 /// The type of a sink.
@@ -313,7 +314,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// Shown in place of secrets.
-pub(super) const REDACTED_PLACEHOLDER: &str = "…";
+pub const REDACTED_PLACEHOLDER: &str = "…";
 impl Sink {
     /// Returns whether the sink receives lifecycle events rather than messages.
     pub fn receives_events(&self) -> bool {
@@ -391,6 +392,7 @@ impl Sink {
             .chain(&mut redacted.cert_key)
             .for_each(|value| REDACTED_PLACEHOLDER.clone_into(value));
         redacted.url.iter_mut().chain(&mut redacted.token_url).for_each(|url| *url = url.redacted());
+        redacted.ca.iter_mut().chain(&mut redacted.cert).for_each(|pem| *pem = without_private_keys(pem));
         redacted
     }
 

@@ -89,15 +89,11 @@ impl SinkEntry {
         cipher: &SecretCipher,
     ) -> Option<SinkEntry> {
         let before = before.and_then(parse_value::<SinkEntry>);
-        let decrypt = |SinkEntry { sink, revision, paused }| {
-            Some(SinkEntry { sink: cipher.decrypt(sink).ok()?, revision, paused })
-        };
-        let before = before.and_then(decrypt);
         if sink.after.is_none() {
             sink.after = Some(before.as_ref().and_then(|before| before.sink.after).unwrap_or(last_seq));
         }
         let (revision, paused) = before.as_ref().map_or((0, false), |before| (before.revision, before.paused));
-        if before.is_some_and(|before| before.sink == sink) {
+        if before.is_some_and(|before| cipher.decrypt(before.sink).is_ok_and(|before| before == sink)) {
             return None;
         }
         Some(SinkEntry { sink, revision, paused })
@@ -119,7 +115,7 @@ mod tests {
     fn pull_sink_is_stored_as_a_disabled_file_sink_for_older_versions() {
         let sink: Sink = toml::from_str("type = \"pull\"\nsecret = \"k\"").expect("invalid sink definition");
         let stored = SinkEntry { sink: sink.clone(), revision: 2, paused: false }
-            .to_value(&SecretCipher::without_key(), 1)
+            .to_value(&SecretCipher::default(), 1)
             .expect("JSON conversion failed");
         let json: serde_json::Value = serde_json::from_slice(&stored).expect("JSON conversion failed");
         assert_eq!((&json["sink"]["type"], &json["sink"]["enabled"]), (&"file".into(), &false.into()));
@@ -136,7 +132,7 @@ mod tests {
     #[test]
     fn updated_sink_keeps_its_start_position() {
         let sink: Sink = toml::from_str("type = \"file\"").expect("invalid sink definition");
-        let cipher = SecretCipher::without_key();
+        let cipher = SecretCipher::default();
         let first = SinkEntry::for_update(None, sink.clone(), 7, &cipher)
             .expect("a new sink should produce an entry")
             .to_value(&cipher, 1);

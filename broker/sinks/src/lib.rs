@@ -5,8 +5,8 @@
 //! direction. A sink and its position are stored in the registry. One node serves it, and when it moves, the next node
 //! resumes from the stored position.
 //!
-//! - `definition`: a sink's settings, from the API or from a file (`config_sync`); `entry`: how they are stored;
-//!   `cipher`: encrypts their secrets
+//! - `definition`: a sink's settings, from the API, the `sinks_file` or the configuration (`config_sync`); `entry`: how
+//!   they are stored; `cipher`: encrypts their secrets, with `key_rotation`
 //! - `manager`: stores and runs sinks; `placement`: assigns them to nodes; `setup`: assembles one; `progress`: reports
 //!   on it
 //! - `worker`: serves one sink, using its `queue` (what to send when) and its `journal` (state in the registry);
@@ -36,6 +36,7 @@ mod inbox;
 pub mod journal;
 #[cfg(feature = "kafka")]
 pub mod kafka;
+pub mod key_rotation;
 mod late_records;
 mod local_publisher;
 mod log;
@@ -55,6 +56,7 @@ pub mod restore;
 pub mod rule;
 mod secret;
 mod setup;
+pub mod sinks_file;
 pub mod template;
 pub mod tls;
 mod topic;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rollcall_access::registry::parse_value;
-use rollcall_cluster::{OperationError, Supervisor, next_tick};
+use rollcall_cluster::{Cluster, OperationError, Supervisor, next_tick};
 use rollcall_config::{self as config, Config};
 use rollcall_core::listener::socket::reachable_address;
 use rollcall_core::node::BrokerNode;
@@ -15,6 +16,7 @@ use rollcall_proto::message::Message;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::{BRIDGES, upgrade_advice};
 use rollcall_util::clock::wall_ms;
+use rollcall_util::retry::wait_until;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -47,11 +49,14 @@ const STOP_GRACE_PERIOD: Duration = Duration::from_secs(1);
 const NOW_EVENTS_WARNING: &str = "the sink now gets new events instead of messages: this has replaced its whole definition, and `messages` is not set";
 const NOW_MESSAGES_WARNING: &str =
     "the sink now gets messages instead of events, beginning with any that are still in its queue";
+const FUTURE_POSITION_WARNING: &str = "`after` was ignored, because this cluster has no such event yet";
 
 /// Creates, updates and tests sinks, and runs those that are assigned to this node.
 pub struct SinkManager {
     factory: SinkFactory,
     pub cipher: SecretCipher,
+    /// How the sinks differ from `sinks.file`, if this node has the active copy.
+    pub(crate) file_differences: Mutex<Vec<String>>,
 }
 
 /// A sink cannot be created or updated.
@@ -67,7 +72,8 @@ pub enum PutSinkError {
 #[derive(Debug)]
 pub struct SavedSink {
     pub existed: bool,
-    /// Set if the sink has changed between messages and events, which happens easily by leaving out an option.
+    pub has_changed: bool,
+    /// Set if the result may be a surprise, such as a change from messages to events by leaving out an option.
     pub warning: Option<&'static str>,
 }
 
@@ -114,6 +120,7 @@ impl SinkManager {
         let sinks = Arc::new(SinkManager {
             factory: SinkFactory::new(config, node, http_base_url(&config.http), status),
             cipher,
+            file_differences: Mutex::default(),
         });
         node.router.set_session_filters(sinks.factory.conditions.clone());
         sinks.supervisor().spawn("sink placement", placement::run(node.cluster.clone()));
@@ -140,9 +147,10 @@ impl SinkManager {
         if let Some(level) = required_level {
             self.require_level(level).await?;
         }
-        let warning = self.change_source(name, before.as_ref(), &mut sink).await?;
+        let warning = self.discard_future_position(&mut sink).await?;
+        let warning = self.change_source(name, before.as_ref(), &mut sink).await?.or(warning);
         let Some(entry) = SinkEntry::for_update(before.as_ref(), sink, cluster.events().last().0, &self.cipher) else {
-            return Ok(SavedSink { existed: true, warning });
+            return Ok(SavedSink { existed: true, has_changed: false, warning });
         };
         self.factory.subscribe(name, &entry.sink).await.map_err(OperationError::from)?;
         let client_id = sink_client_id(name);
@@ -154,7 +162,37 @@ impl SinkManager {
             let mut applied = cluster.replica().applied();
             drop(timeout(WORKER_START_TIMEOUT, applied.wait_for(|_| session_epoch() > epoch_before)).await);
         }
-        Ok(SavedSink { existed, warning })
+        Ok(SavedSink { existed, has_changed: true, warning })
+    }
+
+    /// Validates a declared sink, and returns what [`Self::put`] must get, or `None` if the entry `before` is the same.
+    /// `after` counts only for a new sink.
+    ///
+    /// # Errors
+    /// Fails if the definition is invalid.
+    pub fn plan(&self, name: &str, before: Option<&Bytes>, sink: Sink) -> Result<Option<Sink>, InvalidSinkError> {
+        let mut sink = self.validate_update(before, sink)?;
+        sink.after.take_if(|_| before.is_some());
+        if SinkEntry::for_update(before, sink.clone(), 0, &self.cipher).is_none() {
+            return Ok(None);
+        }
+        self.factory.prepare(name, &sink)?;
+        Ok(Some(sink))
+    }
+
+    /// Returns whether the sink exists with this definition.
+    pub fn is_stored(&self, name: &str, sink: Sink) -> bool {
+        let stored = self.cluster().roster().registry_entry(SINKS_SECTION, name).cloned();
+        matches!(self.plan(name, stored.as_ref(), sink), Ok(None))
+    }
+
+    /// Removes an `after` beyond the last event, as in a copy from another cluster. The sink would skip all events until then.
+    async fn discard_future_position(&self, sink: &mut Sink) -> Result<Option<&'static str>, OperationError> {
+        let is_future = |after: u64| after > self.cluster().events().last().0;
+        if sink.after.is_some_and(is_future) {
+            self.cluster().registry().confirm_is_current().await?;
+        }
+        Ok(sink.after.take_if(|after| is_future(*after)).map(|_| FUTURE_POSITION_WARNING))
     }
 
     /// Lets a sink that changes from messages to events begin with the next event, unless it has a new `after`. Returns a
@@ -255,11 +293,15 @@ impl SinkManager {
         self.factory.test(name, &sink, message).instrument(tracing::info_span!("sink_test", sink = name)).await
     }
 
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.factory.cluster
+    }
+
     pub(crate) fn supervisor(&self) -> &Supervisor {
         self.factory.cluster.supervisor()
     }
 
-    fn definitions(&self) -> BTreeMap<String, Bytes> {
+    pub(crate) fn definitions(&self) -> BTreeMap<String, Bytes> {
         let roster = self.factory.cluster.roster();
         roster.registry_entries(SINKS_SECTION, None).map(|(name, value)| (name.to_owned(), value.clone())).collect()
     }
@@ -285,10 +327,8 @@ impl SinkManager {
             for (name, definition) in roster.registry_entries(SINKS_SECTION, None) {
                 let duty = placement::local_duty(&self.factory.cluster, &roster, name, definition);
                 if let Some(running) = tasks.get(name) {
-                    // The higher level may allow it to encrypt more secrets or to queue more messages, after a restart.
-                    let is_outdated = |SinkEntry { sink, .. }| {
-                        self.cipher.needs_encryption(&sink, level) || !is_subscribed(&self.factory.cluster, name, &sink)
-                    };
+                    // The higher level may allow it to queue more messages, after a restart.
+                    let is_outdated = |SinkEntry { sink, .. }| !is_subscribed(&self.factory.cluster, name, &sink);
                     let needs_restart = has_level_risen && parse_value(definition).is_some_and(is_outdated);
                     if duty != SinkDuty::Serve || running.definition != definition || needs_restart {
                         running.stop.send_replace(true);
@@ -335,29 +375,45 @@ impl SinkManager {
         }
     }
 
+    /// Encrypts an entry that was stored without a key or with the previous one, which restarts its sink. Returns whether it did.
+    pub(crate) async fn encrypt_stored_entry(
+        &self,
+        name: &str,
+        stored: Bytes,
+        entry: &SinkEntry,
+    ) -> Result<bool, OperationError> {
+        let level = self.cluster().roster().level();
+        if !self.cipher.needs_encryption(&entry.sink, level) {
+            return Ok(false);
+        }
+        self.store_entry(name, Some(stored), entry).await
+    }
+
     /// Runs a sink's worker once. A sink that cannot be prepared is marked as failing until it is stopped.
     async fn try_to_serve(&self, name: &str, definition: Bytes, mut stop: StopSignal) -> Result<(), OperationError> {
         let cluster = &self.factory.cluster;
         // An entry that cannot be read is left alone.
         let Some(entry) = parse_value::<SinkEntry>(&definition) else { return Ok(()) };
-        let level = cluster.roster().level();
-        if self.cipher.needs_encryption(&entry.sink, level) {
-            // It was stored before there was a key. Storing it encrypted changes its entry, which restarts it.
-            return self.store_entry(name, Some(definition), &entry).await.map(drop);
+        if self.encrypt_stored_entry(name, definition, &entry).await? {
+            return Ok(());
         }
         if !entry.has_worker() {
             return Ok(());
         }
         let after = entry.sink.after.unwrap_or_else(|| cluster.events().last().0);
         let mut journal = SinkJournal::open(cluster.clone(), name.to_owned(), after);
-        let sink = self.cipher.decrypt(entry.sink).map_err(InvalidSinkError::from);
+        let sink = self.cipher.decrypt(entry.sink.clone()).map_err(InvalidSinkError::from);
         match sink.and_then(|sink| Ok((self.factory.prepare(name, &sink)?, sink))) {
             Ok((plan, sink)) => self.factory.serve(name, &sink, plan, journal, stop).await,
             Err(error) => {
                 tracing::error!(sink = name, %error, "failed to start sink");
                 journal.position.record_failure(&error.to_string());
                 journal.save().await?;
-                stop.requested().await;
+                let lacks_key = matches!(error, InvalidSinkError::Decryption(_));
+                tokio::select! {
+                    () = stop.requested() => {}
+                    () = wait_until(RESTART_DELAY, || self.cipher.decrypt(entry.sink.clone()).is_ok()), if lacks_key => {}
+                }
                 Ok(())
             }
         }

@@ -96,3 +96,15 @@ pub fn parse_server_url(
     let tls = if is_tls { Some(Arc::new(client_config(sink)?)) } else { None };
     Ok((addresses, tls))
 }
+
+/// Returns a PEM text without its private keys, which are often in the same file as a certificate.
+pub fn without_private_keys(pem: &str) -> String {
+    let mut is_in_key = false;
+    let public_lines = pem.split_inclusive('\n').filter(|line| {
+        if line.contains("-----BEGIN") {
+            is_in_key = line.contains("PRIVATE KEY");
+        }
+        !is_in_key
+    });
+    public_lines.collect()
+}

@@ -20,7 +20,7 @@ use rollcall_core::node::{BrokerNode, JoinedNode, NodeFailure, NodeStartError};
 use rollcall_core::plugin::Plugins;
 use rollcall_sinks::bridge::path::BridgeLoopDetector;
 use rollcall_sinks::cipher::{SecretCipher, SecretsKeyError};
-use rollcall_sinks::{SinkManager, config_sync};
+use rollcall_sinks::{SinkManager, config_sync, key_rotation};
 use rollcall_telemetry::PrometheusHandle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -100,7 +100,7 @@ impl Server {
         let (node, sinks) = start_node(config, alibaba, options.access).await?;
         let exit_delay = config.node.exit_delay;
         // The reloader comes first, because the node can be reported as ready once it is attached.
-        let reloader = start_reloader(options.sources, effective, node.clone(), admin_state.clone());
+        let reloader = start_reloader(options.sources, effective, node.clone(), sinks.clone(), admin_state.clone());
         admin_state.attach(&node, sinks);
         admin::serve_relayed_requests(&admin_state, &node.cluster, extra_routes);
         Ok(Server { node, reloader, http_address, http, exit_delay })
@@ -163,13 +163,16 @@ fn start_reloader(
     sources: ConfigSources,
     effective: EffectiveConfig,
     node: Arc<BrokerNode>,
+    sinks: Arc<SinkManager>,
     admin_state: AdminState,
 ) -> Arc<ConfigReloader> {
     let interval = effective.config.node.reload_interval;
     let supervisor = node.cluster.supervisor().clone();
     let state = admin_state.clone();
     let apply = move |config: &Config| {
+        let keys = key_rotation::load_next_keys(&sinks, &config.node)?;
         state.apply_config(config)?;
+        sinks.cipher.replace_keys(keys);
         node.apply_config(config);
         Ok(())
     };

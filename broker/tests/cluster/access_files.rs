@@ -1,4 +1,4 @@
-//! User files: how changes reach all nodes, and how stale or invalid files are handled.
+//! Files of users and sinks: how changes reach all nodes, and how stale or invalid files are handled.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::{
-    BCRYPT_HASH, PASSWORD, connack_reason, user_options, wait_for_file_warnings, wait_until_accepted,
-    with_windows_encoding,
+    BCRYPT_HASH, PASSWORD, connack_reason, delete, put, user_options, wait_for_file_warnings, wait_for_warnings,
+    wait_until_accepted, with_windows_encoding,
 };
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::forwarding::wait_for_sink;
 use rollcall_testkit::node::NodeSpec;
 use rollcall_testkit::wait::until;
+use serde_json::json;
 
 use crate::PROFILE;
 
@@ -87,6 +89,9 @@ async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
     mount_users_file(&files[2], &["bob", "alice"]);
     wait_until_accepted(&cluster, 0, &user_options("bob")).await;
     alice.ping().await;
+
+    assert!(put(&cluster, "users/alice", json!({ "password_hash": BCRYPT_HASH })).await.is_success());
+    assert_eq!(delete(&cluster, "users/alice").await, 409, "she still logs in");
 }
 
 #[apply(simulated!)]
@@ -104,7 +109,7 @@ async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_user
         until(part, HANG_TIMEOUT, || async { cluster.nodes[0].log_lines(part).pop().ok_or_else(String::new) }).await
     };
     node.spawn();
-    wait_for_log_line(&cluster, "activated this node's access file").await;
+    wait_for_log_line(&cluster, "activated this node's file").await;
     cluster.nodes[0].kill();
     fs::write(&file, "alice").expect("failed to write file");
     cluster.nodes[0].spawn();
@@ -113,6 +118,41 @@ async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_user
     cluster.nodes[0].kill();
     cluster.nodes[0].spec.settings.pop();
     cluster.nodes[0].spawn();
-    wait_for_log_line(&cluster, "deactivated access file").await;
+    wait_for_log_line(&cluster, "deactivated file").await;
     assert_eq!(connack_reason(&cluster, 0, &user_options("alice")).await, ReasonCode::BadUserNameOrPassword);
+}
+
+#[apply(simulated!)]
+async fn stale_sinks_file_changes_nothing_and_health_reports_each_difference() {
+    let write =
+        |spec: &NodeSpec, text: &str| fs::write(spec.log.with_extension("sinks"), text).expect("failed to write file");
+    let main_sink = |topic: &str| format!("[main]\ntype = 'topic'\ntopic = '{topic}'\n");
+    let mut cluster = PROFILE
+        .start_customized(3, &[], |spec| {
+            write(spec, &(main_sink("old") + "[audit]\ntype = 'file'\n"));
+            spec.settings.push(format!("sinks.file={}", spec.log.with_extension("sinks").display()));
+        })
+        .await;
+    let api = cluster.nodes[0].api();
+    wait_for_sink(&cluster, "main", |sink| sink["topic"] == "old").await;
+    cluster.nodes[2].kill();
+    cluster.nodes[..2].iter().for_each(|node| write(&node.spec, &main_sink("new")));
+    wait_for_sink(&cluster, "main", |sink| sink["topic"] == "new").await;
+    cluster.nodes[2].spawn();
+    cluster.wait_until_ready(2).await;
+    wait_for_warnings(&api, "drift", &["node-2 differs", "audit is no longer"]).await;
+    assert!(delete(&cluster, "sinks/audit").await.is_success());
+    write(&cluster.nodes[2].spec, "[main]\nheaders = 'hush'");
+    wait_for_warnings(&api, "drift", &["line 2: invalid type: string, expected"]).await;
+    assert_eq!(api.get("sinks/main").await.expect("no sink")["topic"], "new");
+
+    write(&cluster.nodes[2].spec, &main_sink("new"));
+    wait_for_warnings(&api, "drift", &[]).await;
+    assert!(delete(&cluster, "sinks/main").await.is_success());
+    wait_for_warnings(&api, "drift", &["main was changed or removed"]).await;
+
+    let document = json!({ "sinks": { "main": { "type": "topic", "topic": "applied" } } });
+    api.request(reqwest::Method::POST, "/api/v1/document/apply", Some(&document)).await.expect("HTTP request failed");
+    cluster.nodes.iter().for_each(|node| write(&node.spec, &main_sink("newer")));
+    wait_for_warnings(&api, "drift", &["overrides sinks.file"]).await;
 }

@@ -74,6 +74,15 @@ async fn assert_presence_guide_runs(dir: &Path, http_port: u16) {
     }
 }
 
+async fn assert_export_applies_to_an_empty_cluster(demo: &ApiClient) {
+    let export = demo.get("document").await.expect("failed to export");
+    assert!(["presence_groups", "shared_groups", "sinks"].iter().all(|kind| export[kind].is_object()), "{export}");
+    let empty = crate::PROFILE.start(1).await;
+    let output = empty.ctl(0, &["apply", "-f", "-"], &export.to_string()).await;
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(empty.nodes[0].api().get("document").await.expect("failed to export"), export);
+}
+
 fn count(value: &Value) -> u64 {
     value.as_u64().unwrap_or_default()
 }
@@ -95,6 +104,7 @@ async fn demo_fleet_is_healthy_and_survives_node_loss_and_restart() {
     wait_for(&api, "top/clients", |top| top["items"][0]["clientid"] == "lyon-gateway-02").await;
     wait_for(&api, "cluster?hash=false", |cluster| cluster["warnings"][0].is_null()).await;
 
+    assert_export_applies_to_an_empty_cluster(&api).await;
     assert_presence_guide_runs(dir.path(), first_port + 3).await;
 
     kill_process(node_2, Signal::KILL).expect("failed to kill node-2");

@@ -52,6 +52,7 @@ mod disk_faults;
 #[cfg(target_os = "linux")]
 mod disk_stalls;
 mod divergence;
+mod documents;
 mod dry_run;
 mod embedding;
 mod event_log;

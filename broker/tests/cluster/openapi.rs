@@ -120,7 +120,7 @@ fn request_body_for(path: &str) -> Value {
         "/api/v1/rrpc" => json!({ "product_key": "documented", "device_name": "documented" }),
         "/api/v1/sinks/{name}/replay" => json!({ "after": 0 }),
         "/api/v1/sinks/{name}/try" => json!({ "sink": { "type": "file" }, "sample": { "event": {} } }),
-        "/api/v1/sinks/{name}/test" => json!({}),
+        "/api/v1/sinks/{name}/test" | "/api/v1/document/diff" | "/api/v1/document/apply" => json!({}),
         "/api/v1/sinks/{name}" | "/api/v1/sinks/{name}/check" => json!({ "type": "topic", "topic": "presence" }),
         _ => json!({ "max_connections": 1000 }),
     }
@@ -179,7 +179,7 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     let concrete = concrete.replace("access/check", "access/check?clientid=documented&action=connect");
     let concrete = concrete.replace("access/dry-run", "access/dry-run?section=users&name=documented");
     let concrete = concrete.replace("{sn}", "1b").replace("{switch}", "activate").replace("{change}", "activate");
-    let has_body = ["/publish", "/replay", "/test", "/rrpc", "/v1/import", "}/check", "}/try"]
+    let has_body = ["/publish", "/replay", "/test", "/rrpc", "/v1/import", "}/check", "}/try", "/diff", "/apply"]
         .iter()
         .any(|end| path.ends_with(end))
         || (method, path) == ("post", "/api/v1/sessions");

@@ -1,6 +1,7 @@
 //! Reloading the configuration of a running node.
 
 mod access;
+mod secrets;
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,7 +76,7 @@ impl ReloadFixture {
     async fn assert_applied(&self, mut keys: Vec<&str>) {
         keys.sort_unstable();
         self.write_file();
-        let expected = json!({ "applied": keys.into_iter().flat_map(rollcall_config::key_name_with_alias).collect::<BTreeSet<_>>(), "needs_restart": [], "only_seeds": [] });
+        let expected = json!({ "node": "node-0", "applied": keys.into_iter().flat_map(rollcall_config::key_name_with_alias).collect::<BTreeSet<_>>(), "needs_restart": [], "only_seeds": [] });
         assert_eq!(self.reload().await, (StatusCode::OK, expected));
     }
 
@@ -410,6 +411,8 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     assert!(!accepts_proxied_client(proxied).await);
 
     check_http_token_keys(&mut fixture).await;
+    secrets::check_token_file_keys(&mut fixture).await;
+    secrets::check_secrets_keys(&mut fixture).await;
 
     fixture.set(&[("drain.rate", "1"), ("drain.timeout", "\"3s\"")]).await;
     let seen = fixture

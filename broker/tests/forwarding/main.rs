@@ -16,6 +16,7 @@ mod manual;
 mod outbound;
 mod postgres;
 mod postgres_faults;
+mod rotation;
 
 use std::path::Path;
 

@@ -36,6 +36,15 @@ pub fn read(path: &Path) -> io::Result<String> {
     decode(&std::fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
+/// Removes the value from serde's `invalid type: string "…", expected …`, because it may be a misplaced secret.
+pub fn without_quoted_value(message: &str) -> String {
+    let value_start = message.find("invalid type: ").and_then(|at| Some(at + message[at..].find(['"', '`'])?));
+    match value_start.zip(message.rfind(", expected ")) {
+        Some((start, end)) if start < end => [message[..start].trim_end(), &message[end..]].concat(),
+        _ => message.to_owned(),
+    }
+}
+
 /// Returns whether a terminal would act on the character instead of showing it: a control character, a line separator,
 /// or a character that reorders the text around it.
 pub fn is_terminal_control(character: char) -> bool {

@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use crate::cluster::TestCluster;
 use crate::events::{events_of_client, string_field};
+use crate::http::ApiClient;
 use crate::wait::until;
 
 /// The password in every [`user_options`].
@@ -67,15 +68,18 @@ pub fn with_windows_encoding(text: &str) -> String {
     format!("\u{feff}{}", text.replace('\n', " \t\r\n"))
 }
 
-/// Waits until the cluster has exactly one access file warning for each of `parts`, which contains that text.
+/// Like [`wait_for_warnings`], for users files and ACL files.
 pub async fn wait_for_file_warnings(cluster: &TestCluster, parts: &[&str]) {
+    wait_for_warnings(&cluster.nodes[0].api(), "access_file", parts).await;
+}
+
+/// Waits until the cluster has exactly one warning of a kind for each of `parts`, which contains that text.
+pub async fn wait_for_warnings(api: &ApiClient, about: &str, parts: &[&str]) {
     until(&format!("warnings with {parts:?}"), HANG_TIMEOUT, || async {
-        let status = cluster.nodes[0].api().get("cluster").await?;
+        let status = api.get("cluster").await?;
         let all = status["warnings"].as_array().expect("warnings is not an array").iter();
-        let texts: Vec<_> = all
-            .filter(|warning| warning["about"] == "access_file")
-            .map(|warning| warning["text"].to_string())
-            .collect();
+        let texts: Vec<_> =
+            all.filter(|warning| warning["about"] == about).map(|warning| warning["text"].to_string()).collect();
         let all_match =
             texts.len() == parts.len() && parts.iter().all(|part| texts.iter().any(|text| text.contains(part)));
         if all_match { Ok(()) } else { Err(format!("{texts:?}")) }

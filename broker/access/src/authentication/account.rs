@@ -105,6 +105,18 @@ impl Account {
         })
     }
 
+    /// Returns whether `password` is known to be the account's password. This is slow.
+    pub fn has_password(&self, password: &str) -> bool {
+        /// bcrypt ignores what follows.
+        const MAX_BCRYPT_BYTES: usize = 72;
+        let is_compared_fully = hash::is_argon2id(&self.password_hash) || password.len() < MAX_BCRYPT_BYTES;
+        is_compared_fully && hash::verify(&self.password_hash, password.as_bytes())
+    }
+
+    pub fn without_scram(self) -> Self {
+        Account { scram: None, ..self }
+    }
+
     pub fn has_scram(&self) -> bool {
         self.scram.is_some()
     }

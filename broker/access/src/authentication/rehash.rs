@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::account::Account;
 use super::password::PasswordVerifier;
-use crate::registry::parse_value;
+use crate::registry::{is_applied, parse_value};
 use crate::{USERS_SECTION, hash};
 
 /// The capacity of the rehash queue. When it is full, users keep their old hash until their next login.
@@ -69,6 +69,10 @@ async fn replace_hash(
 ) {
     // Skip users that were modified in the meantime or that come from a file.
     if cluster.roster().registry_entry(USERS_SECTION, &username) != Some(&stored) {
+        return;
+    }
+    // A hash with a weak salt leaves no fingerprint, so the next apply would take it for a new password.
+    if !hash::has_strong_salt(account.password_hash()) && is_applied(&cluster.roster(), USERS_SECTION, &username) {
         return;
     }
     let Some(rehashed) = passwords.rehash(account, password).await else { return };

@@ -27,13 +27,16 @@ const COLLECTION_NOUNS: [(&str, &str); 15] = [
 
 /// The method, route and description of requests that do not follow the generic save/remove pattern. `{}` stands for a
 /// name in the path.
-const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 32] = [
+const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 35] = [
     ("GET", "backup", "take a backup"),
     ("POST", "signin", "sign in with a token"),
     ("DELETE", "signin", "sign out"),
     ("PUT", "limits", "change the limits on connections"),
     ("PUT", "shards", "change the number of shards or replicas"),
     ("POST", "reload", "reload the configuration"),
+    ("POST", "reload/all", "reload the configuration of all nodes"),
+    ("GET", "document", "export the password hashes"),
+    ("POST", "document/apply", "apply a document"),
     ("POST", "upgrade/finalize", "finalize the upgrade"),
     ("POST", "rebalance", "spread the clients evenly over the nodes"),
     ("POST", "publish", "publish a message"),

@@ -11,6 +11,7 @@ use subtle::ConstantTimeEq;
 
 use super::api_keys::{ApiKey, ApiKeys};
 use super::role::Role;
+use super::tokens::{RoleTokens, load_tokens};
 
 /// The signer (JWT `kid`) of sessions from OIDC sign-in. The signer of a token's session is the name of its role.
 const OIDC_SESSION_JWT_KID: &str = "provider";
@@ -40,8 +41,7 @@ pub struct LoginSession {
 
 /// The configured secrets of the admin API. Verifies credentials and issues sessions.
 pub struct AdminCredentials {
-    /// The bearer token of each role, if one is configured.
-    tokens: [(Role, Option<SecretString>); 4],
+    tokens: RoleTokens,
     /// `http.oidc.session_key`, if OIDC sign-in is enabled.
     session_key: Option<SecretString>,
     oidc: config::OidcSection,
@@ -53,14 +53,9 @@ impl AdminCredentials {
     /// Reads the credentials from the configuration.
     ///
     /// # Errors
-    /// If `http.api_keys_file` is unreadable or invalid, or is set without `http.token`.
+    /// If a file is unreadable or invalid, or `http.api_keys_file` is set without `http.token`.
     pub fn new(config: &config::HttpSection) -> Result<Self, ConfigErrors> {
-        let tokens = [
-            (Role::Admin, config.token.clone()),
-            (Role::Operator, config.operator_token.clone()),
-            (Role::Viewer, config.viewer_token.clone()),
-            (Role::Metrics, config.metrics_token.clone()),
-        ];
+        let tokens = load_tokens(config)?;
         let session_key = config.oidc.session_key.clone().filter(|_| config.oidc.issuer.is_some());
         Ok(Self {
             tokens,
@@ -73,27 +68,27 @@ impl AdminCredentials {
 
     /// Returns whether callers must authenticate: a token or OIDC is configured. Otherwise every caller is an admin.
     pub fn is_auth_required(&self) -> bool {
-        self.session_key.is_some() || self.tokens.iter().any(|(_, token)| token.is_some())
+        self.session_key.is_some() || !self.tokens.is_empty()
     }
 
     /// Returns whether a token is configured that can sign in to the web UI. The metrics token cannot.
     pub fn has_web_ui_sign_in_token(&self) -> bool {
-        self.tokens.iter().any(|(role, token)| *role > Role::Metrics && token.is_some())
+        self.tokens.iter().any(|(role, _)| *role > Role::Metrics)
     }
 
     /// Returns the highest role whose configured bearer token equals `presented`, or `None` if none does.
     pub fn role_of_token(&self, presented: &str) -> Option<Role> {
-        let is_presented = |token: &Option<SecretString>| {
-            token.as_ref().is_some_and(|token| bool::from(token.as_bytes().ct_eq(presented.as_bytes())))
-        };
+        let is_presented = |token: &SecretString| bool::from(token.as_bytes().ct_eq(presented.as_bytes()));
         // Compare with every token, so that the timing reveals nothing.
         self.tokens.iter().filter(|(_, token)| is_presented(token)).map(|(role, _)| *role).max()
     }
 
-    /// Issues a web UI session for a caller who has presented this role's bearer token. Returns it with its cookie
-    /// value, or `None` if the role has no token.
-    pub fn issue_session_for_role_token(&self, role: Role) -> Option<(LoginSession, String)> {
-        self.issue_signed_session(&role.to_string(), role.token_config_key().to_owned(), role, Vec::new())
+    /// Issues a web UI session that lasts only as long as this bearer token is valid. Returns it with its cookie value.
+    pub fn issue_session_for_token(&self, token: &str) -> Option<(LoginSession, String)> {
+        let role = self.role_of_token(token)?;
+        let signer = role.to_string();
+        let session = self.new_session(role.token_config_key().to_owned(), role, Vec::new());
+        sign_session(session, &signer, derive_signing_key(token, &signer))
     }
 
     /// Issues a session for a user whom the OIDC provider has authenticated. Returns it with its cookie value.
@@ -122,13 +117,12 @@ impl AdminCredentials {
         role: Role,
         groups: Vec<String>,
     ) -> Option<(LoginSession, String)> {
+        sign_session(self.new_session(user, role, groups), signer, *self.signing_keys(signer).first()?)
+    }
+
+    fn new_session(&self, user: String, role: Role, groups: Vec<String>) -> LoginSession {
         let id = format!("{:0SESSION_ID_HEX_DIGITS$x}", rand::random::<u128>());
-        let session = LoginSession { id, user, role, ends: wall_ms() / 1000 + self.session_ttl.as_secs(), groups };
-        let header = Header { kid: Some(signer.to_owned()), ..Header::new(Algorithm::HS256) };
-        let cookie =
-            encode(&header, &session, &EncodingKey::from_secret(self.derive_session_signing_key(signer)?.as_ref()))
-                .ok()?;
-        Some((session, cookie))
+        LoginSession { id, user, role, ends: wall_ms() / 1000 + self.session_ttl.as_secs(), groups }
     }
 
     /// Checks a JWT's signature and expiry, and returns its signer and session.
@@ -137,8 +131,9 @@ impl AdminCredentials {
         let mut validation = Validation::new(Algorithm::HS256);
         validation.leeway = 0;
         validation.validate_aud = false;
-        let key = DecodingKey::from_secret(self.derive_session_signing_key(&signer)?.as_ref());
-        Some((signer, decode::<LoginSession>(cookie, &key, &validation).ok()?.claims))
+        let verify = |key: &hmac::Tag| decode(cookie, &DecodingKey::from_secret(key.as_ref()), &validation).ok();
+        let session = self.signing_keys(&signer).iter().find_map(verify)?.claims;
+        Some((signer, session))
     }
 
     /// Verifies a web UI session cookie, and returns its session. An OIDC user gets the role that their groups map to
@@ -163,27 +158,38 @@ impl AdminCredentials {
         is_genuine.then_some(session)
     }
 
-    /// Derives the key that signs the sessions of `signer` from that signer's secret.
+    /// Derives a key for the sessions of `signer` from each of that signer's secrets.
     ///
     /// So all nodes have the key, changing a secret ends its sessions, and a cookie is no help in guessing another
     /// role's token.
-    fn derive_session_signing_key(&self, signer: &str) -> Option<hmac::Tag> {
+    fn signing_keys(&self, signer: &str) -> Vec<hmac::Tag> {
         if let Some(name) = signer.strip_prefix(API_KEY_PRINCIPAL_PREFIX) {
+            let Some(api_key) = self.api_keys.get_unexpired(name) else { return Vec::new() };
             // Mix in the admin token. Otherwise anybody with a copy of the key's hash could sign.
-            let secret =
-                hmac::Key::new(hmac::HMAC_SHA256, self.derive_session_signing_key(&Role::Admin.to_string())?.as_ref());
-            return Some(hmac::sign(&secret, self.api_keys.get_unexpired(name)?.digest.as_bytes()));
+            let mix = |key: &hmac::Tag| {
+                hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()), api_key.digest.as_bytes())
+            };
+            return self.signing_keys(&Role::Admin.to_string()).iter().map(mix).collect();
         }
-        let role_token = || self.tokens.iter().find(|(role, _)| role.to_string() == signer)?.1.as_ref();
-        let secret = if signer == OIDC_SESSION_JWT_KID { self.session_key.as_ref() } else { role_token() }?;
-        let purpose = format!("rollcall session {signer}");
-        Some(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), purpose.as_bytes()))
+        let tokens = self.tokens.iter().filter(|(role, _)| role.to_string() == signer).map(|(_, token)| token);
+        let secrets = tokens.chain(self.session_key.as_ref().filter(|_| signer == OIDC_SESSION_JWT_KID));
+        secrets.map(|secret| derive_signing_key(secret, signer)).collect()
     }
+}
+
+fn derive_signing_key(secret: &str, signer: &str) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), format!("rollcall session {signer}").as_bytes())
+}
+
+fn sign_session(session: LoginSession, signer: &str, key: hmac::Tag) -> Option<(LoginSession, String)> {
+    let header = Header { kid: Some(signer.to_owned()), ..Header::new(Algorithm::HS256) };
+    let cookie = encode(&header, &session, &EncodingKey::from_secret(key.as_ref())).ok()?;
+    Some((session, cookie))
 }
 
 fn load_api_keys(config: &config::HttpSection) -> Result<ApiKeys, ConfigErrors> {
     let Some(path) = &config.api_keys_file else { return Ok(ApiKeys::default()) };
-    if config.token.is_none() {
+    if config.token.is_none() && config.token_file.is_none() {
         let rule =
             "http.api_keys_file needs it, because API keys only protect /api/v5: `openssl rand -hex 32` makes one";
         return Err(ConfigErrors(vec![ConfigError::MissingKey { key: "http.token".into(), rule: rule.into() }]));
@@ -232,7 +238,7 @@ mod tests {
     #[test]
     fn token_holder_cannot_forge_another_user_or_role() {
         let both = credentials_from_settings(&["http.token=adm1n", "http.viewer_token=v1ewer"]);
-        let (session, cookie) = both.issue_session_for_role_token(Role::Viewer).expect("failed to issue session");
+        let (session, cookie) = both.issue_session_for_token("v1ewer").expect("failed to issue session");
         assert_eq!(
             (session.user.as_str(), both.verify_session_cookie(&cookie).expect("cookie must be valid").role),
             ("http.viewer_token", Role::Viewer)
@@ -244,6 +250,20 @@ mod tests {
         }
         let changed = credentials_from_settings(&["http.token=adm1n", "http.viewer_token=another"]);
         assert_eq!(changed.verify_session_cookie(&cookie), None, "changing the token must end the session");
+    }
+
+    #[test]
+    fn session_ends_with_the_token_that_began_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let with_tokens = |text: &str| {
+            std::fs::write(&file, text).unwrap();
+            credentials_from_settings(&[&format!("http.token_file={}", file.path().display())])
+        };
+        let cookies =
+            ["old", "new"].map(|token| with_tokens("new\r\nold\r\n").issue_session_for_token(token).unwrap().1);
+        let accepted =
+            |text| cookies.each_ref().map(|cookie| with_tokens(text).verify_session_cookie(cookie).is_some());
+        assert_eq!(["old\nnew", "#old\nnew"].map(accepted), [[true, true], [false, true]]);
     }
 
     #[test]
@@ -266,7 +286,7 @@ mod tests {
     fn session_expires_after_its_ttl() {
         let mut credentials = credentials_from_settings(&["http.token=adm1n"]);
         credentials.session_ttl = Duration::ZERO;
-        let (session, cookie) = credentials.issue_session_for_role_token(Role::Admin).expect("failed to issue session");
+        let (session, cookie) = credentials.issue_session_for_token("adm1n").expect("failed to issue session");
         while wall_ms() / 1000 <= session.ends {
             std::thread::sleep(Duration::from_millis(50));
         }

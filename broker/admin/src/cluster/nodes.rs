@@ -1,9 +1,8 @@
-//! Routes that list, drain, remove and rebalance nodes, and reload a node's configuration.
+//! Routes that list, drain, remove and rebalance nodes.
 
 use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
 use rollcall_cluster::balance::ConnectionMove;
-use rollcall_config::ConfigChanges;
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::roster::{NodeRecord, NodeState};
 use rollcall_state::roster::Roster;
@@ -234,20 +233,4 @@ fn node_json_or_not_found(cluster: &Cluster, id: NodeId, name: &str) -> Result<J
     let roster = cluster.roster();
     let node = roster.node(id).ok_or_else(|| Problem::not_found(format!("{name} has just been removed")))?;
     Ok(Json(NodeView::new(cluster, &roster, node)))
-}
-
-/// Reloads the configuration of the responding node.
-///
-/// Applies the keys that can change without a restart. If any value is invalid, nothing is changed.
-#[utoipa::path(
-    post, operation_id = "reload", path = "/api/v1/reload", tag = "nodes",
-    responses(
-        (status = 200, description = "The changed keys, grouped by whether the new value is in effect", body = ConfigChanges),
-        (status = 422, description = "The configuration is not valid; nothing was changed"),
-        NodeStarting,
-    )
-)]
-pub async fn reload_local_config(State(state): State<AdminState>) -> Result<Json<ConfigChanges>, Problem> {
-    let changes = state.reloader()?.reload().await;
-    changes.map(Json).map_err(Problem::config_reload_rejected)
 }

@@ -16,7 +16,8 @@ use crate::audit::AuditEntryOverride;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::registry;
-use crate::registry::access::{hash_password_into_account, upsert_user_account};
+use crate::registry::saving::SaveOutcome;
+use crate::registry::users::{SetUserQuery, SetUserRequest, remove_user_entry, save_user};
 use crate::state::AdminState;
 
 /// EMQX's id of its built-in user database, the only authenticator that the EMQX user routes accept in their path.
@@ -51,15 +52,15 @@ fn user_account_or_not_found(state: &AdminState, name: &str) -> Result<Account, 
     registry::decode_entry(name, &registry::find_entry(state, USERS_SECTION, name)?)
 }
 
-async fn store_user_with_superuser_flag(
+async fn store_user(
     state: &AdminState,
     name: &str,
-    mut account: Account,
+    password: Option<String>,
     is_superuser: bool,
-) -> Result<Json<Value>, Problem> {
-    account.superuser = is_superuser;
-    upsert_user_account(state, name, account).await?;
-    Ok(Json(user_json(name, is_superuser)))
+) -> Result<(SaveOutcome, Json<Value>), Problem> {
+    let user = SetUserRequest { password, superuser: Some(is_superuser), ..SetUserRequest::default() };
+    let outcome = save_user(state, name, &user, SetUserQuery { merge: true }).await?;
+    Ok((outcome, Json(user_json(name, is_superuser))))
 }
 
 pub async fn list_users(
@@ -88,7 +89,6 @@ pub async fn create_user(
     if user_id.is_empty() {
         return Err(Problem::invalid("user_id: it must not be empty"));
     }
-    let account = hash_password_into_account(password, false).await?;
     if state.cluster()?.roster().registry_entry(USERS_SECTION, &user_id).is_some() {
         return Ok(emqx_error_response(
             StatusCode::CONFLICT,
@@ -96,9 +96,8 @@ pub async fn create_user(
             "there is a user with this name already",
         ));
     }
-    let stored = store_user_with_superuser_flag(&state, &user_id, account, is_superuser)
-        .await
-        .map(|user| (StatusCode::CREATED, user));
+    let stored =
+        store_user(&state, &user_id, Some(password), is_superuser).await.map(|user| (StatusCode::CREATED, user));
     Ok((Extension(AuditEntryOverride::Description(format!("save the user {user_id}"))), stored).into_response())
 }
 
@@ -114,18 +113,14 @@ pub async fn update_user(
     State(state): State<AdminState>,
     ApiPath((authenticator, name)): ApiPath<(String, String)>,
     ApiJson(update): ApiJson<UpdateUserRequest>,
-) -> Result<Json<Value>, Problem> {
+) -> Result<(SaveOutcome, Json<Value>), Problem> {
     require_built_in_authenticator(&authenticator)?;
     let existing = user_account_or_not_found(&state, &name)?;
     let is_superuser = update.is_superuser.unwrap_or(existing.superuser);
-    let account = match update {
-        UpdateUserRequest { password: Some(password), .. } => {
-            hash_password_into_account(password, existing.has_scram()).await?
-        }
-        UpdateUserRequest { is_superuser: Some(_), .. } => existing,
-        UpdateUserRequest { .. } => return Err(Problem::invalid("give password, is_superuser or both")),
-    };
-    store_user_with_superuser_flag(&state, &name, account, is_superuser).await
+    if update.password.is_none() && update.is_superuser.is_none() {
+        return Err(Problem::invalid("give password, is_superuser or both"));
+    }
+    store_user(&state, &name, update.password, is_superuser).await
 }
 
 pub async fn remove_user(
@@ -133,5 +128,5 @@ pub async fn remove_user(
     ApiPath((authenticator, name)): ApiPath<(String, String)>,
 ) -> Result<StatusCode, Problem> {
     require_built_in_authenticator(&authenticator)?;
-    registry::remove_entry(&state, USERS_SECTION, &name).await
+    remove_user_entry(&state, USERS_SECTION, &name).await
 }

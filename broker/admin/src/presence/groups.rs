@@ -17,16 +17,15 @@ use super::{QueryScope, run_local_query};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
-use crate::registry::{
-    decode_entry, encode_entry, find_entry, list_entries, remove_entry, validate_entry_name, write_entry,
-};
+use crate::registry::saving::{SaveOutcome, save_entry};
+use crate::registry::{decode_entry, find_entry, list_entries, remove_entry, validate_entry_name};
 use crate::responses::{
     BadRequest, BodyNotJson, ClusterUnavailable, HistoryUnavailable, InvalidBody, NotFound, UpgradeRequired,
 };
 use crate::state::AdminState;
 
 /// Every connect is matched against all groups, and each has its own metrics.
-const MAX_GROUPS: usize = 256;
+pub(crate) const MAX_GROUPS: usize = 256;
 /// The maximum length of a group's name, and of a pattern.
 const MAX_TEXT_CHARS: usize = 256;
 const MAX_GRACE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -137,7 +136,7 @@ impl PresenceGroupView {
             client_id: entry.client_id,
             username: entry.username,
             client_group: entry.client_group,
-            grace: entry.grace_ms.map(|grace_ms| format_duration(Duration::from_millis(grace_ms.into()))),
+            grace: entry.grace_ms.map(format_grace),
             max_connections: entry.max_connections,
             online,
             offline: sizes.offline_count(name, online).unwrap_or_default(),
@@ -147,7 +146,7 @@ impl PresenceGroupView {
 
 impl PresenceGroupDefinition {
     /// Validates the definition, and converts it to its stored form.
-    fn into_entry(self, roster: &Roster) -> Result<PresenceGroupEntry, Problem> {
+    pub(crate) fn into_entry(self, roster: &Roster) -> Result<PresenceGroupEntry, Problem> {
         let Self { client_id, username, client_group, grace, max_connections } = self;
         let has_pattern = client_id.is_some() || username.is_some();
         if has_pattern == client_group.is_some() {
@@ -168,6 +167,24 @@ impl PresenceGroupDefinition {
         let grace_ms = grace.as_deref().map(parse_grace_ms).transpose()?;
         Ok(PresenceGroupEntry { client_id, username, client_group, grace_ms, max_connections })
     }
+}
+
+impl From<PresenceGroupEntry> for PresenceGroupDefinition {
+    fn from(
+        PresenceGroupEntry { client_id, username, client_group, grace_ms, max_connections }: PresenceGroupEntry,
+    ) -> Self {
+        PresenceGroupDefinition {
+            client_id,
+            username,
+            client_group,
+            grace: grace_ms.map(format_grace),
+            max_connections,
+        }
+    }
+}
+
+fn format_grace(grace_ms: u32) -> String {
+    format_duration(Duration::from_millis(grace_ms.into()))
 }
 
 fn parse_grace_ms(text: &str) -> Result<u32, Problem> {
@@ -232,7 +249,7 @@ pub(crate) async fn set_presence_group(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
     ApiJson(definition): ApiJson<PresenceGroupDefinition>,
-) -> Result<StatusCode, Problem> {
+) -> Result<(SaveOutcome, StatusCode), Problem> {
     validate_entry_name(&name, MAX_TEXT_CHARS)?;
     let cluster = state.cluster()?;
     let entry = definition.into_entry(&cluster.roster())?;
@@ -247,8 +264,7 @@ pub(crate) async fn set_presence_group(
             "not every node's version knows presence groups: upgrade them all (GET /api/v1/cluster, `level`)",
         ));
     }
-    write_entry(&state, PRESENCE_GROUPS_SECTION, &name, encode_entry(&entry)?).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok((save_entry(&state, PRESENCE_GROUPS_SECTION, &name, &entry).await?, StatusCode::NO_CONTENT))
 }
 
 /// Removes a presence group. The history of its members stays.

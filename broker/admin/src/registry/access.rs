@@ -3,20 +3,22 @@
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Json, extract::State};
 use bytes::Bytes;
-use rollcall_access::registry::parse_value;
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
 use rollcall_access::{
-    Account, BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION,
-    POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION, USERS_SECTION, hash,
+    BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION,
+    POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION, USERS_SECTION,
 };
-use rollcall_state::roster::level::{MIGRATION, upgrade_advice};
-use rollcall_util::blocking::spawn_blocking;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use rollcall_state::roster::level::MIGRATION;
+use serde::{Serialize, de::DeserializeOwned};
 use utoipa::ToSchema;
 
 use super::policy_warnings::policy_warning_headers;
+use super::saving::{SaveOutcome, save_entry};
+use super::users::{
+    MqttUserView, SetUserQuery, SetUserRequest, decode_user_view, remove_user_entry, save_user, user_warning_headers,
+};
 use super::{
-    decode_entry, encode_entry, get_entry_as_json, list_entries, remove_entry, validate_entry_name, write_entry,
+    decode_entry, get_entry_as_json, list_entries, remove_entry, require_cluster_feature_level, validate_entry_name,
 };
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
@@ -26,19 +28,6 @@ use crate::responses::{
 };
 use crate::state::AdminState;
 
-/// A user that MQTT clients can authenticate as.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = UserView)]
-pub struct MqttUserView {
-    username: String,
-    /// Whether the user may also authenticate with SCRAM-SHA-256.
-    scram: bool,
-    /// Whether the user may publish, subscribe and receive regardless of the policies.
-    superuser: bool,
-    /// The algorithm of the password hash, such as `argon2id` or `bcrypt`.
-    hash: String,
-}
-
 /// A registry entry with its name.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Named<T> {
@@ -47,49 +36,20 @@ pub struct Named<T> {
     entry: T,
 }
 
-/// The body of a request that creates or replaces an MQTT user. Give either `password` or `password_hash`.
-#[derive(Clone, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = NewUser)]
-pub struct SetUserRequest {
-    /// The password. The cluster only stores its hash.
-    password: Option<String>,
-    /// An existing password hash: argon2id as a PHC string (`$argon2id$v=19$m=19456,t=2,p=1$SALT$HASH`), Mosquitto's
-    /// `$6$…` or `$7$…`, bcrypt, `$pbkdf2-sha256$ITERATIONS$SALT$HASH`, or `$salted-sha256$prefix$SALT$HASH`.
-    password_hash: Option<String>,
-    /// Whether the user may also authenticate with SCRAM-SHA-256 (MQTT 5.0). Requires `password`.
-    #[serde(default)]
-    scram: bool,
-    /// Whether the user may publish, subscribe and receive regardless of the policies.
-    #[serde(default)]
-    superuser: bool,
-}
-
-fn decode_user_view(name: &str, value: &Bytes) -> Result<MqttUserView, Problem> {
-    let account = parse_value::<Account>(value);
-    let account = account.as_ref();
-    Ok(MqttUserView {
-        username: name.to_owned(),
-        scram: account.is_some_and(Account::has_scram),
-        superuser: account.is_some_and(|account| account.superuser),
-        hash: hash::algorithm(account.map_or("", Account::password_hash)).to_owned(),
-    })
-}
-
 /// Decodes the stored JSON of any registry entry, and pairs it with the entry's name.
 fn decode_entry_with_name<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<Named<T>, Problem> {
     Ok(Named { name: name.to_owned(), entry: decode_entry(name, value)? })
 }
 
-/// Validates the name of a registry entry, and creates or replaces the entry. Returns whether it existed before.
+/// Validates the name of a registry entry, and creates or replaces the entry.
 async fn validate_name_and_upsert_entry(
     state: &AdminState,
     section: &str,
     name: &str,
     entry: &impl Serialize,
-) -> Result<bool, Problem> {
+) -> Result<SaveOutcome, Problem> {
     validate_entry_name(name, MAX_NAME_CHARS)?;
-    write_entry(state, section, name, encode_entry(entry)?).await
+    save_entry(state, section, name, entry).await
 }
 
 /// Expands to the given headers, or to none.
@@ -106,7 +66,8 @@ macro_rules! response_headers {
 ///
 /// `operation_ids` are for list and get; the others use their names. `nouns` go into summaries. `response` is the type
 /// that they return and the function that builds it from an entry. `request` is the body of a `PUT` and the function
-/// that stores it. `headers` describes the headers of its response, and names the function that returns them.
+/// that stores it, which also gets the `query`.
+/// `headers` describes the headers of its response, and names the function that returns them.
 macro_rules! registry_section_routes {
     (
         section: $section:expr,
@@ -116,6 +77,8 @@ macro_rules! registry_section_routes {
         nouns: [$plural:literal, $singular:literal],
         response: $view:ty => $to_view:expr,
         request: $body:ty => $store:expr,
+        $(query: $query:ident: $query_type:ident,)?
+        remove: $remove:expr,
         $(headers: $headers_description:literal => $to_headers:expr,)?
     ) => {
         #[utoipa::path(
@@ -149,7 +112,7 @@ macro_rules! registry_section_routes {
         }
 
         #[utoipa::path(
-            put, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+            put, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded") $(, $query_type)?),
             summary = concat!("Creates or updates ", $singular, "."),
             description = concat!("The change applies to open connections within a second." $(, " ", $headers_description)?),
             request_body = $body,
@@ -159,14 +122,14 @@ macro_rules! registry_section_routes {
                 BadRequest, UpgradeRequired, BodyNotJson, InvalidBody, ClusterUnavailable,
             )
         )]
-        pub async fn $put(
+        pub(crate) async fn $put(
             State(state): State<AdminState>,
             ApiPath(name): ApiPath<String>,
+            $(ApiQuery($query): ApiQuery<$query_type>,)?
             ApiJson(body): ApiJson<$body>,
-        ) -> Result<(StatusCode, HeaderMap), Problem> {
-            let existed = $store(&state, &name, &body).await?;
-            let status = if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED };
-            Ok((status, response_headers!($($to_headers(&state, &body))?)))
+        ) -> Result<(StatusCode, SaveOutcome, HeaderMap), Problem> {
+            let outcome = $store(&state, &name, &body $(, $query)?).await?;
+            Ok((outcome.status(), outcome, response_headers!($($to_headers(&state, &name, &body))?)))
         }
 
         #[utoipa::path(
@@ -182,7 +145,7 @@ macro_rules! registry_section_routes {
             State(state): State<AdminState>,
             ApiPath(name): ApiPath<String>,
         ) -> Result<StatusCode, Problem> {
-            remove_entry(&state, $section, &name).await
+            $remove(&state, $section, &name).await
         }
     };
 }
@@ -194,7 +157,10 @@ registry_section_routes! {
     paths: ["/api/v1/users", "/api/v1/users/{name}"],
     nouns: ["users", "a user"],
     response: MqttUserView => decode_user_view,
-    request: SetUserRequest => upsert_user_from_request,
+    request: SetUserRequest => save_user,
+    query: query: SetUserQuery,
+    remove: remove_user_entry,
+    headers: "The response has a `Rollcall-Warning` header if a users file hides the user." => user_warning_headers,
 }
 
 registry_section_routes! {
@@ -205,6 +171,7 @@ registry_section_routes! {
     nouns: ["policies", "a policy"],
     response: Named<Policy> => decode_entry_with_name,
     request: Policy => validate_and_upsert_policy,
+    remove: remove_entry,
     headers: "The response has a `Rollcall-Warning` header for each likely mistake." => policy_warning_headers,
 }
 
@@ -216,6 +183,7 @@ registry_section_routes! {
     nouns: ["block rules", "a block rule"],
     response: Named<BlockRule> => decode_entry_with_name,
     request: BlockRule => validate_and_upsert_block_rule,
+    remove: remove_entry,
 }
 
 registry_section_routes! {
@@ -226,6 +194,7 @@ registry_section_routes! {
     nouns: ["client groups", "a client group"],
     response: Named<ClientGroup> => decode_entry_with_name,
     request: ClientGroup => validate_and_upsert_client_group,
+    remove: remove_entry,
 }
 
 registry_section_routes! {
@@ -236,6 +205,7 @@ registry_section_routes! {
     nouns: ["topic spaces", "a topic space"],
     response: Named<TopicSpace> => decode_entry_with_name,
     request: TopicSpace => validate_and_upsert_topic_space,
+    remove: remove_entry,
 }
 
 registry_section_routes! {
@@ -246,33 +216,38 @@ registry_section_routes! {
     nouns: ["permission bindings", "a permission binding"],
     response: Named<PermissionBinding> => decode_entry_with_name,
     request: PermissionBinding => upsert_permission_binding,
+    remove: remove_entry,
 }
 
 async fn validate_and_upsert_client_group(
     state: &AdminState,
     name: &str,
     group: &ClientGroup,
-) -> Result<bool, Problem> {
+) -> Result<SaveOutcome, Problem> {
     group.check().map_err(Problem::invalid)?;
     validate_name_and_upsert_entry(state, CLIENT_GROUPS_SECTION, name, group).await
 }
 
-async fn validate_and_upsert_topic_space(state: &AdminState, name: &str, space: &TopicSpace) -> Result<bool, Problem> {
+async fn validate_and_upsert_topic_space(
+    state: &AdminState,
+    name: &str,
+    space: &TopicSpace,
+) -> Result<SaveOutcome, Problem> {
     space.check().map_err(Problem::invalid)?;
     validate_name_and_upsert_entry(state, TOPIC_SPACES_SECTION, name, space).await
 }
 
 /// Creates or replaces a permission binding, without checking its client group and topic space, which may be created
-/// later. Returns whether it existed before.
+/// later.
 async fn upsert_permission_binding(
     state: &AdminState,
     name: &str,
     binding: &PermissionBinding,
-) -> Result<bool, Problem> {
+) -> Result<SaveOutcome, Problem> {
     validate_name_and_upsert_entry(state, PERMISSION_BINDINGS_SECTION, name, binding).await
 }
 
-async fn validate_and_upsert_policy(state: &AdminState, name: &str, policy: &Policy) -> Result<bool, Problem> {
+async fn validate_and_upsert_policy(state: &AdminState, name: &str, policy: &Policy) -> Result<SaveOutcome, Problem> {
     policy.check_effective().map_err(Problem::invalid)?;
     if let Some(level) = policy.required_level() {
         require_cluster_feature_level(state, level).await?;
@@ -280,65 +255,15 @@ async fn validate_and_upsert_policy(state: &AdminState, name: &str, policy: &Pol
     validate_name_and_upsert_entry(state, POLICIES_SECTION, name, policy).await
 }
 
-/// Validates and stores a block rule. Returns whether it existed before.
-pub async fn validate_and_upsert_block_rule(
+/// Validates and stores a block rule.
+pub(crate) async fn validate_and_upsert_block_rule(
     state: &AdminState,
     name: &str,
     block: &BlockRule,
-) -> Result<bool, Problem> {
+) -> Result<SaveOutcome, Problem> {
     block.check().map_err(Problem::invalid)?;
     if block.needs_migration_level() {
         require_cluster_feature_level(state, MIGRATION).await?;
     }
     validate_name_and_upsert_entry(state, BLOCK_RULES_SECTION, name, block).await
-}
-
-/// Creates or replaces an MQTT user's account in the registry, but keeps a stored password hash that is an upgrade of
-/// the given one. Returns whether the user existed before.
-pub async fn upsert_user_account(state: &AdminState, name: &str, mut account: Account) -> Result<bool, Problem> {
-    if let Some(level) = account.required_level() {
-        require_cluster_feature_level(state, level).await?;
-    }
-    // Importing a user again must not restore a hash that was since upgraded to a stronger one.
-    let stored = state.cluster()?.roster().registry_entry(USERS_SECTION, name).and_then(parse_value::<Account>);
-    if let Some(mut stored) = stored.filter(|stored| stored.has_replaced(&account)) {
-        stored.superuser = account.superuser;
-        account = stored;
-    }
-    validate_name_and_upsert_entry(state, USERS_SECTION, name, &account).await
-}
-
-async fn upsert_user_from_request(state: &AdminState, name: &str, user: &SetUserRequest) -> Result<bool, Problem> {
-    let mut account = account_from_password_or_hash(user.clone()).await?;
-    account.superuser = user.superuser;
-    upsert_user_account(state, name, account).await
-}
-
-/// Fails with 409 unless the cluster reaches this feature level after a short wait. All nodes need it to read a newer
-/// kind of registry entry.
-async fn require_cluster_feature_level(state: &AdminState, level: u32) -> Result<(), Problem> {
-    let is_reached = state.cluster()?.wait_for_feature_level(level).await;
-    let reason = format!("such an entry needs feature level {level}: {}", upgrade_advice(level));
-    if is_reached { Ok(()) } else { Err(Problem::conflict(reason)) }
-}
-
-async fn account_from_password_or_hash(user: SetUserRequest) -> Result<Account, Problem> {
-    match (user.password, user.password_hash) {
-        (Some(password), None) => hash_password_into_account(password, user.scram).await,
-        (None, Some(_)) if user.scram => Err(Problem::invalid("scram: this needs the password itself, not its hash")),
-        (None, Some(hash)) => {
-            Account::with_hash(&hash).map_err(|reason| Problem::invalid(format!("password_hash: {reason}")))
-        }
-        (Some(_), Some(_)) | (None, None) => Err(Problem::invalid("give either password or password_hash")),
-    }
-}
-
-/// Hashes a password on a blocking thread, and returns an account with that hash.
-pub async fn hash_password_into_account(password: String, scram: bool) -> Result<Account, Problem> {
-    if password.is_empty() {
-        return Err(Problem::invalid("password: it must not be empty"));
-    }
-    let hashed = spawn_blocking(move || Account::with_password(&password, scram)).await;
-    let hashed = hashed.map_err(Problem::internal)?;
-    hashed.map_err(|error| Problem::internal(format!("the password cannot be hashed: {error}")))
 }

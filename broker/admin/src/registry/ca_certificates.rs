@@ -6,10 +6,12 @@ use rollcall_access::certificate::{CaCertificateEntry, CertificateError, Certifi
 use rollcall_access::{CA_CERTIFICATES_SECTION, certificate};
 use rollcall_cluster::OperationError;
 use rollcall_schema::roster::{ExpectedValue, SetRegistryEntry};
+use rollcall_sinks::tls::without_private_keys;
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::saving::record_creation;
 use super::{decode_entry, encode_entry, find_entry, get_entry_as_json, list_entries, remove_entry};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
@@ -67,7 +69,12 @@ pub struct CaCertificateView {
 }
 
 fn decode_ca_certificate_view(sn: &str, value: &Bytes) -> Result<CaCertificateView, Problem> {
-    Ok(CaCertificateView { sn: sn.to_owned(), authority: decode_entry(sn, value)? })
+    Ok(CaCertificateView { sn: sn.to_owned(), authority: redact_authority(decode_entry(sn, value)?) })
+}
+
+/// Earlier versions have stored a private key that was in the certificate's file.
+pub(crate) fn redact_authority(authority: CaCertificateEntry) -> CaCertificateEntry {
+    CaCertificateEntry { certificate: without_private_keys(&authority.certificate), ..authority }
 }
 
 /// Returns the registration code, which the verification certificate of a new CA must have as its common name.
@@ -132,12 +139,13 @@ pub async fn register_ca(
         ..SetRegistryEntry::default()
     };
     state.cluster()?.registry().set_entry(command).await?;
+    record_creation(&state, CA_CERTIFICATES_SECTION, &sn).await?;
     Ok((StatusCode::CREATED, Json(CaCertificateView { sn, authority })))
 }
 
 /// Why a CA cannot be registered. Each message starts with the request field that it is about.
 #[derive(Debug, thiserror::Error)]
-enum RegisterCaError {
+pub(crate) enum RegisterCaError {
     #[error("certificate: {0}")]
     InvalidCertificate(CertificateError),
     #[error("certificate: this is not the certificate of an authority (basic constraints CA:TRUE)")]
@@ -159,7 +167,23 @@ fn validate_ca_and_build_entry(
     new: &RegisterCaRequest,
     code: &str,
 ) -> Result<(String, CaCertificateEntry), RegisterCaError> {
+    let (sn, authority) = validate_ca(&new.certificate)?;
     let der = certificate::from_pem(&new.certificate).map_err(RegisterCaError::InvalidCertificate)?;
+    let parsed = certificate::parse(&der).map_err(RegisterCaError::InvalidCertificate)?;
+    let proof_der = certificate::from_pem(&new.verification_certificate).map_err(RegisterCaError::InvalidProof)?;
+    let proof = certificate::parse(&proof_der).map_err(RegisterCaError::InvalidProof)?;
+    if !certificate::is_signed_by(&proof_der, &parsed) {
+        return Err(RegisterCaError::ProofFromOtherIssuer);
+    }
+    if certificate::common_name(proof.subject()) != code {
+        return Err(RegisterCaError::ProofWithoutCode { code: code.to_owned() });
+    }
+    Ok((sn, CaCertificateEntry { automatic_activation: new.automatic_activation, ..authority }))
+}
+
+/// Checks a CA's certificate. Returns its serial number, and its entry with the default settings.
+pub(crate) fn validate_ca(pem: &str) -> Result<(String, CaCertificateEntry), RegisterCaError> {
+    let der = certificate::from_pem(pem).map_err(RegisterCaError::InvalidCertificate)?;
     let parsed = certificate::parse(&der).map_err(RegisterCaError::InvalidCertificate)?;
     if !parsed.is_ca() {
         return Err(RegisterCaError::NotCa);
@@ -172,20 +196,12 @@ fn validate_ca_and_build_entry(
     if expires_at <= wall_ms() {
         return Err(RegisterCaError::Expired);
     }
-    let proof_der = certificate::from_pem(&new.verification_certificate).map_err(RegisterCaError::InvalidProof)?;
-    let proof = certificate::parse(&proof_der).map_err(RegisterCaError::InvalidProof)?;
-    if !certificate::is_signed_by(&proof_der, &parsed) {
-        return Err(RegisterCaError::ProofFromOtherIssuer);
-    }
-    if certificate::common_name(proof.subject()) != code {
-        return Err(RegisterCaError::ProofWithoutCode { code: code.to_owned() });
-    }
     let authority = CaCertificateEntry {
-        certificate: new.certificate.clone(),
+        certificate: without_private_keys(pem),
         common_name: certificate::common_name(parsed.subject()),
         expires_at,
         status: CertificateStatus::Active,
-        automatic_activation: new.automatic_activation,
+        automatic_activation: false,
         crl: None,
     };
     Ok((certificate::serial_number_hex(&parsed), authority))

@@ -1,5 +1,7 @@
 //! Routes for registered clients: whether each may connect, how it must authenticate, and its attributes.
 
+use std::collections::BTreeSet;
+
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -7,11 +9,12 @@ use rollcall_access::CLIENTS_SECTION;
 use rollcall_access::client::{ClientDefinition, ClientEntry, client_key};
 use rollcall_cluster::Cluster;
 use rollcall_schema::roster::{ClientChange, ExpectedValue, SetRegistryEntry};
-use rollcall_state::roster::{RosterSession, SessionFilter};
+use rollcall_state::roster::SessionFilter;
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::saving::{SaveOutcome, record_creation};
 use super::{decode_entry, encode_entry, find_entry, get_entry_as_json, list_entries, validate_entry_name};
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
@@ -90,23 +93,34 @@ pub async fn upsert_registered_client(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
     ApiJson(client): ApiJson<ClientDefinition>,
-) -> Result<StatusCode, Problem> {
-    validate_entry_name(&name, MAX_CLIENT_NAME_CHARS)?;
+) -> Result<(SaveOutcome, StatusCode), Problem> {
+    let key = client_key(&name);
+    let before = state.cluster()?.roster().registry_entry(CLIENTS_SECTION, &key).cloned();
+    let Some(entry) = build_client_entry(&name, client, before.as_ref())? else {
+        return Ok((SaveOutcome::Unchanged, StatusCode::NO_CONTENT));
+    };
+    let existed = state.cluster()?.registry().set_entry(client_command(&key, before, encode_entry(&entry)?)?).await?;
+    let outcome = if existed { SaveOutcome::Changed } else { record_creation(&state, CLIENTS_SECTION, &key).await? };
+    Ok((outcome, outcome.status()))
+}
+
+/// Validates a client, and returns the entry that replaces `before`, or `None` if that is the same.
+pub(crate) fn build_client_entry(
+    name: &str,
+    client: ClientDefinition,
+    before: Option<&Bytes>,
+) -> Result<Option<ClientEntry>, Problem> {
+    validate_entry_name(name, MAX_CLIENT_NAME_CHARS)?;
     if name.starts_with('$') {
         return Err(Problem::bad_request("names that begin with $ are reserved for the cluster"));
     }
     client.check().map_err(Problem::invalid)?;
-    let key = client_key(&name);
-    let before = state.cluster()?.roster().registry_entry(CLIENTS_SECTION, &key).cloned();
     let now = wall_ms();
-    let entry = match before.as_ref().map(|value| decode_entry::<ClientEntry>(&name, value)).transpose()? {
-        Some(ClientEntry { client: same, .. }) if same == client => return Ok(StatusCode::NO_CONTENT),
-        Some(ClientEntry { name, created_at, .. }) => ClientEntry { name, created_at, updated_at: now, client },
-        None => ClientEntry { name, created_at: now, updated_at: now, client },
-    };
-    let status = if before.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED };
-    store_or_delete_client_with_event(&state, key, before, &entry, false).await?;
-    Ok(status)
+    Ok(match before.map(|value| decode_entry::<ClientEntry>(name, value)).transpose()? {
+        Some(ClientEntry { client: same, .. }) if same == client => None,
+        Some(ClientEntry { name, created_at, .. }) => Some(ClientEntry { name, created_at, updated_at: now, client }),
+        None => Some(ClientEntry { name: name.to_owned(), created_at: now, updated_at: now, client }),
+    })
 }
 
 /// Removes a registered client and its sessions.
@@ -125,56 +139,60 @@ pub async fn remove_registered_client_and_sessions(
 ) -> Result<StatusCode, Problem> {
     let key = client_key(&name);
     let before = find_entry(&state, CLIENTS_SECTION, &key)?;
-    let entry: ClientEntry = decode_entry(&name, &before)?;
-    let name = entry.name.clone();
-    store_or_delete_client_with_event(&state, key, Some(before), &ClientEntry { updated_at: wall_ms(), ..entry }, true)
-        .await?;
-    end_offline_sessions_of_client(state.cluster()?, &name).await?;
+    let cluster = state.cluster()?;
+    cluster.registry().set_entry(client_command(&key, Some(before), None)?).await?;
+    end_offline_sessions(cluster, &BTreeSet::from([key.as_str()])).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Ends the offline sessions of a removed client, so that nobody else can resume them. Online sessions end with their
+/// Ends the offline sessions of removed clients, so that nobody else can resume them. Online sessions end with their
 /// connections.
-async fn end_offline_sessions_of_client(cluster: &Cluster, name: &str) -> Result<(), Problem> {
-    let offline = SessionFilter { online: Some(false), ..SessionFilter::default() };
-    // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
-    let roster = cluster.roster().clone();
-    let mut after = None;
-    loop {
-        let page = roster.list_sessions(&offline, after.as_deref(), usize::MAX);
-        let is_own = |session: &RosterSession| session.registered && session.peer.username() == Some(name);
-        let own = page.items.iter().filter(|(_, session)| is_own(session)).map(|(client_id, _)| *client_id);
-        try_join_all(own.map(|client_id| cluster.sessions().kick(client_id, true))).await?;
-        let Some(next) = page.next_cursor else { return Ok(()) };
-        after = Some(next);
-    }
+pub(crate) async fn end_offline_sessions(cluster: &Cluster, keys: &BTreeSet<&str>) -> Result<(), Problem> {
+    let sessions = find_sessions(cluster, keys, Some(false));
+    try_join_all(sessions.iter().map(|(_, client_id)| cluster.sessions().kick(client_id, true))).await?;
+    Ok(())
 }
 
-/// Stores or deletes a registered client's entry, and emits the lifecycle event for that. Fails with 409 unless the
-/// stored value is still `before`.
-async fn store_or_delete_client_with_event(
-    state: &AdminState,
-    key: String,
+/// Returns the key of the registered client and the client id of each session of the clients with these keys.
+pub(crate) fn find_sessions(cluster: &Cluster, keys: &BTreeSet<&str>, online: Option<bool>) -> Vec<(String, String)> {
+    let filter = SessionFilter { online, ..SessionFilter::default() };
+    // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
+    let roster = cluster.roster().clone();
+    let mut found = Vec::new();
+    let mut after = None;
+    while !keys.is_empty() {
+        let page = roster.list_sessions(&filter, after.as_deref(), usize::MAX);
+        for (client_id, session) in page.items.iter().filter(|(_, session)| session.registered) {
+            let key = session.peer.username().map(client_key).filter(|key| keys.contains(key.as_str()));
+            found.extend(key.map(|key| (key, client_id.to_string())));
+        }
+        let Some(next) = page.next_cursor else { break };
+        after = Some(next);
+    }
+    found
+}
+
+/// Returns the command that stores or deletes a client's entry if that is still `before`, and emits the lifecycle event.
+pub(crate) fn client_command(
+    key: &str,
     before: Option<Bytes>,
-    entry: &ClientEntry,
-    deleted: bool,
-) -> Result<(), Problem> {
-    let change = ClientChange {
-        name: entry.name.clone(),
+    after: Option<Bytes>,
+) -> Result<SetRegistryEntry, Problem> {
+    let entry = after.as_ref().or(before.as_ref()).map(|value| decode_entry::<ClientEntry>(key, value)).transpose()?;
+    let change = entry.map(|entry| ClientChange {
+        name: entry.name,
         state: entry.client.state.as_str().into(),
         attributes: serde_json::to_string(&entry.client.attributes).unwrap_or_default(),
         created_at_ms: entry.created_at,
-        updated_at_ms: entry.updated_at,
-        deleted,
-    };
-    let command = SetRegistryEntry {
+        updated_at_ms: if after.is_some() { entry.updated_at } else { wall_ms() },
+        deleted: after.is_none(),
+    });
+    Ok(SetRegistryEntry {
         section: CLIENTS_SECTION.into(),
-        name: key,
-        value: if deleted { None } else { encode_entry(entry)? },
+        name: key.into(),
+        value: after,
         expected: Some(ExpectedValue { value: before }),
-        client: Some(change),
+        client: change,
         ..SetRegistryEntry::default()
-    };
-    state.cluster()?.registry().set_entry(command).await?;
-    Ok(())
+    })
 }

@@ -17,12 +17,16 @@ pub(crate) fn unbound_client_id_warnings(state: &AdminState) -> Vec<String> {
 }
 
 /// Returns the headers of the response to saving `policy`.
-pub(super) fn policy_warning_headers(state: &AdminState, policy: &Policy) -> HeaderMap {
+pub(super) fn policy_warning_headers(state: &AdminState, _name: &str, policy: &Policy) -> HeaderMap {
+    warning_headers(policy_warnings(state, policy))
+}
+
+pub(crate) fn policy_warnings(state: &AdminState, policy: &Policy) -> Vec<String> {
     let mut warnings: Vec<String> = policy.placeholder_warnings().into_iter().map(str::to_owned).collect();
     if policy.relies_on_client_id() {
         warnings.extend(unbound_listener_warning(state, "this policy", policy));
     }
-    warning_headers(warnings)
+    warnings
 }
 
 pub(super) fn warning_headers(warnings: impl IntoIterator<Item = impl AsRef<str>>) -> HeaderMap {

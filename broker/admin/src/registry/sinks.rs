@@ -29,6 +29,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use utoipa::{IntoParams, ToSchema};
 
 use super::policy_warnings::warning_headers;
+use super::saving::{SaveOutcome, record_creation};
 use super::{decode_entry, encode_entry, entry_not_found, find_entry, list_entries, write_entries, write_entry};
 use crate::auth::role::Role;
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
@@ -172,14 +173,23 @@ pub async fn create_or_update_sink(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
     ApiJson(sink): ApiJson<Sink>,
-) -> Result<(StatusCode, HeaderMap), Problem> {
+) -> Result<(StatusCode, SaveOutcome, HeaderMap), Problem> {
     validate_sink_name(&name)?;
-    match state.sink_manager()?.put(&name, sink).await {
-        Ok(SavedSink { existed, warning }) => {
-            Ok((if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED }, warning_headers(warning)))
+    let SavedSink { existed, has_changed, warning } = state.sink_manager()?.put(&name, sink).await?;
+    let outcome = if existed {
+        SaveOutcome::of_update(has_changed)
+    } else {
+        record_creation(&state, SINKS_SECTION, &name).await?
+    };
+    Ok((outcome.status(), outcome, warning_headers(warning)))
+}
+
+impl From<PutSinkError> for Problem {
+    fn from(error: PutSinkError) -> Self {
+        match error {
+            PutSinkError::Invalid(reason) => Problem::invalid(reason),
+            PutSinkError::Refused(reason) => reason.into(),
         }
-        Err(PutSinkError::Invalid(reason)) => Err(Problem::invalid(reason)),
-        Err(PutSinkError::Refused(reason)) => Err(reason.into()),
     }
 }
 
@@ -200,12 +210,15 @@ pub async fn check_sink_connection(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
     ApiJson(sink): ApiJson<Sink>,
-) -> Result<Json<SinkCheck>, Problem> {
+) -> Result<(SaveOutcome, Json<SinkCheck>), Problem> {
     validate_sink_name(&name)?;
-    state.sink_manager()?.check_connection(&name, sink).await.map(Json).map_err(Problem::invalid)
+    let sinks = state.sink_manager()?;
+    // Only the check of another definition is audited, because that can send the stored secrets elsewhere.
+    let outcome = SaveOutcome::of_update(!sinks.is_stored(&name, sink.clone()));
+    Ok((outcome, Json(sinks.check_connection(&name, sink).await.map_err(Problem::invalid)?)))
 }
 
-fn validate_sink_name(name: &str) -> Result<(), Problem> {
+pub(crate) fn validate_sink_name(name: &str) -> Result<(), Problem> {
     if !is_valid_name(name) {
         return Err(Problem::bad_request("a sink's name has 1 to 64 of the characters a-z A-Z 0-9 . _ -"));
     }
@@ -224,20 +237,26 @@ pub async fn remove_sink(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
-    let existed = write_entry(&state, SINKS_SECTION, &name, None).await?;
+    let existed = remove_sink_and_state(&state, &name).await?;
+    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(SINKS_SECTION, &name)) }
+}
+
+/// Removes all that is stored for a sink, and returns whether it existed.
+pub(crate) async fn remove_sink_and_state(state: &AdminState, name: &str) -> Result<bool, Problem> {
+    let existed = write_entry(state, SINKS_SECTION, name, None).await?;
     // With the sink removed, nothing writes these entries any more.
-    write_entry(&state, POSITIONS_SECTION, &name, None).await?;
-    write_entry(&state, WEBHOOK_PERMISSIONS_SECTION, &name, None).await?;
-    state.cluster()?.sessions().end_internal_session(&sink_client_id(&name)).await?;
-    write_entry(&state, DEPTHS_SECTION, &name, None).await?;
-    write_entry(&state, DELETIONS_SECTION, &name, None).await?;
+    write_entry(state, POSITIONS_SECTION, name, None).await?;
+    write_entry(state, WEBHOOK_PERMISSIONS_SECTION, name, None).await?;
+    state.cluster()?.sessions().end_internal_session(&sink_client_id(name)).await?;
+    write_entry(state, DEPTHS_SECTION, name, None).await?;
+    write_entry(state, DELETIONS_SECTION, name, None).await?;
     let roster: Roster = state.cluster()?.roster().clone();
     let letters =
-        journal::read_stored_items(&roster, &name).into_iter().map(|(seq, _)| (stored_item_key(&name, &seq), None));
-    write_entries(&state, UNDELIVERED_SECTION, letters.collect()).await?;
-    let counts = counts::entry_names(&roster, &name).into_iter().map(|entry| (entry, None));
-    write_entries(&state, CONDITION_COUNTS_SECTION, counts.collect()).await?;
-    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(SINKS_SECTION, &name)) }
+        journal::read_stored_items(&roster, name).into_iter().map(|(seq, _)| (stored_item_key(name, &seq), None));
+    write_entries(state, UNDELIVERED_SECTION, letters.collect()).await?;
+    let counts = counts::entry_names(&roster, name).into_iter().map(|entry| (entry, None));
+    write_entries(state, CONDITION_COUNTS_SECTION, counts.collect()).await?;
+    Ok(existed)
 }
 
 /// Lists a sink's dead letters by `seq`. These are the events and messages that it did not accept.

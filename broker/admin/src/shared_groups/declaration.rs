@@ -20,11 +20,12 @@ use super::{MAX_GROUP_NAME_CHARS, SharedGroupQuery, is_declared, read_queue_dept
 use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::openapi::enums::{ErrorAckActionName, QueueOverflowName, ShareStrategyName};
 use crate::problem::Problem;
-use crate::registry::{encode_entry, remove_entry, validate_entry_name, write_entry};
+use crate::registry::saving::{SaveOutcome, save_entry};
+use crate::registry::{remove_entry, validate_entry_name};
 use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NotFound};
 use crate::state::AdminState;
 
-const MAX_DECLARED_GROUPS: usize = 1_000;
+pub(crate) const MAX_DECLARED_GROUPS: usize = 1_000;
 const MAX_MESSAGES_RANGE: RangeInclusive<u64> = 1..=1_000_000_000;
 const MAX_BYTES_RANGE: RangeInclusive<u64> = 1..=1 << 40;
 const MAX_DELIVERIES_RANGE: RangeInclusive<u32> = 1..=1_000_000;
@@ -91,7 +92,7 @@ impl QueueSizeLimit {
 
 impl SharedGroupDeclaration {
     /// Validates the declaration of the group `name`, and converts it to its stored form.
-    fn into_entry(self, name: &str) -> Result<SharedGroupEntry, Problem> {
+    pub(crate) fn into_entry(self, name: &str) -> Result<SharedGroupEntry, Problem> {
         validate_group_filter(name, &self.filter)?;
         let max_bytes = self.max_bytes.map(QueueSizeLimit::into_bytes).transpose()?;
         Ok(SharedGroupEntry {
@@ -126,7 +127,7 @@ impl From<&SharedGroupEntry> for SharedGroupDeclaration {
     }
 }
 
-fn validate_group_name(name: &str) -> Result<(), Problem> {
+pub(crate) fn validate_group_name(name: &str) -> Result<(), Problem> {
     if name.contains(['/', '+', '#']) {
         return Err(Problem::bad_request("the name is NAME in $share/NAME/FILTER, so it cannot contain /, + or #"));
     }
@@ -172,7 +173,7 @@ fn parse_millis(field: &str, text: Option<&str>, range: &RangeInclusive<Duration
     })
 }
 
-fn find_declared_group(roster: &Roster, name: &str) -> Option<SharedGroup> {
+pub(crate) fn find_declared_group(roster: &Roster, name: &str) -> Option<SharedGroup> {
     roster.shared_groups_named(name).find(|group| is_declared(group)).cloned()
 }
 
@@ -225,7 +226,7 @@ pub(crate) async fn declare_shared_group(
     State(state): State<AdminState>,
     ApiPath(name): ApiPath<String>,
     ApiJson(declaration): ApiJson<SharedGroupDeclaration>,
-) -> Result<StatusCode, Problem> {
+) -> Result<(SaveOutcome, StatusCode), Problem> {
     validate_group_name(&name)?;
     let entry = declaration.into_entry(&name)?;
     let cluster = state.cluster()?;
@@ -241,8 +242,7 @@ pub(crate) async fn declare_shared_group(
         Some(group) if group.filter() != entry.filter => check_filter_may_change(cluster, &group).await?,
         Some(_) => {}
     }
-    write_entry(&state, SHARED_GROUPS_SECTION, &name, encode_entry(&entry)?).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok((save_entry(&state, SHARED_GROUPS_SECTION, &name, &entry).await?, StatusCode::NO_CONTENT))
 }
 
 /// Removes a group's declaration.

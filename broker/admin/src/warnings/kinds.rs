@@ -133,6 +133,10 @@ warning_kinds! {
         "runbooks#rollcallpresencecut", ["PresenceCut"];
     PresenceRetention: "presence_retention", "Serving, but the nodes differ in presence.retention",
         "presence#retention-and-limits", ["NeedsAttention"];
+    SettingsDiffer: "settings_differ", "Serving, but the settings of the nodes differ",
+        "runbooks#settings-differ", ["NeedsAttention"];
+    Drift: "drift", "Serving, but the cluster differs from its files",
+        "runbooks#drift", ["NeedsAttention"];
     ZoneAtRisk: "zone_at_risk", "Serving, but the loss of one zone would stop clients",
         "runbooks#zones", ["NeedsAttention"];
     PeersMissing: "peers_missing", "Serving, but a node lists no other in cluster.peers",

@@ -15,7 +15,10 @@ use super::forgotten_sessions::forgotten_sessions_warning;
 use super::group_baseline::GroupBaselines;
 use super::rates::CounterHistory;
 use super::trends::{FreeSpaceHistory, StatusHistory, StatusSample};
-use super::{ClusterWarning, NODE_REPORT_QUERY, NodeReport, WarningKind, node, queue_limits, retained_topics};
+use super::{
+    ClusterWarning, NODE_REPORT_QUERY, NodeReport, WarningKind, compare_settings, node, queue_limits, retained_topics,
+};
+use crate::document::DriftDetector;
 use crate::state::AdminState;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,6 +31,8 @@ pub(crate) struct MonitorFindings {
     pub(super) about_node: Vec<ClusterWarning>,
     /// Every node finds these by itself.
     pub(super) about_cluster: Vec<ClusterWarning>,
+    /// For the metrics, which cannot wait for other nodes. Only the leader compares the settings, once a minute.
+    pub(super) settings_differences: Vec<ClusterWarning>,
 }
 
 /// Updates `state.monitor_findings` after each sample. Never returns.
@@ -38,6 +43,8 @@ pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
     let mut baselines = GroupBaselines::default();
     let mut group_warnings = Vec::new();
     let mut forgotten_sessions = None;
+    let mut drift = DriftDetector::default();
+    let mut settings_differences = Vec::new();
     let mut disk_faults = LastDiskFaults::default();
     let mut ticks = interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -47,6 +54,7 @@ pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
             let space = cluster.disk_space();
             free_space.push(space.usage().free_bytes.saturating_sub(space.min_free_bytes()));
             forgotten_sessions = forgotten_sessions_warning(&cluster).await;
+            settings_differences = compare_settings_if_leader(&state, &cluster).await;
             // While the presence history cannot be read, the previous result stays.
             if let Ok(Ok(warnings)) = timeout(SAMPLE_INTERVAL, baselines.observe(&state)).await {
                 group_warnings = warnings;
@@ -56,6 +64,7 @@ pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
         let mut about_cluster = disk_faults.update(&cluster).await;
         about_cluster.extend(statuses.backlog_warnings());
         about_cluster.extend_from_slice(&group_warnings);
+        about_cluster.extend(drift.observe(&state).await.map(|text| ClusterWarning::new(WarningKind::Drift, text)));
 
         let metrics = state.metrics.render();
         let mut about_node = counters.observe(&metrics);
@@ -66,8 +75,17 @@ pub(crate) async fn run_health_monitor(state: AdminState, cluster: Cluster) {
         about_node.extend(free_space.filling_warning());
         about_node.extend(queue_limits::queue_limits_warning(&cluster));
         about_node.extend(retained_topics::disallowed_topic_warnings(&cluster));
-        state.monitor_findings.store(Arc::new(MonitorFindings { about_node, about_cluster }));
+        let settings_differences = settings_differences.clone();
+        state.monitor_findings.store(Arc::new(MonitorFindings { about_node, about_cluster, settings_differences }));
     }
+}
+
+async fn compare_settings_if_leader(state: &AdminState, cluster: &Cluster) -> Vec<ClusterWarning> {
+    if cluster.status().leader_term().is_none() {
+        return Vec::new();
+    }
+    let reports = NODE_REPORT_QUERY.send_to_all(cluster, async { NodeReport::local(state) }).await;
+    reports.map(|reports| compare_settings(&reports.responses)).unwrap_or_default()
 }
 
 /// The disk fault that each unhealthy node has last reported. Such a node exits, and can then no longer name the cause.

@@ -11,7 +11,7 @@ use rollcall_telemetry::totals::parse_series;
 use rollcall_telemetry::{process, table};
 use rollcall_util::clock::wall_ms;
 
-use super::{ClusterWarning, WarningKind, is_near_limit, presence, wall_ms_ago};
+use super::{ClusterWarning, WarningKind, is_near_limit, presence, settings, wall_ms_ago};
 use crate::registry::policy_warnings::{name_spelling_warning, unbound_rows_warning};
 use crate::state::AdminState;
 
@@ -34,6 +34,7 @@ pub(super) fn collect_node_warnings(state: &AdminState, cluster: &Cluster) -> Ve
     warnings.extend(state.authentication_outages().into_iter().map(authentication_warning));
     warnings.extend(unbound_rows_warning(state).map(|text| ClusterWarning::new(WarningKind::ClientIdUnbound, text)));
     warnings.extend(name_spelling_warning(state).map(|text| ClusterWarning::new(WarningKind::NameSpelling, text)));
+    warnings.extend(settings::local_warnings(state));
     warnings.extend(damage_warnings(cluster));
     if cluster.disk_space().is_low() {
         let text = "the disk is almost full: the node stores only what it cannot refuse (disk.reserve)";

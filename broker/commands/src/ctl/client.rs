@@ -21,6 +21,10 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The response timeout of slow requests such as uploads, which complete when other nodes have the file too.
 const SLOW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(330);
+/// The response timeout for a document, whose passwords the node hashes one by one.
+const DOCUMENT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The largest JSON response, which is an export.
+const MAX_JSON_RESPONSE_BYTES: u64 = 1 << 30;
 /// How many items are requested per page of a list.
 pub(super) const PAGE_SIZE: usize = 1_000;
 const JSON_CONTENT_TYPE: &str = "application/json";
@@ -101,25 +105,36 @@ impl<'a> AdminClient<'a> {
         self.check_method_allowed("PUT")?;
         let request =
             self.build_request("PUT", path, JSON_CONTENT_TYPE).header("content-type", "application/octet-stream");
-        self.send_with_long_timeout(path, request, SendBody::from_reader(&mut from))
+        self.send_with_timeout(path, request, SendBody::from_reader(&mut from), SLOW_RESPONSE_TIMEOUT)
     }
 
     /// Sends JSON in a POST request with the long timeout, and returns the JSON response.
     pub fn post(&self, path: &str, json: &str) -> Result<Value, CtlError> {
         self.check_method_allowed("POST")?;
         let request = self.build_request("POST", path, JSON_CONTENT_TYPE).header("content-type", JSON_CONTENT_TYPE);
-        self.read_json(path, self.send_with_long_timeout(path, request, json)?)
+        self.read_json(path, self.send_with_timeout(path, request, json, SLOW_RESPONSE_TIMEOUT)?)
     }
 
-    fn send_with_long_timeout(
+    /// Like [`Self::post`], for a document. The caller checks whether it may change anything.
+    pub(super) fn post_document(&self, path: &str, json: &str) -> Result<Value, CtlError> {
+        let request = self.build_request("POST", path, JSON_CONTENT_TYPE).header("content-type", JSON_CONTENT_TYPE);
+        self.read_json(path, self.send_with_timeout(path, request, json, DOCUMENT_RESPONSE_TIMEOUT)?)
+    }
+
+    fn send_with_timeout(
         &self,
         path: &str,
         request: request::Builder,
         body: impl AsSendBody,
+        timeout: Duration,
     ) -> Result<Response<Body>, CtlError> {
         let request = request.body(body).map_err(Into::into).and_then(|request| {
-            let request =
-                self.agent.configure_request(request).timeout_recv_response(Some(SLOW_RESPONSE_TIMEOUT)).build();
+            let request = self
+                .agent
+                .configure_request(request)
+                .timeout_recv_response(Some(timeout))
+                .timeout_per_read(Some(timeout))
+                .build();
             self.agent.run(request)
         });
         self.check_response(path, request)
@@ -155,7 +170,7 @@ impl<'a> AdminClient<'a> {
     }
 
     /// Fails for a method that may change something if `--watch` or `--dry-run` is given.
-    fn check_method_allowed(&self, method: &str) -> Result<(), CtlError> {
+    pub(super) fn check_method_allowed(&self, method: &str) -> Result<(), CtlError> {
         match method {
             "GET" => Ok(()),
             _ if self.read_only => Err(CtlError::WatchNotReadOnly),
@@ -191,6 +206,9 @@ impl<'a> AdminClient<'a> {
         let text = response.body_mut().read_to_string().unwrap_or_default();
         let problem: Value = serde_json::from_str(&text).unwrap_or_default();
         let detail = problem["detail"].as_str().or(problem["title"].as_str()).unwrap_or(&text).to_owned();
+        if let Some(errors) = problem["errors"].as_array() {
+            return Err(CtlError::EntriesRefused { detail, errors: errors.clone() });
+        }
         if status == 401 {
             return Err(CtlError::Unauthorized { detail, has_token: self.connect_args.token.is_some() });
         }
@@ -224,7 +242,8 @@ impl<'a> AdminClient<'a> {
 
     pub(super) fn read_json(&self, path: &str, response: Response<Body>) -> Result<Value, CtlError> {
         let unexpected = |cause: String| CtlError::UnexpectedResponse { url: self.url_for(path), cause };
-        let text = response.into_body().read_to_string().map_err(|cause| unexpected(cause.to_string()))?;
+        let body = response.into_body().into_with_config().limit(MAX_JSON_RESPONSE_BYTES);
+        let text = body.read_to_string().map_err(|cause| unexpected(cause.to_string()))?;
         serde_json::from_str(&text).map_err(|cause| unexpected(cause.to_string()))
     }
 
@@ -311,8 +330,18 @@ impl<'a> AdminClient<'a> {
         if self.dry_run {
             return self.dry_run_entry(section, name, Some(entry));
         }
-        let response = self.send_json("PUT", &format!("{section}/{}", percent::encode(name)), entry)?;
-        self.print_confirmation(name, if response.status() == 201 { "was created" } else { "was changed" });
+        self.put_and_confirm(&format!("{section}/{}", percent::encode(name)), name, entry)
+    }
+
+    /// Sends the entry `name` in a PUT request, and prints what has happened to it.
+    pub(super) fn put_and_confirm(&self, path: &str, name: &str, entry: &Value) -> Result<(), CtlError> {
+        let response = self.send_json("PUT", path, entry)?;
+        let confirmation = match response.status().as_u16() {
+            201 => "was created",
+            _ if response.headers().contains_key("rollcall-unchanged") => "is unchanged",
+            _ => "was changed",
+        };
+        self.print_confirmation(name, confirmation);
         for warning in response.headers().get_all("rollcall-warning").iter().filter_map(|value| value.to_str().ok()) {
             eprintln!("warning: {warning}");
         }

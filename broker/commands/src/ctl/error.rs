@@ -1,5 +1,7 @@
 //! The errors of `rollcall ctl` and its HTTP client.
 
+use super::document::files::DocumentError;
+
 /// Why a command failed. The messages are for operators, and suggest a remedy where there is one.
 #[derive(Debug, thiserror::Error)]
 pub enum CtlError {
@@ -22,7 +24,7 @@ pub enum CtlError {
     #[error("--watch only works with commands that change nothing")]
     WatchNotReadOnly,
     #[error(
-        "--dry-run only works when you change or remove a user, a policy, a block rule or a registered client; nothing was changed"
+        "--dry-run only works with apply, and when you change or remove a user, a policy, a block rule or a registered client; nothing was changed"
     )]
     DryRunUnsupported,
     #[error("arguments and options go after the command, as in `rollcall ctl {example}`")]
@@ -57,6 +59,19 @@ pub enum CtlError {
         "{file}, line {line}: {cause}\n{imported} of {total} users were imported: correct this, and import the file again"
     )]
     ImportAborted { file: String, line: usize, cause: Box<CtlError>, imported: u64, total: usize },
+    #[error("not reloaded: {0}")]
+    NotReloaded(String),
+    #[error(transparent)]
+    Document(#[from] DocumentError),
+    /// The node has refused a document because of these entries.
+    #[error("{detail}")]
+    EntriesRefused { detail: String, errors: Vec<serde_json::Value> },
+    /// The result of `diff` if anything would change.
+    #[error("the cluster differs from the document")]
+    Differs,
+    /// Any failure of `diff`, which has an exit code of its own.
+    #[error(transparent)]
+    DiffFailed(Box<CtlError>),
 }
 
 impl CtlError {

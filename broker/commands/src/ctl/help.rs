@@ -5,12 +5,13 @@ use std::fmt::Write as _;
 use clap::Command;
 use clap::builder::StyledStr;
 
-const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Monitor", &["status", "top", "health", "activity", "events", "reasons", "metrics"]),
     ("Clients", &["sessions", "session", "presence", "subscriptions", "kick", "packets"]),
     ("Messages", &["publish", "messages", "retained", "shared-groups"]),
     ("Access", &["access", "users", "policies", "block-rules", "clients", "certs", "authorities"]),
     ("Integrations", &["sinks", "bridges", "products", "devices", "ota", "openapi"]),
+    ("Files", &["export", "diff", "apply"]),
     (
         "Cluster",
         &["nodes", "node", "drain", "rebalance", "shards", "limits", "reload", "upgrade", "wait", "change", "audit"],

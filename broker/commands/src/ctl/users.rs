@@ -59,15 +59,16 @@ pub(super) enum UserCommand {
     /// Create a user, or change a user's password
     ///
     /// Prompts for the password on a terminal, and otherwise reads it from standard input. A password hash is accepted
-    /// too: `$argon2id$…`, bcrypt, or Mosquitto's `$7$…`.
+    /// too: `$argon2id$…`, bcrypt, or Mosquitto's `$7$…`. Options that are left out keep their values: turn one off
+    /// with `--superuser=false`.
     Set {
         username: String,
         /// Also allow the user to authenticate with SCRAM-SHA-256 (MQTT 5.0)
-        #[arg(long)]
-        scram: bool,
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        scram: Option<bool>,
         /// Allow the user to publish, subscribe and receive regardless of the policies
-        #[arg(long)]
-        superuser: bool,
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        superuser: Option<bool>,
     },
     /// Remove a user, and disconnect its clients
     Remove { username: String },
@@ -131,8 +132,10 @@ impl AdminClient<'_> {
                     return self.dry_run_entry("users", username, None);
                 }
                 let mut user = credentials_json(&prompt_password(username)?, *superuser);
-                user["scram"] = json!(scram);
-                self.set_entry("users", username, &user)
+                if let Some(scram) = scram {
+                    user["scram"] = json!(scram);
+                }
+                self.put_and_confirm(&merge_path(username), username, &user)
             }
             UserCommand::Remove { username } => self.remove_entry("users", username),
             UserCommand::Import { file, hash_format, header, no_header } => {
@@ -160,9 +163,7 @@ impl AdminClient<'_> {
         let next = AtomicUsize::new(0);
         let work = || {
             while let Some(user) = users.get(next.fetch_add(1, Ordering::Relaxed)) {
-                if let Err(cause) =
-                    self.send_json("PUT", &format!("users/{}", percent::encode(&user.name)), &user.credentials)
-                {
+                if let Err(cause) = self.send_json("PUT", &merge_path(&user.name), &user.credentials) {
                     // Stop the other threads.
                     next.store(users.len(), Ordering::Relaxed);
                     return Err((user.line, cause));
@@ -198,6 +199,11 @@ impl AdminClient<'_> {
     }
 }
 
+/// Returns the path at which a user keeps the fields that a request leaves out.
+fn merge_path(username: &str) -> String {
+    format!("users/{}?merge=true", percent::encode(username))
+}
+
 fn print_summary(names: &[&str], header_line: Option<usize>) {
     const MAX_LISTED_NAMES: usize = 20;
     println!("{} users were imported", names.len());
@@ -211,12 +217,11 @@ fn print_summary(names: &[&str], header_line: Option<usize>) {
 }
 
 /// Builds the request body for a user. `secret` is a password or a password hash.
-fn credentials_json(secret: &str, superuser: bool) -> Value {
+fn credentials_json(secret: &str, superuser: Option<bool>) -> Value {
     let mut user =
         if hash::has_hash_prefix(secret) { json!({ "password_hash": secret }) } else { json!({ "password": secret }) };
-    // Only send the field if it is set, because nodes of earlier versions reject it.
-    if superuser {
-        user["superuser"] = json!(true);
+    if let Some(superuser) = superuser {
+        user["superuser"] = json!(superuser);
     }
     user
 }
@@ -298,7 +303,7 @@ fn users_from_password_file(text: &str) -> Result<UserFile, InvalidUserLine> {
     let users = users.map(|((line, _), (name, account))| UserLine {
         line,
         name,
-        credentials: credentials_json(account.password_hash(), false),
+        credentials: credentials_json(account.password_hash(), None),
     });
     Ok(UserFile { users: users.collect(), header_line: None })
 }
@@ -353,7 +358,11 @@ fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<Use
             hash::check(&secret).map_err(|error| line_error(UserLineError::InvalidCredentials(error.into())))?;
         }
         let superuser = cell(superuser_at).eq_ignore_ascii_case("true") || cell(superuser_at) == "1";
-        users.push(UserLine { line, name: name.clone(), credentials: credentials_json(&secret, superuser) });
+        users.push(UserLine {
+            line,
+            name: name.clone(),
+            credentials: credentials_json(&secret, superuser_at.map(|_| superuser)),
+        });
     }
     Ok(UserFile { users, header_line: table.header_line })
 }
@@ -388,7 +397,6 @@ mod tests {
         let eve = [("eve".to_owned(), json!({ "password": "s3cret" }))];
         for text in [
             "\"username\",\"password\"\neve,s3cret",
-            "user_id,password,is_superuser\neve,s3cret,false",
             "Password;Comment;User name\ns3cret;of the plant;eve",
             "eve;s3cret",
             "device_id,password\neve,s3cret",
@@ -396,6 +404,8 @@ mod tests {
         ] {
             assert_eq!(parse_users(text).expect(text), eve, "{text}");
         }
+        let demoted = [("eve".to_owned(), json!({ "password": "s3cret", "superuser": false }))];
+        assert_eq!(parse_users("user_id,password,is_superuser\neve,s3cret,false").unwrap(), demoted);
         assert_eq!(parse_users("eve,s3cret,false").expect_err("an unnamed third column must be rejected").0, 1);
         assert!(parse_users("username,password_hash,salt\neve,abc,def").is_err());
     }

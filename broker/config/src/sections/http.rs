@@ -33,8 +33,20 @@ config_section! {
         /// A token that is only valid for `/metrics`.
         #[config(ValueType::Secret, change = Reload)]
         pub metrics_token: Option<SecretString>,
+        /// A file with further tokens like `token`, one per line, so that an old and a new one can be valid together.
+        #[config(ValueType::OptionalPath, change = Reload)]
+        pub token_file: Option<PathBuf>,
+        /// Like `token_file`, for `operator_token`.
+        #[config(ValueType::OptionalPath, change = Reload)]
+        pub operator_token_file: Option<PathBuf>,
+        /// Like `token_file`, for `viewer_token`.
+        #[config(ValueType::OptionalPath, change = Reload)]
+        pub viewer_token_file: Option<PathBuf>,
+        /// Like `token_file`, for `metrics_token`.
+        #[config(ValueType::OptionalPath, change = Reload)]
+        pub metrics_token_file: Option<PathBuf>,
         /// A file with one `NAME:SECRET:ROLE` per line for EMQX's API (`/api/v5`), read at startup and at each reload.
-        /// Requires `token`.
+        /// Requires `token` or `token_file`.
         #[config(ValueType::OptionalPath, change = Reload)]
         pub api_keys_file: Option<PathBuf>,
         /// Allows a non-loopback `bind` without any token, which gives everyone who reaches it full access.
@@ -64,6 +76,18 @@ config_section! {
         /// by `issuer`. Register `http.url` followed by `/api/v1/signin/callback` as the redirect URI.
         #[config(section)]
         pub oidc: OidcSection,
+    }
+}
+
+impl HttpSection {
+    /// Returns the key and the path of each role's token file, from the highest role to the lowest.
+    pub fn token_files(&self) -> [(&'static str, Option<&PathBuf>); 4] {
+        [
+            ("http.token_file", self.token_file.as_ref()),
+            ("http.operator_token_file", self.operator_token_file.as_ref()),
+            ("http.viewer_token_file", self.viewer_token_file.as_ref()),
+            ("http.metrics_token_file", self.metrics_token_file.as_ref()),
+        ]
     }
 }
 

@@ -23,7 +23,7 @@ config_section! {
         /// Unset: the first listener's address or, if that is a wildcard, the machine's first non-loopback address.
         #[config(ValueType::OptionalAddress)]
         pub advertise_mqtt: Option<String>,
-        /// How often the configuration file is checked for changes and reloaded. `0s`: never.
+        /// How often the configuration file, and the files of tokens and keys, are checked for changes and reloaded. `0s`: never.
         #[config(duration(0, HOUR), default = "0s", formerly = "reload")]
         pub reload_interval: Duration,
         /// Identifies the machine or pod. A removed node that starts with a different value empties its `data_dir`,
@@ -40,11 +40,17 @@ config_section! {
         pub exit_delay: Duration,
         /// Encrypts sink secrets (signing secrets, headers, URLs with a query) in the registry and in backups. At least
         /// 32 characters, identical on all nodes. Unset: they are stored unencrypted, but still never displayed.
-        #[config(ValueType::Secret)]
+        #[config(ValueType::Secret, change = Reload)]
         pub secrets_key: Option<SecretString>,
         /// A file that contains `secrets_key`.
-        #[config(ValueType::OptionalPath)]
+        #[config(ValueType::OptionalPath, change = Reload)]
         pub secrets_key_file: Option<PathBuf>,
+        /// The key that `secrets_key` replaces. It stays in use until all nodes have the new one, and then only decrypts.
+        #[config(ValueType::Secret, change = Reload)]
+        pub previous_secrets_key: Option<SecretString>,
+        /// A file that contains `previous_secrets_key`.
+        #[config(ValueType::OptionalPath, change = Reload)]
+        pub previous_secrets_key_file: Option<PathBuf>,
         /// The memory that the process must stay within. `auto`: the limit of its cgroup, or else the machine's memory.
         /// It is enforced only on Linux.
         #[config(ValueType::AutoSize { min: 16 * MIB, max: TIB }, default = "auto")]

@@ -1,0 +1,80 @@
+//! Routes that reload the configuration of one node or of all.
+
+use std::time::Duration;
+
+use axum::{Json, extract::State};
+use rollcall_config::ConfigChanges;
+use rollcall_core::node_query::NodeQuery;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::problem::Problem;
+use crate::responses::NodeStarting;
+use crate::state::AdminState;
+
+/// The path at which other nodes make a node reload.
+pub(crate) const NODE_RELOAD_PATH: &str = "/reload";
+const NODE_RELOAD_QUERY: NodeQuery<'static> =
+    NodeQuery { path_and_query: NODE_RELOAD_PATH, timeout: Duration::from_secs(10) };
+
+/// The keys whose values a node's reload found changed. A renamed key is listed under both its current and its former name.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = Changes)]
+pub struct NodeReload {
+    /// The name of the node.
+    node: String,
+    #[serde(flatten)]
+    #[schema(inline)]
+    changes: ConfigChanges,
+    /// Why the node has refused its configuration, and changed nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+/// The results of reloading all nodes.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ClusterReload {
+    items: Vec<NodeReload>,
+    /// The nodes that are down, did not respond within 10 s, or run a version that other nodes cannot reload.
+    missing_nodes: Vec<String>,
+}
+
+async fn reload(state: &AdminState) -> Result<NodeReload, Problem> {
+    let node = state.cluster()?.config().node_name.clone();
+    let result = state.reloader()?.reload().await;
+    Ok(NodeReload { node, error: result.as_ref().err().map(ToString::to_string), changes: result.unwrap_or_default() })
+}
+
+/// Serves [`NODE_RELOAD_PATH`].
+pub(crate) async fn reload_for_peer(State(state): State<AdminState>) -> Result<Json<NodeReload>, Problem> {
+    reload(&state).await.map(Json)
+}
+
+/// Reloads the configuration of the responding node.
+///
+/// Applies the keys that can change without a restart. If any value is invalid, nothing is changed.
+#[utoipa::path(
+    post, operation_id = "reload", path = "/api/v1/reload", tag = "nodes",
+    responses(
+        (status = 200, description = "The changed keys, grouped by whether the new value is in effect", body = NodeReload),
+        (status = 422, description = "The configuration is not valid; nothing was changed"),
+        NodeStarting,
+    )
+)]
+pub async fn reload_local_config(State(state): State<AdminState>) -> Result<Json<NodeReload>, Problem> {
+    match reload(&state).await? {
+        NodeReload { node, error: Some(error), .. } => Err(Problem::config_reload_rejected(format!("{node}: {error}"))),
+        reloaded => Ok(Json(reloaded)),
+    }
+}
+
+/// Makes every node reload its own configuration.
+#[utoipa::path(
+    post, path = "/api/v1/reload/all", tag = "nodes",
+    responses((status = 200, description = "The result of each node, which may be an error", body = ClusterReload), NodeStarting)
+)]
+pub async fn reload_all(State(state): State<AdminState>) -> Result<Json<ClusterReload>, Problem> {
+    let mut all = NODE_RELOAD_QUERY.send_to_all(state.cluster()?, reload(&state)).await?;
+    all.responses.sort_by(|a, b| a.node.cmp(&b.node));
+    Ok(Json(ClusterReload { items: all.responses, missing_nodes: all.missing_nodes }))
+}

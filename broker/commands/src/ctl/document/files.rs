@@ -1,0 +1,271 @@
+//! Reads a document from YAML and JSON files, and remembers where each entry stands.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use rollcall_sinks::definition::REDACTED_PLACEHOLDER;
+use rollcall_util::text::{decode, escape_controls};
+use serde_json::{Map, Value};
+use serde_saphyr::path_map::{PathKey, PathMap};
+use serde_saphyr::{Options, UserMessageFormatter};
+
+use super::references::resolve_references;
+
+/// The limit of each file, and of the whole document as JSON.
+const MAX_DOCUMENT_MIB: usize = 8;
+const MAX_NESTING: usize = 32;
+const MAX_ALIASES: usize = 100_000;
+const MAX_FILES: usize = 50_000;
+/// This also ends a cycle of links.
+const MAX_FOLDER_DEPTH: usize = 8;
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+
+/// Why a document cannot be read or written. No variant quotes a value, which may be a secret.
+#[derive(Debug, thiserror::Error)]
+pub enum DocumentError {
+    #[error("{0}: {1}")]
+    Io(PathBuf, io::Error),
+    #[error("{0}: a document may have {MAX_FILES} files, in {MAX_FOLDER_DEPTH} levels of folders")]
+    TooManyFiles(PathBuf),
+    #[error("{0} has no .yaml, .yml or .json file")]
+    EmptyFolder(PathBuf),
+    #[error("a document may have {MAX_DOCUMENT_MIB} MiB: apply parts, each with its own --owner")]
+    TooLarge,
+    #[error("{}: {}. Nothing was changed", escape_controls(.place), escape_controls(.reason))]
+    Invalid { place: String, reason: String },
+    #[error("the document cannot be written as YAML: {0}; try --json")]
+    Serialize(#[from] serde_saphyr::ser::Error),
+}
+
+/// The entries of all files, with their references resolved.
+#[derive(Default)]
+pub(super) struct Document {
+    /// By kind and name.
+    entries: BTreeMap<String, Map<String, Value>>,
+    size_bytes: usize,
+    files: Vec<SourceFile>,
+    /// The index in `files` for each kind, and for each kind and name.
+    origins: BTreeMap<(String, Option<String>), usize>,
+    pub unset_variables: Vec<String>,
+    /// The names and fields of the sinks' URLs that were given by reference.
+    secret_urls: BTreeSet<(String, &'static str)>,
+}
+
+struct SourceFile {
+    name: String,
+    text: String,
+    /// Only needed for messages.
+    locations: OnceCell<Option<PathMap>>,
+}
+
+impl Document {
+    pub fn read(paths: &[PathBuf]) -> Result<Self, DocumentError> {
+        let mut document = Document::default();
+        for path in paths {
+            let mut files = Vec::new();
+            collect_files(path, 0, &mut files)?;
+            if files.is_empty() {
+                return Err(DocumentError::EmptyFolder(path.clone()));
+            }
+            for file in files {
+                document
+                    .add_file(&file, read_limited(&file).map_err(|cause| DocumentError::Io(file.clone(), cause))?)?;
+            }
+        }
+        Ok(document)
+    }
+
+    fn add_file(&mut self, path: &Path, text: String) -> Result<(), DocumentError> {
+        let name = if path == "-" { "standard input".to_owned() } else { path.display().to_string() };
+        let file = SourceFile { name, text, locations: OnceCell::new() };
+        let invalid =
+            |keys: &[&str], reason: &str| DocumentError::Invalid { place: file.place(keys), reason: reason.to_owned() };
+        let kinds =
+            into_map(file.parse()?).ok_or_else(|| invalid(&[], "a document has keys such as `users:` at its top"))?;
+        // Keys that begin with `x-` are a place for anchors.
+        for (kind, entries) in kinds.into_iter().filter(|(kind, _)| kind != "$schema" && !kind.starts_with("x-")) {
+            let entries = into_map(entries)
+                .ok_or_else(|| invalid(&[&kind], "give the entries by name, each as `name: {…}`, and not as a list"))?;
+            self.origins.insert((kind.clone(), None), self.files.len());
+            let merged = self.entries.entry(kind.clone()).or_default();
+            for (name, mut definition) in entries {
+                if let Some(earlier) = self.origins.insert((kind.clone(), Some(name.clone())), self.files.len()) {
+                    let other = self.files.get(earlier).unwrap_or(&file).line_of(&[&kind, &name]);
+                    return Err(invalid(&[&kind, &name], &format!("it is also declared in {other}")));
+                }
+                let secret_urls = ["url", "token_url"].into_iter().filter(|field| definition[field].is_object());
+                self.secret_urls.extend(secret_urls.map(|field| (name.clone(), field)));
+                // The `certificate` of a registered client is an object of its own.
+                if kind != "clients" {
+                    resolve_references(&mut definition, path.parent().unwrap_or(path), &mut self.unset_variables)
+                        .map_err(|(field, error)| invalid(&[&kind, &name, &field], &format!("{field}: {error}")))?;
+                }
+                self.size_bytes += definition.to_string().len();
+                check_size(self.size_bytes)?;
+                merged.insert(name, definition);
+            }
+        }
+        self.files.push(file);
+        Ok(())
+    }
+
+    pub fn to_json(&self) -> Result<String, DocumentError> {
+        // Serializing JSON values cannot fail.
+        let json = serde_json::to_string(&self.entries).unwrap_or_default();
+        check_size(json.len()).map(|()| json)
+    }
+
+    /// Hides the URLs that were given by reference. A node shows their paths, in which some services have a token.
+    pub fn redact_report(&self, report: &mut Value) {
+        for change in report["changes"].as_array_mut().into_iter().flatten() {
+            let name = change["name"].clone();
+            for field in change["fields"].as_array_mut().into_iter().flatten() {
+                if self.secret_urls.iter().any(|(sink, url_field)| name == *sink && field["field"] == *url_field) {
+                    field["before"] = REDACTED_PLACEHOLDER.into();
+                    field["after"] = REDACTED_PLACEHOLDER.into();
+                }
+            }
+        }
+    }
+
+    /// Formats a node's message about an entry, as in `rollcall.yaml:7: users/eve: password: it must not be empty`.
+    pub fn describe(&self, message: &Value) -> String {
+        let [kind, detail] = ["kind", "detail"].map(|field| message[field].as_str().unwrap_or_default());
+        let name = message["name"].as_str();
+        let field = name.and(detail.split([':', '.', '[']).next());
+        let keys: Vec<&str> = [Some(kind), name, field].into_iter().flatten().collect();
+        let place = match self.origins.get(&(kind.to_owned(), name.map(str::to_owned))) {
+            Some(index) => self.files[*index].place(&keys),
+            None => entry_label(&keys),
+        };
+        escape_controls(&format!("{place}: {detail}"))
+    }
+}
+
+impl SourceFile {
+    fn parse(&self) -> Result<Value, DocumentError> {
+        serde_saphyr::from_str_with_options(&self.text, parser_options()).map_err(|error| {
+            let line = error.location().map_or(1, |location| location.line());
+            DocumentError::Invalid { place: format!("{}:{line}", self.name), reason: describe_syntax_error(&error) }
+        })
+    }
+
+    /// Returns `FILE:LINE: KIND/NAME`.
+    fn place(&self, keys: &[&str]) -> String {
+        if keys.is_empty() { self.name.clone() } else { format!("{}: {}", self.line_of(keys), entry_label(keys)) }
+    }
+
+    /// Returns `FILE:LINE` for the innermost of these nested keys that the file has.
+    fn line_of(&self, keys: &[&str]) -> String {
+        let locations = self.locations.get_or_init(|| {
+            let parsed =
+                serde_saphyr::with_deserializer_from_str_with_options(&self.text, parser_options(), |parser| {
+                    parser.deserialize_with_path_map::<Value>()
+                });
+            parsed.ok().map(|(_, locations)| locations)
+        });
+        let found = (1..=keys.len()).rev().find_map(|depth| {
+            let path = keys[..depth].iter().fold(PathKey::new(), |path, key| path.join_key(*key));
+            locations.as_ref()?.key_locations_exact(&path)
+        });
+        format!("{}:{}", self.name, found.map_or(1, |found| found.defined_location.line()))
+    }
+}
+
+fn describe_syntax_error(error: &serde_saphyr::Error) -> String {
+    use serde_saphyr::Error::{
+        AliasError, AliasReplayLimitExceeded, Budget, MultipleDocuments, UnknownAnchor, UnsupportedTag,
+    };
+    match error {
+        // The library's messages for these two would quote a password that begins with `!` or `*`.
+        UnsupportedTag { .. } => "unknown tag: put a value that begins with ! in quotes".to_owned(),
+        UnknownAnchor { .. } => "unknown alias: put a value that begins with * in quotes".to_owned(),
+        MultipleDocuments { .. } => "a file may have one YAML document: remove the ---, or use a folder".to_owned(),
+        Budget { .. } | AliasReplayLimitExceeded { .. } => format!(
+            "the file exceeds a limit: {MAX_NESTING} levels, {MAX_ALIASES} aliases, or with those expanded a million keys and values or {MAX_DOCUMENT_MIB} MiB"
+        ),
+        AliasError { error, .. } => describe_syntax_error(error),
+        _ => error.render_with_formatter(&UserMessageFormatter),
+    }
+}
+
+fn entry_label(keys: &[&str]) -> String {
+    keys[..keys.len().min(2)].join("/")
+}
+
+fn parser_options() -> Options {
+    serde_saphyr::options! {
+        // So that `no` and `007` stay text.
+        strict_booleans: true,
+        leading_zero_numbers_as_strings: true,
+        // Otherwise `!secret name` would be taken for the password `name`.
+        reject_unsupported_tags: true,
+        with_snippet: false,
+        budget: serde_saphyr::budget! {
+            max_depth: MAX_NESTING,
+            max_aliases: MAX_ALIASES,
+            max_merge_keys: MAX_ALIASES,
+            max_total_scalar_bytes: MAX_DOCUMENT_MIB << 20,
+            enforce_alias_anchor_ratio: false,
+        },
+    }
+}
+
+pub(super) fn to_yaml(document: &Value) -> Result<String, DocumentError> {
+    // Folding would spread a hash or an expression over lines, which makes diffs hard to read.
+    Ok(serde_saphyr::to_string_with_options(
+        document,
+        serde_saphyr::ser_options! { folded_wrap_chars: MAX_DOCUMENT_MIB << 20 },
+    )?)
+}
+
+fn into_map(value: Value) -> Option<Map<String, Value>> {
+    match value {
+        Value::Null => Some(Map::new()),
+        Value::Object(map) => Some(map),
+        _ => None,
+    }
+}
+
+fn check_size(bytes: usize) -> Result<(), DocumentError> {
+    if bytes > MAX_DOCUMENT_MIB << 20 { Err(DocumentError::TooLarge) } else { Ok(()) }
+}
+
+/// Adds a file, or those in a folder and its subfolders. Hidden ones are skipped, such as Kubernetes' `..data`, and so are schemas.
+fn collect_files(path: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), DocumentError> {
+    if depth > MAX_FOLDER_DEPTH || files.len() >= MAX_FILES {
+        return Err(DocumentError::TooManyFiles(path.to_owned()));
+    }
+    if !path.is_dir() {
+        files.push(path.to_owned());
+        return Ok(());
+    }
+    let listing = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut children: Vec<PathBuf> = listing.map_err(|cause| DocumentError::Io(path.to_owned(), cause))?;
+    children.sort();
+    for child in children {
+        let name = child.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        let is_document = name
+            .rsplit_once('.')
+            .is_some_and(|(stem, extension)| EXTENSIONS.contains(&extension) && !stem.ends_with(".schema"));
+        if !name.starts_with('.') && (is_document || child.is_dir()) {
+            collect_files(&child, depth + 1, files)?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads a text file of at most [`MAX_DOCUMENT_MIB`], or standard input for `-`.
+pub(super) fn read_limited(path: &Path) -> io::Result<String> {
+    let source: Box<dyn Read> = if path == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+    let mut bytes = Vec::new();
+    source.take((MAX_DOCUMENT_MIB << 20) as u64 + 1).read_to_end(&mut bytes)?;
+    check_size(bytes.len()).map_err(io::Error::other)?;
+    decode(&bytes).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests;
