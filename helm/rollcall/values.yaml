@@ -36,6 +36,16 @@ config:
     # How often a pod checks its configuration for changes.
     reload_interval: 10s
 
+apply:
+  # Users, policies, groups, sinks and limits, as `rollcall ctl export` prints them (`docs/gitops.md`). A Job applies them after each install, upgrade and rollback. Give a map, or the text of a file with `--set-file`.
+  document: null
+  # A Secret whose keys are the variables that the document refers to with `{env: NAME}`.
+  secretName: ""
+  # Whether to delete what the chart has applied before, and the document no longer has.
+  prune: true
+  # Whether that may discard queued messages.
+  force: false
+
 accessFiles:
   users:
     # A Secret with a file of users, such as Mosquitto's password file (`docs/access.md`). Changes need no restart.
@@ -112,6 +122,8 @@ http:
     viewerKey: ""
     # The key of Prometheus's token for `/metrics`. Empty: `metrics` in a generated Secret; with your own, Prometheus uses the administrator's token.
     metricsKey: ""
+    # For a rotation: keys of that Secret with further tokens, one per line, by role (`admin`, `operator`, `viewer` or `metrics`).
+    extraKeys: {}
 
 deviceHttp:
   # Whether devices of Alibaba Cloud's IoT platform can authenticate over HTTPS and fetch firmware, with the certificate of the listeners. Their listener is one with `dialect: alibaba`; `config.device_http.url` is where they reach this.

@@ -63,6 +63,10 @@ class Pods(ClusterTest):
         self.wait_for_nodes()
         self.assertRegex(self.ctl("status"), r"Tolerated failures: +1")
 
+    def document_settings(self):
+        self.kubectl("create", "secret", "generic", "passwords", "--from-literal=PASSWORD=hush")
+        return ["--set=apply.secretName=passwords", "--set=apply.document.users.ann.password.env=PASSWORD"]
+
     def grow_to_five(self):
         self.upgrade("--set=replicaCount=5", "--wait")
         self.wait_for_nodes(5)
@@ -72,7 +76,8 @@ class Pods(ClusterTest):
 
     def test_configuration_changes_and_a_rolling_update_lose_nothing(self):
         # Helm also waits for the claim of the backups, which is bound only once a pod uses it.
-        self.install(SETTINGS, "--set=backup.enabled=true", "--wait")
+        self.install(SETTINGS, "--set=backup.enabled=true", *self.document_settings(), "--wait")
+        self.assertEqual(self.ctl("users", "list").split()[1:], ["ann"])
         self.assertIn("the cluster is ready", self.helm("test", RELEASE, "--logs"))
         self.start_devices()
         old = [self.pod(ordinal) for ordinal in range(3)]
@@ -83,8 +88,12 @@ class Pods(ClusterTest):
         until("all pods apply the key", lambda: all('"applied":"session.receive_maximum"' in pod.log for pod in old))
         self.assertFalse(any(pod.is_terminating for pod in old), "this key needs no restart")
 
-        self.upgrade("--set=config.events.memory=1000")
+        self.kubectl("patch", "secret", f"{RELEASE}-http", '--patch={"stringData": {"next": "a-new-token"}}')
+        document = "--set-literal=apply.document=users: {no: {password: {env: PASSWORD}}}"
+        self.upgrade("--set=config.events.memory=1000,http.token.extraKeys.admin=next", document)
         self.wait_for_rollout()
+        for token in [[], ["--token=a-new-token"]]:
+            self.assertEqual(self.ctl(*token, "users", "list").split()[1:], ["no"])
         self.assertEqual([pod.exit_code for pod in old], [0, 0, 0], "each pod stops within its grace period")
         refused = [device.name for device in self.publishers + self.subscribers if device.closed_doors]
         self.assertEqual(refused, [], "a pod has stopped while the Service still led to it")

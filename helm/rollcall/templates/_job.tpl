@@ -66,7 +66,7 @@ spec: {{- $spec | nindent 2 }}
 {{- end }}
 
 {{- define "rollcall.hookSpec" -}}
-backoffLimit: 5
+backoffLimit: {{ .retries | default 5 }}
 activeDeadlineSeconds: {{ .seconds }}
 {{- if not .keepsFailure }}
 # Long enough to read why it failed.

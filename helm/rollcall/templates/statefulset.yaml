@@ -115,6 +115,11 @@ spec:
             {{- include "rollcall.tokenEnv" (dict "root" $ "name" $name "key" . "optional" false) | nindent 12 }}
             {{- end }}
             {{- end }}
+            {{- range $role, $key := .Values.http.token.extraKeys }}
+            {{- if $key }}
+            - { name: ROLLCALL__HTTP__{{ print (upper $role) "_TOKEN_FILE" | trimPrefix "ADMIN_" }}, value: /etc/rollcall/tokens/{{ $role }} }
+            {{- end }}
+            {{- end }}
             # For `kubectl exec {{ $name }}-0 -- rollcall ctl …`.
             - { name: ROLLCALL_URL, value: "http://127.0.0.1:{{ .Values.http.port }}" }
             {{- include "rollcall.tokenEnv" (dict "root" . "name" "ROLLCALL_TOKEN" "optional" false) | nindent 12 }}
@@ -198,6 +203,14 @@ spec:
                   name: {{ . }}
                   items:
                     - { key: ca.crt, path: clients/ca.crt }
+              {{- end }}
+              {{- range $role, $key := .Values.http.token.extraKeys }}
+              {{- if $key }}
+              - secret:
+                  name: {{ include "rollcall.tokenSecret" $ }}
+                  items:
+                    - { key: {{ quote $key }}, path: tokens/{{ $role }} }
+              {{- end }}
               {{- end }}
               {{- range $kind, $file := .Values.accessFiles }}
               {{- with $file.secretName | default $file.configMapName }}
