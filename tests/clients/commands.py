@@ -293,7 +293,8 @@ def connect(client_id, node, filter):
     ready = threading.Event()
     client.on_connect = lambda *_: client.subscribe(filter, 1)
     client.on_subscribe = lambda *_: ready.set()
-    client.connect("127.0.0.1", CLUSTER["mqtt"][node])
+    # A ping would change the byte counts in the output.
+    client.connect("127.0.0.1", CLUSTER["mqtt"][node], keepalive=600)
     client.loop_start()
     assert ready.wait(10), f"{client_id} does not connect"
     return client
