@@ -336,6 +336,15 @@ class Values(unittest.TestCase):
         self.assertIn('inbox.memory = "9MiB"', render(own).toml())
         self.assertIn('inbox.memory = "9MiB"', render({**own, "config": {"inbox": {"max_memory": "9MiB"}}}).toml())
 
+    def test_events_name_the_pods_if_all_advertise_one_address(self):
+        def names_nodes(values):
+            return {"name": "ROLLCALL__EVENTS__NODE", "value": "name"} in render(values).nodes()["spec"]["containers"][0]["env"]
+
+        shared = {"advertisedAddress": "mqtt.example.org:8883"}
+        self.assertTrue(names_nodes(shared))
+        self.assertFalse(names_nodes({}))
+        self.assertFalse(names_nodes({**shared, "config": {"events": {"node_format": "address"}}}))
+
     def test_fewer_pods_than_once_formed_the_cluster_do_not_wait_for_the_others(self):
         container = render({"replicaCount": 1}).nodes()["spec"]["containers"][0]
         peers, = (variable["value"] for variable in container["env"] if variable["name"] == "ROLLCALL__CLUSTER__PEERS")

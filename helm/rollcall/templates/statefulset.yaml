@@ -104,6 +104,11 @@ spec:
             - { name: ROLLCALL__NODE__ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
             {{- end }}
             - { name: ROLLCALL__NODE__ADVERTISE_MQTT, value: {{ include "rollcall.advertised" . | quote }} }
+            {{- $nodeFormat := or (dig "events" "node_format" "" .Values.config) (dig "events" "node" "" .Values.config) }}
+            {{- if not (or $nodeFormat (contains "$(" (include "rollcall.advertised" .))) }}
+            {{- /* All pods advertise the same address. This is `events.node_format`, under the name that every image accepts. */}}
+            - { name: ROLLCALL__EVENTS__NODE, value: name }
+            {{- end }}
             - { name: ROLLCALL__CLUSTER__RPC_ADVERTISE, value: "$(POD_NAME).{{ include "rollcall.podDomain" . }}:7400" }
             # Those that form the cluster, and the pod itself, which may be one of them.
             - name: ROLLCALL__CLUSTER__PEERS
