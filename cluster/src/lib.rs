@@ -56,7 +56,7 @@ pub use node::supervisor::{NodeFailure, Supervisor};
 pub use node::{meters, tls};
 pub use recovery::{backup, recover, restore};
 pub use replica::feed;
-pub use replica::observer::ClusterObserver;
+pub use replica::observer::{ClusterObserver, DeliveryReceipt};
 pub use replica::presence_history::{HistoryError, PresenceHistory};
 pub use replica::progress::MAX_REPLICA_LAG;
 pub use replica::retained_watermarks::RetainedWatermarks;

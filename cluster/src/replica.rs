@@ -32,6 +32,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_schema::roster::{RosterBatch, RosterCommand, RosterOutcome, roster_command, roster_outcome};
 use rollcall_state::message::{self, from_body};
+use rollcall_state::receipts::{RECEIPT_TOPICS_ENTRY, RECEIPTS_SECTION, parse_receipt_filters};
 use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS};
 use rollcall_state::roster::{PendingWill, Roster, RosterEffects, RouteChange};
 use rollcall_state::routes::RouteTable;
@@ -237,12 +238,20 @@ impl RosterReplica {
     }
 
     fn apply_route_changes(&self, effects: &RosterEffects) {
-        if effects.route_changes.is_empty() && effects.queue_changes.is_empty() && !effects.shard_map_changed {
+        let receipts = effects.registry_changes.iter().rfind(|change| &*change.section == RECEIPTS_SECTION);
+        if effects.route_changes.is_empty()
+            && effects.queue_changes.is_empty()
+            && !effects.shard_map_changed
+            && receipts.is_none()
+        {
             return;
         }
         let mut routes = self.routes.write();
         if effects.shard_map_changed {
             routes.invalidate_matches();
+        }
+        if let Some(change) = receipts {
+            routes.set_receipt_filters(parse_receipt_filters(change.after.as_ref()));
         }
         for change in &effects.route_changes {
             routes.apply_change(change);
@@ -345,6 +354,8 @@ impl RosterReplica {
         let roster = self.roster.read();
         let mut routes = self.routes.write();
         routes.clear();
+        routes
+            .set_receipt_filters(parse_receipt_filters(roster.registry_entry(RECEIPTS_SECTION, RECEIPT_TOPICS_ENTRY)));
         for change in roster.initial_route_changes() {
             routes.apply_change(&change);
         }

@@ -1,7 +1,7 @@
 //! This node's access to all shards, wherever their replicas are: commands go to each shard's leader, and reads to the
 //! nearest replica.
 //!
-//! The submodules also hold the tasks of a shard's leader (`handoff`, `cleanup`) and the delivery of wills.
+//! The submodules also hold the tasks of a shard's leader (`handoff`, `receipts`, `cleanup`) and the delivery of wills.
 
 mod catch_up;
 pub(crate) mod cleanup;
@@ -12,6 +12,7 @@ mod ordering;
 mod queue;
 pub(crate) mod read;
 pub(crate) mod reader;
+pub(crate) mod receipts;
 mod remote_inbox;
 mod removals;
 mod response;

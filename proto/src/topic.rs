@@ -9,6 +9,9 @@ pub const SHARE_PREFIX: &str = "$share/";
 /// The prefix of the topics on which the server publishes what a shared subscription could not deliver.
 pub const DEAD_LETTER_PREFIX: &str = "$dead-letter/";
 
+/// The prefix of the topics on which the server publishes what became of a message.
+pub const RECEIPT_PREFIX: &str = "$receipts/";
+
 /// The topics under which the server publishes lifecycle events: Rollcall's own, and the device status topic of Alibaba
 /// Cloud's IoT platform.
 pub const EVENT_TOPIC_ROOTS: [&str; 2] = ["$events", "/as/mqtt/status"];
@@ -19,9 +22,24 @@ pub fn is_event_topic(topic: &str) -> bool {
     EVENT_TOPIC_ROOTS.into_iter().any(is_below)
 }
 
-/// Returns whether only the server may publish on a topic, which is true for events and `$SYS`. The exception is the
-/// `$SYS` topic on which Mosquitto bridges publish their connection state, also as a will.
+/// Returns whether a topic or filter is for dead letters or receipts, which reveal the messages of another topic.
+pub fn is_derived(topic: &str) -> bool {
+    topic.starts_with(DEAD_LETTER_PREFIX) || topic.starts_with(RECEIPT_PREFIX)
+}
+
+/// Returns the topic of the message that a dead letter or a receipt on this topic is about.
+pub fn original_of_derived(topic: &str) -> Option<&str> {
+    topic.strip_prefix(RECEIPT_PREFIX).or_else(|| Some(topic.strip_prefix(DEAD_LETTER_PREFIX)?.split_once('/')?.1))
+}
+
+/// Returns whether only the server may publish on a topic.
 pub fn is_reserved(topic: &str) -> bool {
+    matches!(topic.as_bytes(), [b'$' | b'/', ..]) && (is_event_or_system(topic) || topic.starts_with(RECEIPT_PREFIX))
+}
+
+/// Returns whether a topic is one of the server's events or `$SYS` topics. That excludes the one on which Mosquitto
+/// bridges publish their connection state, also as a will.
+pub fn is_event_or_system(topic: &str) -> bool {
     let is_system =
         |rest: &str| (rest.is_empty() || rest.starts_with('/')) && !matches("$SYS/broker/connection/+/state", topic);
     is_event_topic(topic) || topic.strip_prefix("$SYS").is_some_and(is_system)

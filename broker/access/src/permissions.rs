@@ -2,7 +2,7 @@
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::topic::{DEAD_LETTER_PREFIX, TopicFilter};
+use rollcall_proto::topic::{TopicFilter, is_derived};
 
 use crate::policy::resolved::ResolvedPolicy;
 use crate::{AccessRequest, PolicyEffect};
@@ -12,7 +12,7 @@ use crate::{AccessRequest, PolicyEffect};
 pub struct ClientPermissions {
     policies: Vec<ResolvedPolicy>,
     allows_by_default: bool,
-    /// True if no policy denies receiving, so that only dead letters need a check.
+    /// True if no policy denies receiving, so that only dead letters and receipts need a check.
     receives_all: bool,
 }
 
@@ -75,7 +75,7 @@ impl ClientPermissions {
     pub fn default_decision(&self, request: AccessRequest<'_>) -> bool {
         match request {
             AccessRequest::Receive { .. } => true,
-            AccessRequest::Subscribe { filter, .. } if is_dead_letter_filter(filter) => self.is_unrestricted(),
+            AccessRequest::Subscribe { filter, .. } if is_derived_filter(filter) => self.is_unrestricted(),
             AccessRequest::Connect | AccessRequest::Publish { .. } | AccessRequest::Subscribe { .. } => {
                 self.allows_by_default
             }
@@ -87,7 +87,7 @@ impl ClientPermissions {
         match request {
             AccessRequest::Receive { .. } => "the subscription alone, as no policy fits",
             _ if self.default_decision(request) == self.allows_by_default => "access.default, as no policy fits",
-            _ => "the rule that a client under a deny policy needs an allow policy for dead letters",
+            _ => "the rule that a client under a deny policy needs an allow policy for dead letters and receipts",
         }
     }
 
@@ -119,8 +119,8 @@ pub(super) fn split_share_prefix(filter: &str) -> TopicFilter<'_> {
     TopicFilter::parse(filter).unwrap_or(TopicFilter { group: None, filter })
 }
 
-/// Returns whether a subscription is for dead letters. It takes them out of their queue, even those that the client
+/// Returns whether a subscription is for dead letters or receipts. It takes them out of their queue, even those that the client
 /// may not read, so a client that is denied anything needs an explicit permission.
-fn is_dead_letter_filter(filter: &str) -> bool {
-    split_share_prefix(filter).filter.starts_with(DEAD_LETTER_PREFIX)
+fn is_derived_filter(filter: &str) -> bool {
+    is_derived(split_share_prefix(filter).filter)
 }

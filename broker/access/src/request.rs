@@ -2,7 +2,7 @@
 
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{QoS, Will};
-use rollcall_proto::topic::DEAD_LETTER_PREFIX;
+use rollcall_proto::topic::original_of_derived;
 
 /// An operation that a client requests and that needs authorization.
 #[derive(Clone, Copy, Debug)]
@@ -56,11 +56,15 @@ impl<'a> AccessRequest<'a> {
         }
     }
 
-    /// For receiving a dead letter, returns the requests to subscribe to its original topic and to receive from there.
-    /// Both must be allowed too.
-    pub fn for_original_topic(self) -> Option<[Self; 2]> {
+    /// For receiving a dead letter or receipt, returns the requests to subscribe to its original topic and to receive from
+    /// there. All must be allowed too. The dead letter of a receipt has two original topics.
+    pub fn for_original_topics(self) -> impl Iterator<Item = Self> {
+        std::iter::successors(self.for_original_topic(), |[_, receive]| receive.for_original_topic()).take(2).flatten()
+    }
+
+    fn for_original_topic(self) -> Option<[Self; 2]> {
         let AccessRequest::Receive { topic, qos, retain } = self else { return None };
-        let (_group, topic) = topic.strip_prefix(DEAD_LETTER_PREFIX)?.split_once('/')?;
+        let topic = original_of_derived(topic)?;
         Some([AccessRequest::Subscribe { filter: topic, qos }, AccessRequest::Receive { topic, qos, retain }])
     }
 }

@@ -198,7 +198,7 @@ impl CompiledRules {
             return RuleDecision::new(may_connect, origin, "access.default, as no policy fits");
         }
         let permissions = ClientPermissions::new(resolve_policies(applicable, principal), allows_by_default);
-        let mut required = [request].into_iter().chain(request.for_original_topic().into_iter().flatten());
+        let mut required = [request].into_iter().chain(request.for_original_topics());
         let deciding = required.find(|request| !permissions.allows(*request)).unwrap_or(request);
         let origin = permissions.deciding_policy(deciding).map(|policy| &policy.origin);
         RuleDecision::new(permissions.allows(deciding), origin, permissions.describe_default(deciding))

@@ -28,6 +28,7 @@ mod publish;
 mod pull;
 mod query_time;
 mod reasons;
+mod receipts;
 pub mod registry;
 mod relay;
 pub mod reloader;
@@ -61,7 +62,7 @@ use utoipa_axum::{router::UtoipaMethodRouterExt as _, routes};
 use auth::role::Role::{Admin, Metrics, Operator, Viewer};
 use cluster::{activity, backup, changes, diagnostics, nodes, reload};
 use registry::{access, access_check, ca_certificates, clients, device_certificates, dry_run, sinks};
-use sessions::{bulk, connection, drops, import, packets};
+use sessions::{bulk, connection, drops, import, messages, packets};
 
 pub use auth::role::Role;
 pub use problem::Problem;
@@ -112,6 +113,7 @@ fn node_to_node_routes() -> Router<AdminState> {
         .route(top::NODE_TOP_CLIENTS_PATH, get(top::get_node_top_clients))
         .route(top::NODE_TOP_TOPICS_PATH, get(top::get_node_top_topics))
         .route(drops::NODE_DROPS_PATH, get(drops::get_node_drops))
+        .route(messages::NODE_INBOX_PATH, get(messages::query_local_connection))
         .route(presence::last_seen::NODE_SILENCES_PATH, get(presence::last_seen::get_node_silences))
         .route(warnings::NODE_REPORT_PATH, get(warnings::get_node_report))
         .route(reload::NODE_RELOAD_PATH, get(reload::reload_for_peer))
@@ -200,6 +202,11 @@ fn session_and_message_routes() -> ApiRoutes {
         .route(Operator, routes!(sessions::disconnect_client))
         .route(Viewer, routes!(connection::get_client_connection_details))
         .route(Viewer, routes!(drops::list_client_drops))
+        // The handler leaves out topics and payloads for viewers.
+        .route(Viewer, routes!(messages::list_session_messages))
+        .route(Operator, routes!(messages::cancel_session_message))
+        .route(Viewer, routes!(receipts::get_receipt_settings))
+        .route(Admin, routes!(receipts::set_receipt_settings))
         .route(Operator, routes!(packets::stream_live_client_packets))
         .route(Viewer, routes!(events::list_or_stream_events))
         .route(Viewer, routes!(reasons::list_disconnect_reasons))

@@ -146,10 +146,9 @@ pub(super) async fn remove_entry(state: &AdminState, section: &str, name: &str) 
     if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(section, name)) }
 }
 
-/// Fails with 409 unless the cluster reaches this feature level after a short wait. All nodes need it to read a newer
-/// kind of registry entry.
-async fn require_cluster_feature_level(state: &AdminState, level: u32) -> Result<(), Problem> {
+/// Fails with 409 unless the cluster reaches this feature level after a short wait.
+pub(crate) async fn require_cluster_feature_level(state: &AdminState, level: u32) -> Result<(), Problem> {
     let is_reached = state.cluster()?.wait_for_feature_level(level).await;
-    let reason = format!("such an entry needs feature level {level}: {}", upgrade_advice(level));
+    let reason = format!("this needs feature level {level}: {}", upgrade_advice(level));
     if is_reached { Ok(()) } else { Err(Problem::conflict(reason)) }
 }

@@ -4,6 +4,7 @@ pub(super) mod bulk;
 pub(super) mod connection;
 pub(super) mod drops;
 pub(super) mod import;
+pub(super) mod messages;
 pub(super) mod packets;
 mod search;
 

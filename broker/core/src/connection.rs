@@ -365,6 +365,7 @@ impl Connection {
                     }
                 }
                 SessionAction::Settled(id) => self.deliveries.on_settled(id),
+                SessionAction::Refused(id, reason) => self.deliveries.on_refused(&mut self.client, id, reason),
                 SessionAction::Rejected(id) => self.deliveries.settle_group_message(id, Settlement::Rejected),
                 SessionAction::Claim(request) => self.handle_connect(request),
                 SessionAction::Authenticate { data, is_reauthentication } => {
@@ -483,6 +484,11 @@ impl Connection {
         }
         if online && self.client.mailbox.take_groups_changed() {
             self.deliveries.sync_group_memberships(&self.client);
+        }
+        if let Some(queries) = self.client.mailbox.take_inbox_queries()
+            && let Some(inbox) = &mut self.deliveries.inbox
+        {
+            queries.into_iter().for_each(|query| inbox.answer(query, &self.client));
         }
         let takes_messages = online && !self.client.authorization.has_pending_deliveries();
         let mut taken = self.mailbox_buffer.as_deref_mut().map(std::mem::take).unwrap_or_default();

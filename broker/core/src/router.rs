@@ -13,6 +13,7 @@ mod incoming;
 mod internal_publish;
 pub mod internal_session;
 pub mod mailbox;
+mod receipts;
 mod redeliver;
 mod route_cache;
 mod routed;
@@ -28,8 +29,10 @@ use rollcall_cluster::{Cluster, QueueRoom};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_schema::shard::{Overflow, ShardTargets};
+use rollcall_state::receipts::can_have_receipts;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_telemetry::probe::ArrivalPath;
+use rollcall_util::throttle::LogThrottle;
 
 use crate::accounting::TrafficAccounting;
 use crate::accounting::drop_cause::DropCause;
@@ -67,6 +70,7 @@ pub struct Router {
     session_filters: OnceLock<Arc<dyn SessionFilters>>,
     meters: Arc<BrokerMeters>,
     accounting: Arc<TrafficAccounting>,
+    receipt_warnings: LogThrottle,
 }
 
 impl Router {
@@ -77,6 +81,7 @@ impl Router {
             connections: DashMap::new(),
             route_cache: RouteCache::default(),
             session_filters: OnceLock::new(),
+            receipt_warnings: LogThrottle::default(),
             meters,
             accounting,
         })
@@ -156,8 +161,11 @@ impl Router {
         self.select_routes(batch, &message.topic);
         let Some(routes) = &batch.routes else { return Ok(RoutedPublish::default()) };
         let filter_results = self.evaluate_filters(routes, message);
-        let destinations = self.resolve_destinations(routes, filter_results.as_ref(), &mut batch.links, message)?;
+        let mut destinations = self.resolve_destinations(routes, filter_results.as_ref(), &mut batch.links, message)?;
         let is_matched = !routes.local_subscribers.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
+        if routes.has_receipts && can_have_receipts(message) {
+            self.request_receipts(&mut destinations.inboxes);
+        }
         let confirmations = self.dispatch(message, destinations, receipt)?;
         if let Some(results) = filter_results {
             batch.filter_steps += results.steps;

@@ -21,7 +21,7 @@ use crate::destination::{BatchLimits, Destination, SendAttempt, send_async};
 
 /// The maximum number of events that are published at once.
 const MAX_TOPIC_BATCH: usize = 64;
-/// Where rules cannot publish, besides the topics of events.
+/// Where rules cannot publish, besides the topics of events and receipts.
 const RESERVED_FOR_RULES: [&str; 3] = ["$SYS/#", "$dead-letter/#", "$share/#"];
 
 /// Why a record has no topic on which it may be published.
@@ -69,6 +69,7 @@ impl TopicTemplate {
 
     fn is_reserved(&self, name: &str) -> bool {
         topic::is_event_topic(name)
+            || name.starts_with(topic::RECEIPT_PREFIX)
             || (self.has_rule && RESERVED_FOR_RULES.iter().any(|filter| topic::matches(filter, name)))
     }
 }

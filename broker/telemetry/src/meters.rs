@@ -30,6 +30,8 @@ pub struct BrokerMeters {
     pub forwarded: Counter,
     /// Shared-subscription messages that were reassigned to another member.
     pub reassigned: Counter,
+    pub receipts_published: Counter,
+    pub receipts_dropped: Counter,
     /// Samples the time from a message's arrival to its first delivery.
     pub delivery_latency: LatencyProbe,
     /// Accepted CONNECTs.
@@ -46,7 +48,7 @@ pub struct BrokerMeters {
     pub subscribe_seconds: Histogram,
 }
 
-/// The counters of `rollcall_messages_dropped_total` for each reason except `inbox_full`, which the shards count.
+/// The counters of `rollcall_messages_dropped_total` for each reason except those that only the shards count.
 pub struct DropCounters {
     pub link_full: Counter,
     pub mailbox_full: Counter,
@@ -61,6 +63,7 @@ pub struct DropCounters {
     pub disk_low: Counter,
     pub retained_full: Counter,
     pub publisher_closed: Counter,
+    pub refused: Counter,
 }
 
 /// A counter for each [`DisconnectReason`].
@@ -92,6 +95,8 @@ impl BrokerMeters {
             queued: table::QUEUED_MESSAGES.gauge(&[]),
             forwarded: table::MESSAGES_FORWARDED.counter(&[]),
             reassigned: table::MESSAGES_PASSED_ON.counter(&[]),
+            receipts_published: table::RECEIPTS_PUBLISHED.counter(&[]),
+            receipts_dropped: table::RECEIPTS_DROPPED.counter(&[]),
             delivery_latency: LatencyProbe::new(
                 ["client", "node"].map(|source| table::DELIVER_SECONDS.histogram(&[source])),
             ),
@@ -125,6 +130,7 @@ impl DropCounters {
             disk_low: dropped("disk_low"),
             retained_full: dropped("retained_full"),
             publisher_closed: dropped("publisher_closed"),
+            refused: dropped("refused"),
         }
     }
 }
@@ -150,6 +156,9 @@ pub fn cluster_meters(has_certificate: bool) -> rollcall_cluster::meters::Cluste
         certificate_reload_failing: certificate_gauge(&table::CERT_RELOAD_FAILING),
         inbox_dropped: table::MESSAGES_DROPPED.counter(&["inbox_full"]),
         inbox_expired: table::MESSAGES_DROPPED.counter(&["expired"]),
+        inbox_discarded: table::MESSAGES_DROPPED.counter(&["session_ended"]),
+        inbox_cancelled: table::MESSAGES_DROPPED.counter(&["cancelled"]),
+        receipts_dropped: table::RECEIPTS_DROPPED.counter(&[]),
         group_deleted: table::MESSAGES_DROPPED.counter(&["no_member"]),
         group_dead_letters: table::SHARED_DEAD_LETTERS.counter(&[]),
         group_rejections: table::SHARED_REJECTED.counter(&[]),

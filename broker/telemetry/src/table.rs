@@ -43,6 +43,9 @@ const DROP_REASON_LABEL: LabelSpec = label(
         "disk_low",
         "retained_full",
         "publisher_closed",
+        "session_ended",
+        "cancelled",
+        "refused",
     ]),
 );
 const HANDSHAKE_REASON_LABEL: LabelSpec = label(
@@ -200,7 +203,12 @@ table! {
         `forbidden`: publishing or receiving was denied, or `access.http.acl_url` did not respond. `outdated`: \
         after a loss of contact, a retained message arrived later than a newer one. `disk_low`: refused by \
         `disk.low_space_action`. `retained_full`: refused by `retained.max_messages`. \
-        `publisher_closed`: unacknowledged, and still held back when the publisher's connection ended.";
+        `publisher_closed`: unacknowledged, and still held back when the publisher's connection ended. \
+        `session_ended`: queued at a clean start, expiry or purge. `cancelled`: by an operator. `refused`: a \
+        persistent session answered with an error code.";
+    RECEIPTS_PUBLISHED: "rollcall_receipts_published_total", Counter, "receipts", [], "Receipts that this node has published.";
+    RECEIPTS_DROPPED: "rollcall_receipts_dropped_total", Counter, "receipts", [],
+        "Receipts that were dropped, because their own queue, a group's queue or a disk was full.";
     PUBLISHES_HELD: "rollcall_publishes_held_total", Counter, "times", [HOLD_REASON_LABEL],
         "Publishes delayed by backpressure. `lease`: no contact with a majority. `link_full`: a slow node. \
         `shard_busy`: a slow shard. `disk_low`: free space below `disk.reserve`. `memory_low`: near \

@@ -34,6 +34,7 @@ shared_groups: { workers: { filter: jobs/#, max_bytes: 1MiB } }
 sinks: { archive: { type: file } }
 bridges: { site: { url: "mqtt://127.0.0.1:9", topics: ["a/# out 1"], enabled: false } }
 limits: { max_connections: 500 }
+receipts: { topics: ["cmd/#"] }
 "#;
 
 async fn apply(cluster: &TestCluster, query: &str, document: &Value) -> (StatusCode, Value) {
@@ -81,7 +82,7 @@ async fn export_of_every_kind_gives_another_cluster_the_same_export() {
     assert!(on_folder("diff", 2).await.contains("all.yaml:3"));
     write("more.json", "{}");
     on_folder("diff", 1).await;
-    assert!(on_folder("apply", 0).await.contains("13 created, 0 updated"));
+    assert!(on_folder("apply", 0).await.contains("14 created, 0 updated"));
     on_folder("diff", 0).await;
 
     let without_hashes = ctl(&staging, "export", "", 0).await;

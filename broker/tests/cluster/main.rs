@@ -101,6 +101,7 @@ mod power_cycle;
 mod presence;
 mod proxies;
 mod pull;
+mod receipts;
 mod recovery;
 mod refusals;
 mod reload;

@@ -101,6 +101,7 @@ fn request_body_for(path: &str) -> Value {
     match path {
         "/api/v1/sessions" => json!({ "action": "disconnect", "clientids": ["nobody"] }),
         "/api/v1/import" => json!({ "items": [] }),
+        "/api/v1/receipts" => json!({ "topics": ["cmd/#"] }),
         "/api/v1/shards" => json!({ "count": 2 }),
         "/api/v1/publish" => json!({ "topic": "documented", "payload": "hello" }),
         "/api/v1/users/{name}" => json!({ "password": "secret" }),
@@ -178,7 +179,11 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     let concrete = concrete.replace("/packets", "/packets?seconds=1");
     let concrete = concrete.replace("access/check", "access/check?clientid=documented&action=connect");
     let concrete = concrete.replace("access/dry-run", "access/dry-run?section=users&name=documented");
-    let concrete = concrete.replace("{sn}", "1b").replace("{switch}", "activate").replace("{change}", "activate");
+    let concrete = concrete
+        .replace("{sn}", "1b")
+        .replace("{id}", "1-1")
+        .replace("{switch}", "activate")
+        .replace("{change}", "activate");
     let has_body = ["/publish", "/replay", "/test", "/rrpc", "/v1/import", "}/check", "}/try", "/diff", "/apply"]
         .iter()
         .any(|end| path.ends_with(end))
@@ -193,8 +198,8 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
         409 => method == "delete" && (path.contains("nodes") || path.contains("/presence/")) || path.ends_with("rrpc"),
         // No validation link with a code was issued.
         400 => path.ends_with("/validate"),
-        // The change does not exist.
-        404 if path.contains("/changes/") => true,
+        // The change or message does not exist.
+        404 if path.contains("/changes/") || path.ends_with("{id}") => true,
         404 | 415 | 422 => path.contains("certificates/{sn}") || method == "post" && path.ends_with("certificates"),
         _ => false,
     };

@@ -73,3 +73,16 @@ async fn p17_publish_takes_effect_after_the_subscribe_before_it() {
         client.disconnect().await;
     }
 }
+
+#[tokio::test]
+async fn p18_command_that_a_clean_start_discards_has_a_receipt() {
+    let cluster = PROFILE.start(3).await;
+    assert!(put(&cluster, "receipts", json!({ "topics": ["cmd"] })).await.is_success());
+    connect_and_subscribe(&cluster.nodes[0], ClientOptions::v5("pump").persistent(), "cmd").await.disconnect().await;
+    let mut backend = connect_and_subscribe(&cluster.nodes[1], ClientOptions::v5("backend"), "$receipts/cmd").await;
+    backend.publish("cmd", b"open", QoS::AtLeastOnce).await;
+    connect(&cluster.nodes[2], "pump").await;
+    let receipt: serde_json::Value =
+        serde_json::from_slice(&backend.next_message(HANG_TIMEOUT).await.payload).expect("invalid JSON");
+    assert_eq!([&receipt["outcome"], &receipt["clientid"]], ["session_ended", "pump"]);
+}

@@ -84,6 +84,7 @@ fields! {
     shard::ReceiveQos2 { incarnation: Epoch, epoch: Epoch }
     shard::ShardTargets { shard: GroupId }
     shard::CompleteQos2 { incarnation: Epoch, epoch: Epoch }
+    shard::CancelMessage { incarnation: Epoch, epoch: Epoch }
     shard::CloseInbox { incarnation: Epoch, roster_index: LogIndex }
     shard::InboxRecord { incarnation: Epoch, epoch: Epoch, roster_index: LogIndex }
 }
@@ -135,6 +136,12 @@ impl shard::InboxTarget {
             subscription_ids: delivery.subscription_ids.as_slice().to_vec(),
             ..shard::InboxTarget::default()
         }
+    }
+}
+
+impl shard::DeliveryEnd {
+    pub fn new(kind: shard::DeliveryEndKind, may_have_been_sent: bool) -> Self {
+        shard::DeliveryEnd { kind: kind.into(), may_have_been_sent, reason_code: 0 }
     }
 }
 

@@ -7,11 +7,13 @@ use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::PacketId;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
 use rollcall_schema::shard::{
-    Acknowledge, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, ShardTargets, shard_command, shard_outcome,
+    Acknowledge, CancelMessage, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, ShardTargets, shard_command,
+    shard_outcome,
 };
 use rollcall_state::message::{self, QueueStamp, to_stamped_body};
 use rollcall_state::roster::RosterSession;
 use rollcall_util::clock::{boottime, wall_ms};
+use tokio::time::timeout;
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::error::ClusterError;
@@ -141,6 +143,16 @@ impl Inboxes {
     fn encode_inbox_body<'a>(&self, message: &Message, targets: impl IntoIterator<Item = &'a InboxTarget>) -> Bytes {
         let nonce = nonce_for(&self.context.replica, targets);
         to_stamped_body(message, QueueStamp { queued_at_ms: wall_ms(), nonce })
+    }
+
+    /// Cancels a queued message. The result is `false` if it is too late for that.
+    ///
+    /// The command is submitted by this call, so it precedes the acknowledgements of later messages.
+    pub fn cancel(&self, cancel: CancelMessage) -> impl Future<Output = Result<bool, ClusterError>> + use<> {
+        let shard = self.context.replica.shard_of(&cancel.client_id);
+        let response =
+            timeout(self.context.config.claim_timeout, self.shards.submit(shard, shard_command::Kind::Cancel(cancel)));
+        async move { Ok(response.await.map_err(|_| ClusterError::Timeout)??.count()? > 0) }
     }
 
     /// Records in a session's inbox how far its client has acknowledged messages and events.

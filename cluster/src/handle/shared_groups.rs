@@ -164,7 +164,7 @@ impl SharedQueues {
         None
     }
 
-    /// Returns up to `limit` messages after the position `after`, from a queue's inbox or that of its dead letters.
+    /// Returns up to `limit` messages after the position `after`, from the inbox of a queue, its dead letters or a session.
     ///
     /// # Errors
     /// [`ClusterError`] if the shard's leader or its replicas do not respond.

@@ -29,6 +29,7 @@ use crate::consensus::raft::MemberInfo;
 use crate::node::blocking::run_blocking;
 use crate::shard::cleanup::ShardCleanupTask;
 use crate::shard::handoff::HandoffTask;
+use crate::shard::receipts::ReceiptTask;
 use crate::shard::{ShardReplica, ShardRouter};
 
 pub use planner::SplitObstacle;
@@ -169,7 +170,7 @@ impl ShardManager {
         }
     }
 
-    /// Spawns the handoff and cleanup tasks of a shard, which work while this node leads it.
+    /// Spawns the handoff, receipt and cleanup tasks of a shard, which work while this node leads it.
     fn spawn_leader_tasks(&self, group: &RaftGroup, replica: Arc<ShardReplica>) {
         let shards = self.shards.clone();
         let leader_term = group.watch_leader_term();
@@ -177,6 +178,9 @@ impl ShardManager {
             HandoffTask { shards: shards.clone(), replica: replica.clone(), leader_term: leader_term.clone() };
         let supervisor = &self.context.config.supervisor;
         supervisor.spawn("shard handoff", handoff.run().instrument(group_span(group.group_id)));
+        let receipts =
+            ReceiptTask { shards: shards.clone(), replica: replica.clone(), leader_term: leader_term.clone() };
+        supervisor.spawn("shard receipts", receipts.run().instrument(group_span(group.group_id)));
         let roster = self.context.replica.clone();
         let proposals = self.proposals.clone();
         let cleanup = ShardCleanupTask { shards, roster, proposals, replica, leader_term };

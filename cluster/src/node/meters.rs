@@ -15,6 +15,11 @@ pub struct ClusterMetrics {
     pub inbox_dropped: Counter,
     /// The queued messages that have expired in the shards that this node leads.
     pub inbox_expired: Counter,
+    /// The messages that those shards have discarded because their sessions had ended.
+    pub inbox_discarded: Counter,
+    /// The messages that operators have cancelled in those shards.
+    pub inbox_cancelled: Counter,
+    pub receipts_dropped: Counter,
     /// The messages that were deleted with the queue of an ended group.
     pub group_deleted: Counter,
     /// The messages that groups have given up on.
@@ -51,6 +56,9 @@ impl Default for ClusterMetrics {
             certificate_reload_failing: Gauge::noop(),
             inbox_dropped: Counter::noop(),
             inbox_expired: Counter::noop(),
+            inbox_discarded: Counter::noop(),
+            inbox_cancelled: Counter::noop(),
+            receipts_dropped: Counter::noop(),
             group_deleted: Counter::noop(),
             group_dead_letters: Counter::noop(),
             group_rejections: Counter::noop(),

@@ -7,7 +7,7 @@ use rollcall_proto::message::Message;
 use rollcall_schema::ids::{GroupId, NodeEpoch};
 use rollcall_schema::node::ActivitySample;
 use rollcall_schema::roster::Release;
-use rollcall_schema::shard::DeadLetterReason;
+use rollcall_schema::shard::{DeadLetterReason, PendingReceipt};
 use rollcall_state::inbox::ShardEffects;
 use rollcall_state::roster::RosterEffects;
 use rollcall_state::shared_group::GroupQueue;
@@ -15,6 +15,14 @@ use tokio::sync::oneshot;
 
 use crate::replica::link_message::LinkMessage;
 use crate::replica::qos0_connections::Qos0Connections;
+
+/// What became of one delivery.
+pub struct DeliveryReceipt {
+    pub decided: PendingReceipt,
+    pub message: Arc<Message>,
+    /// When the message was published, in milliseconds since the Unix epoch.
+    pub queued_at_ms: u64,
+}
 
 /// The callbacks of the broker. They may be called while a log entry is applied, so they must not block.
 /// By default they do what a broker without clients would.
@@ -61,6 +69,11 @@ pub trait ClusterObserver: Send + Sync + 'static {
     ) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(false))
     }
+    /// Publishes receipts. The result is false if they must be published again.
+    fn publish_receipts(&self, _receipts: Vec<DeliveryReceipt>) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
     /// Returns this node's activity samples after a Unix time, oldest first and at most one step apart.
     fn activity(&self, _after_ms: u64, _step_ms: u64) -> Vec<ActivitySample> {
         Vec::new()

@@ -88,6 +88,8 @@ pub struct ShardReplica {
     readers: Mutex<HashMap<Arc<str>, Arc<Notify>>>,
     /// Notified when there may be new handoffs.
     handoffs: Notify,
+    /// Notified when there may be new receipts.
+    receipts: Notify,
     /// The sessions that must end because their inboxes have overflowed.
     overflowed: Mutex<Vec<(Arc<str>, Epoch)>>,
 }
@@ -144,6 +146,7 @@ impl ShardReplica {
             retained_writers: Mutex::default(),
             readers: Mutex::default(),
             handoffs: Notify::new(),
+            receipts: Notify::new(),
             overflowed: Mutex::default(),
         })
     }
@@ -278,6 +281,11 @@ impl ShardReplica {
         self.handoffs.notified()
     }
 
+    /// The same for receipts.
+    pub(crate) fn receipts_changed(&self) -> Notified<'_> {
+        self.receipts.notified()
+    }
+
     /// Removes and returns the sessions that must end because their inboxes have overflowed.
     pub(crate) fn take_overflowed(&self) -> Vec<(Arc<str>, Epoch)> {
         std::mem::take(&mut self.overflowed.lock())
@@ -309,6 +317,9 @@ impl ShardReplica {
             let readers = self.readers.lock();
             let waiting = effects.woken_inboxes.iter().filter_map(|client_id| readers.get(client_id));
             waiting.for_each(|filled| filled.notify_one());
+        }
+        if effects.has_new_receipts {
+            self.receipts.notify_one();
         }
         if effects.has_new_handoffs {
             self.handoffs.notify_one();

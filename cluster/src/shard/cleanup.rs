@@ -26,6 +26,9 @@ use crate::replica::RosterReplica;
 const CLEANUP_INTERVAL: Duration = Duration::from_millis(250);
 /// How many pages of inboxes are scanned per tick. A full scan takes about half a minute.
 const PAGES_PER_TICK: usize = PAGE_COUNT / 128;
+/// The same for a shard with few inboxes, whose scan takes four seconds, so that drops and receipts appear sooner.
+const SMALL_SHARD_PAGES_PER_TICK: usize = PAGE_COUNT / 16;
+const SMALL_SHARD_MAX_INBOXES: usize = 4_096;
 /// The maximum number of inboxes, topics or origins that one step handles.
 const MAX_ITEMS_PER_STEP: usize = 1_000;
 /// How often per tick a step is repeated while it reaches that maximum.
@@ -47,22 +50,27 @@ pub(crate) struct ShardCleanupTask {
 impl ShardCleanupTask {
     /// Runs until the group stops.
     pub(crate) async fn run(mut self) {
-        let mut pages = 0..PAGES_PER_TICK;
+        let mut next_page = 0;
         let mut origin = None;
         while self.leader_term.wait_for(|term| *term != 0).await.is_ok() {
             next_tick(CLEANUP_INTERVAL).await;
             self.deliver_new_splits();
             self.end_overflowed_sessions().await;
-            let used = if self.replica.shard().inbox_count() == 0 { 0..0 } else { pages.clone() };
+            let page_count = match self.replica.shard().inbox_count() {
+                0 => 0,
+                1..=SMALL_SHARD_MAX_INBOXES => SMALL_SHARD_PAGES_PER_TICK,
+                _ => PAGES_PER_TICK,
+            };
+            let pages = next_page..PAGE_COUNT.min(next_page + page_count);
             for _ in 0..MAX_STEPS_PER_TICK {
-                let closed = self.close_ended_inboxes(used.clone()).await;
-                let swept = self.sweep_expired(used.clone()).await;
+                let closed = self.close_ended_inboxes(pages.clone()).await;
+                let swept = self.sweep_expired(pages.clone()).await;
                 if closed.max(swept) < MAX_ITEMS_PER_STEP {
                     break;
                 }
             }
             origin = self.forget_origins(origin).await;
-            pages = if pages.end >= PAGE_COUNT { 0..PAGES_PER_TICK } else { pages.end..pages.end + PAGES_PER_TICK };
+            next_page = pages.end % PAGE_COUNT;
         }
     }
 

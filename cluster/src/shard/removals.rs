@@ -8,13 +8,14 @@ use rollcall_util::throttle::LogThrottle;
 
 use crate::node::meters::ClusterMetrics;
 
-/// The minimum time between two warnings about full queues of shared subscriptions.
+/// The minimum time between two warnings about full queues of one kind.
 const OVERFLOW_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reports the removals of one shard. Every replica makes them, so each method must be called on one node only.
 #[derive(Default)]
 pub(super) struct RemovalReporter {
     overflow_warnings: LogThrottle,
+    receipt_warnings: LogThrottle,
 }
 
 impl RemovalReporter {
@@ -31,9 +32,15 @@ impl RemovalReporter {
         }
     }
 
-    /// Reports the messages that have expired, have become dead letters, or were deleted with their group.
+    /// Reports all other removals, and the receipts that were dropped.
     pub(super) fn report_removals(&self, effects: &ShardEffects, meters: &ClusterMetrics) {
         meters.inbox_expired.increment(effects.expired_messages);
+        meters.inbox_discarded.increment(effects.ended_inboxes.iter().map(|(_, messages)| messages).sum());
+        meters.inbox_cancelled.increment(effects.cancellations.len() as u64);
+        meters.receipts_dropped.increment(effects.dropped_receipts);
+        if effects.dropped_receipts > 0 && self.receipt_warnings.allows(OVERFLOW_WARNING_INTERVAL) {
+            tracing::warn!(receipts = effects.dropped_receipts, "dropped receipts: their queue is full");
+        }
         meters.group_dead_letters.increment(effects.stored_dead_letters);
         for (inbox_id, messages) in &effects.deleted_queues {
             meters.group_deleted.increment(*messages);

@@ -116,6 +116,7 @@ fn shard_of_command(map: &ShardMap, command: &ShardCommand) -> Option<GroupId> {
         Kind::ReceiveQos2(receive) => &receive.client_id,
         Kind::CompleteQos2(complete) => &complete.client_id,
         Kind::Close(close) => &close.client_id,
+        Kind::Cancel(cancel) => &cancel.client_id,
         Kind::TakeFromGroup(take) => &take.inbox_id,
         Kind::PurgeGroup(purge) => &purge.inbox_id,
         Kind::ReleaseClaim(release) => &release.inbox_id,
@@ -125,7 +126,7 @@ fn shard_of_command(map: &ShardMap, command: &ShardCommand) -> Option<GroupId> {
             let message = WireMessage::decode(retain.message.clone()).ok()?;
             return Some(map.shard_of(std::str::from_utf8(&message.topic).ok()?));
         }
-        Kind::ConfirmHandoffs(_) | Kind::Sweep(_) | Kind::ForgetOrigins(_) => return None,
+        Kind::ConfirmHandoffs(_) | Kind::ConfirmReceipts(_) | Kind::Sweep(_) | Kind::ForgetOrigins(_) => return None,
     };
     Some(map.shard_of_inbox(inbox_id))
 }

@@ -13,6 +13,7 @@ use rollcall_schema::ids::{GroupId, LogIndex, LogTime};
 use rollcall_schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, WillId, roster_command};
 use rollcall_schema::shard::{self, Enqueue, HandoffOrigin, OriginKind, SetRetained, ShardTargets};
 use rollcall_state::message::{from_body, with_nonce, with_queued_at, with_retained_index};
+use rollcall_state::receipts::{request_not_queued_receipt, request_receipts};
 use rollcall_state::roster::PendingWill;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::targets::add_target;
@@ -148,7 +149,7 @@ impl WillPublisher {
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
             for ShardTargets { shard, targets } in self.inbox_targets(matched, &message) {
                 let mut body = with_retained_index(&will.will.message, will.retained_index);
-                if targets.iter().any(|target| target.group_limits.is_some()) {
+                if targets.iter().any(|target| target.group_limits.is_some() || target.wants_receipt) {
                     body = with_queued_at(&body, wall_ms());
                 }
                 let enqueue = Enqueue {
@@ -184,6 +185,7 @@ impl WillPublisher {
 
     /// Returns the persistent sessions and the queues of groups that should receive a will, grouped by shard.
     fn inbox_targets(&self, matched: &MatchedWill, message: &Message) -> Vec<ShardTargets> {
+        let has_receipts = self.replica.routes().has_receipts(message);
         let roster = self.replica.roster();
         let mut targets = Vec::new();
         for target in matched.inboxes(message) {
@@ -192,6 +194,9 @@ impl WillPublisher {
         for queue in matched.queues().iter().filter_map(|subscription| roster.shared_group(subscription)?.queue()) {
             let limits = self.config.shared.settings_of(Some(queue)).inbox_limits();
             add_target(&mut targets, queue.shard, queue.inbox_target(message.qos, limits));
+        }
+        if has_receipts && !request_receipts(&mut targets) {
+            request_not_queued_receipt(&mut targets, roster.shard_map());
         }
         targets
     }

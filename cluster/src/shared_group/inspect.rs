@@ -3,7 +3,8 @@
 use std::io;
 
 use rollcall_schema::node::{
-    GroupDepth, GroupDepthsReply, GroupDepthsRequest, GroupMessagesReply, GroupMessagesRequest, StoredGroupMessage,
+    GroupDepth, GroupDepthsReply, GroupDepthsRequest, GroupMessagesReply, GroupMessagesRequest, InboxProgressSummary,
+    StoredGroupMessage,
 };
 use rollcall_schema::shard::entry_note;
 use rollcall_state::shared_group::dead_letter_inbox_id;
@@ -83,6 +84,13 @@ pub(crate) async fn serve_group_messages(
         after = stored.position;
         page.messages.push(stored);
     }
+    // It is read last, so that the caller notices if the session was replaced meanwhile.
+    page.inbox = replica.shard().inbox(&request.inbox_id).map(|inbox| InboxProgressSummary {
+        incarnation: inbox.incarnation().0,
+        epoch: inbox.epoch().0,
+        sent_up_to: inbox.sent_up_to(),
+        in_use: inbox.is_in_use(),
+    });
     if replica.shard().has_split_off(&request.inbox_id) { Err(replica_unavailable()) } else { Ok(page) }
 }
 
@@ -91,5 +99,11 @@ fn read_next(replica: &ShardReplica, inbox_id: &str, after: u64) -> io::Result<O
     let Some((queued, note)) = next else { return Ok(None) };
     let message = replica.load_body(queued.body.ok_or(io::ErrorKind::InvalidData)?)?;
     let dead_letter = if let Some(entry_note::Kind::DeadLetter(note)) = note { Some(note) } else { None };
-    Ok(Some(StoredGroupMessage { position: queued.position, message, dead_letter }))
+    Ok(Some(StoredGroupMessage {
+        position: queued.position,
+        message,
+        dead_letter,
+        expires_at_ms: queued.expires_at.0,
+        qos: queued.entry.qos as u32,
+    }))
 }

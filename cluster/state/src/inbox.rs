@@ -8,6 +8,7 @@
 //! 3. `ReceiveQos2` and `CompleteQos2` deduplicate the client's own QoS 2 publishes. Those for other shards are queued
 //!    as *handoffs* until `ConfirmHandoffs`.
 //! 4. `SweepExpired` removes expired messages, and `CloseInbox` removes the inbox once its session has ended.
+//! 5. Whichever command ends a delivery also decides its receipt, which stays queued until `ConfirmReceipts`.
 //!
 //! `SetRetained` sets or removes the retained message of a topic. The queue of a [shared
 //! subscription](crate::shared_group) is an inbox too, and so are its dead letters.
@@ -30,6 +31,7 @@ mod overflow;
 mod qos2;
 mod queue;
 mod read;
+mod receipts;
 mod reshard;
 mod retained;
 mod retained_order;
@@ -63,6 +65,7 @@ pub use target_tables::target_lists_mut;
 
 use effects::{done, stale, wrap_outcome};
 use origins::HandoffDeduplicator;
+use receipts::ReceiptQueue;
 use retained_order::OutdatedRetainedDetector;
 use rollcall_schema::ids::{GroupId, LogTime};
 use target_tables::TargetTables;
@@ -94,6 +97,7 @@ pub struct Shard {
     /// The QoS 2 messages that other shards have yet to apply, by handoff number. Numbers follow the order of arrival.
     handoffs: SortedMap<u64, Arc<Handoff>>,
     next_handoff_number: u64,
+    receipts: ReceiptQueue,
     /// Deduplicates handoffs: the QoS 2 messages and wills that other shards and the roster pass to this shard.
     origins: HandoffDeduplicator,
     /// Detects outdated copies of retained messages.
@@ -116,6 +120,7 @@ impl Shard {
             retained_topics: RetainedTopics::default(),
             handoffs: SortedMap::default(),
             next_handoff_number: 1,
+            receipts: ReceiptQueue::default(),
             origins: HandoffDeduplicator::default(),
             retained_order: OutdatedRetainedDetector::default(),
             accounts_for_groups: false,
@@ -175,6 +180,7 @@ impl Shard {
             };
             effects.outcomes.push(wrap_outcome(kind));
         }
+        self.queue_new_receipts(&mut effects);
         if let Some(node) = self.proposers.get_mut(&batch.node) {
             node.last_batch_number = batch.number;
             node.last_outcomes.clone_from(&effects.outcomes);
@@ -214,6 +220,8 @@ impl Shard {
             Some(Kind::ReleaseClaim(release)) => self.release_claim(release),
             Some(Kind::MoveDeadLetter(letter)) => self.move_dead_letter(letter, effects),
             Some(Kind::RetryDeadLetters(retry)) => self.retry_dead_letters(retry, effects),
+            Some(Kind::Cancel(cancel)) => self.cancel(cancel, effects),
+            Some(Kind::ConfirmReceipts(confirm)) => self.confirm_receipts(confirm),
             // A command that is unknown to this version changes nothing.
             None => stale(),
         }

@@ -18,6 +18,7 @@ pub mod group_query;
 pub mod inbox;
 pub mod message;
 pub mod page_map;
+pub mod receipts;
 pub mod roster;
 pub mod routes;
 pub mod shard_map;

@@ -17,6 +17,7 @@ use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_schema::shard::InboxTarget;
 use smallvec::SmallVec;
 
+use crate::receipts::can_have_receipts;
 use crate::roster::{RouteChange, SessionOwner};
 use crate::shared_group::GroupQueue;
 
@@ -37,6 +38,8 @@ pub struct FilterRoute {
     pub durable: BTreeMap<Arc<str>, (Epoch, SubscriptionOptions)>,
     /// The shared subscriptions, by their full filter including `$share/` and the group name.
     pub shared: BTreeMap<Arc<str>, ShareGroup>,
+    /// Whether the messages that match have receipts.
+    pub has_receipts: bool,
 }
 
 /// The route of one shared subscription. Each message goes to its queue or to one of its members.
@@ -127,6 +130,7 @@ pub struct RouteTable {
     removed_filter_count: u64,
     /// The version at the last [`Self::invalidate_matches`].
     min_match_version: u64,
+    receipt_filters: Vec<String>,
 }
 
 /// Identifies the filters that match a topic, and their state. Equal ids and versions mean equal subscribers.
@@ -143,7 +147,7 @@ pub type FilterIds = SmallVec<[u64; 4]>;
 
 impl RouteTable {
     pub fn new(this_node: NodeId) -> Self {
-        RouteTable { this_node, trie: TopicTrie::new(), version: 0, removed_filter_count: 0, min_match_version: 0 }
+        RouteTable { this_node, ..RouteTable::default() }
     }
 
     /// Raises the version of all matches, because the inboxes of their subscribers may be in other shards now.
@@ -156,6 +160,7 @@ impl RouteTable {
     pub fn clear(&mut self) {
         self.removed_filter_count += self.trie.len() as u64;
         self.trie = TopicTrie::new();
+        self.receipt_filters.clear();
     }
 
     /// Returns which filters match the topic, without reading their subscribers.
@@ -219,6 +224,26 @@ impl RouteTable {
     pub fn set_queue(&mut self, subscription: &Arc<str>, queue: Option<Arc<GroupQueue>>) {
         let Ok(TopicFilter { filter, .. }) = TopicFilter::parse(subscription) else { return };
         self.update_route(filter, |route| route.update_group(subscription, |group| group.queue = queue));
+    }
+
+    /// Replaces the filters whose messages have receipts. As routes, they add no lookup to a publish.
+    pub fn set_receipt_filters(&mut self, filters: Vec<String>) {
+        for filter in std::mem::take(&mut self.receipt_filters) {
+            self.update_route(&filter, |route| route.has_receipts = false);
+        }
+        for filter in &filters {
+            self.update_route(filter, |route| route.has_receipts = true);
+        }
+        self.receipt_filters = filters;
+    }
+
+    /// Returns whether this message has receipts.
+    pub fn has_receipts(&self, message: &Message) -> bool {
+        let mut is_matched = false;
+        if !self.receipt_filters.is_empty() && can_have_receipts(message) {
+            self.for_each_match(&message.topic, |route| is_matched |= route.has_receipts);
+        }
+        is_matched
     }
 
     /// Changes the route of a filter, and removes it if it is empty afterwards.
@@ -300,7 +325,11 @@ impl ShareGroup {
 
 impl FilterRoute {
     fn is_empty(&self) -> bool {
-        self.local.is_empty() && self.remote.is_empty() && self.durable.is_empty() && self.shared.is_empty()
+        self.local.is_empty()
+            && self.remote.is_empty()
+            && self.durable.is_empty()
+            && self.shared.is_empty()
+            && !self.has_receipts
     }
 
     /// Changes a shared subscription, and removes it if it has neither a member nor a queue afterwards.

@@ -200,5 +200,5 @@ pub(crate) fn split_subscription(subscription: &str) -> (&str, &str) {
 /// Returns whether a group with this filter can have a queue. Events and `$SYS` messages bypass the router, so they
 /// would never reach it.
 pub fn can_have_queue(filter: &str) -> bool {
-    !topic::is_reserved(filter)
+    !topic::is_event_or_system(filter)
 }

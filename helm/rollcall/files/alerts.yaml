@@ -189,7 +189,7 @@ groups:
       - alert: RollcallMessagesDropped
         expr: |
           sum by (namespace, job, instance, reason)
-            (rate(rollcall_messages_dropped_total{reason!~"expired|offline|too_large"}[5m])) > 1
+            (rate(rollcall_messages_dropped_total{reason!~"expired|offline|too_large|session_ended|cancelled|refused"}[5m])) > 1
         for: 10m
         labels: { severity: warning }
         annotations:

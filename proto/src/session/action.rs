@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use crate::message::{Message, OutgoingPublish};
 use crate::packet::{Packet, PacketId, SubscribeOptions, Version, Will};
 use crate::properties::UserProperties;
-use crate::reason::DisconnectReason;
+use crate::reason::{DisconnectReason, ReasonCode};
 
 /// Work that the caller of a [`Session`](super::Session) must execute, in the order in which it is polled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,8 @@ pub enum SessionAction {
     Settled(PacketId),
     /// Like `Settled`, for a message from a group's queue whose PUBACK has an error code.
     Rejected(PacketId),
+    /// Like `Settled`, for a message from the inbox or an event whose PUBACK or PUBREC has this error code.
+    Refused(PacketId, ReasonCode),
     /// Subscribe, and then call `Session::acknowledge_subscribe`.
     Subscribe(Box<SubscribeRequest>),
     /// Unsubscribe, and then call `Session::acknowledge_unsubscribe`.

@@ -62,7 +62,10 @@ fn pubrel_is_sent_only_after_pubrec_is_committed() {
 fn pubrec_with_error_settles_the_message() {
     let mut harness = resumed_session(test_config(), &[]);
     deliver(&mut harness, QoS::ExactlyOnce, 5);
-    assert_eq!(harness.handle(Packet::PubRec(ack(5, ReasonCode::QuotaExceeded))), [SessionAction::Settled(id(5))]);
+    assert_eq!(
+        harness.handle(Packet::PubRec(ack(5, ReasonCode::QuotaExceeded))),
+        [SessionAction::Refused(id(5), ReasonCode::QuotaExceeded)]
+    );
 }
 
 #[test]

@@ -229,6 +229,7 @@ impl SessionModel {
                 | SessionAction::CommitPubRel(_)
                 | SessionAction::CommitPubRec(_)
                 | SessionAction::Rejected(_)
+                | SessionAction::Refused(..)
                 | SessionAction::Settled(_) => panic!("unexpected action: {action:?}"),
             }
         }

@@ -27,7 +27,7 @@ const COLLECTION_NOUNS: [(&str, &str); 15] = [
 
 /// The method, route and description of requests that do not follow the generic save/remove pattern. `{}` stands for a
 /// name in the path.
-const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 35] = [
+const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 37] = [
     ("GET", "backup", "take a backup"),
     ("POST", "signin", "sign in with a token"),
     ("DELETE", "signin", "sign out"),
@@ -44,6 +44,8 @@ const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 35] = [
     ("POST", "rrpc", "send a request to a device"),
     ("DELETE", "retained", "clear retained messages"),
     ("DELETE", "sessions/{}", "disconnect {}"),
+    ("DELETE", "sessions/{}/messages/{}", "cancel a message for {}: {}"),
+    ("PUT", "receipts", "change the topics that have receipts"),
     ("DELETE", "presence/{}", "retire {} and erase its history"),
     ("POST", "sessions", "disconnect, block or forget several clients"),
     ("POST", "ca-certificates", "add an authority"),
@@ -84,7 +86,7 @@ pub fn describe_request(method: &str, uri: &Uri) -> String {
     // Parse the query as the handler does, so that percent-encoding cannot hide a purge.
     let is_purge =
         method == "DELETE" && Query::<DisconnectClientQuery>::try_from_uri(uri).is_ok_and(|query| query.purge);
-    if let Some(name) = path.strip_prefix("/api/v1/sessions/").filter(|_| is_purge) {
+    if let Some(name) = path.strip_prefix("/api/v1/sessions/").filter(|name| is_purge && !name.contains('/')) {
         return format!("end the session of {}", percent::decode_lossy(name));
     }
     let relative_path = path.trim_start_matches("/api/v1/");

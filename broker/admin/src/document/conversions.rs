@@ -12,6 +12,7 @@ use rollcall_cluster::Cluster;
 use rollcall_schema::roster::ConnectionLimits;
 use rollcall_sinks::SinkEntry;
 use rollcall_sinks::definition::{REDACTED_PLACEHOLDER, Sink};
+use rollcall_state::receipts::RECEIPT_TOPICS_ENTRY;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::presence::{ALL_CLIENTS_GROUP, PresenceGroupEntry};
 use rollcall_state::shared_group::SharedGroupEntry;
@@ -24,6 +25,7 @@ use utoipa::ToSchema;
 use crate::extract::deserialize_naming_field;
 use crate::presence::groups::PresenceGroupDefinition;
 use crate::problem::Problem;
+use crate::receipts::validate_filters;
 use crate::registry::ca_certificates::{redact_authority, validate_ca};
 use crate::registry::clients::build_client_entry;
 use crate::registry::encode_entry;
@@ -200,6 +202,15 @@ pub(super) fn build_sink(context: EntryContext<'_>, definition: Value) -> BuildR
     planned
         .map_err(Problem::invalid)?
         .map_or(Ok(None), |sink| encode_entry(&SinkEntry { sink, revision: 0, paused: false }))
+}
+
+pub(super) fn build_receipt_topics(context: EntryContext<'_>, definition: Value) -> BuildResult {
+    if context.name != RECEIPT_TOPICS_ENTRY {
+        return Err(Problem::invalid(format!("the only setting of receipts is {RECEIPT_TOPICS_ENTRY}")));
+    }
+    let filters = parse::<Option<Vec<String>>>(definition)?.unwrap_or_default();
+    validate_filters(&filters)?;
+    encode_entry(&filters)
 }
 
 pub(super) fn build_limit(context: EntryContext<'_>, definition: Value) -> BuildResult {

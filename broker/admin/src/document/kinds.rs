@@ -11,6 +11,7 @@ use rollcall_access::{
 };
 use rollcall_sinks::SINKS_SECTION;
 use rollcall_sinks::definition::Sink;
+use rollcall_state::receipts::RECEIPTS_SECTION;
 use rollcall_state::roster::presence::PRESENCE_GROUPS_SECTION;
 use rollcall_state::shared_group::SHARED_GROUPS_SECTION;
 use serde::Serialize;
@@ -23,6 +24,7 @@ use super::conversions::{self, AuthorityDefinition, BuildResult, EntryContext, L
 use crate::cluster::ConnectionLimitsBody;
 use crate::presence::groups::{MAX_GROUPS, PresenceGroupDefinition};
 use crate::problem::Problem;
+use crate::receipts::ReceiptSettings;
 use crate::registry::users::SetUserRequest;
 use crate::shared_groups::declaration::{MAX_DECLARED_GROUPS, SharedGroupDeclaration};
 use crate::state::AdminState;
@@ -82,6 +84,11 @@ impl EntryKind {
         }
     }
 
+    /// Returns whether the entries are the fields of one group of settings, instead of objects that users name.
+    pub fn is_settings(&self) -> bool {
+        [LIMITS_SECTION, RECEIPTS_SECTION].contains(&self.section)
+    }
+
     /// Returns the top-level keys under which a document may have entries of this kind.
     pub fn keys(&self) -> impl Iterator<Item = &'static str> + use<> {
         [self.key].into_iter().chain((self.section == SINKS_SECTION).then_some(BRIDGES_KEY))
@@ -102,7 +109,7 @@ fn schema_of<T: ToSchema>(components: &mut BTreeMap<String, Value>) -> Value {
 
 /// A definition may refer to the kinds before its own. Rules come first, so that a node invalidates its compiled rules
 /// before it works through thousands of changed users.
-pub(super) static ENTRY_KINDS: [EntryKind; 12] = [
+pub(super) static ENTRY_KINDS: [EntryKind; 13] = [
     EntryKind::plain::<Policy>("policies", POLICIES_SECTION, |_, value| build_checked(value, Policy::check_effective)),
     EntryKind::plain::<BlockRule>("block_rules", BLOCK_RULES_SECTION, |_, value| {
         build_checked(value, BlockRule::check)
@@ -165,6 +172,12 @@ pub(super) static ENTRY_KINDS: [EntryKind; 12] = [
         kept_fields: &["secret", "cert_key", "headers"],
         ..EntryKind::new::<Sink>("sinks", SINKS_SECTION, conversions::read_sink, conversions::build_sink)
     },
+    EntryKind::new::<ReceiptSettings>(
+        "receipts",
+        RECEIPTS_SECTION,
+        conversions::read_plain::<Vec<String>>,
+        conversions::build_receipt_topics,
+    ),
     EntryKind::new::<ConnectionLimitsBody>(
         "limits",
         LIMITS_SECTION,

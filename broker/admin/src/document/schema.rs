@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::conversions::LIMITS_SECTION;
 use super::kinds::{BRIDGES_KEY, ENTRY_KINDS, EntryKind};
 use super::secrets::HEADERS_FIELD;
 
@@ -31,7 +30,7 @@ pub(super) fn document_schema() -> Value {
                 entry["required"] = json!([]);
             }
             let by_name = json!({ "type": ["object", "null"], "additionalProperties": entry });
-            properties[key] = if kind.section == LIMITS_SECTION { entry.clone() } else { by_name };
+            properties[key] = if kind.is_settings() { entry.clone() } else { by_name };
         }
     }
     json!({

@@ -125,6 +125,9 @@ struct InboxSummary {
 #[derive(Debug, Deserialize)]
 pub(crate) struct NodeDropsQuery {
     clientid: String,
+    /// Absent if the node that asks has version 0.2.0 or older, and would discard a response with a newer cause.
+    #[serde(default)]
+    all_causes: bool,
 }
 
 impl NodeDrops {
@@ -152,7 +155,7 @@ impl NodeDrops {
 
 impl ClientDrops {
     pub(crate) async fn collect(state: &AdminState, client_id: &str) -> Result<Self, Problem> {
-        let path = format!("{NODE_DROPS_PATH}?clientid={}", percent::encode(client_id));
+        let path = format!("{NODE_DROPS_PATH}?all_causes=true&clientid={}", percent::encode(client_id));
         let query = NodeQuery { path_and_query: &path, timeout: NODE_DROPS_TIMEOUT };
         let nodes = query.send_to_all(state.cluster()?, async { NodeDrops::local(state, client_id) }).await?;
         let mut records = Vec::new();
@@ -227,5 +230,8 @@ pub(crate) async fn get_node_drops(
     State(state): State<AdminState>,
     ApiQuery(query): ApiQuery<NodeDropsQuery>,
 ) -> Result<Json<NodeDrops>, Problem> {
-    NodeDrops::local(&state, &query.clientid).map(Json)
+    let mut drops = NodeDrops::local(&state, &query.clientid)?;
+    let is_newer = |cause| matches!(cause, DropCause::SessionEnded | DropCause::Cancelled | DropCause::Refused);
+    drops.records.retain(|record| query.all_causes || !is_newer(record.cause));
+    Ok(Json(drops))
 }

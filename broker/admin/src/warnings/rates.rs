@@ -15,7 +15,7 @@ const MAX_EVENTS_PER_MINUTE: u64 = 60;
 /// Drops and refusals are no longer reported when this many samples had none.
 const QUIET_SAMPLES: usize = 2;
 /// Drops that publishers or subscribers have asked for.
-const INTENDED_DROP_REASONS: [&str; 3] = ["expired", "offline", "too_large"];
+const INTENDED_DROP_REASONS: [&str; 6] = ["expired", "offline", "too_large", "session_ended", "cancelled", "refused"];
 /// Scanners and bad networks cause a few failed handshakes on any listener.
 const MIN_FAILED_HANDSHAKES: u64 = 3;
 const MIN_KEEP_ALIVE_TIMEOUTS: u64 = 10;

@@ -46,6 +46,9 @@ pub enum DropCause {
     Expired,
     TooLargeToReceive,
     ReceiveForbidden,
+    SessionEnded,
+    Cancelled,
+    Refused,
     // Charged to the publisher.
     TooLargeToPublish,
     PublishForbidden,
@@ -67,6 +70,9 @@ impl DropCause {
             DropCause::InboxFull(_) => "inbox_full",
             DropCause::Offline => "offline",
             DropCause::Expired => "expired",
+            DropCause::SessionEnded => "session_ended",
+            DropCause::Cancelled => "cancelled",
+            DropCause::Refused => "refused",
             DropCause::TooLargeToReceive | DropCause::TooLargeToPublish => "too_large",
             DropCause::ReceiveForbidden | DropCause::PublishForbidden | DropCause::AuthorizerUnavailable => "forbidden",
             DropCause::DiskLow => "disk_low",
@@ -88,6 +94,11 @@ impl DropCause {
             DropCause::InboxFull(_) => "The client was offline or too slow, so the queue of its session was full.",
             DropCause::Offline => "The client disconnected while messages were on their way to it.",
             DropCause::Expired => "Messages reached their expiry interval before the client could take them.",
+            DropCause::SessionEnded => {
+                "Messages were still queued at a clean start, or when the session expired or was purged."
+            }
+            DropCause::Cancelled => "An operator cancelled queued messages.",
+            DropCause::Refused => "The client answered queued messages with an error code.",
             DropCause::TooLargeToReceive => "Messages exceeded the Maximum Packet Size that the client has set.",
             DropCause::ReceiveForbidden => "The client's permissions did not allow it to receive queued messages.",
             DropCause::TooLargeToPublish => "The client published messages above the listener's maximum packet size.",
@@ -115,6 +126,9 @@ impl DropCause {
             DropCause::LinkFull => Some("cluster.link_window"),
             DropCause::Offline
             | DropCause::Expired
+            | DropCause::SessionEnded
+            | DropCause::Cancelled
+            | DropCause::Refused
             | DropCause::TooLargeToReceive
             | DropCause::ReceiveForbidden
             | DropCause::PublishForbidden
@@ -137,6 +151,9 @@ impl DropCause {
             | DropCause::RetainedFull => true,
             DropCause::Offline
             | DropCause::Expired
+            | DropCause::SessionEnded
+            | DropCause::Cancelled
+            | DropCause::Refused
             | DropCause::ReceiveForbidden
             | DropCause::PublishForbidden
             | DropCause::DiskLow
@@ -146,14 +163,15 @@ impl DropCause {
         }
     }
 
-    /// Returns the counter of `rollcall_messages_dropped_total` for this cause. It is `None` for a full inbox, which
+    /// Returns the counter of `rollcall_messages_dropped_total` for this cause. It is `None` for those that
     /// the shards count.
     pub(crate) fn counter(self, counters: &DropCounters) -> Option<&Counter> {
         match self {
             DropCause::ClientSlow => Some(&counters.client_slow),
             DropCause::MailboxFull(_) => Some(&counters.mailbox_full),
             DropCause::QueueFull(_) => Some(&counters.queue_full),
-            DropCause::InboxFull(_) => None,
+            DropCause::InboxFull(_) | DropCause::SessionEnded | DropCause::Cancelled => None,
+            DropCause::Refused => Some(&counters.refused),
             DropCause::Offline => Some(&counters.offline),
             DropCause::Expired => Some(&counters.expired),
             DropCause::TooLargeToReceive | DropCause::TooLargeToPublish => Some(&counters.too_large),

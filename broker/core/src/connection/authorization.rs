@@ -17,7 +17,7 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::{QoS, Will};
 use rollcall_proto::session::{ConnectRequest, Session};
 use rollcall_proto::time::BootTime;
-use rollcall_proto::topic::DEAD_LETTER_PREFIX;
+use rollcall_proto::topic::is_derived;
 use rollcall_util::clock::{boottime, wall_ms};
 
 use super::lazy_queue::LazyQueue;
@@ -174,7 +174,7 @@ impl ClientAuthorization {
             || restrictions.authorizer.is_some()
             || !restrictions.pending_deliveries.is_empty()
             || self.device().is_some()
-            || topic.starts_with(DEAD_LETTER_PREFIX)
+            || is_derived(topic)
     }
 
     pub(super) fn has_pending_deliveries(&self) -> bool {

@@ -10,11 +10,11 @@ use rollcall_access::AccessRequest;
 use rollcall_cluster::{ClusterError, RetainedMessagePage, Settlement};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
-use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::session::DeliveryOutcome;
+use rollcall_proto::reason::{DisconnectReason, ReasonCode};
+use rollcall_proto::session::{DeliveryOutcome, DropReason};
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::GroupId;
-use rollcall_schema::shard::Acknowledge;
+use rollcall_schema::shard::{Acknowledge, DeliveryEndKind};
 use rollcall_util::clock::boottime;
 
 use super::client::ClientState;
@@ -27,6 +27,7 @@ use super::lazy_queue::LazyQueue;
 use super::requests::{CommittedSubscribe, ConnectionResponse};
 use super::restrictions::PermissionCheck;
 use super::retained::{RetainedScan, RetainedScanQueue, wait_to_enqueue};
+use crate::accounting::drop_cause::DropCause;
 
 /// The sources of the stored messages that a client has subscribed to, with its position in each.
 #[derive(Default)]
@@ -128,7 +129,7 @@ impl DeliveryState {
             let subscription_ids = message.subscription_ids;
             let delivery = Delivery { message: body, qos, retain, dup, subscription_ids, share: None };
             if self.is_stale_retained_copy(client, &delivery) {
-                self.on_settled(id);
+                self.on_dropped(id, DeliveryEndKind::Outdated);
             } else {
                 self.deliver_with_packet_id(client, id, delivery, now);
             }
@@ -206,10 +207,33 @@ impl DeliveryState {
         match client.session.deliver_with_id(delivery, id, now) {
             DeliveryOutcome::Sent | DeliveryOutcome::Queued => {}
             DeliveryOutcome::Dropped(reason) => {
+                let kind = match reason {
+                    DropReason::Expired => DeliveryEndKind::Expired,
+                    DropReason::TooLarge => DeliveryEndKind::TooLarge,
+                    // The session keeps the message for its next connection.
+                    DropReason::Offline | DropReason::Congested | DropReason::QueueFull => return,
+                };
                 client.count_session_drop(reason);
-                self.on_settled(id);
+                self.on_dropped(id, kind);
             }
         }
+    }
+
+    /// Finishes a stored message or an event that will not be sent.
+    pub(super) fn on_dropped(&mut self, id: PacketId, kind: DeliveryEndKind) {
+        if let Some(inbox) = &mut self.inbox {
+            inbox.progress.on_failed(id, kind, 0);
+        }
+        self.on_settled(id);
+    }
+
+    /// Finishes one that the client has answered with an error code.
+    pub(super) fn on_refused(&mut self, client: &mut ClientState, id: PacketId, reason: ReasonCode) {
+        if let Some(inbox) = &mut self.inbox {
+            inbox.progress.on_failed(id, DeliveryEndKind::Refused, reason as u8);
+        }
+        client.count_drop(DropCause::Refused);
+        self.on_settled(id);
     }
 
     /// Marks a stored message or an event as finished: the client acknowledged it, or it was dropped.

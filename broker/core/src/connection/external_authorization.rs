@@ -14,6 +14,7 @@ use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
 use rollcall_proto::session::SubscribeRequest;
 use rollcall_proto::time::BootTime;
+use rollcall_schema::shard::DeliveryEndKind;
 use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
 use rollcall_util::clock::boottime;
 
@@ -27,6 +28,9 @@ use super::requests::{ConnectionResponse, PendingSubscribe};
 use super::restrictions::PermissionCheck;
 use super::subscribe::subscribe_allowed;
 use crate::accounting::drop_cause::DropCause;
+
+/// Two for the topic of a message, and two for each of its original topics.
+const MAX_DELIVERY_REQUESTS: usize = 6;
 
 impl PublishState {
     /// Authorizes a publish. If the decision is not cached, later input is deferred until the authorizer responds.
@@ -158,7 +162,7 @@ impl DeliveryState {
             (false, Some(id)) if is_group_packet_id(id) => self.settle_group_message(id, Settlement::Forbidden),
             (false, Some(id)) => {
                 client.count_drop(DropCause::ReceiveForbidden);
-                self.on_settled(id);
+                self.on_dropped(id, DeliveryEndKind::Forbidden);
             }
             (false, None) => {}
         }
@@ -169,16 +173,16 @@ impl DeliveryState {
 fn check_delivery(client: &mut ClientState, id: Option<PacketId>, delivery: &Delivery) -> Option<bool> {
     let request = AccessRequest::to_receive(&delivery.message);
     let is_foreign = |request| client.authorization.belongs_to_another_device(request);
-    let original = request.for_original_topic();
-    if delivery.message.recipient.is_none() && is_foreign(original.map_or(request, |[_, receive]| receive)) {
+    let original = request.for_original_topics().last();
+    if delivery.message.recipient.is_none() && is_foreign(original.unwrap_or(request)) {
         return Some(false);
     }
     let is_from_inbox = id.is_some_and(|id| u64::from(id.get()) <= MAX_INBOX_PACKET_ID);
-    let [stored, others @ ..] = delivery_requests(delivery);
-    let stored = stored.filter(|_| is_from_inbox).map(|_| decide_stored_delivery(client, delivery));
-    let [receive, subscribe_original, receive_original] =
-        others.map(|request| request.map(|request| client.authorization.decide(request)));
-    let checks = [stored, receive, subscribe_original, receive_original];
+    let requests = delivery_requests(delivery);
+    let checks: [_; MAX_DELIVERY_REQUESTS] = std::array::from_fn(|index| match index {
+        0 => is_from_inbox.then(|| decide_stored_delivery(client, delivery)),
+        _ => requests[index].map(|request| client.authorization.decide(request)),
+    });
     if checks.iter().flatten().any(|check| matches!(check, PermissionCheck::Known(false))) {
         return Some(false);
     }
@@ -201,9 +205,10 @@ fn check_delivery(client: &mut ClientState, id: Option<PacketId>, delivery: &Del
 }
 
 /// Returns the requests that a delivery may need: subscribing to its topic and receiving from it, and for a dead letter
-/// the same for its original topic.
-fn delivery_requests(delivery: &Delivery) -> [Option<AccessRequest<'_>>; 4] {
+/// or receipt the same for its original topic.
+fn delivery_requests(delivery: &Delivery) -> [Option<AccessRequest<'_>>; MAX_DELIVERY_REQUESTS] {
     let receive = AccessRequest::to_receive(&delivery.message);
-    let [subscribe_original, receive_original] = receive.for_original_topic().map_or([None; 2], |both| both.map(Some));
-    [Some(AccessRequest::subscribe_from_delivery(delivery)), Some(receive), subscribe_original, receive_original]
+    let mut requests =
+        [AccessRequest::subscribe_from_delivery(delivery), receive].into_iter().chain(receive.for_original_topics());
+    std::array::from_fn(|_| requests.next())
 }

@@ -1,16 +1,20 @@
 //! A connection's cursor in the inbox of its persistent session, which reads the messages to send.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::io;
 
+use futures_util::FutureExt as _;
 use rollcall_cluster::{InboxMessage, InboxReader, MemoryBudget};
 use rollcall_proto::packet::PacketId;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
-use rollcall_schema::shard::{Acknowledge, InboxLimits};
+use rollcall_schema::shard::{Acknowledge, CancelMessage, InboxLimits};
 use rollcall_state::shard_map::ShardRange;
 use tokio::task::coop::consume_budget;
 
+use super::client::ClientState;
 use super::inbox_progress::InboxProgress;
+use crate::router::mailbox::{InboxQuery, InboxQueryReply};
 
 /// The maximum number of messages read in one turn.
 const MAX_MESSAGES_PER_TURN: usize = 64;
@@ -23,6 +27,8 @@ pub(super) struct InboxCursor {
     awaiting_packet_id: Vec<InboxMessage>,
     /// Whether the last read filled its batch, so that more messages may be available.
     has_more: bool,
+    /// The positions of cancelled messages, which may have been read ahead.
+    withheld: BTreeSet<u64>,
     /// The range and log index at which the last page of retained messages for this inbox was read.
     pub retained_read_point: Option<(ShardRange, LogIndex)>,
 }
@@ -30,7 +36,14 @@ pub(super) struct InboxCursor {
 impl InboxCursor {
     pub(super) fn new(reader: InboxReader, limits: &InboxLimits) -> Self {
         let progress = InboxProgress::new(reader.state().sent_up_to, limits);
-        InboxCursor { reader, progress, awaiting_packet_id: Vec::new(), has_more: true, retained_read_point: None }
+        InboxCursor {
+            reader,
+            progress,
+            awaiting_packet_id: Vec::new(),
+            has_more: true,
+            withheld: BTreeSet::new(),
+            retained_read_point: None,
+        }
     }
 
     pub(super) fn shard(&self) -> GroupId {
@@ -70,11 +83,39 @@ impl InboxCursor {
             read = self.reader.read_for_client(capacity.min(MAX_MESSAGES_PER_TURN), memory)?;
             self.has_more = read.len() == capacity.min(MAX_MESSAGES_PER_TURN);
         }
+        if !self.withheld.is_empty()
+            && let Some(last) = read.last().map(|last| last.position)
+        {
+            read.retain(|message| !self.withheld.contains(&message.position));
+            self.withheld = self.withheld.split_off(&(last + 1));
+        }
         let end = read.first().map_or(0, |next| self.progress.first_position_without_id(next.position));
         self.awaiting_packet_id = read.split_off(read.partition_point(|message| message.position < end).min(capacity));
         let send =
             |message: InboxMessage| (self.progress.on_send(message.position, message.message.as_deref()), message);
         Ok(read.into_iter().map(send).collect())
+    }
+
+    /// Replies to an operator's query, and cancels its message unless that has been sent.
+    #[cold]
+    pub(super) fn answer(&mut self, query: InboxQuery, client: &ClientState) {
+        if query.epoch != client.epoch {
+            return;
+        }
+        let sent_up_to = self.progress.sent_up_to();
+        let cancellation = query.position_to_cancel.filter(|position| *position > sent_up_to).map(|position| {
+            self.withheld.insert(position);
+            let cancel = CancelMessage {
+                client_id: client.session.client_id().to_string(),
+                incarnation: self.incarnation().0,
+                epoch: client.epoch.0,
+                position,
+                is_withheld: true,
+            };
+            client.listener.cluster.inboxes().cancel(cancel).boxed()
+        });
+        // The operator may have given up.
+        let _ = query.reply.send(InboxQueryReply { sent_up_to, cancellation });
     }
 
     /// Adds the inbox and its connection to a command of [`Self::progress`].

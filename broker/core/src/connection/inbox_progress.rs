@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
-use rollcall_schema::shard::{Acknowledge, InboxLimits};
+use rollcall_schema::shard::{Acknowledge, DeliveryEnd, DeliveryEndKind, FailedDelivery, InboxLimits};
 use rollcall_state::inbox::{MAX_INBOX_PACKET_ID, packet_id};
 
 /// The maximum number of messages that are committed lazily in a row, together with those in flight.
@@ -30,6 +30,8 @@ pub(super) struct InboxProgress {
     in_flight: BTreeMap<PacketId, u64>,
     /// The positions of the messages that were acknowledged or dropped since the last commit.
     completed: Vec<u64>,
+    /// Those of them that the client has not accepted.
+    failed: Vec<FailedDelivery>,
     /// The positions of the QoS 2 messages whose PUBREC has arrived since the last commit.
     pubrec_received: Vec<u64>,
     /// The highest position that has been sent to the client.
@@ -101,6 +103,19 @@ impl InboxProgress {
         }
     }
 
+    pub(super) fn sent_up_to(&self) -> u64 {
+        self.sent_up_to
+    }
+
+    /// Notes why the client has not accepted a message. [`Self::on_settled`] must follow.
+    pub(super) fn on_failed(&mut self, id: PacketId, kind: DeliveryEndKind, reason_code: u8) {
+        if let Some(&position) = self.in_flight.get(&id) {
+            let may_have_been_sent = kind == DeliveryEndKind::Refused || self.is_redelivery(position);
+            let end = DeliveryEnd { kind: kind.into(), may_have_been_sent, reason_code: reason_code.into() };
+            self.failed.push(FailedDelivery { position, end: Some(end) });
+        }
+    }
+
     /// Notes that a message was acknowledged or dropped. Returns `false` if the packet id is not from this inbox.
     pub(super) fn on_settled(&mut self, id: PacketId) -> bool {
         let Some(position) = self.in_flight.remove(&id) else { return false };
@@ -153,6 +168,7 @@ impl InboxProgress {
         self.is_commit_urgent &= !self.in_flight.is_empty();
         Acknowledge {
             completed: std::mem::take(&mut self.completed),
+            failed: std::mem::take(&mut self.failed),
             pubrec_received: std::mem::take(&mut self.pubrec_received),
             sent_up_to: self.sent_up_to,
             events_acked_up_to: self.events_acked_up_to,

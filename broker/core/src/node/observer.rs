@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rollcall_access::{AccessChanges, AccessDirectory};
 use rollcall_cluster::forward::{LinkMessage, Qos0Connections};
-use rollcall_cluster::{Cluster, ClusterObserver};
+use rollcall_cluster::{Cluster, ClusterObserver, DeliveryReceipt};
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_schema::ids::{GroupId, NodeEpoch};
@@ -125,6 +125,11 @@ impl ClusterObserver for NodeObserver {
         reason: DeadLetterReason,
     ) -> BoxFuture<'static, bool> {
         self.router.publish_dead_letter(queue, message, reason)
+    }
+
+    fn publish_receipts(&self, receipts: Vec<DeliveryReceipt>) -> BoxFuture<'static, bool> {
+        let router = self.router.clone();
+        Box::pin(async move { router.publish_receipts(receipts).await.is_ok() })
     }
 
     fn on_will(&self, message: Arc<Message>, qos0_connections: Option<Qos0Connections>) {

@@ -37,10 +37,11 @@ impl Router {
         client_id: &str,
         message: &Arc<Message>,
     ) -> Result<Option<RoutedPublish>, Backpressure> {
-        let Some((message, destinations)) = self.resolve_recipient(client_id, message)? else {
+        let Some((message, mut destinations)) = self.resolve_recipient(client_id, message)? else {
             return Ok(None);
         };
         let matched = !destinations.is_empty();
+        self.request_direct_receipt(&message, &mut destinations);
         let confirmations = self.dispatch(&message, destinations, None)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
         Ok(Some(RoutedPublish::new(matched, confirmations)))
@@ -60,11 +61,19 @@ impl Router {
     ) -> Result<RoutedPublish, Backpressure> {
         self.flush(batch);
         let addressed = self.resolve_recipient(client_id, message)?;
-        let (message, destinations) = addressed.unwrap_or_else(|| (message.clone(), PublishDestinations::default()));
+        let (message, mut destinations) =
+            addressed.unwrap_or_else(|| (message.clone(), PublishDestinations::default()));
         let matched = !destinations.is_empty();
+        self.request_direct_receipt(&message, &mut destinations);
         let confirmations = self.dispatch(&message, destinations, receipt)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
         Ok(RoutedPublish::new(matched, confirmations))
+    }
+
+    fn request_direct_receipt(&self, message: &Message, destinations: &mut PublishDestinations) {
+        if self.cluster.replica().routes().has_receipts(message) {
+            self.request_receipts(&mut destinations.inboxes);
+        }
     }
 
     /// Returns a copy of the message with its [`Recipient`] set, and its destination, or `None` if the session does not

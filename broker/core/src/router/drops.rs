@@ -21,7 +21,7 @@ impl Router {
         self.accounting.drops.charge(client_id, cause, 1);
     }
 
-    /// Charges the messages that have expired in inboxes, or did not fit. Every replica of the shard drops them, so only
+    /// Charges the messages that have left inboxes undelivered. Every replica of the shard drops them, so only
     /// the leader does this.
     pub(crate) fn charge_inbox_drops(&self, shard: GroupId, effects: &ShardEffects) {
         let shards = self.cluster.shards();
@@ -35,12 +35,19 @@ impl Router {
                 drops.rank(client_of_inbox(inbox_id), DropCause::InboxFull(QueueLimit::Messages), *count);
             }
         }
-        for (index, (inbox_id, count)) in effects.expired_inboxes.iter().enumerate() {
-            if index < MAX_RECORDED_INBOXES_PER_BATCH {
-                drops.charge(client_of_inbox(inbox_id), DropCause::Expired, *count);
-            } else {
-                drops.rank(client_of_inbox(inbox_id), DropCause::Expired, *count);
+        for (inboxes, cause) in
+            [(&effects.expired_inboxes, DropCause::Expired), (&effects.ended_inboxes, DropCause::SessionEnded)]
+        {
+            for (index, (inbox_id, count)) in inboxes.iter().enumerate() {
+                if index < MAX_RECORDED_INBOXES_PER_BATCH {
+                    drops.charge(client_of_inbox(inbox_id), cause, *count);
+                } else {
+                    drops.rank(client_of_inbox(inbox_id), cause, *count);
+                }
             }
+        }
+        for client_id in &effects.cancellations {
+            drops.charge(client_id, DropCause::Cancelled, 1);
         }
     }
 }

@@ -45,6 +45,7 @@ pub(super) struct TopicRoutes {
     /// Whether there are such sessions, and no other persistent ones.
     pub has_only_internal_sessions: bool,
     pub shared_groups: Vec<SharedSubscriptionGroup>,
+    pub has_receipts: bool,
 }
 
 impl TopicRoutes {
@@ -61,6 +62,7 @@ impl TopicRoutes {
         let mut shared_groups = Vec::new();
         let mut internal_sessions = BTreeSet::new();
         let mut has_client_sessions = false;
+        let mut has_receipts = false;
         table.for_each_match(topic, |route| {
             for client_id in route.durable.keys() {
                 if client_id.starts_with(INTERNAL_USERNAME) {
@@ -72,6 +74,7 @@ impl TopicRoutes {
             nodes.extend(route.remote.keys().copied());
             live_nodes.extend(route.remote.iter().filter(|(_, remote)| remote.live_only > 0).map(|(node, _)| *node));
             targets_builder.add(route);
+            has_receipts |= route.has_receipts;
             for (client_id, local) in &route.local {
                 if let Some(mailbox) = connections.get(&local.connection) {
                     subscribers.add(client_id, local, mailbox.value());
@@ -94,6 +97,7 @@ impl TopicRoutes {
             qos0_connections,
             has_only_internal_sessions: !internal_sessions.is_empty() && !has_client_sessions,
             internal_sessions: internal_sessions.into_iter().collect(),
+            has_receipts,
             shared_groups,
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rollcall_schema::ids::Epoch;
-use rollcall_schema::shard::{Done, ShardOutcome, Stale, shard_outcome};
+use rollcall_schema::shard::{Done, PendingReceipt, ShardOutcome, Stale, shard_outcome};
 
 /// The outcomes and side effects of applying one batch to a shard. The state machine does no I/O, so the caller acts on
 /// them.
@@ -31,12 +31,23 @@ pub struct ShardEffects {
     pub stored_dead_letters: u64,
     /// The inboxes of ended groups that were deleted with messages, each with the number of those.
     pub deleted_queues: Vec<(Arc<str>, u64)>,
+    /// The client ids of ended sessions, each with the number of messages that it will not get.
+    pub ended_inboxes: Vec<(Arc<str>, u64)>,
+    /// The client id for each message that an operator has cancelled.
+    pub cancellations: Vec<Arc<str>>,
+    pub has_new_receipts: bool,
+    /// The number of receipts that did not fit into their queue.
+    pub dropped_receipts: u64,
+    /// The receipts of the batch while it is applied, and their memory.
+    pub(super) new_receipts: Vec<PendingReceipt>,
+    pub(super) new_receipt_bytes: u64,
 }
 
 impl ShardEffects {
     /// Returns whether any message has left an inbox undelivered.
     pub fn has_undelivered(&self) -> bool {
-        self.dropped_messages + self.expired_messages + self.stored_dead_letters > 0 || !self.deleted_queues.is_empty()
+        self.dropped_messages + self.expired_messages + self.stored_dead_letters + self.dropped_receipts > 0
+            || self.deleted_queues.len() + self.ended_inboxes.len() + self.cancellations.len() > 0
     }
 
     /// Records that the client's inbox has a new message.

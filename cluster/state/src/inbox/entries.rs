@@ -24,9 +24,10 @@ const AVERAGE_BLOCK_LEN: u64 = 128;
 const FLAG_EXACTLY_ONCE: u8 = 1;
 const FLAG_RETAIN: u8 = 1 << 1;
 const FLAG_PUBREC_RECEIVED: u8 = 1 << 2;
+const FLAG_WANTS_RECEIPT: u8 = 1 << 3;
 /// The number of flag bits. The bits above them hold 0 for no subscription ids, or 1 plus an index into
 /// [`EntryBlock::subscription_ids`].
-const FLAG_BITS: u32 = 3;
+const FLAG_BITS: u32 = 4;
 /// The maximum number of distinct sets of subscription ids in one block, which is what the remaining bits can index.
 const MAX_SUBSCRIPTION_ID_SETS: usize = (u8::MAX >> FLAG_BITS) as usize;
 
@@ -122,6 +123,7 @@ impl EntryBlock {
             subscription_ids: ids.map(|index| self.subscription_ids[index].clone()).unwrap_or_default(),
             qos: if entry.flags & FLAG_EXACTLY_ONCE != 0 { QoS::ExactlyOnce } else { QoS::AtLeastOnce },
             retain: entry.flags & FLAG_RETAIN != 0,
+            wants_receipt: entry.flags & FLAG_WANTS_RECEIPT != 0 && !pubrec_received,
             pubrec_received,
         }
     }
@@ -143,6 +145,7 @@ impl EntryBlock {
         let flags = (u8::from(queued.qos == QoS::ExactlyOnce) * FLAG_EXACTLY_ONCE)
             | (u8::from(queued.retain) * FLAG_RETAIN)
             | (u8::from(queued.pubrec_received) * FLAG_PUBREC_RECEIVED)
+            | (u8::from(queued.wants_receipt) * FLAG_WANTS_RECEIPT)
             | ((ids as u8) << FLAG_BITS);
         Some(PackedEntry { position: position.try_into().ok()?, flags, body: body.try_into().ok()? })
     }
@@ -364,6 +367,7 @@ mod tests {
             qos: QoS::AtLeastOnce,
             retain: false,
             pubrec_received: false,
+            wants_receipt: false,
         }
     }
 

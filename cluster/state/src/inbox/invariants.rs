@@ -22,7 +22,10 @@ impl Shard {
             }
         }
         let retained_bodies = self.retained_topics.body_ids.iter().map(|(_, body)| *body);
-        for body in retained_bodies.chain(self.handoffs.iter().map(|(_, handoff)| handoff.body_id)) {
+        let receipt_bodies = self.receipts.iter().map(|receipt| receipt.body_id);
+        for body in
+            retained_bodies.chain(receipt_bodies).chain(self.handoffs.iter().map(|(_, handoff)| handoff.body_id))
+        {
             *holders.entry(body).or_default() += 1;
         }
         let refs: BTreeMap<u64, u32> = self.bodies.iter().map(|(id, body)| (id, body.ref_count)).collect();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rollcall_schema::ids::LogTime;
-use rollcall_schema::shard::{InboxLimits, Overflow};
+use rollcall_schema::shard::{DeliveryEndKind, InboxLimits, Overflow};
 
 use super::bodies::BodyStore;
 use super::effects::ShardEffects;
@@ -59,9 +59,9 @@ impl Inbox {
             Overflow::Reject if origin == MessageOrigin::Refusable => return Admission::Rejected,
             Overflow::Reject => self.has_headroom(),
             Overflow::DropNewest => false,
-            Overflow::DropOldest => self.drop_oldest_until_fits(len, bodies, effects),
+            Overflow::DropOldest => self.drop_oldest_until_fits(client_id, len, bodies, effects),
             Overflow::EndSession => {
-                self.mark_overflowed(bodies, effects);
+                self.mark_overflowed(client_id, bodies, effects);
                 effects.overflowed_sessions.push((client_id.clone(), self.incarnation));
                 false
             }
@@ -96,14 +96,19 @@ impl Inbox {
     }
 
     /// Drops old messages until one of `len` bytes fits. Returns false if it cannot fit.
-    fn drop_oldest_until_fits(&mut self, len: u64, bodies: &mut BodyStore, effects: &mut ShardEffects) -> bool {
+    fn drop_oldest_until_fits(
+        &mut self,
+        client_id: &str,
+        len: u64,
+        bodies: &mut BodyStore,
+        effects: &mut ShardEffects,
+    ) -> bool {
         if self.limits.max_bytes != 0 && len > self.limits.max_bytes {
             return false;
         }
         while !self.has_room_for(len) {
             let Some(position) = self.oldest_to_drop() else { return false };
-            self.remove_entry(position, bodies);
-            self.count_dropped(1, effects);
+            self.drop_entry(client_id, position, bodies, effects);
         }
         true
     }
@@ -120,14 +125,19 @@ impl Inbox {
 
     /// Empties the inbox and makes it refuse all further messages. Those from a group's queue stay until the session's
     /// end returns them.
-    fn mark_overflowed(&mut self, bodies: &mut BodyStore, effects: &mut ShardEffects) {
+    fn mark_overflowed(&mut self, client_id: &str, bodies: &mut BodyStore, effects: &mut ShardEffects) {
         let positions = self.queue.iter().map(|(position, _)| position);
         let dropped: Vec<u64> = positions.filter(|position| self.return_target(*position).is_none()).collect();
         for position in &dropped {
-            self.remove_entry(*position, bodies);
+            self.drop_entry(client_id, *position, bodies, effects);
         }
-        self.count_dropped(dropped.len() as u64, effects);
         self.overflowed = true;
+    }
+
+    fn drop_entry(&mut self, client_id: &str, position: u64, bodies: &mut BodyStore, effects: &mut ShardEffects) {
+        let end = self.end_without_connection(position, DeliveryEndKind::InboxFull);
+        self.end_delivery(client_id, position, end, bodies, effects);
+        self.count_dropped(1, effects);
     }
 
     fn count_dropped(&mut self, messages: u64, effects: &mut ShardEffects) {

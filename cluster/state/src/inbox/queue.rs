@@ -3,7 +3,7 @@
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
 use rollcall_schema::ids::{Epoch, LogIndex, LogTime};
-use rollcall_schema::shard::{DeadLetterNote, InboxLimits, InboxTarget, entry_note};
+use rollcall_schema::shard::{DeadLetterNote, DeliveryEnd, DeliveryEndKind, InboxLimits, InboxTarget, entry_note};
 
 use super::bodies::{BodyStore, StoredBody};
 use super::effects::ShardEffects;
@@ -32,6 +32,8 @@ pub struct InboxEntry {
     pub retain: bool,
     /// The client has sent PUBREC, so only PUBREL remains to be sent.
     pub pubrec_received: bool,
+    /// Whether the end of the delivery yields a receipt. At QoS 2, the PUBREC is that end.
+    pub wants_receipt: bool,
 }
 
 /// The messages that a persistent session has yet to receive, and the state of its own QoS 2 publishes.
@@ -68,6 +70,7 @@ impl InboxEntry {
             subscription_ids: target.subscription_ids.as_slice().into(),
             qos: to_qos(target.qos),
             retain: target.retain,
+            wants_receipt: target.wants_receipt,
             pubrec_received: false,
         }
     }
@@ -112,7 +115,7 @@ impl Inbox {
         self.queue.push(position, queued, body.and_then(StoredBody::expiry), bodies.entry_memory());
     }
 
-    /// Removes the entry at `position` and releases its body. Returns whether it existed.
+    /// Removes the entry at `position` of a group's inbox, and releases its body. Returns whether it existed.
     pub(super) fn remove_entry(&mut self, position: u64, bodies: &mut BodyStore) -> bool {
         let Some(queued) = self.queue.remove(position) else { return false };
         self.remove_note(position);
@@ -121,16 +124,30 @@ impl Inbox {
     }
 
     /// Records the PUBREC for the entry at `position`, and releases its body. Ignored unless the entry has QoS 2.
-    pub(super) fn mark_pubrec_received(&mut self, position: u64, bodies: &mut BodyStore) {
+    pub(super) fn mark_pubrec_received(
+        &mut self,
+        client_id: &str,
+        position: u64,
+        bodies: &mut BodyStore,
+        effects: &mut ShardEffects,
+    ) {
         let queued =
             self.queue.get(position).filter(|queued| queued.qos == QoS::ExactlyOnce && !queued.pubrec_received);
         let Some(queued) = queued else { return };
+        if queued.wants_receipt {
+            effects.add_receipt(
+                client_id,
+                queued.body_id,
+                DeliveryEnd::new(DeliveryEndKind::Acknowledged, true),
+                bodies,
+            );
+        }
         self.queue.mark_pubrec_received(position);
         self.remove_note(position);
         self.release_body(queued.body_id, bodies);
     }
 
-    fn release_body(&mut self, id: u64, bodies: &mut BodyStore) {
+    pub(super) fn release_body(&mut self, id: u64, bodies: &mut BodyStore) {
         let Some(body) = bodies.get(id) else { return };
         self.bytes -= u64::from(body.len);
         bodies.release(id);
@@ -154,7 +171,8 @@ impl Inbox {
         }
         let expired: Vec<u64> = self.expired_positions(now, bodies).collect();
         for position in &expired {
-            self.remove_entry(*position, bodies);
+            let end = self.end_without_connection(*position, DeliveryEndKind::Expired);
+            self.end_delivery(client_id, *position, end, bodies, effects);
         }
         self.queue.update_next_expiry(now, expiry_of(self.sent_up_to, bodies));
         let count = expired.len() as u64;
@@ -249,6 +267,11 @@ impl Inbox {
     /// Returns the sequence number up to which lifecycle events may have been sent to the client.
     pub fn events_sent_up_to(&self) -> u64 {
         self.events_sent_up_to
+    }
+
+    /// Returns whether the connection that opened it last has not recorded its end.
+    pub fn is_in_use(&self) -> bool {
+        self.in_use
     }
 
     /// Returns whether the previous connection ended without recording its progress. If so, every message that was

@@ -72,14 +72,14 @@ impl Shard {
         rest.map(|(position, entry)| self.queued_message(position, entry)).collect()
     }
 
-    /// Returns the first message of an inbox in a range of positions, with its note.
+    /// Returns the first message of an inbox in a range of positions, with its note. Those after PUBREC are skipped.
     pub fn first_message_in(
         &self,
         inbox_id: &str,
         positions: &RangeInclusive<u64>,
     ) -> Option<(QueuedMessage, Option<entry_note::Kind>)> {
         let inbox = self.inboxes.get(inbox_id)?;
-        let (position, entry) = inbox.queue.iter_from(*positions.start()).next()?;
+        let (position, entry) = inbox.queue.iter_from(*positions.start()).find(|(_, entry)| !entry.pubrec_received)?;
         positions.contains(&position).then(|| (self.queued_message(position, entry), inbox.note(position).cloned()))
     }
 

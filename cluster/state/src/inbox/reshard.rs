@@ -7,7 +7,7 @@ use std::io::{self, Write};
 
 use bytes::Bytes;
 use rollcall_schema::ids::{GroupId, LogTime};
-use rollcall_schema::shard::{ConfirmHandoffs, Enqueue, ShardTargets, entry_note};
+use rollcall_schema::shard::{ConfirmHandoffs, Enqueue, PendingReceipt, ShardTargets, entry_note};
 
 use super::bodies::{BodyRef, BodyStore};
 use super::entries::{BlockInterner, PackedQueue};
@@ -73,7 +73,7 @@ impl Resharded {
         })
     }
 
-    /// Copies the inboxes and retained messages of `source`, adding `offset` to the ids of their bodies.
+    /// Copies the inboxes, pending receipts and retained messages of `source`, adding `offset` to the ids of their bodies.
     fn add_contents(&mut self, source: &Shard, offset: u64, roster: &Roster) {
         self.old_bodies.push((source.group_id, source.bodies.clone(), offset));
         let mut pool = BlockInterner::default();
@@ -94,6 +94,11 @@ impl Resharded {
                 }
             }
             shard.inboxes.insert(&entry.key, inbox);
+        }
+        for receipt in source.receipts.iter() {
+            let shard = &mut self.shards[index_of(roster.shard_of(&receipt.client_id))];
+            let body_id = shard.bodies.copy_from(&source.bodies, receipt.body_id, offset);
+            shard.receipts.push(PendingReceipt { body_id, ..receipt.clone() }, &shard.bodies);
         }
         for (topic, body_id) in source.retained_topics.body_ids.iter() {
             let shard = &mut self.shards[index_of(roster.shard_of(topic))];
@@ -139,6 +144,7 @@ fn apply_handoff(
             copy_as_of: 0,
         };
         shard.enqueue(&enqueue, &mut effects);
+        shard.queue_new_receipts(&mut effects);
     }
     shards[index_of(source)].confirm_handoffs(&ConfirmHandoffs { up_to: handoff.number });
     Ok(())

@@ -1,9 +1,9 @@
-//! The commands that make up the life of an inbox: open, enqueue, acknowledge, sweep and close.
+//! The commands that make up the life of an inbox: open, enqueue, acknowledge, cancel, sweep and close.
 
 use rollcall_schema::ids::Epoch;
 use rollcall_schema::shard::{
-    Acknowledge, CloseInbox, Enqueue, InboxOpened, InboxTarget, OpenInbox, QueueFull, SweepExpired, entry_note,
-    shard_outcome,
+    Acknowledge, CancelMessage, CloseInbox, DeliveryEnd, DeliveryEndKind, Enqueue, InboxOpened, InboxTarget, OpenInbox,
+    QueueFull, SweepExpired, entry_note, shard_outcome,
 };
 
 use super::Shard;
@@ -14,6 +14,7 @@ use super::origins::HandoffCommandKind;
 use super::overflow::{Admission, MessageOrigin};
 use super::queue::{Inbox, InboxEntry};
 use crate::page_map::PageEntry;
+use crate::receipts::NO_SESSION;
 use crate::shared_group::subscription_of_inbox;
 
 impl Shard {
@@ -75,10 +76,33 @@ impl Shard {
                 (Some(Admission::Accepted), _) => accepted += 1,
                 (_, Some(return_to)) => self.return_to_group(lazy_body, return_to, effects),
                 (Some(Admission::Rejected), None) => is_rejected = true,
-                (Some(Admission::Dropped) | None, None) => {}
+                (Some(Admission::Dropped), None) => {
+                    self.end_on_arrival(lazy_body, target, DeliveryEndKind::InboxFull, effects)
+                }
+                (None, None) if target.client_id == NO_SESSION => {
+                    self.end_on_arrival(lazy_body, target, DeliveryEndKind::NotQueued, effects)
+                }
+                (None, None) => {
+                    effects.ended_inboxes.push((target.client_id.as_str().into(), 1));
+                    self.end_on_arrival(lazy_body, target, DeliveryEndKind::SessionEnded, effects);
+                }
             }
         }
         if is_rejected { shard_outcome::Kind::QueueFull(QueueFull {}) } else { done(accepted) }
+    }
+
+    /// Adds the receipt for a message that has not entered its target's inbox, if it wants one.
+    fn end_on_arrival(
+        &mut self,
+        lazy_body: &mut LazyBody<'_>,
+        target: &InboxTarget,
+        kind: DeliveryEndKind,
+        effects: &mut ShardEffects,
+    ) {
+        if target.wants_receipt {
+            let body_id = lazy_body.get_or_store(&mut self.bodies);
+            effects.add_receipt(&target.client_id, body_id, DeliveryEnd::new(kind, false), &mut self.bodies);
+        }
     }
 
     /// Offers a message to one inbox. Returns `None` if that does not exist in the target's incarnation.
@@ -126,11 +150,16 @@ impl Shard {
             self.count_expired_in_group(acknowledge, effects);
         }
         let Some(inbox) = self.inboxes.get_mut(&acknowledge.client_id) else { return stale() };
+        let client_id = &acknowledge.client_id;
+        for failed in &acknowledge.failed {
+            inbox.end_delivery(client_id, failed.position, failed.end.unwrap_or_default(), &mut self.bodies, effects);
+        }
+        let acknowledged = DeliveryEnd::new(DeliveryEndKind::Acknowledged, true);
         for position in &acknowledge.completed {
-            inbox.remove_entry(*position, &mut self.bodies);
+            inbox.end_delivery(client_id, *position, acknowledged, &mut self.bodies, effects);
         }
         for position in &acknowledge.pubrec_received {
-            inbox.mark_pubrec_received(*position, &mut self.bodies);
+            inbox.mark_pubrec_received(client_id, *position, &mut self.bodies, effects);
         }
         inbox.mark_sent(acknowledge.sent_up_to);
         inbox.events_acked_up_to = inbox.events_acked_up_to.max(acknowledge.events_acked_up_to);
@@ -139,6 +168,19 @@ impl Shard {
             inbox.in_use = false;
         }
         done(0)
+    }
+
+    /// Removes a message that no connection will send any more. The outcome counts it.
+    pub(super) fn cancel(&mut self, cancel: &CancelMessage, effects: &mut ShardEffects) -> shard_outcome::Kind {
+        if !self.is_opened_by(&cancel.client_id, cancel.incarnation(), cancel.epoch()) {
+            return done(0);
+        }
+        let Some(inbox) = self.inboxes.get_mut(&cancel.client_id) else { return done(0) };
+        let end = DeliveryEnd::new(DeliveryEndKind::Cancelled, inbox.in_use && !cancel.is_withheld);
+        let is_cancelled = cancel.position > inbox.sent_up_to
+            && inbox.end_delivery(&cancel.client_id, cancel.position, end, &mut self.bodies, effects);
+        effects.cancellations.extend(is_cancelled.then(|| cancel.client_id.as_str().into()));
+        done(is_cancelled.into())
     }
 
     /// Returns whether this connection is the one that opened the inbox last.
@@ -182,16 +224,25 @@ impl Shard {
     fn remove_inbox(&mut self, client_id: &str, effects: &mut ShardEffects) {
         let Some(entry) = self.inboxes.remove(client_id) else { return };
         let PageEntry { key, value: inbox } = &*entry;
-        for (position, _) in inbox.notes() {
-            if let Some((queued, return_to)) = inbox.queue.get(position).zip(inbox.return_target(position)) {
+        let mut discarded = 0;
+        for (position, queued) in inbox.queue.iter().filter(|(_, queued)| !queued.pubrec_received) {
+            if queued.wants_receipt {
+                let end = inbox.end_without_connection(position, DeliveryEndKind::SessionEnded);
+                effects.add_receipt(client_id, queued.body_id, end, &mut self.bodies);
+            }
+            if let Some(return_to) = inbox.return_target(position) {
                 let mut body = LazyBody::of_stored(queued.body_id, &mut self.bodies);
                 self.return_to_group(&mut body, return_to, effects);
                 body.release(&mut self.bodies);
+            } else {
+                discarded += 1;
             }
         }
         inbox.release_all(&mut self.bodies);
-        if !inbox.is_empty() && subscription_of_inbox(key).is_some() {
-            effects.deleted_queues.push((key.clone(), inbox.len() as u64));
+        if discarded > 0 {
+            let is_group = subscription_of_inbox(key).is_some();
+            let counts = if is_group { &mut effects.deleted_queues } else { &mut effects.ended_inboxes };
+            counts.push((key.clone(), discarded));
         }
     }
 }

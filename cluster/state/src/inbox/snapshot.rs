@@ -90,6 +90,9 @@ impl Shard {
         for table in self.target_tables.records() {
             write_record(table, &mut buffer, out)?;
         }
+        for receipt in self.receipts.iter() {
+            write_record(receipt, &mut buffer, out)?;
+        }
         Ok(())
     }
 
@@ -108,6 +111,8 @@ impl Shard {
             origin_count: self.origins.len() as u64,
             recent_retained_count: self.retained_order.len() as u64,
             target_table_count: self.target_tables.len() as u64,
+            receipt_count: self.receipts.len() as u64,
+            confirmed_receipt_count: self.receipts.confirmed_count,
             recent_retained_since_ms: self.retained_order.period_start.0,
         }
     }
@@ -176,6 +181,12 @@ impl Shard {
         }
         for _ in 0..header.target_table_count {
             shard.target_tables.restore(read_record(input)?);
+        }
+        shard.receipts.confirmed_count = header.confirmed_receipt_count;
+        for _ in 0..header.receipt_count {
+            let receipt: wire::PendingReceipt = read_record(input)?;
+            add_body_ref(&mut shard.bodies, receipt.body_id)?;
+            shard.receipts.push(receipt, &shard.bodies);
         }
         if shard.bodies.iter().any(|(_, body)| body.ref_count == 0) {
             return Err(SnapshotDecodeError::Inconsistent("unreferenced message body"));
@@ -351,9 +362,9 @@ impl Inbox {
 
 impl InboxEntry {
     fn differs_only_in_body(&self, other: &InboxEntry) -> bool {
-        let InboxEntry { body_id: _, subscription_ids, qos, retain, pubrec_received } = self;
-        (qos, retain, pubrec_received, subscription_ids)
-            == (&other.qos, &other.retain, &other.pubrec_received, &other.subscription_ids)
+        let InboxEntry { body_id: _, subscription_ids, qos, retain, pubrec_received, wants_receipt } = self;
+        (qos, retain, pubrec_received, wants_receipt, subscription_ids)
+            == (&other.qos, &other.retain, &other.pubrec_received, &other.wants_receipt, &other.subscription_ids)
     }
 
     fn to_wire(&self, position: u64, note: Option<&wire::entry_note::Kind>) -> wire::InboxEntryRecord {
@@ -363,6 +374,7 @@ impl InboxEntry {
             qos: self.qos as u32,
             retain: self.retain,
             pubrec_received: self.pubrec_received,
+            wants_receipt: self.wants_receipt,
             subscription_ids: self.subscription_ids.as_slice().to_vec(),
             note: note.map(|note| wire::EntryNote { kind: Some(note.clone()) }),
             body_id_steps: Vec::new(),
@@ -376,6 +388,7 @@ impl InboxEntry {
             qos: to_qos(record.qos),
             retain: record.retain,
             pubrec_received: record.pubrec_received,
+            wants_receipt: record.wants_receipt,
         }
     }
 }

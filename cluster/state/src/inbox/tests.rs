@@ -10,6 +10,7 @@ mod model;
 mod opens;
 mod overflows;
 mod qos2;
+mod receipts;
 mod reshard;
 mod retained;
 mod round_trip;

@@ -97,6 +97,8 @@ pub const EXTENDED_RULES: u32 = BODY_FILES;
 pub const SHARD_SPLITS: u32 = BODY_FILES;
 /// The feature level from which several registry entries can change in one command.
 pub const REGISTRY_TRANSACTIONS: u32 = BODY_FILES;
+/// The feature level from which messages can have receipts, and queued ones can be cancelled.
+pub const RECEIPTS: u32 = BODY_FILES;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = BODY_FILES;
 

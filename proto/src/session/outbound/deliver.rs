@@ -222,10 +222,15 @@ impl Session {
     }
 
     /// Frees the packet id of a message that the client has acknowledged or rejected.
-    fn settle(&mut self, id: PacketId, now: BootTime) {
+    fn settle(&mut self, id: PacketId, reason: ReasonCode, now: BootTime) {
         self.outbound.free_id(id);
         if self.outbound.is_external(id) {
-            self.actions.push_back(SessionAction::Settled(id));
+            let is_refused = reason.is_error() && id.get() < FIRST_GROUP_PACKET_ID;
+            self.actions.push_back(if is_refused {
+                SessionAction::Refused(id, reason)
+            } else {
+                SessionAction::Settled(id)
+            });
         }
         self.send_queued(now);
     }
@@ -239,7 +244,7 @@ impl Session {
                     self.actions.push_back(SessionAction::Rejected(puback.packet_id));
                     self.send_queued(now);
                 } else {
-                    self.settle(puback.packet_id, now);
+                    self.settle(puback.packet_id, puback.reason, now);
                 }
             }
             Some(OutboundSlot::AwaitPubRec | OutboundSlot::AwaitCommit | OutboundSlot::AwaitPubComp) => {
@@ -255,7 +260,7 @@ impl Session {
         let refused = pubrec.reason.is_error();
         let is_from_inbox = self.outbound.uses_external_ids && id.get() < FIRST_GROUP_PACKET_ID;
         match self.outbound.slot(id) {
-            Some(OutboundSlot::AwaitPubRec) if refused => self.settle(id, now),
+            Some(OutboundSlot::AwaitPubRec) if refused => self.settle(id, pubrec.reason, now),
             Some(slot @ OutboundSlot::AwaitPubRec) if is_from_inbox => {
                 *slot = OutboundSlot::AwaitCommit;
                 self.actions.push_back(SessionAction::CommitPubRec(id));
@@ -283,7 +288,7 @@ impl Session {
 
     pub(in crate::session) fn on_pubcomp(&mut self, pubcomp: &Ack, now: BootTime) {
         match self.outbound.slot(pubcomp.packet_id) {
-            Some(OutboundSlot::AwaitPubComp) => self.settle(pubcomp.packet_id, now),
+            Some(OutboundSlot::AwaitPubComp) => self.settle(pubcomp.packet_id, ReasonCode::Success, now),
             Some(OutboundSlot::AwaitPubAck | OutboundSlot::AwaitPubRec | OutboundSlot::AwaitCommit) => {
                 self.fail_protocol(ReasonCode::ProtocolError, "PUBCOMP before its PUBREL [MQTT-4.3.3-8]");
             }

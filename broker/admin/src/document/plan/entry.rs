@@ -7,7 +7,7 @@ use rollcall_state::roster::Roster;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::document::conversions::{EntryContext, LIMITS_SECTION, missing_reference_warnings};
+use crate::document::conversions::{EntryContext, missing_reference_warnings};
 use crate::document::kinds::{BRIDGES_KEY, EntryKind};
 use crate::document::ownership::fingerprint;
 use crate::document::report::FieldChange;
@@ -84,7 +84,7 @@ impl DeclaredEntry {
             return Err(Problem::invalid(format!("an entry may have {} MiB", MAX_ENTRY_BYTES >> 20)));
         }
         let mut fields = match serde_json::from_str(self.definition.get()).map_err(Problem::invalid)? {
-            limit if self.kind.section == LIMITS_SECTION => return Ok(limit),
+            setting if self.kind.is_settings() => return Ok(setting),
             Value::Null => serde_json::Map::new(),
             Value::Object(fields) => fields,
             _ => return Err(Problem::invalid("give its fields, each as `field: value`")),

@@ -280,7 +280,9 @@ impl NaiveShard {
             | Kind::PurgeGroup(_)
             | Kind::ReleaseClaim(_)
             | Kind::MoveDeadLetter(_)
-            | Kind::RetryDeadLetters(_) => unreachable!("the model has no groups"),
+            | Kind::RetryDeadLetters(_)
+            | Kind::Cancel(_)
+            | Kind::ConfirmReceipts(_) => unreachable!("the model has no groups or receipts"),
         }
     }
 

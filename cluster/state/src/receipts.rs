@@ -1,0 +1,52 @@
+//! Decides which deliveries yield receipts. The [shards](crate::inbox) decide their outcomes.
+
+use bytes::Bytes;
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::QoS;
+use rollcall_schema::shard::{InboxTarget, ShardTargets};
+
+use crate::roster::INTERNAL_USERNAME;
+use crate::shard_map::ShardMap;
+use crate::targets::add_target;
+
+pub const RECEIPTS_SECTION: &str = "receipts";
+/// The registry entry with the topic filters whose messages have receipts, as a JSON list.
+pub const RECEIPT_TOPICS_ENTRY: &str = "topics";
+/// The user property that marks a receipt. Rules pass it on, so that their copies cause no receipts either.
+pub const RECEIPT_PROPERTY: &str = "rollcall-receipt";
+/// The client id of the target, and of the receipt, for a message that no session gets.
+pub const NO_SESSION: &str = "";
+
+/// Parses the value of [`RECEIPT_TOPICS_ENTRY`].
+pub fn parse_receipt_filters(value: Option<&Bytes>) -> Vec<String> {
+    value.and_then(|value| serde_json::from_slice(value).ok()).unwrap_or_default()
+}
+
+/// Returns whether a message has receipts if its topic has them.
+pub fn can_have_receipts(message: &Message) -> bool {
+    // A client may copy the property into a new command, so it counts only for sinks.
+    let is_republished_receipt = message.publisher.starts_with(INTERNAL_USERNAME)
+        && message.properties.as_ref().is_some_and(|properties| properties.user.get(RECEIPT_PROPERTY).is_some());
+    message.qos > QoS::AtMostOnce && !is_republished_receipt
+}
+
+/// Asks for a receipt, unless the target is a sink or the queue of a group. Returns whether it did.
+fn request_receipt(target: &mut InboxTarget) -> bool {
+    target.wants_receipt = target.group_limits.is_none() && !target.client_id.starts_with(INTERNAL_USERNAME);
+    target.wants_receipt
+}
+
+/// Asks for a receipt from each session among the targets of a message. Returns false if there is none.
+pub fn request_receipts(targets: &mut [ShardTargets]) -> bool {
+    let mut has_session = false;
+    for target in targets.iter_mut().flat_map(|shard| &mut shard.targets) {
+        has_session |= request_receipt(target);
+    }
+    has_session
+}
+
+/// Asks for the receipt `not_queued`. As a target, the request is committed, handed off and deduplicated like a delivery.
+pub fn request_not_queued_receipt(targets: &mut Vec<ShardTargets>, map: &ShardMap) {
+    let target = InboxTarget { client_id: NO_SESSION.into(), wants_receipt: true, ..InboxTarget::default() };
+    add_target(targets, map.shard_of(NO_SESSION), target);
+}
