@@ -20,6 +20,7 @@ mod ota;
 mod presence;
 mod publish;
 mod rankings;
+mod receipts;
 mod reload;
 mod retained;
 mod sessions;
@@ -149,6 +150,11 @@ enum CtlCommand {
     SharedGroups {
         #[command(subcommand)]
         command: Option<shared_groups::SharedGroupCommand>,
+    },
+    /// Show or set the topics whose messages have receipts
+    Receipts {
+        #[command(subcommand)]
+        command: Option<receipts::ReceiptCommand>,
     },
     /// Manage users and their passwords
     Users {
@@ -290,6 +296,7 @@ impl AdminClient<'_> {
                 | CtlCommand::Top(_)
                 | CtlCommand::Presence(_)
                 | CtlCommand::SharedGroups { .. }
+                | CtlCommand::Receipts { .. }
                 | CtlCommand::Shards { .. }
                 | CtlCommand::Sinks { .. }
                 | CtlCommand::Bridges { .. }
@@ -321,6 +328,7 @@ impl AdminClient<'_> {
             CtlCommand::Messages(args) => node.stream_messages(args),
             CtlCommand::Retained { command } => node.run_retained(command),
             CtlCommand::SharedGroups { command } => node.run_shared_groups(command.as_ref()),
+            CtlCommand::Receipts { command } => node.run_receipts(command.as_ref()),
             CtlCommand::Users { command } => node.run_users(command),
             CtlCommand::Access { command } => node.run_access(command),
             CtlCommand::Policies { command } => node.run_policies(command),

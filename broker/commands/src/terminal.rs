@@ -90,6 +90,16 @@ pub fn field_label(name: &str) -> &str {
     }
 }
 
+/// Formats a number of things, such as `1 client` or `2 clients`.
+pub fn format_count(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Like [`format_count`], followed by `was` or `were`.
+pub fn format_count_were(count: u64, noun: &str) -> String {
+    format!("{} {}", format_count(count, noun), if count == 1 { "was" } else { "were" })
+}
+
 /// Formats a number of bytes with a binary unit, such as `1.5 KiB`, as the live page does.
 pub fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -106,7 +116,9 @@ pub fn format_labeled(fields: &[(&str, String)]) -> String {
 
 /// Formats a JSON field for display. If its name indicates a timestamp, it is shown in the local time zone.
 pub fn format_field(name: &str, value: &Value) -> String {
-    let is_time = name.ends_with("_at") || name.ends_with("since") || matches!(name, "time" | "timestamp");
+    let is_time = name.ends_with("_at")
+        || name.ends_with("since")
+        || matches!(name, "time" | "timestamp" | "at" | "until" | "last_seen");
     match value.as_i64().filter(|_| is_time).and_then(DateTime::from_timestamp_millis) {
         Some(time) => time.with_timezone(&Local).format("%Y-%m-%d %H:%M:%S").to_string(),
         None => format_value(value),

@@ -170,7 +170,7 @@ impl WebhookDestination {
         if !status.is_success() && !only_handles_post {
             return Err(SendOutcome::Unavailable(format!(
                 "the server responded to OPTIONS with {status}. Check the URL and the headers. If it treats POST \
-                 differently, save the sink and send it a test message"
+                 differently, only a test message shows whether it works"
             )));
         }
         if sink.mode != SinkOutputMode::EventGrid {
@@ -185,8 +185,7 @@ impl WebhookDestination {
             (false, _) => "a POST to this URL",
         };
         Ok(CheckFinding::Unverified(format!(
-            "the server is reachable, but only a delivery can show whether it accepts {unverified}. Save the sink and \
-             send it a test message"
+            "the server is reachable, but only a test message can show whether it accepts {unverified}"
         )))
     }
 

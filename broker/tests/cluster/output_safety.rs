@@ -92,7 +92,7 @@ async fn csv_header_is_never_imported_as_user() {
     let imported = import(&[], "Benutzername;Passwort\r\neve;s3cret\r\n").await;
     assert_eq!(
         String::from_utf8_lossy(&imported.stdout),
-        "1 users were imported\n  eve\nline 1 was read as the names of the columns\n"
+        "1 user was imported\n  eve\nline 1 was read as the names of the columns\n"
     );
     let refused = import(&[], "meter,password\nann,s3cret\n").await;
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("--header"), "{refused:?}");

@@ -15,7 +15,7 @@ use super::error::CtlError;
 use super::input::{read_entry, strip_read_only_fields};
 use super::sessions::KickArgs;
 use super::status::CLUSTER_PATH;
-use crate::terminal::{format_field, format_labeled, format_value, parse_duration_arg, print_json_table};
+use crate::terminal::{format_count, format_field, format_labeled, format_value, parse_duration_arg, print_json_table};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum PolicyCommand {
@@ -311,7 +311,10 @@ impl AdminClient<'_> {
         let query_tail = query_suffix(&[("name", Some(name)), ("entry", entry.as_deref())]);
         self.show(&format!("access/dry-run?section={section}{query_tail}"), |result| {
             let approximately = if result["estimated"] == true { "about " } else { "" };
-            println!("this would disconnect {approximately}{} clients; nothing was changed", result["count"]);
+            println!(
+                "this would disconnect {approximately}{}; nothing was changed",
+                format_count(result["count"].as_u64().unwrap_or_default(), "client")
+            );
             if result["uncertain"] != 0 {
                 println!(
                     "{approximately}{} more may be disconnected: their tokens or certificates decide it",

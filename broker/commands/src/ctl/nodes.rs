@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::client::AdminClient;
 use super::diagnostics::LogArgs;
 use super::error::{ArgumentError, CtlError};
-use crate::terminal::{format_value, progress_bar, spinner};
+use crate::terminal::{format_count, format_value, progress_bar, spinner};
 
 /// The interval between two progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -215,8 +215,8 @@ impl AdminClient<'_> {
             } else {
                 moves.iter().for_each(|step| {
                     println!(
-                        "{} clients move from {} to {}",
-                        step["count"],
+                        "moving {} from {} to {}",
+                        format_count(step["count"].as_u64().unwrap_or_default(), "client"),
                         format_value(&step["from"]),
                         format_value(&step["to"])
                     )

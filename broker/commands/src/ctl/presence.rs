@@ -93,8 +93,3 @@ impl AdminClient<'_> {
         }
     }
 }
-
-/// Formats a number of things, such as `1 client` or `2 clients`.
-fn format_count(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}

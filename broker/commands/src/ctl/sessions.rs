@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
-use crate::terminal::{TextTable, parse_duration_arg, print_json};
+use crate::terminal::{TextTable, format_count_were, parse_duration_arg, print_json, print_json_table};
 
 /// Where to look for a client that has no session.
 pub(crate) const PRESENCE_HINT: &str =
@@ -31,6 +31,19 @@ enum SessionCommand {
     List(SessionFilterArgs),
     /// Show a client: its queue, drops, subscriptions and events
     Show { client_id: String },
+    /// Show the oldest messages that wait for a client
+    Messages {
+        client_id: String,
+        /// How many messages to show
+        #[arg(long, value_name = "NUMBER", default_value_t = 20)]
+        limit: u32,
+    },
+    /// Cancel a message that has not been sent
+    Cancel {
+        client_id: String,
+        /// The id that `sessions messages` shows
+        id: String,
+    },
     /// Disconnect clients
     Kick(KickArgs),
 }
@@ -94,6 +107,8 @@ impl AdminClient<'_> {
             }
             Some(SessionCommand::List(filter)) => self.list_sessions(filter),
             Some(SessionCommand::Show { client_id }) => self.show_session(client_id),
+            Some(SessionCommand::Messages { client_id, limit }) => self.list_queued_messages(client_id, *limit),
+            Some(SessionCommand::Cancel { client_id, id }) => self.cancel_message(client_id, id),
             Some(SessionCommand::Kick(args)) => self.kick_clients(args),
         }
     }
@@ -134,6 +149,27 @@ impl AdminClient<'_> {
         Ok(())
     }
 
+    fn list_queued_messages(&self, client_id: &str, limit: u32) -> Result<(), CtlError> {
+        let path = format!("sessions/{}/messages?limit={limit}", percent::encode(client_id));
+        let page = self.get(&path).map_err(explain_missing_session)?;
+        let columns = ["id", "topic", "message.clientid", "queued_at", "expires_at", "sent", "message.payload"];
+        self.print(&page["items"], |items| print_json_table(items, &columns));
+        if !page["next"].is_null() {
+            eprintln!("more messages are queued");
+        }
+        Ok(())
+    }
+
+    fn cancel_message(&self, client_id: &str, id: &str) -> Result<(), CtlError> {
+        let path = format!("sessions/{}/messages/{}", percent::encode(client_id), percent::encode(id));
+        self.print(&self.request_json("DELETE", &path)?, |result| {
+            let caveat =
+                if result["may_have_been_sent"] == true { ", but a failed node may have sent it before" } else { "" };
+            println!("the message {id} is cancelled{caveat}");
+        });
+        Ok(())
+    }
+
     pub(super) fn kick_clients(&self, args: &KickArgs) -> Result<(), CtlError> {
         let KickArgs { ref client_ids, purge, block } = *args;
         if block {
@@ -149,7 +185,9 @@ impl AdminClient<'_> {
         let action = if purge { "forget" } else { "disconnect" };
         let response = self.send_json("POST", "sessions", &json!({ "action": action, "clientids": client_ids }))?;
         let result = self.read_json("sessions", response)?;
-        self.print(&result, |result| println!("{} clients are disconnected", result["clients"]));
+        self.print(&result, |result| {
+            println!("{} disconnected", format_count_were(result["clients"].as_u64().unwrap_or_default(), "client"))
+        });
         Ok(())
     }
 

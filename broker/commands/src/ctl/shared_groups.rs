@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::ctl::client::AdminClient;
 use crate::ctl::error::CtlError;
 use crate::ctl::input::validate_duration;
-use crate::terminal::{print_json_table, print_scalar_fields};
+use crate::terminal::{format_count_were, print_json_table, print_scalar_fields};
 
 const SHARED_GROUPS_PATH: &str = "shared-groups";
 
@@ -165,9 +165,8 @@ impl AdminClient<'_> {
             SharedGroupCommand::Discard(letters) => self.change_group_dead_letters("DELETE", "", letters, "deleted"),
             SharedGroupCommand::Purge(group) => {
                 let result = self.request_json("POST", &group.path_and_query("/purge", None))?;
-                self.print(&result, |result| match result["purged"].as_u64().unwrap_or_default() {
-                    1 => println!("1 message was deleted"),
-                    count => println!("{count} messages were deleted"),
+                self.print(&result, |result| {
+                    println!("{} deleted", format_count_were(result["purged"].as_u64().unwrap_or_default(), "message"))
                 });
                 Ok(())
             }

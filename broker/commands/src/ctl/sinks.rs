@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::client::AdminClient;
 use super::error::{ArgumentError, CtlError};
 use super::input::{read_entry, read_secret};
-use crate::terminal::{TextTable, format_value};
+use crate::terminal::{TextTable, format_count, format_value};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SinkCommand {
@@ -285,7 +285,7 @@ impl AdminClient<'_> {
             SinkCommand::Retry { name, seq } => {
                 self.change_dead_letters("POST", name, "/retry", *seq, "will be sent again")
             }
-            SinkCommand::Discard { name, seq } => self.change_dead_letters("DELETE", name, "", *seq, "were deleted"),
+            SinkCommand::Discard { name, seq } => self.change_dead_letters("DELETE", name, "", *seq, "deleted"),
         }
     }
 
@@ -363,7 +363,9 @@ impl AdminClient<'_> {
         let query = seq.map_or_else(String::new, |seq| format!("?seq={seq}"));
         let response =
             self.request_json(method, &format!("sinks/{}/dead-letters{path_suffix}{query}", percent::encode(name)))?;
-        self.print(&response, |response| println!("{} events {confirmation}", response["events"]));
+        self.print(&response, |response| {
+            println!("{} {confirmation}", format_count(response["events"].as_u64().unwrap_or_default(), "event"))
+        });
         Ok(())
     }
 }

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::{read_secret, read_text_file};
-use crate::terminal::progress_bar;
+use crate::terminal::{format_count_were, progress_bar};
 
 /// How many users are sent concurrently, so that the cluster can commit them together.
 const MAX_CONCURRENT_IMPORTS: usize = 32;
@@ -206,7 +206,7 @@ fn merge_path(username: &str) -> String {
 
 fn print_summary(names: &[&str], header_line: Option<usize>) {
     const MAX_LISTED_NAMES: usize = 20;
-    println!("{} users were imported", names.len());
+    println!("{} imported", format_count_were(names.len() as u64, "user"));
     names.iter().take(MAX_LISTED_NAMES).for_each(|name| println!("  {}", escape_controls(name)));
     if names.len() > MAX_LISTED_NAMES {
         println!("  and {} more; --json lists all", names.len() - MAX_LISTED_NAMES);

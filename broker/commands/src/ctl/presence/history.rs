@@ -7,11 +7,10 @@ use rollcall_util::percent;
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
-use super::format_count;
 use crate::ctl::client::{AdminClient, PAGE_SIZE};
 use crate::ctl::error::CtlError;
 use crate::ctl::time_arg::TimeArg;
-use crate::terminal::{TextTable, format_field, format_value};
+use crate::terminal::{TextTable, format_count, format_field, format_value};
 
 #[derive(Debug, Args)]
 pub(super) struct HistoryArgs {

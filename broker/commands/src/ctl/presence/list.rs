@@ -7,13 +7,12 @@ use clap::Args;
 use rollcall_util::percent;
 use serde_json::{Value, json};
 
-use super::format_count;
 use crate::ctl::choices::disconnect_reasons;
 use crate::ctl::client::{AdminClient, PAGE_SIZE, query_suffix};
 use crate::ctl::error::CtlError;
 use crate::ctl::sessions::with_online_status;
 use crate::ctl::time_arg::TimeArg;
-use crate::terminal::{TextTable, format_field, format_value, parse_duration_arg};
+use crate::terminal::{TextTable, format_count, format_field, format_value, parse_duration_arg};
 
 const COLUMNS: [&str; 9] = ["clientid", "status", "since", "reason", "node", "username", "peername", "groups", "notes"];
 
