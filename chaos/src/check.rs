@@ -12,6 +12,7 @@ pub mod p14_fault_containment;
 pub mod p15_presence;
 pub mod p16_group_loses_nothing;
 pub mod p17_packets_in_order;
+pub mod p18_receipts;
 pub mod p1_one_owner;
 pub mod p2_exact_limits;
 pub mod p3_suback;
@@ -47,6 +48,7 @@ pub fn check_all(history: &RunHistory) -> Vec<Verdict> {
         p15_presence::check(history),
         p16_group_loses_nothing::check(history),
         p17_packets_in_order::check(history),
+        p18_receipts::check(history),
     ]
 }
 

@@ -2,6 +2,7 @@
 //!
 //! It is the only input of the checkers. All times are relative to the start of the run.
 
+pub mod command;
 mod connection;
 mod event;
 pub mod pipeline;
@@ -25,6 +26,7 @@ pub use will::{LiveWillWatch, RegisteredWill, WillDisposition};
 
 use crate::durable::check::{ReceivedMessages, SentMessages};
 use crate::durable::plan::StreamPlan;
+use crate::history::command::CommandRecord;
 use crate::history::pipeline::PipelineRound;
 use crate::history::presence::PresenceHistory;
 use crate::history::shared_group::SharedGroupHistory;
@@ -242,6 +244,8 @@ pub struct RunHistory {
     pub shared_groups: Vec<SharedGroupHistory>,
     /// The packets that clients sent without waiting (P17).
     pub pipelines: Vec<PipelineRound>,
+    /// The messages that have receipts, by their unique topics (P18).
+    pub commands: BTreeMap<String, CommandRecord>,
     /// Descriptions of violations that clients detected on their own.
     pub findings: Vec<String>,
     /// The `seq` of each event that the file sink has written, if the run has one.

@@ -5,6 +5,7 @@ pub mod absentee;
 pub mod appliance;
 pub mod barrier;
 pub mod collector;
+pub mod commands;
 pub mod comparison;
 pub mod crowd;
 pub mod devices;

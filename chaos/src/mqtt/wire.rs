@@ -201,6 +201,12 @@ pub fn reply(output: &mut Vec<u8>, reply: AckReply) {
     write_packet(output, first_byte, &packet_id.to_be_bytes());
 }
 
+/// Encodes an MQTT 5.0 PUBACK or PUBREC for a message, with a reason code.
+pub fn answer(output: &mut Vec<u8>, message: &PublishPacket, code: u8) {
+    let [high, low] = message.packet_id.to_be_bytes();
+    write_packet(output, if message.qos == 2 { 0x50 } else { 0x40 }, &[high, low, code]);
+}
+
 pub fn ping(output: &mut Vec<u8>) {
     write_packet(output, 0xC0, &[]);
 }

@@ -15,7 +15,9 @@ use crate::cluster::ChaosCluster;
 use crate::durable::workload::DurableWorkload;
 use crate::history::{EventWatch, RunRecorder};
 use crate::load::listener::PersistentSubscriber;
-use crate::load::{LoadContext, event_sink, event_stream, rule, state_rule, value_observer, will_observer, wills};
+use crate::load::{
+    LoadContext, commands, event_sink, event_stream, rule, state_rule, value_observer, will_observer, wills,
+};
 use crate::run::clients::{self, ClientKind};
 use crate::run::scenario::Scenario;
 use crate::shared_groups::SharedGroupWorkload;
@@ -115,6 +117,11 @@ impl ClientPool {
             state_rule::create(&context).await?;
             listeners.spawn(rule::create(&context, stop_listeners.subscribe(), SmallRng::from_rng(&mut rng)).await?);
         }
+        if scenario.clients.contains(&ClientKind::Commands) {
+            listeners.spawn(
+                commands::enable_receipts(&context, stop_listeners.subscribe(), SmallRng::from_rng(&mut rng)).await?,
+            );
+        }
         let workers = clients::start(&scenario.clients, &context, &mut rng);
         durable.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
         let last_progress = Mutex::default();
@@ -173,6 +180,7 @@ impl ClientPool {
         self.durable.finish(&self.context.recorder).await?;
         wait_for_last_wills(&self.context.recorder).await;
         rule::wait_for_last_alarms(&self.context.recorder).await;
+        commands::wait_for_last_receipts(&self.context.recorder).await;
         state_rule::read_outputs(&self.context).await;
         if let Some(finishing) = shared_groups {
             finishing.await??;

@@ -6,7 +6,7 @@ use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
 use crate::load::{
-    LoadContext, absentee, appliance, barrier, collector, crowd, devices, filler, firmware, held, impatient,
+    LoadContext, absentee, appliance, barrier, collector, commands, crowd, devices, filler, firmware, held, impatient,
     limited_group, limits, list, meter, one_shot, operator, presence_reader, probe, retained, rivals, rule, shared,
     sleeper, state_rule, takeover, wills,
 };
@@ -67,12 +67,22 @@ pub enum ClientKind {
     Held,
     /// Publish readings, of which a sink republishes those that match its condition.
     Rules,
+    /// Send and cancel commands with receipts, to devices that accept, refuse and miss them.
+    Commands,
 }
 
 impl ClientKind {
     /// Whether these clients only make sense with a broker that keeps a presence history.
     pub fn needs_presence(self) -> bool {
-        matches!(self, Self::Absentees | Self::LimitedGroup | Self::PresenceReaders | Self::EventSink | Self::Rules)
+        matches!(
+            self,
+            Self::Absentees
+                | Self::LimitedGroup
+                | Self::PresenceReaders
+                | Self::EventSink
+                | Self::Rules
+                | Self::Commands
+        )
     }
 
     /// Whether these clients rely on the slow authenticator and authorizer, which only the simulator has.
@@ -93,6 +103,7 @@ impl ClientKind {
             Self::Absentees | Self::LimitedGroup | Self::PresenceReaders => Some("P15"),
             Self::Consumers => Some("P16"),
             Self::Firmware => Some("P17"),
+            Self::Commands => Some("P18"),
             // Every run checks the promises of these, or one fault can excuse all their rounds.
             Self::Devices | Self::Takeovers | Self::Crowd | Self::EventSink | Self::Rules => None,
             Self::Shared | Self::Collectors | Self::Limits | Self::Impatient | Self::Held => None,
@@ -115,6 +126,7 @@ impl ClientKind {
             Self::Collectors | Self::Fillers => 1,
             Self::Limits | Self::Rules => return nodes,
             Self::Crowd => 50,
+            Self::Commands => return 2,
             Self::Absentees | Self::Impatient | Self::Held => 9,
             // Fewer would not reach the limit of their group.
             Self::LimitedGroup => return 6,
@@ -132,7 +144,7 @@ impl ClientKind {
             Self::Collectors | Self::Fillers | Self::LimitedGroup | Self::Firmware => 1,
             Self::Impatient => 1,
             Self::Held | Self::Rules => 2,
-            Self::Shared => 3,
+            Self::Shared | Self::Commands => 3,
             Self::Consumers => shared_groups::AVERAGE_CONNECTIONS,
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
             Self::Operators => operator::CLIENTS_PER_OPERATOR,
@@ -177,6 +189,10 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Rules => {
                 start!(count, rule::run);
                 start!(count, state_rule::run);
+            }
+            ClientKind::Commands => {
+                start!(count, commands::run_device);
+                start!(count, commands::run_backend);
             }
             ClientKind::Shared => start!(count, shared::run),
             ClientKind::Collectors => start!(count, collector::run),

@@ -29,6 +29,8 @@ const FILLED_DISK_SEED_OFFSET: u64 = 17;
 const SEEDS_PER_FIRMWARE: u64 = 3;
 /// One in this many seeds has a sink that republishes messages.
 const SEEDS_PER_RULE: u64 = 4;
+/// One in this many seeds has commands with receipts.
+const SEEDS_PER_RECEIPTS: u64 = 4;
 /// Every second seed has clients that give up a slow login, whichever other kinds it draws.
 const SEEDS_PER_SLOW_LOGIN: u64 = 2;
 /// In one of this many seeds, an authorizer holds publishes back. So do full disks.
@@ -42,8 +44,14 @@ const NODE_MEMORY_BYTES: u64 = 512 << 10;
 const LOAD_DIVISOR: usize = 6;
 /// The cluster sizes, clients and faults of the seeds that [change shards](crate::splits).
 const SPLIT_CLUSTER_SIZES: [usize; 5] = [1, 3, 3, 3, 5];
-const SPLIT_CLIENTS: [ClientKind; 5] =
-    [ClientKind::Streams, ClientKind::Consumers, ClientKind::Rules, ClientKind::Wills, ClientKind::Retained];
+const SPLIT_CLIENTS: [ClientKind; 6] = [
+    ClientKind::Streams,
+    ClientKind::Consumers,
+    ClientKind::Rules,
+    ClientKind::Wills,
+    ClientKind::Retained,
+    ClientKind::Commands,
+];
 /// Each of those seeds also has one of these.
 const EXTRA_SPLIT_CLIENTS: [ClientKind; 4] =
     [ClientKind::Appliances, ClientKind::Rivals, ClientKind::Meters, ClientKind::Firmware];
@@ -87,6 +95,7 @@ impl SeedPlan {
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_FIRMWARE).then_some(ClientKind::Firmware));
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_SLOW_LOGIN).then_some(ClientKind::Impatient));
         scenario.clients.extend((seed % SEEDS_PER_RULE == 1).then_some(ClientKind::Rules));
+        scenario.clients.extend((seed % SEEDS_PER_RECEIPTS == 2).then_some(ClientKind::Commands));
         for witness in scenario.faults.iter().flat_map(|fault| witnesses(*fault)) {
             if !scenario.clients.contains(witness) {
                 scenario.clients.push(*witness);
@@ -198,7 +207,8 @@ fn pick<T: Copy>(values: &[T], rng: &mut SmallRng) -> T {
 fn pick_scenario(fills_disks: bool, rng: &mut SmallRng) -> Scenario {
     let nodes = pick(&CLUSTER_SIZES, rng);
     let is_drawn = |kind: &&ClientKind| {
-        ![ClientKind::Firmware, ClientKind::Rules].contains(kind) && !kind.needs_slow_access_control()
+        ![ClientKind::Firmware, ClientKind::Rules, ClientKind::Commands].contains(kind)
+            && !kind.needs_slow_access_control()
     };
     let kinds: Vec<_> = ClientKind::value_variants().iter().filter(is_drawn).collect();
     let mut clients: Vec<_> = kinds.choose_multiple(rng, CLIENT_KINDS_PER_SEED).map(|kind| **kind).collect();
