@@ -82,7 +82,7 @@ async fn examples_in_the_manual_print_what_it_shows() {
         ["getting-started.md", "presence.md", "recovery.md", "server.md", "shared-subscriptions.md"];
     let pages = guide_pages();
     assert!(pages.len() > 20, "only {pages:?} were found");
-    for page in pages.iter().map(String::as_str).chain(["api.md", "reference/registered-clients.md"]) {
+    for page in pages.iter().map(String::as_str).chain(["api.md", "reference/policies.md"]) {
         let path = workspace_root().join("docs").join(page);
         let mut arguments = vec![rollcall_binary(), &path, Path::new("console"), Path::new("http")];
         if !TESTED_ELSEWHERE.contains(&page) {

@@ -1,5 +1,6 @@
 //! Connections that the broker opens to other servers: [`dial`] for TCP and TLS, [`web`] for HTTP requests, and [`aws`] for
-//! the credentials that Amazon's services need. [`trust`] selects the CAs. `docs/outbound.md` states the policy.
+//! the credentials that Amazon's services need. [`trust`] selects the CAs. `docs/reference/networking.md` states the
+//! policy.
 
 pub mod aws;
 pub mod dial;
