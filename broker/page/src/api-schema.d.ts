@@ -2983,6 +2983,64 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/receipts": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The settings */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["ReceiptSettings"];
+                    };
+                };
+            };
+        };
+        put: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody: {
+                content: {
+                    "application/json": components["schemas"]["ReceiptSettings"];
+                };
+            };
+            responses: {
+                /** @description The settings are in effect on all nodes */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["ReceiptSettings"];
+                    };
+                };
+            };
+        };
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/reload": {
         parameters: {
             query?: never;
@@ -3350,6 +3408,84 @@ export interface paths {
         put?: never;
         post?: never;
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/sessions/{clientid}/messages": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: {
+                    limit?: number;
+                    cursor?: string;
+                };
+                header?: never;
+                path: {
+                    clientid: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description One page of the list */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["List_SessionMessageView"];
+                    };
+                };
+            };
+        };
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/sessions/{clientid}/messages/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        delete: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path: {
+                    clientid: string;
+                    id: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The message is cancelled */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["CancelledMessage"];
+                    };
+                };
+            };
+        };
         options?: never;
         head?: never;
         patch?: never;
@@ -5082,6 +5218,11 @@ export interface components {
             /** @description The firmware version to upgrade to. */
             version: string;
         };
+        /** @description A message that has been removed from its queue. */
+        CancelledMessage: {
+            /** @description True only if the client's last connection ended with the failure of its node, so that its progress is unknown. */
+            may_have_been_sent: boolean;
+        };
         /** @description A device certificate was registered, changed or rejected. Serial numbers are in lowercase hexadecimal. */
         CertificateShape: {
             /** @description The serial number of the issuing certificate authority. */
@@ -6131,6 +6272,12 @@ export interface components {
         /** @description One page of a list, sorted by name. */
         List_ProductView: {
             items: components["schemas"]["ProductView"][];
+            /** @description Send it as `cursor` to get the next page; null on the last page. */
+            next?: string | null;
+        };
+        /** @description One page of a list, sorted by name. */
+        List_SessionMessageView: {
+            items: components["schemas"]["SessionMessageView"][];
             /** @description Send it as `cursor` to get the next page; null on the last page. */
             next?: string | null;
         };
@@ -7239,6 +7386,11 @@ export interface components {
             /** @description Empty if the clients are already balanced. */
             moves: components["schemas"]["MoveView"][];
         };
+        /** @description Which messages have receipts. */
+        ReceiptSettings: {
+            /** @description Up to 1000 topic filters, such as `cmd/#`. An empty list turns receipts off. */
+            topics: string[];
+        };
         /** @description An MQTT message in the server-sent event stream of `/api/v1/messages`. */
         ReceivedView: {
             /**
@@ -7409,7 +7561,7 @@ export interface components {
              * @description The `reason` label of `rollcall_messages_dropped_total`.
              * @enum {string}
              */
-            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full" | "publisher_closed";
+            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full" | "publisher_closed" | "session_ended" | "cancelled" | "refused";
             /** @description The configuration key to change. Null if none would help. */
             setting?: string | null;
         };
@@ -7429,6 +7581,30 @@ export interface components {
             seq: number;
             /** @description The number of matching sessions on all pages. Null if the list is unsorted. */
             total?: number | null;
+        };
+        /** @description A message in the queue of a persistent session. */
+        SessionMessageView: {
+            /** Format: int64 */
+            age_seconds?: number | null;
+            /**
+             * Format: int64
+             * @description When it expires unless it has been sent, in milliseconds since the Unix epoch. Null for never.
+             */
+            expires_at?: number | null;
+            /** @description The publisher's client id. Null if no client published it, and for viewers. */
+            from_clientid?: string | null;
+            /** @description Identifies the message among all that this client id ever has. */
+            id: string;
+            message?: null | components["schemas"]["MessageView"];
+            /**
+             * Format: int64
+             * @description When it was published, in milliseconds since the Unix epoch. Null if unknown, as for a will.
+             */
+            queued_at?: number | null;
+            /** @description Whether it counts as sent, and awaits its acknowledgement. Null if the client's node has failed or does not respond. */
+            sent?: boolean | null;
+            /** @description Absent for viewers. */
+            topic?: string | null;
         };
         /** @description An MQTT session, online or offline, as the API lists it. */
         SessionView: {

@@ -13,6 +13,7 @@ mod page_history;
 mod page_incident;
 mod page_messages;
 mod page_presence;
+mod page_queue;
 mod page_shared_groups;
 mod page_signin;
 

@@ -71,7 +71,7 @@ export const ConfirmDialog = ({
       </div>
       <div class="form-footer">
         <button type="button" onClick={onClose}>
-          {isBusy || label === 'Cancel' ? 'Close' : 'Cancel'}
+          {isBusy || label.startsWith('Cancel') ? 'Close' : 'Cancel'}
         </button>
         <button
           type="button"

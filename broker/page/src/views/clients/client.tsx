@@ -1,4 +1,4 @@
-// One client: its status, traffic, dropped messages, subscriptions and history.
+// One client: its status, traffic, queued and dropped messages, subscriptions and history.
 import { ArrowDownToLine, ArrowUpFromLine, Inbox, MailX, Rss, SearchX } from 'lucide-preact'
 import { useApi } from '../../api/polling'
 import type { Connection, PresenceRecord, SessionDetails } from '../../api/types'
@@ -26,6 +26,7 @@ import { ClientActions, useBlockRule } from './actions'
 import { ClientHistory, useRecentEvents } from './history'
 import { PacketRecorder } from './packets'
 import { PresenceNotices, presenceProperties, sessionlessProperties } from './presence'
+import { QueueCard } from './queue'
 import { subscriptionOptions } from './subscriptions'
 
 const POLL_INTERVAL_MS = 2_000
@@ -191,6 +192,7 @@ const ClientDetails = ({ session, record }: { session?: SessionDetails; record?:
       <MissingNodesAlert nodes={session.missing_nodes} />
       <TrafficFigures session={session} connection={connection} />
       {session.dropped > 0 && <DropsCard drops={session.drops} node={session.node} />}
+      {session.queue && <QueueCard session={session} />}
       <div class="columns">
         <Card title="Details">
           <PropertyList

@@ -5,6 +5,8 @@ import type { Message } from '../../api/types'
 import { SegmentedButtons } from '../../ui/controls'
 import { formatNumber } from '../../ui/format'
 
+type EncodedPayload = Pick<Message, 'payload' | 'encoding' | 'size'>
+
 const MAX_TEXT_LENGTH = 100_000
 const MAX_HEX_BYTES = 16_384
 const PREVIEW_LENGTH = 80
@@ -44,9 +46,9 @@ const formatJson = (text: string) => {
 }
 
 /** Decodes the first bytes of a Base64 payload. Four characters encode three bytes. */
-const firstBytes = ({ payload }: Message) => atob(payload.slice(0, (PREVIEW_BYTES / 3) * 4))
+const firstBytes = ({ payload }: EncodedPayload) => atob(payload.slice(0, (PREVIEW_BYTES / 3) * 4))
 
-const imageType = (message: Message) => {
+const imageType = (message: EncodedPayload) => {
   if (message.encoding !== 'base64') return undefined
   const start = firstBytes(message)
   return IMAGE_SIGNATURES.find(([, matches]) => matches(start))?.[0]
@@ -105,7 +107,7 @@ export const Payload = ({ message }: { message: Message }) => {
 }
 
 /** Returns the start of a payload as one line. */
-export const previewPayload = (message: Message) => {
+export const previewPayload = (message: EncodedPayload) => {
   const { payload, encoding, size } = message
   if (encoding === 'base64')
     return imageType(message) ?? toHex(firstBytes(message)) + (size > PREVIEW_BYTES ? ' …' : '')

@@ -1,5 +1,6 @@
 // The messages that a shared group stores: the head of its queue, and its dead letters with the actions on them.
 import { Inbox } from 'lucide-preact'
+import { useState } from 'preact/hooks'
 import { request, withQuery } from '../../api/client'
 import { useApi } from '../../api/polling'
 import type { ListItem, SharedGroup } from '../../api/types'
@@ -8,19 +9,22 @@ import { ConfirmButton } from '../../ui/dialog'
 import { EmptyState } from '../../ui/feedback'
 import { Table } from '../../ui/table'
 import { Time } from '../../ui/text'
+import { previewPayload } from '../messages/payload'
 import { sharedGroupPath } from './links'
 
 const MAX_LISTED_MESSAGES = 20
 const MAX_LISTED_DEAD_LETTERS = 100
 
-const Content = ({ message }: Pick<ListItem<'shared-groups/{name}/messages'>, 'message'>) => {
+/** Shows the topic and the start of the payload, which expand to the whole message. Viewers get no `message`. */
+export const MessageContent = ({ message }: Pick<ListItem<'shared-groups/{name}/messages'>, 'message'>) => {
+  const [isOpen, setOpen] = useState(false)
   if (!message) return <>Needs the role operator</>
   return (
-    <details>
+    <details class="message-content" open={isOpen} onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>
-        <code>{message.topic}</code>
+        <code>{message.topic}</code> <code class="muted">{previewPayload(message)}</code>
       </summary>
-      <pre>{JSON.stringify(message, null, 2)}</pre>
+      {isOpen && <pre>{JSON.stringify(message, null, 2)}</pre>}
     </details>
   )
 }
@@ -46,7 +50,7 @@ export const MessagesCard = ({ group }: { group: SharedGroup }) => {
         }
         columns={[
           { header: 'Seq', cell: (item) => item.seq },
-          { header: 'Content', cell: (item) => <Content message={item.message} /> },
+          { header: 'Content', cell: (item) => <MessageContent message={item.message} /> },
           { header: 'Published', desktopOnly: true, cell: (item) => <Time at={item.queued_at} /> },
         ]}
       />
@@ -109,7 +113,7 @@ export const DeadLettersCard = ({ group, onDone }: DeadLetterProps) => {
         }
         columns={[
           { header: 'Seq', cell: (letter) => letter.seq },
-          { header: 'Content', cell: (letter) => <Content message={letter.message} /> },
+          { header: 'Content', cell: (letter) => <MessageContent message={letter.message} /> },
           { header: 'Reason', cell: (letter) => letter.reason },
           { header: 'Deliveries', alignRight: true, cell: (letter) => letter.delivery_count },
           { header: 'Given up', desktopOnly: true, cell: (letter) => <Time at={letter.given_up_at} /> },
