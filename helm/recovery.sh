@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# For docs/recovery.md: what an operator needs to work on the volumes of stopped nodes. Set RELEASE, and read this into your shell:
+# For docs/guides/recovery.md: what an operator needs to work on the volumes of stopped nodes. Set RELEASE, and read this into your shell:
 #
 #   RELEASE=rollcall; . helm/recovery.sh
 #

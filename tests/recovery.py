@@ -1,8 +1,8 @@
-"""The procedures of docs/recovery.md, as tests read and run them."""
+"""The procedures of docs/guides/recovery.md, as tests read and run them."""
 import re
 from pathlib import Path
 
-DOCUMENT = Path(__file__).resolve().parents[1] / "docs" / "recovery.md"
+DOCUMENT = Path(__file__).resolve().parents[1] / "docs" / "guides" / "recovery.md"
 KUBERNETES, MACHINES = "On Kubernetes", "On machines"
 
 

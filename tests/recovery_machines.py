@@ -1,4 +1,4 @@
-"""Does what docs/recovery.md says for machines, command by command, on copies of this system that are gone afterwards.
+"""Does what docs/guides/recovery.md says for machines, command by command, on copies of this system that are gone afterwards.
 
     recovery_machines.py PACKAGE [--short]     as root; PACKAGE is what `packaging/deb` has built
 

@@ -1,4 +1,4 @@
-"""Does what docs/server.md says, command by command, on a copy of this system that is gone afterwards.
+"""Does what docs/tutorials/server.md says, command by command, on a copy of this system that is gone afterwards.
 
     server_guide.py PACKAGE DOCUMENT     as root, in namespaces of its own for the network, mounts and processes"""
 

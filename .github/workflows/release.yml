@@ -1,4 +1,4 @@
-# A tag like v1.2.3 publishes that version: the image, the chart and the Debian packages. docs/releasing.md tells how to make a release.
+# A tag like v1.2.3 publishes that version: the image, the chart and the Debian packages. docs/design/releasing.md tells how to make a release.
 name: Release
 on:
   push:

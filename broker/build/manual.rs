@@ -8,17 +8,39 @@ use std::{fs, io};
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd, html};
 
 const DOCS_DIR: &str = "../docs";
+const GUIDES_DIR: &str = "guides/";
 const REFERENCE_DIR: &str = "reference/";
-const RUNBOOKS_NAME: &str = "runbooks";
+const RUNBOOKS_NAME: &str = "reference/runbooks";
+
+/// Further addresses below `/docs/`, each with the name of its document. Alerts and warnings link to them, and released
+/// versions have served them, so none may be removed.
+pub const ALIASES: &[(&str, &str)] = &[
+    ("access", "guides/access"),
+    ("capacity", "guides/capacity"),
+    ("database-auth", "guides/database-auth"),
+    ("health", "reference/health"),
+    ("metrics", "reference/metrics"),
+    ("monitoring", "guides/monitoring"),
+    ("operations", "guides/operations"),
+    ("presence", "guides/presence"),
+    ("reasons", "reference/reasons"),
+    ("recovery", "guides/recovery"),
+    ("reference/command-line", "guides/operations"),
+    ("reference/group-metrics", "reference/presence"),
+    ("reference/registered-clients", "reference/policies"),
+    ("runbooks", "reference/runbooks"),
+    ("shared-subscriptions", "guides/shared-subscriptions"),
+];
 
 /// Writes each document to `dir` as `NAME.html`, and returns their names.
 pub fn build(dir: &Path) -> io::Result<BTreeSet<String>> {
+    fs::create_dir_all(dir.join(GUIDES_DIR))?;
     fs::create_dir_all(dir.join(REFERENCE_DIR))?;
     let mut names = linked_documents(RUNBOOKS_NAME)?;
+    names.extend(ALIASES.iter().map(|&(_, name)| name.to_owned()));
     for guide in names.clone() {
         names.extend(linked_documents(&guide)?.into_iter().filter(|name| name.starts_with(REFERENCE_DIR)));
     }
-    names.insert(RUNBOOKS_NAME.to_owned());
     for name in &names {
         fs::write(dir.join(format!("{name}.html")), render_page(name, &read_document(name)?, &names))?;
     }
@@ -47,12 +69,14 @@ fn parse_markdown(text: &str) -> impl Iterator<Item = Event<'_>> {
 /// Returns the name of the guide or reference page to which a link on `page` leads, or `None` for other links.
 fn link_target(page: &str, link: &str) -> Option<String> {
     let path = link.split('#').next()?.strip_suffix(".md")?;
-    let name = match (page.starts_with(REFERENCE_DIR), path.strip_prefix("../")) {
-        (true, Some(outside)) => outside.to_owned(),
-        (true, None) => format!("{REFERENCE_DIR}{path}"),
-        (false, _) => path.to_owned(),
+    let (folder, _) = page.split_once('/')?;
+    let name = match path.strip_prefix("../") {
+        Some(outside) => outside.to_owned(),
+        None => format!("{folder}/{path}"),
     };
-    (!name.trim_start_matches(REFERENCE_DIR).contains('/')).then_some(name)
+    let file = name.strip_prefix(GUIDES_DIR).or_else(|| name.strip_prefix(REFERENCE_DIR))?;
+    let is_document = !file.contains('/');
+    is_document.then_some(name)
 }
 
 /// Returns the target that a link has on a node, or `None` if the target only exists in the repository.
@@ -60,7 +84,10 @@ fn rewrite_link(page: &str, link: &str, names: &BTreeSet<String>) -> Option<Stri
     if link.starts_with('#') || link.contains("://") {
         return Some(link.to_owned());
     }
-    names.contains(&link_target(page, link)?).then(|| link.replacen(".md", "", 1))
+    let name = link_target(page, link)?;
+    let (_, fragment) = link.split_once(".md")?;
+    // The path is absolute, because a page and its alias are in different folders.
+    names.contains(&name).then(|| format!("/docs/{name}{fragment}"))
 }
 
 /// Renders a Markdown document as an HTML page. Images, and links to documents outside `names`, are reduced to their

@@ -1,4 +1,4 @@
-# The servers of docs/production.md in containers. They use the host's network, so the same files and addresses apply.
+# The servers of docs/tutorials/production.md in containers. They use the host's network, so the same files and addresses apply.
 #
 # In the repository:             docker build -f packaging/Dockerfile -t rollcall .
 # After step 1 of the tutorial:  docker compose up -d

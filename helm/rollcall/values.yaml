@@ -30,14 +30,14 @@ clusterDomain: cluster.local
 # The address that all ports bind to; `[::]` for IPv6-only pods.
 bindAddress: 0.0.0.0
 
-# The broker's configuration: any key in `docs/configuration.md`, except those that the chart sets itself. Pods are only restarted for keys that need it; running pods apply the others within two minutes. Secrets go into a Secret, everything else into a ConfigMap.
+# The broker's configuration: any key in `docs/reference/configuration.md`, except those that the chart sets itself. Pods are only restarted for keys that need it; running pods apply the others within two minutes. Secrets go into a Secret, everything else into a ConfigMap.
 config:
   node:
     # How often a pod checks its configuration for changes.
     reload_interval: 10s
 
 apply:
-  # Users, policies, groups, sinks and limits, as `rollcall ctl export` prints them (`docs/gitops.md`). A Job applies them after each install, upgrade and rollback. Give a map, or the text of a file with `--set-file`.
+  # Users, policies, groups, sinks and limits, as `rollcall ctl export` prints them (`docs/guides/gitops.md`). A Job applies them after each install, upgrade and rollback. Give a map, or the text of a file with `--set-file`.
   document: null
   # A Secret whose keys are the variables that the document refers to with `{env: NAME}`.
   secretName: ""
@@ -48,7 +48,7 @@ apply:
 
 accessFiles:
   users:
-    # A Secret with a file of users, such as Mosquitto's password file (`docs/access.md`). Changes need no restart.
+    # A Secret with a file of users, such as Mosquitto's password file (`docs/guides/access.md`). Changes need no restart.
     secretName: ""
     # The file's key in that Secret.
     key: users

@@ -1,4 +1,4 @@
-"""Runs every `rollcall ctl` command at a terminal, compares what it prints with docs/commands.md, and finds out whether every route of
+"""Runs every `rollcall ctl` command at a terminal, compares what it prints with docs/reference/commands.md, and finds out whether every route of
 the HTTP interface was asked for.
 
     commands.py PROGRAM DOCUMENT < {"folder": …, "mqtt": [ports], "http": [ports], "rpc": [ports]}
@@ -372,8 +372,8 @@ def main():
     written = DOCUMENT.read_text() if DOCUMENT.exists() else ""
     if written != told:
         import difflib
-        print("\n".join(difflib.unified_diff(written.split("\n"), told.split("\n"), "docs/commands.md", "now", lineterm="", n=1)))
-        sys.exit("docs/commands.md is not what the commands print: if it should be, UPDATE=1 cargo xtask clients")
+        print("\n".join(difflib.unified_diff(written.split("\n"), told.split("\n"), "docs/reference/commands.md", "now", lineterm="", n=1)))
+        sys.exit("docs/reference/commands.md is not what the commands print: if it should be, UPDATE=1 cargo xtask clients")
 
 
 STARTED = time.monotonic()

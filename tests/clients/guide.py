@@ -1,4 +1,4 @@
-"""Does what docs/getting-started.md says, command by command, in a network of its own where its ports are free.
+"""Does what docs/tutorials/getting-started.md says, command by command, in a network of its own where its ports are free.
 
     guide.py PROGRAM DOCUMENT"""
 

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/presence.md, and compares their output with the guide's.
+"""Runs the commands of docs/guides/presence.md, and compares their output with the guide's.
 
     presence_guide.py PROGRAM DOCUMENT < {"folder": ..., "mqtt": port, "http": port, "clock": {variable: value}}
 

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/shared-subscriptions.md, and then scales, kills and stops its workers.
+"""Runs the commands of docs/guides/shared-subscriptions.md, and then scales, kills and stops its workers.
 
 shared_subscriptions_guide.py PROGRAM DOCUMENT < {"mqtt": port, "http": port}
 """
@@ -78,7 +78,7 @@ class WorkerPool:
 
     def start_worker(self):
         with self.output.open("a") as output:
-            worker = subprocess.Popen(self.command, cwd=DOCUMENT.parent.parent, stdout=output)
+            worker = subprocess.Popen(self.command, cwd=DOCUMENT.parents[2], stdout=output)
         self.cleanup.callback(worker.kill)
         return worker
 

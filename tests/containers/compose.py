@@ -81,7 +81,7 @@ def follow_first_step(program):
     (HOME / "bin").mkdir()
     shutil.copy(program, HOME / "bin/rollcall")
     os.environ["PATH"] = f"{HOME / 'bin'}:{os.environ['PATH']}"
-    first_step = (ROOT / "docs/production.md").read_text().split("\n## ")[1]
+    first_step = (ROOT / "docs/tutorials/production.md").read_text().split("\n## ")[1]
     run("bash", "-ec", "\n".join(re.findall(r"^\$ (.*)", first_step, re.M)))
     run("chown", "--recursive", OPERATOR, CLUSTER)
 

@@ -1,6 +1,7 @@
 """Compares what one connection has received from Mosquitto and from Rollcall after one burst.
 
-Each allowed difference is a function that removes it from both sides. Its title is a row in `docs/compatibility.md`.
+Each allowed difference is a function that removes it from both sides. Its title is a row in
+`docs/reference/compatibility.md`.
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
 """Runs generated scripts against Mosquitto and against Rollcall on one and three nodes, and compares what clients see.
 
-ROLLCALL_BIN is the broker. Any difference that `docs/compatibility.md` does not list is a failure.
+ROLLCALL_BIN is the broker. Any difference that `docs/reference/compatibility.md` does not list is a failure.
 """
 
 import argparse
@@ -18,7 +18,7 @@ import scripts
 
 CONCURRENT_SEEDS = 12
 MAX_REPORTS = 3
-MANUAL_PAGE = Path(__file__).parents[2] / "docs/compatibility.md"
+MANUAL_PAGE = Path(__file__).parents[2] / "docs/reference/compatibility.md"
 
 
 def report(seed, cluster, script, number, name, expected, actual):

@@ -1,4 +1,4 @@
-"""Runs the Kubernetes commands of docs/recovery.md, on clusters to which each accident has happened."""
+"""Runs the Kubernetes commands of docs/guides/recovery.md, on clusters to which each accident has happened."""
 
 import contextlib
 import json

@@ -1,7 +1,7 @@
 //! Declares configuration keys.
 //!
 //! [`config_section!`] turns one annotated struct into both the typed section and its rows in the key table. Defaults,
-//! validation, suggestions, the JSON Schema and `docs/configuration.md` are all derived from that table.
+//! validation, suggestions, the JSON Schema and `docs/reference/configuration.md` are all derived from that table.
 
 use std::collections::BTreeMap;
 

@@ -31,8 +31,8 @@ pub struct SettingView {
 }
 
 impl EffectiveConfig {
-    /// Lists all keys without secrets, with sections in the order of `docs/configuration.md`. A renamed key is followed
-    /// by an entry for its former name, which existing API clients look for.
+    /// Lists all keys without secrets, with sections in the order of `docs/reference/configuration.md`. A renamed key
+    /// is followed by an entry for its former name, which existing API clients look for.
     pub fn listing(&self) -> Vec<SettingView> {
         let mut views = Vec::new();
         for (name, setting) in self.settings_by_section() {

@@ -1,7 +1,7 @@
 //! The declarations of all configuration keys, as the typed structs that the rest of the program reads.
 //!
-//! The doc comment of each field is also its description in `docs/configuration.md`, the JSON Schema and the admin API.
-//! After a change, run `UPDATE=1 cargo test -p rollcall-config` and `helm/generate`.
+//! The doc comment of each field is also its description in `docs/reference/configuration.md`, the JSON Schema and the
+//! admin API. After a change, run `UPDATE=1 cargo test -p rollcall-config` and `helm/generate`.
 
 pub mod access;
 mod bridges;

@@ -9,7 +9,7 @@ pub(crate) const LISTENERS_SECTION: &str = "listeners";
 /// The sections that exist once for each name that the operator chooses.
 pub(crate) const NAMED_SECTIONS: [&str; 2] = [LISTENERS_SECTION, "bridges"];
 
-/// Returns all sections, in the order of `docs/configuration.md`.
+/// Returns all sections, in the order of `docs/reference/configuration.md`.
 pub(crate) fn sections() -> &'static [SectionSpec] {
     static SECTIONS: LazyLock<Vec<SectionSpec>> = LazyLock::new(|| {
         let mut root = SectionSpec::default();
@@ -19,7 +19,7 @@ pub(crate) fn sections() -> &'static [SectionSpec] {
     &SECTIONS
 }
 
-/// Returns all keys, in the order of `docs/configuration.md`.
+/// Returns all keys, in the order of `docs/reference/configuration.md`.
 pub(crate) fn keys() -> impl Iterator<Item = &'static KeySpec> {
     sections().iter().flat_map(|section| &section.keys)
 }

@@ -352,8 +352,10 @@ fn invalid_secret_is_redacted_in_error() {
 
 #[test]
 fn configuration_reference_is_up_to_date() {
-    let pages =
-        [("configuration.md", markdown_reference()), ("reference/renamed-settings.md", renamed_keys_reference())];
+    let pages = [
+        ("reference/configuration.md", markdown_reference()),
+        ("reference/renamed-settings.md", renamed_keys_reference()),
+    ];
     for (name, expected) in pages {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
         if std::env::var_os("UPDATE").is_some() {

@@ -1,6 +1,6 @@
 //! Logging and Prometheus metrics.
 //!
-//! - `table` declares all metrics, and `reference` renders `docs/metrics.md` from it.
+//! - `table` declares all metrics, and `reference` renders `docs/reference/metrics.md` from it.
 //! - `meters`, `traffic`, `groups` and `probe` count and time events as they happen.
 //! - `exposition` and `process` produce the values that are read at scrape time.
 //! - `totals` reads counters back as numbers, for the `$SYS` topics and for health warnings.

@@ -12,7 +12,7 @@ pub struct MetricSpec {
     /// What is counted or measured, in one word.
     pub unit: &'static str,
     pub labels: &'static [LabelSpec],
-    /// The help text, for `/metrics` and `docs/metrics.md`.
+    /// The help text, for `/metrics` and `docs/reference/metrics.md`.
     pub description: &'static str,
 }
 

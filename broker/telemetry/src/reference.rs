@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::metric::{LabelSpec, LabelValues, MetricKind, MetricSpec};
 use super::table::SECTIONS;
 
-/// Returns the contents of `docs/metrics.md`.
+/// Returns the contents of `docs/reference/metrics.md`.
 pub fn markdown_reference() -> String {
     let mut out = String::from(INTRODUCTION);
     for (section, metrics) in SECTIONS {

@@ -1,4 +1,5 @@
-//! Declares every exported metric. Help texts, histogram buckets and `docs/metrics.md` are derived from this table.
+//! Declares every exported metric. Help texts, histogram buckets and `docs/reference/metrics.md` are derived from this
+//! table.
 //!
 //! Names resemble those of EMQX, with the suffixes and base units of Prometheus.
 

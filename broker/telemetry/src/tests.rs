@@ -8,12 +8,15 @@ use super::*;
 
 #[test]
 fn metrics_reference_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     if std::env::var_os("UPDATE").is_some() {
         fs::write(&path, markdown_reference()).unwrap();
     }
     let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(written == markdown_reference(), "docs/metrics.md is stale: run UPDATE=1 cargo test -p rollcall-telemetry");
+    assert!(
+        written == markdown_reference(),
+        "docs/reference/metrics.md is stale: run UPDATE=1 cargo test -p rollcall-telemetry"
+    );
 }
 
 #[test]

@@ -95,12 +95,13 @@ fn alerts_and_dashboards_use_only_known_metrics() {
 #[test]
 fn alerts_and_runbooks_match_one_to_one() {
     let rules = fs::read_to_string(alerts_file()).expect("failed to read alert rules");
-    let runbooks = fs::read_to_string(workspace_root().join("docs/runbooks.md")).expect("failed to read runbooks");
+    let runbooks =
+        fs::read_to_string(workspace_root().join("docs/reference/runbooks.md")).expect("failed to read runbooks");
     let sections = runbooks.lines().filter_map(|line| line.strip_prefix("## "));
     let sections: Vec<&str> = sections.filter(|title| title.starts_with("Rollcall")).collect();
     assert_eq!(alert_names(&rules), sections, "runbook sections must match the alerts, in order");
     for name in sections {
-        for annotation in ["runbook: docs/runbooks.md", "runbook_url: http://127.0.0.1:8080/docs/runbooks"] {
+        for annotation in ["runbook: docs/reference/runbooks.md", "runbook_url: http://127.0.0.1:8080/docs/runbooks"] {
             let annotation_line = format!("{annotation}#{}", name.to_lowercase());
             assert_eq!(rules.lines().filter(|line| line.trim() == annotation_line).count(), 1, "{annotation_line}");
         }

@@ -21,7 +21,7 @@ tests:
             exp_annotations:
               summary: a does not answer
               description: Prometheus cannot read the metrics of this node. Its clients are on the others, if it is down.
-              runbook: docs/runbooks.md#rollcalldown
+              runbook: docs/reference/runbooks.md#rollcalldown
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldown
       - { alertname: RollcallNoService, eval_time: 20m, exp_alerts: [] }
       - alertname: RollcallNoService
@@ -31,7 +31,7 @@ tests:
             exp_annotations:
               summary: No node of r accepts connections
               description: Every node is down or not ready. New clients are refused, and messages to persistent sessions are held.
-              runbook: docs/runbooks.md#rollcallnoservice
+              runbook: docs/reference/runbooks.md#rollcallnoservice
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnoservice
       - { alertname: RollcallNoTargets, eval_time: 30m, exp_alerts: [] }
       - alertname: RollcallNoTargets
@@ -41,7 +41,7 @@ tests:
             exp_annotations:
               summary: Prometheus finds no node of r
               description: Either no node runs, or only the monitoring has lost them. Until it finds them again, no other alert can tell what is wrong with this cluster.
-              runbook: docs/runbooks.md#rollcallnotargets
+              runbook: docs/reference/runbooks.md#rollcallnotargets
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnotargets
       - { alertname: RollcallNoService, eval_time: 39m, exp_alerts: [] }
       - { alertname: RollcallDown, eval_time: 39m, exp_alerts: [] }
@@ -63,7 +63,7 @@ tests:
             exp_annotations:
               summary: Prometheus finds no node of r
               description: Either no node runs, or only the monitoring has lost them. Until it finds them again, no other alert can tell what is wrong with this cluster.
-              runbook: docs/runbooks.md#rollcallnotargets
+              runbook: docs/reference/runbooks.md#rollcallnotargets
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnotargets
       - { alertname: RollcallNodeMissing, eval_time: 4m, exp_alerts: [] }
       - alertname: RollcallNodeMissing
@@ -73,7 +73,7 @@ tests:
             exp_annotations:
               summary: Prometheus does not find all nodes of r
               description: There should be 3. A node that it does not find may not run at all.
-              runbook: docs/runbooks.md#rollcallnodemissing
+              runbook: docs/reference/runbooks.md#rollcallnodemissing
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnodemissing
 
   - name: the only other node of a shard is gone, while an election in another group takes ten seconds
@@ -93,7 +93,7 @@ tests:
             exp_annotations:
               summary: Nobody leads shard-1 of r
               description: No node leads this Raft group with a majority behind it. Without the roster, nobody can connect. Without a shard, messages for its sessions have to wait.
-              runbook: docs/runbooks.md#rollcallnoleader
+              runbook: docs/reference/runbooks.md#rollcallnoleader
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnoleader
 
   - name: only the target of a leader is missing
@@ -119,7 +119,7 @@ tests:
             exp_annotations:
               summary: a has found damaged or missing data on its disk
               description: The node repairs it from memory or from the other nodes. Its disk may be failing, or was rolled back.
-              runbook: docs/runbooks.md#rollcalldatadamaged
+              runbook: docs/reference/runbooks.md#rollcalldatadamaged
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldatadamaged
       - { alertname: RollcallDataDamaged, eval_time: 135m, exp_alerts: [] }
 
@@ -136,7 +136,7 @@ tests:
             exp_annotations:
               summary: The disk of a hangs
               description: A sync has been waiting for 20s. The node accepts no new clients.
-              runbook: docs/runbooks.md#rollcalldiskstalled
+              runbook: docs/reference/runbooks.md#rollcalldiskstalled
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskstalled
 
   - name: a disk fails
@@ -153,7 +153,7 @@ tests:
             exp_annotations:
               summary: The disk of a has failed
               description: The node has closed its connections, and exits so that it is restarted.
-              runbook: docs/runbooks.md#rollcalldiskfailed
+              runbook: docs/reference/runbooks.md#rollcalldiskfailed
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskfailed
 
   - name: one node is short of memory again and again, and another only once
@@ -170,7 +170,7 @@ tests:
             exp_annotations:
               summary: a is short of memory
               description: It holds back its largest users, and may disconnect them and refuse new connections.
-              runbook: docs/runbooks.md#rollcallmemorylow
+              runbook: docs/reference/runbooks.md#rollcallmemorylow
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallmemorylow
 
   - name: a disk has less free than its reserve
@@ -187,7 +187,7 @@ tests:
             exp_annotations:
               summary: The disk of a is almost full
               description: It stores no new messages until there is room. Publishes are refused or held back if their shard has no majority without it.
-              runbook: docs/runbooks.md#rollcalldisklow
+              runbook: docs/reference/runbooks.md#rollcalldisklow
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldisklow
 
   - name: a disk loses 1 GB an hour, another 2 GB and misses a scrape, and both have 20 GB left
@@ -208,7 +208,7 @@ tests:
             exp_annotations:
               summary: The disk of b will be almost full within twelve hours
               description: If it goes on filling at this rate, publishes will be refused or held back then.
-              runbook: docs/runbooks.md#rollcalldiskfilling
+              runbook: docs/reference/runbooks.md#rollcalldiskfilling
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskfilling
 
   - name: a disk loses 10 GB at once, and has 78 GB left
@@ -236,7 +236,7 @@ tests:
             exp_annotations:
               summary: The disk of a will be almost full within twelve hours
               description: If it goes on filling at this rate, publishes will be refused or held back then.
-              runbook: docs/runbooks.md#rollcalldiskfilling
+              runbook: docs/reference/runbooks.md#rollcalldiskfilling
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskfilling
 
   - name: a node of three moves to another machine in two minutes, and later does not come back
@@ -257,7 +257,7 @@ tests:
             exp_annotations:
               summary: Prometheus does not find all nodes of r
               description: There should be 3. A node that it does not find may not run at all.
-              runbook: docs/runbooks.md#rollcallnodemissing
+              runbook: docs/reference/runbooks.md#rollcallnodemissing
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnodemissing
       - { alertname: RollcallDown, eval_time: 30m, exp_alerts: [] }
 
@@ -275,7 +275,7 @@ tests:
             exp_annotations:
               summary: b runs, but accepts no connections
               description: It waits to join, has lost touch with the majority, is draining, or its disk has failed. `/readyz` says which.
-              runbook: docs/runbooks.md#rollcallnotready
+              runbook: docs/reference/runbooks.md#rollcallnotready
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnotready
 
   - name: a node closes its connections, once in its life
@@ -292,7 +292,7 @@ tests:
             exp_annotations:
               summary: a has closed all its connections
               description: No majority had renewed its lease in time, so its clients had to go to other nodes.
-              runbook: docs/runbooks.md#rollcallfenced
+              runbook: docs/reference/runbooks.md#rollcallfenced
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallfenced
       - { alertname: RollcallFenced, eval_time: 25m, exp_alerts: [] }
 
@@ -310,7 +310,7 @@ tests:
             exp_annotations:
               summary: c often does not answer a
               description: "19 questions in ten minutes went without an answer: the network between the two is cut or loses much, or one of them is overloaded."
-              runbook: docs/runbooks.md#rollcallpeersilent
+              runbook: docs/reference/runbooks.md#rollcallpeersilent
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpeersilent
 
   - name: a clock is four seconds ahead, and then six behind
@@ -327,7 +327,7 @@ tests:
             exp_annotations:
               summary: The clock of b or of another node is wrong
               description: It and another node differ by 6s. Certificates, tokens and dates are judged by it.
-              runbook: docs/runbooks.md#rollcallclockwrong
+              runbook: docs/reference/runbooks.md#rollcallclockwrong
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallclockwrong
 
   - name: a replica catches up in four minutes, another never does
@@ -344,7 +344,7 @@ tests:
             exp_annotations:
               summary: c is behind in roster
               description: It lacks 11001 entries of the leader's log. Until it has them, the cluster cannot rely on this replica.
-              runbook: docs/runbooks.md#rollcallreplicabehind
+              runbook: docs/reference/runbooks.md#rollcallreplicabehind
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallreplicabehind
 
   - name: one sync in twenty of a disk takes a quarter of a second, one in two of another
@@ -365,7 +365,7 @@ tests:
             exp_annotations:
               summary: The disk of b is slow
               description: One sync in ten takes 202ms or longer. Every connect and every durable message waits for syncs.
-              runbook: docs/runbooks.md#rollcalldiskslow
+              runbook: docs/reference/runbooks.md#rollcalldiskslow
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskslow
 
   - name: a client reads too slowly for two messages a second; that others have expired is as it should be
@@ -383,7 +383,7 @@ tests:
             exp_annotations:
               summary: "a drops messages: client_slow"
               description: 2 messages a second do not reach their subscribers. `rollcall ctl top clients --by dropped` names the clients.
-              runbook: docs/runbooks.md#rollcallmessagesdropped
+              runbook: docs/reference/runbooks.md#rollcallmessagesdropped
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallmessagesdropped
 
   - name: a few clients of many fall silent, then one in ten
@@ -400,7 +400,7 @@ tests:
             exp_annotations:
               summary: Many clients of a fall silent
               description: In five minutes, 142 connections ended because their clients had been silent for too long.
-              runbook: docs/runbooks.md#rollcallkeepalivetimeouts
+              runbook: docs/reference/runbooks.md#rollcallkeepalivetimeouts
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallkeepalivetimeouts
 
   - name: two logins a second are wrong; a load balancer that looks whether the port is open is no client
@@ -418,7 +418,7 @@ tests:
             exp_annotations:
               summary: "a refuses clients: not_authenticated"
               description: 2 connections a second are refused for this reason.
-              runbook: docs/runbooks.md#rollcallconnectionsrefused
+              runbook: docs/reference/runbooks.md#rollcallconnectionsrefused
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallconnectionsrefused
 
   - name: connections rise from 900 to 920 of 1,000; an unlimited cluster is near no limit
@@ -436,7 +436,7 @@ tests:
             exp_annotations:
               summary: r is near its limit of connections
               description: It has 920 connections, more than nine tenths of what it may hold. At the limit, new clients are refused.
-              runbook: docs/runbooks.md#rollcallconnectionsnearlimit
+              runbook: docs/reference/runbooks.md#rollcallconnectionsnearlimit
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallconnectionsnearlimit
 
   - name: open files rise from 900 to 920 of 1,000, and another program has as many
@@ -456,7 +456,7 @@ tests:
             exp_annotations:
               summary: a is near its limit of open files
               description: It has 920 open, and each client needs one. At the limit, it can accept nobody.
-              runbook: docs/runbooks.md#rollcallfilesnearlimit
+              runbook: docs/reference/runbooks.md#rollcallfilesnearlimit
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallfilesnearlimit
 
   - name: a certificate has thirteen days left, another fifteen
@@ -473,7 +473,7 @@ tests:
             exp_annotations:
               summary: The certificate cluster of a expires soon
               description: It expires in 12d 23h 40m 0s. From then on, clients or the other nodes refuse it.
-              runbook: docs/runbooks.md#rollcallcertificateexpiring
+              runbook: docs/reference/runbooks.md#rollcallcertificateexpiring
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallcertificateexpiring
 
   - name: a flood of refused connections begins after ten minutes
@@ -489,7 +489,7 @@ tests:
             exp_annotations:
               summary: a refuses too many connections to report each of them
               description: 500 refused connections have no event. The events of accepted clients are complete.
-              runbook: docs/runbooks.md#rollcalleventsmissing
+              runbook: docs/reference/runbooks.md#rollcalleventsmissing
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalleventsmissing
 
   - name: a sink accepts nothing for four minutes, another never does
@@ -507,7 +507,7 @@ tests:
             exp_annotations:
               summary: The sink dead of r accepts no events
               description: Its events wait in the event log for as long as that keeps them (`events.max_stored`).
-              runbook: docs/runbooks.md#rollcallsinkfailing
+              runbook: docs/reference/runbooks.md#rollcallsinkfailing
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsinkfailing
 
   - name: messages pile up for a sink
@@ -523,7 +523,7 @@ tests:
             exp_annotations:
               summary: Messages pile up for the sink kafka of r
               description: More than a quarter of `sinks.max_messages` or `sinks.max_bytes` is used. Beyond the limit, messages are dropped.
-              runbook: docs/runbooks.md#rollcallsinkfilling
+              runbook: docs/reference/runbooks.md#rollcallsinkfilling
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsinkfilling
 
   - name: seven events are given up after ten minutes
@@ -540,7 +540,7 @@ tests:
             exp_annotations:
               summary: Events for the sink billing of r were given up
               description: 7 are kept as dead letters until somebody sends them again or removes them.
-              runbook: docs/runbooks.md#rollcalldeadletters
+              runbook: docs/reference/runbooks.md#rollcalldeadletters
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldeadletters
 
   - name: most of a group is offline for much longer than it was online, while one node still reports the old numbers
@@ -561,7 +561,7 @@ tests:
             exp_annotations:
               summary: A large part of the group north of r went offline
               description: 63 fewer clients than usual are online. `rollcall ctl presence --group north --offline` lists the offline clients with their reasons.
-              runbook: docs/runbooks.md#rollcallgroupoffline
+              runbook: docs/reference/runbooks.md#rollcallgroupoffline
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
       - alertname: RollcallGroupOffline
         eval_time: 99m
@@ -570,7 +570,7 @@ tests:
             exp_annotations:
               summary: A large part of the group north of r went offline
               description: 63 fewer clients than usual are online. `rollcall ctl presence --group north --offline` lists the offline clients with their reasons.
-              runbook: docs/runbooks.md#rollcallgroupoffline
+              runbook: docs/reference/runbooks.md#rollcallgroupoffline
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
       - { alertname: RollcallGroupOffline, eval_time: 101m, exp_alerts: [] }
 
@@ -620,7 +620,7 @@ tests:
             exp_annotations:
               summary: A large part of the group north of r went offline
               description: 63 fewer clients than usual are online. `rollcall ctl presence --group north --offline` lists the offline clients with their reasons.
-              runbook: docs/runbooks.md#rollcallgroupoffline
+              runbook: docs/reference/runbooks.md#rollcallgroupoffline
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
       - { alertname: RollcallGroupOffline, eval_time: 28m, exp_alerts: [] }
 
@@ -640,7 +640,7 @@ tests:
             exp_annotations:
               summary: a does not write its presence history
               description: It lacks 170 events. Presence queries on this node may fail. Clients are not affected.
-              runbook: docs/runbooks.md#rollcallpresencebehind
+              runbook: docs/reference/runbooks.md#rollcallpresencebehind
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencebehind
 
   - name: one shared group has no consumers, one is catching up, one keeps up, and one is stale on a node that is not ready
@@ -660,7 +660,7 @@ tests:
             exp_annotations:
               summary: The shared group stuck of r is falling behind
               description: Its oldest message has waited for 15m 0s. A full queue drops messages.
-              runbook: docs/runbooks.md#rollcallsharedgroupbacklog
+              runbook: docs/reference/runbooks.md#rollcallsharedgroupbacklog
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsharedgroupbacklog
 
   - name: a shared group produces one dead letter
@@ -675,7 +675,7 @@ tests:
             exp_annotations:
               summary: Shared groups of r produce dead letters
               description: Groups gave up on messages that no member acknowledged.
-              runbook: docs/runbooks.md#rollcallshareddeadletters
+              runbook: docs/reference/runbooks.md#rollcallshareddeadletters
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallshareddeadletters
       - { alertname: RollcallSharedDeadLetters, eval_time: 18m, exp_alerts: [] }
 
@@ -692,7 +692,7 @@ tests:
             exp_annotations:
               summary: r has dropped presence history before its retention
               description: The history has reached presence.max_bytes, or its only copy was damaged. Clients are not affected.
-              runbook: docs/runbooks.md#rollcallpresencecut
+              runbook: docs/reference/runbooks.md#rollcallpresencecut
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencecut
       - { alertname: RollcallPresenceCut, eval_time: 135m, exp_alerts: [] }
 
@@ -711,7 +711,7 @@ tests:
             exp_annotations:
               summary: A large part of the group north of r went offline
               description: 63 fewer clients than usual are online. `rollcall ctl presence --group north --offline` lists the offline clients with their reasons.
-              runbook: docs/runbooks.md#rollcallgroupoffline
+              runbook: docs/reference/runbooks.md#rollcallgroupoffline
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
 
   - name: one node reports a condition without an alert of its own, and one with such an alert
@@ -729,5 +729,5 @@ tests:
             exp_annotations:
               summary: "r needs attention: handshakes_failing"
               description: "`rollcall ctl health` and the live page name the cause."
-              runbook: docs/runbooks.md#rollcallneedsattention
+              runbook: docs/reference/runbooks.md#rollcallneedsattention
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallneedsattention

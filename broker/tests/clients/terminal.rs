@@ -38,7 +38,12 @@ async fn assert_script_passes(script: &str, arguments: &[&Path], input: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn getting_started_guide_works_as_written() {
-    assert_script_passes("guide.py", &[rollcall_binary(), &workspace_root().join("docs/getting-started.md")], "").await;
+    assert_script_passes(
+        "guide.py",
+        &[rollcall_binary(), &workspace_root().join("docs/tutorials/getting-started.md")],
+        "",
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,7 +58,7 @@ async fn presence_guide_works_as_written() {
     let spec = &cluster.nodes[0].spec;
     let clock_env: BTreeMap<_, _> = clock.env().into_iter().collect();
     let input = json!({ "folder": dir.path(), "mqtt": spec.mqtt_port, "http": spec.http_port, "clock": clock_env });
-    let guide = workspace_root().join("docs/presence.md");
+    let guide = workspace_root().join("docs/guides/presence.md");
     assert_script_passes("presence_guide.py", &[rollcall_binary(), &guide], &input.to_string()).await;
 }
 
@@ -62,7 +67,7 @@ async fn shared_subscriptions_guide_works_as_written() {
     let cluster = TestCluster::start(1).await;
     let spec = &cluster.nodes[0].spec;
     let input = json!({ "mqtt": spec.mqtt_port, "http": spec.http_port });
-    let guide = workspace_root().join("docs/shared-subscriptions.md");
+    let guide = workspace_root().join("docs/guides/shared-subscriptions.md");
     assert_script_passes("shared_subscriptions_guide.py", &[rollcall_binary(), &guide], &input.to_string()).await;
 }
 
@@ -78,11 +83,16 @@ fn guide_pages() -> Vec<String> {
 async fn examples_in_the_manual_print_what_it_shows() {
     /// Pages whose commands need a setup of their own. The tests above run them, as do `tests/server_guide.py`,
     /// `tests/recovery_machines.py` and `tests/helm/test_recovery.py`.
-    const TESTED_ELSEWHERE: [&str; 5] =
-        ["getting-started.md", "presence.md", "recovery.md", "server.md", "shared-subscriptions.md"];
+    const TESTED_ELSEWHERE: [&str; 5] = [
+        "tutorials/getting-started.md",
+        "guides/presence.md",
+        "guides/recovery.md",
+        "tutorials/server.md",
+        "guides/shared-subscriptions.md",
+    ];
     let pages = guide_pages();
     assert!(pages.len() > 20, "only {pages:?} were found");
-    for page in pages.iter().map(String::as_str).chain(["api.md", "reference/policies.md"]) {
+    for page in pages.iter().map(String::as_str).chain(["reference/api.md", "reference/policies.md"]) {
         let path = workspace_root().join("docs").join(page);
         let mut arguments = vec![rollcall_binary(), &path, Path::new("console"), Path::new("http")];
         if !TESTED_ELSEWHERE.contains(&page) {
@@ -137,7 +147,7 @@ async fn command_output_matches_docs_and_every_route_has_a_command() {
     });
     assert_script_passes(
         "commands.py",
-        &[rollcall_binary(), &workspace_root().join("docs/commands.md")],
+        &[rollcall_binary(), &workspace_root().join("docs/reference/commands.md")],
         &input.to_string(),
     )
     .await;

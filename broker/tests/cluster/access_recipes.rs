@@ -21,7 +21,7 @@ async fn start_with_users(settings: &[&str], users: &[&str]) -> TestCluster {
 
 /// Runs the manual's commands that set the entries with these names. None of them may print a warning.
 async fn follow_recipe(cluster: &TestCluster, names: &[&str]) {
-    let pages = ["docs/access.md", "docs/reference/policies.md"];
+    let pages = ["docs/guides/access.md", "docs/reference/policies.md"];
     let manual = pages.map(|page| read_source(Path::new(page))).concat();
     for name in names {
         let mut commands = manual.lines().filter_map(|line| line.split_once("rollcall ctl "));

@@ -293,7 +293,7 @@ async fn full_queue_needs_the_disk_space_that_the_manual_gives() {
     const ROUND_COUNT: u64 = 2 * QUEUE_BYTES / MESSAGES_PER_ROUND as u64 / PAYLOAD_BYTES as u64;
     /// This gives 32 MiB/s.
     const STEADY_ROUND_INTERVAL: Duration = Duration::from_millis(125);
-    let manual = read_source(Path::new("docs/capacity.md"));
+    let manual = read_source(Path::new("docs/guides/capacity.md"));
     assert!(manual.contains("1.25 × the stored messages + 256 MiB"));
     assert!(manual.contains("up to `inbox.max_memory` more"));
     let settings = ["inbox.max_bytes=256MiB", "inbox.max_messages=1000000", "disk.reserve=0B"];

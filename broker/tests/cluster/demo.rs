@@ -59,7 +59,7 @@ async fn wait_for(api: &ApiClient, path: &str, condition: impl Fn(&Value) -> boo
 
 /// Runs every command of the presence guide as it is written.
 async fn assert_presence_guide_runs(dir: &Path, http_port: u16) {
-    let guide = include_str!("../../../docs/presence.md");
+    let guide = include_str!("../../../docs/guides/presence.md");
     let blocks = guide.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
     let script = format!("{ROLLCALL_FUNCTION}\n{}", blocks.collect::<String>());
     let mut shell = tokio::process::Command::new("sh");

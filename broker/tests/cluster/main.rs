@@ -1,7 +1,7 @@
 //! Functional tests on clusters of simulated nodes or real processes, with one module per guarantee or feature.
 //!
 //! They need no other program and assert no speed. `timing.rs` runs some of them again at full size, with deadlines.
-//! P1, P2 and so on refer to the guarantees in `docs/guarantees.md`.
+//! P1, P2 and so on refer to the guarantees in `docs/design/guarantees.md`.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
 

@@ -103,7 +103,7 @@ impl ReloadFixture {
 
 /// Returns the keys that the configuration reference marks as reloadable, with `tcp` as the listener name.
 fn documented_reloadable_keys() -> BTreeSet<String> {
-    let reference = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+    let reference = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
     let reference = std::fs::read_to_string(reference).expect("failed to read configuration reference");
     let rows = reference.lines().filter(|line| line.contains(" | reload | "));
     rows.filter_map(|row| row.split('`').nth(1)).map(|key| key.replace("NAME", "tcp")).collect()

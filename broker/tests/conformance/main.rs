@@ -7,7 +7,7 @@
 //! The nodes run in this process. Set `RUST_LOG` to see their logs.
 //!
 //! A case lists the clauses that it verifies: `[MQTT-3.8.3-3]` is one of 5.0, `[MQTT-3.8.3-4/3.1.1]` one of 3.1.1.
-//! `docs/conformance.md` is generated from them.
+//! `docs/reference/conformance.md` is generated from them.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
 

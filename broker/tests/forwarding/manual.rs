@@ -26,14 +26,14 @@ async fn follow_example(cluster: &TestCluster, page: &str, url: &str, input: &st
 #[tokio::test]
 async fn kafka_example_writes_a_record() {
     let (cluster, kafka) = tokio::join!(TestCluster::start(1), TestKafka::start_builtin());
-    follow_example(&cluster, &read_source(Path::new("docs/kafka.md")), &kafka.url(), "").await;
+    follow_example(&cluster, &read_source(Path::new("docs/guides/kafka.md")), &kafka.url(), "").await;
     assert_eq!(kafka.wait_for_records("mqtt.plant", 1).await.len(), 1);
 }
 
 #[tokio::test]
 async fn postgres_example_inserts_a_row() {
     let (cluster, postgres) = tokio::join!(TestCluster::start(1), TestPostgres::start());
-    let page = read_source(Path::new("docs/postgres.md"));
+    let page = read_source(Path::new("docs/guides/postgres.md"));
     postgres.sql(first_block(&page, "sql")).await;
     follow_example(&cluster, &page, &postgres.url(), TestPostgres::PASSWORD).await;
     until("the row is there", SINK_TIMEOUT, || async {
@@ -46,7 +46,7 @@ async fn postgres_example_inserts_a_row() {
 #[tokio::test]
 async fn rule_example_stores_unix_time() {
     let (cluster, postgres) = tokio::join!(TestCluster::start(1), TestPostgres::start());
-    let page = read_source(Path::new("docs/rules.md"));
+    let page = read_source(Path::new("docs/guides/rules.md"));
     let (_, recipe) = page.split_once("## Store Unix time").expect("the page has no such recipe");
     postgres.sql(first_block(recipe, "sql")).await;
     follow_example(&cluster, recipe, &postgres.url(), TestPostgres::PASSWORD).await;
@@ -57,7 +57,7 @@ async fn rule_example_stores_unix_time() {
 #[tokio::test]
 async fn senml_example_stores_a_row_for_each_record() {
     let (cluster, postgres) = tokio::join!(TestCluster::start(1), TestPostgres::start());
-    let page = read_source(Path::new("docs/rules.md"));
+    let page = read_source(Path::new("docs/guides/rules.md"));
     let (_, recipe) = page.split_once("## Store SenML").expect("the page has no such recipe");
     postgres.sql(first_block(recipe, "sql")).await;
     follow_example(&cluster, recipe, &postgres.url(), TestPostgres::PASSWORD).await;
@@ -71,7 +71,7 @@ async fn senml_example_stores_a_row_for_each_record() {
 #[tokio::test]
 async fn database_login_example_connects_a_device() {
     let postgres = TestPostgres::start().await;
-    let page = read_source(Path::new("docs/database-auth.md"));
+    let page = read_source(Path::new("docs/guides/database-auth.md"));
     postgres.sql(first_block(&page, "sql")).await;
     let machine = LegacyHost::new();
     let config = first_block(&page, "toml").replace("postgres://mqtt@db.example.org/fleet", &postgres.url());

@@ -1,4 +1,4 @@
-//! The rotations of `docs/rotation.md`, on three nodes under load.
+//! The rotations of `docs/guides/rotation.md`, on three nodes under load.
 //!
 //! Each login needs a certificate and a new connection to PostgreSQL. Its message goes to a webhook with an encrypted header.
 

@@ -1,4 +1,4 @@
-//! One test for each guarantee of `docs/guarantees.md` and for each cloud, on three real processes.
+//! One test for each guarantee of `docs/design/guarantees.md` and for each cloud, on three real processes.
 //!
 //! Each shows the ordinary case. The edge cases are in the target `cluster`, which `cargo xtask cluster` runs.
 

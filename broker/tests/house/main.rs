@@ -51,19 +51,19 @@ fn every_mqtt_clause_has_a_test_or_reason_and_cited_clauses_exist() {
 
 #[test]
 fn conformance_document_is_up_to_date() {
-    let path = workspace_root().join("docs/conformance.md");
+    let path = workspace_root().join("docs/reference/conformance.md");
     let document = clauses::render_document(&clauses::load_clauses());
     if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(&path, &document).expect("failed to write docs/conformance.md");
+        std::fs::write(&path, &document).expect("failed to write docs/reference/conformance.md");
     }
-    let written = std::fs::read_to_string(&path).expect("failed to read docs/conformance.md");
-    assert!(written == document, "docs/conformance.md is stale: UPDATE=1 cargo test --test house");
+    let written = std::fs::read_to_string(&path).expect("failed to read docs/reference/conformance.md");
+    assert!(written == document, "docs/reference/conformance.md is stale: UPDATE=1 cargo test --test house");
 }
 
-/// `docs/security.md` must not cite a test that does not exist.
+/// `docs/design/security.md` must not cite a test that does not exist.
 #[test]
 fn every_test_named_in_security_document_exists() {
-    let document = read_source(Path::new("docs/security.md"));
+    let document = read_source(Path::new("docs/design/security.md"));
     let named: Vec<&str> =
         document.split('`').skip(1).step_by(2).filter(|name| name.matches('_').count() >= 4).collect();
     assert!(named.len() > 20, "{named:?}");

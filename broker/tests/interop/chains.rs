@@ -66,7 +66,7 @@ fn openssl_error(chain: &GeneratedChain, dir: &Path) -> Option<String> {
     (!output.status.success()).then(|| String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// Returns whether `docs/migration.md` lists the cause as one that OpenSSL accepts.
+/// Returns whether `docs/guides/migration.md` lists the cause as one that OpenSSL accepts.
 fn is_documented(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Chain(ChainError::WeakKey { .. } | ChainError::WeakSignature { .. }))
 }

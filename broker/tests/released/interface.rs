@@ -109,7 +109,7 @@ fn every_released_metric_keeps_its_type_unit_and_labels() {
         rows.map(|row| row.join(" | ")).collect()
     };
     // A test of `cluster` checks that nodes export the table from which this document is generated.
-    let new = metrics(read_source(&workspace_root().join("docs/metrics.md")));
+    let new = metrics(read_source(&workspace_root().join("docs/reference/metrics.md")));
     for file in released_files("metrics.md.txt") {
         assert_none_removed(&metrics(read_source(&file)), &new);
     }

@@ -1,5 +1,5 @@
-//! Follows the procedures of `docs/operations.md` and `docs/recovery.md` in any order, while messages are stored and nodes
-//! are starved, paused or lose power.
+//! Follows the procedures of `docs/guides/operations.md` and `docs/guides/recovery.md` in any order, while messages are
+//! stored and nodes are starved, paused or lose power.
 //!
 //! After each procedure, the nodes must form one cluster with all its replicas, and no node with intact data may have
 //! called itself diverged or set data aside. At the end, every acknowledged message must have arrived.

@@ -1,4 +1,4 @@
-# Alerts over the metrics of Rollcall (docs/metrics.md): a plain rule file for Prometheus, ready for `rule_files`. docs/runbooks.md
+# Alerts over the metrics of Rollcall (docs/reference/metrics.md): a plain rule file for Prometheus, ready for `rule_files`. docs/reference/runbooks.md
 # says how to install it, what each alert means and what to do about it.
 #
 # critical: clients are being turned away, or messages held. warning: a spare is missing, or something goes wrong slowly.
@@ -18,7 +18,7 @@ groups:
           description: >-
             Either no node runs, or only the monitoring has lost them. Until it finds them again, no other alert can tell what is
             wrong with this cluster.
-          runbook: docs/runbooks.md#rollcallnotargets
+          runbook: docs/reference/runbooks.md#rollcallnotargets
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnotargets
       - alert: RollcallNoService
         expr: |
@@ -29,7 +29,7 @@ groups:
         annotations:
           summary: No node of {{ $labels.job }} accepts connections
           description: Every node is down or not ready. New clients are refused, and messages to persistent sessions are held.
-          runbook: docs/runbooks.md#rollcallnoservice
+          runbook: docs/reference/runbooks.md#rollcallnoservice
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnoservice
       - alert: RollcallNoLeader
         # A group is also without a leader if none of its members can be scraped. If only its leader cannot, the followers tell.
@@ -47,7 +47,7 @@ groups:
           description: >-
             No node leads this Raft group with a majority behind it. Without the roster, nobody can connect. Without a shard,
             messages for its sessions have to wait.
-          runbook: docs/runbooks.md#rollcallnoleader
+          runbook: docs/reference/runbooks.md#rollcallnoleader
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnoleader
       - alert: RollcallDiskFailed
         expr: rollcall_disk_failed == 1
@@ -55,7 +55,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} has failed
           description: The node has closed its connections, and exits so that it is restarted.
-          runbook: docs/runbooks.md#rollcalldiskfailed
+          runbook: docs/reference/runbooks.md#rollcalldiskfailed
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskfailed
       - alert: RollcallDataDamaged
         expr: rollcall_damaged_parts > 0 or time() - rollcall_damage_found_timestamp_seconds < 60 * 60
@@ -63,7 +63,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found damaged or missing data on its disk"
           description: The node repairs it from memory or from the other nodes. Its disk may be failing, or was rolled back.
-          runbook: docs/runbooks.md#rollcalldatadamaged
+          runbook: docs/reference/runbooks.md#rollcalldatadamaged
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldatadamaged
       - alert: RollcallMemoryLow
         expr: max_over_time(rollcall_memory_pressure[2m]) >= 2
@@ -72,7 +72,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is short of memory"
           description: It holds back its largest users, and may disconnect them and refuse new connections.
-          runbook: docs/runbooks.md#rollcallmemorylow
+          runbook: docs/reference/runbooks.md#rollcallmemorylow
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallmemorylow
       - alert: RollcallDiskLow
         expr: rollcall_disk_low == 1
@@ -82,7 +82,7 @@ groups:
           description: >-
             It stores no new messages until there is room. Publishes are refused or held back if their shard has no majority
             without it.
-          runbook: docs/runbooks.md#rollcalldisklow
+          runbook: docs/reference/runbooks.md#rollcalldisklow
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldisklow
       - alert: RollcallDiskFilling
         # The first pair of predictions finds steady growth, and the second pair growth in steps. After a single large
@@ -100,7 +100,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} will be almost full within twelve hours
           description: If it goes on filling at this rate, publishes will be refused or held back then.
-          runbook: docs/runbooks.md#rollcalldiskfilling
+          runbook: docs/reference/runbooks.md#rollcalldiskfilling
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskfilling
       - alert: RollcallDown
         expr: up == 0 and on (namespace, job) group by (namespace, job) (last_over_time(rollcall_build_info[1d]))
@@ -109,7 +109,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: Prometheus cannot read the metrics of this node. Its clients are on the others, if it is down.
-          runbook: docs/runbooks.md#rollcalldown
+          runbook: docs/reference/runbooks.md#rollcalldown
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldown
       - alert: RollcallNodeMissing
         # The members that the cluster counts, or the nodes that Prometheus is told to expect.
@@ -121,7 +121,7 @@ groups:
         annotations:
           summary: Prometheus does not find all nodes of {{ $labels.job }}
           description: There should be {{ $value }}. A node that it does not find may not run at all.
-          runbook: docs/runbooks.md#rollcallnodemissing
+          runbook: docs/reference/runbooks.md#rollcallnodemissing
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnodemissing
       - alert: RollcallNotReady
         expr: rollcall_ready == 0
@@ -130,7 +130,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} runs, but accepts no connections"
           description: It waits to join, has lost touch with the majority, is draining, or its disk has failed. `/readyz` says which.
-          runbook: docs/runbooks.md#rollcallnotready
+          runbook: docs/reference/runbooks.md#rollcallnotready
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnotready
       - alert: RollcallFenced
         expr: increase(rollcall_fences_total[10m]) > 0
@@ -138,7 +138,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has closed all its connections"
           description: No majority had renewed its lease in time, so its clients had to go to other nodes.
-          runbook: docs/runbooks.md#rollcallfenced
+          runbook: docs/reference/runbooks.md#rollcallfenced
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallfenced
       - alert: RollcallPeerSilent
         expr: increase(rollcall_peer_unanswered_total[10m]) > 15
@@ -148,7 +148,7 @@ groups:
           description: >-
             {{ $value | printf "%.0f" }} questions in ten minutes went without an answer: the network between the two is cut or loses
             much, or one of them is overloaded.
-          runbook: docs/runbooks.md#rollcallpeersilent
+          runbook: docs/reference/runbooks.md#rollcallpeersilent
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpeersilent
       - alert: RollcallClockWrong
         expr: max by (namespace, job, node) (abs(rollcall_peer_clock_ahead_seconds)) > 5
@@ -157,7 +157,7 @@ groups:
         annotations:
           summary: The clock of {{ $labels.node }} or of another node is wrong
           description: It and another node differ by {{ $value | humanizeDuration }}. Certificates, tokens and dates are judged by it.
-          runbook: docs/runbooks.md#rollcallclockwrong
+          runbook: docs/reference/runbooks.md#rollcallclockwrong
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallclockwrong
       - alert: RollcallReplicaBehind
         expr: rollcall_raft_follower_lag_entries > 1000
@@ -166,7 +166,7 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is behind in {{ $labels.group }}"
           description: It lacks {{ $value }} entries of the leader's log. Until it has them, the cluster cannot rely on this replica.
-          runbook: docs/runbooks.md#rollcallreplicabehind
+          runbook: docs/reference/runbooks.md#rollcallreplicabehind
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallreplicabehind
       - alert: RollcallDiskStalled
         expr: rollcall_log_sync_waiting_seconds >= 3
@@ -174,7 +174,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} hangs
           description: A sync has been waiting for {{ $value | humanizeDuration }}. The node accepts no new clients.
-          runbook: docs/runbooks.md#rollcalldiskstalled
+          runbook: docs/reference/runbooks.md#rollcalldiskstalled
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskstalled
       - alert: RollcallDiskSlow
         expr: |
@@ -184,7 +184,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} is slow
           description: One sync in ten takes {{ $value | humanizeDuration }} or longer. Every connect and every durable message waits for syncs.
-          runbook: docs/runbooks.md#rollcalldiskslow
+          runbook: docs/reference/runbooks.md#rollcalldiskslow
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskslow
       - alert: RollcallMessagesDropped
         expr: |
@@ -197,7 +197,7 @@ groups:
           description: >-
             {{ $value | humanize }} messages a second do not reach their subscribers.
             `rollcall ctl top clients --by dropped` names the clients.
-          runbook: docs/runbooks.md#rollcallmessagesdropped
+          runbook: docs/reference/runbooks.md#rollcallmessagesdropped
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallmessagesdropped
       - alert: RollcallKeepAliveTimeouts
         expr: |
@@ -207,7 +207,7 @@ groups:
         annotations:
           summary: Many clients of {{ $labels.instance }} fall silent
           description: In five minutes, {{ $value | humanize }} connections ended because their clients had been silent for too long.
-          runbook: docs/runbooks.md#rollcallkeepalivetimeouts
+          runbook: docs/reference/runbooks.md#rollcallkeepalivetimeouts
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallkeepalivetimeouts
       - record: rollcall:group_clients:median
         # Every node reports the whole cluster. Nodes that are not ready may be outdated, and count only if there is no other.
@@ -254,7 +254,7 @@ groups:
           description: >-
             {{ $value | printf "%.0f" }} fewer clients than usual are online.
             `rollcall ctl presence --group {{ $labels.group }} --offline` lists the offline clients with their reasons.
-          runbook: docs/runbooks.md#rollcallgroupoffline
+          runbook: docs/reference/runbooks.md#rollcallgroupoffline
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallgroupoffline
       - alert: RollcallConnectionsRefused
         expr: |
@@ -264,7 +264,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses clients: {{ $labels.reason }}"
           description: "{{ $value | humanize }} connections a second are refused for this reason."
-          runbook: docs/runbooks.md#rollcallconnectionsrefused
+          runbook: docs/reference/runbooks.md#rollcallconnectionsrefused
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallconnectionsrefused
       - alert: RollcallConnectionsNearLimit
         expr: |
@@ -275,7 +275,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} is near its limit of connections"
           description: "It has {{ $value }} connections, more than nine tenths of what it may hold. At the limit, new clients are refused."
-          runbook: docs/runbooks.md#rollcallconnectionsnearlimit
+          runbook: docs/reference/runbooks.md#rollcallconnectionsnearlimit
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallconnectionsnearlimit
       - alert: RollcallFilesNearLimit
         expr: process_open_fds > 0.9 * process_max_fds and on (namespace, job, instance) rollcall_build_info
@@ -284,7 +284,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is near its limit of open files"
           description: It has {{ $value }} open, and each client needs one. At the limit, it can accept nobody.
-          runbook: docs/runbooks.md#rollcallfilesnearlimit
+          runbook: docs/reference/runbooks.md#rollcallfilesnearlimit
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallfilesnearlimit
       - alert: RollcallCertificateExpiring
         expr: rollcall_cert_expiry_timestamp_seconds - time() < 14 * 86400
@@ -293,7 +293,7 @@ groups:
         annotations:
           summary: The certificate {{ $labels.cert }} of {{ $labels.instance }} expires soon
           description: It expires in {{ $value | humanizeDuration }}. From then on, clients or the other nodes refuse it.
-          runbook: docs/runbooks.md#rollcallcertificateexpiring
+          runbook: docs/reference/runbooks.md#rollcallcertificateexpiring
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallcertificateexpiring
       - alert: RollcallEventsMissing
         expr: increase(rollcall_refusal_events_dropped_total[5m]) > 0
@@ -301,7 +301,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses too many connections to report each of them"
           description: "{{ $value | humanize }} refused connections have no event. The events of accepted clients are complete."
-          runbook: docs/runbooks.md#rollcalleventsmissing
+          runbook: docs/reference/runbooks.md#rollcalleventsmissing
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalleventsmissing
       - alert: RollcallPresenceBehind
         # The oldest event that is missing from the history is more than five minutes old.
@@ -311,7 +311,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not write its presence history"
           description: It lacks {{ $value }} events. Presence queries on this node may fail. Clients are not affected.
-          runbook: docs/runbooks.md#rollcallpresencebehind
+          runbook: docs/reference/runbooks.md#rollcallpresencebehind
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencebehind
       - alert: RollcallPresenceCut
         expr: time() - max by (namespace, job) (rollcall_presence_cut_timestamp_seconds) < 60 * 60
@@ -319,7 +319,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has dropped presence history before its retention"
           description: The history has reached presence.max_bytes, or its only copy was damaged. Clients are not affected.
-          runbook: docs/runbooks.md#rollcallpresencecut
+          runbook: docs/reference/runbooks.md#rollcallpresencecut
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallpresencecut
       - alert: RollcallSinkFailing
         expr: max by (namespace, job, sink) (rollcall_sink_failing unless rollcall_sink_paused == 1) == 1
@@ -328,7 +328,7 @@ groups:
         annotations:
           summary: "The sink {{ $labels.sink }} of {{ $labels.job }} accepts no events"
           description: Its events wait in the event log for as long as that keeps them (`events.max_stored`).
-          runbook: docs/runbooks.md#rollcallsinkfailing
+          runbook: docs/reference/runbooks.md#rollcallsinkfailing
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsinkfailing
       - alert: RollcallSinkFilling
         expr: max by (namespace, job, sink) (rollcall_sink_queue_ratio) > 0.25
@@ -337,7 +337,7 @@ groups:
         annotations:
           summary: "Messages pile up for the sink {{ $labels.sink }} of {{ $labels.job }}"
           description: More than a quarter of `sinks.max_messages` or `sinks.max_bytes` is used. Beyond the limit, messages are dropped.
-          runbook: docs/runbooks.md#rollcallsinkfilling
+          runbook: docs/reference/runbooks.md#rollcallsinkfilling
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsinkfilling
       - alert: RollcallDeadLetters
         expr: max by (namespace, job, sink) (rollcall_sink_dead_letters) > 0
@@ -346,7 +346,7 @@ groups:
         annotations:
           summary: "Events for the sink {{ $labels.sink }} of {{ $labels.job }} were given up"
           description: "{{ $value }} are kept as dead letters until somebody sends them again or removes them."
-          runbook: docs/runbooks.md#rollcalldeadletters
+          runbook: docs/reference/runbooks.md#rollcalldeadletters
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldeadletters
       - alert: RollcallSharedGroupBacklog
         # The oldest message keeps getting older. A large backlog that shrinks is fine, and a node that is not ready may be stale.
@@ -360,7 +360,7 @@ groups:
         annotations:
           summary: The shared group {{ $labels.group }} of {{ $labels.job }} is falling behind
           description: Its oldest message has waited for {{ $value | humanizeDuration }}. A full queue drops messages.
-          runbook: docs/runbooks.md#rollcallsharedgroupbacklog
+          runbook: docs/reference/runbooks.md#rollcallsharedgroupbacklog
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsharedgroupbacklog
       - alert: RollcallSharedDeadLetters
         expr: sum by (namespace, job) (increase(rollcall_shared_dead_letters_total[10m])) > 0
@@ -368,10 +368,10 @@ groups:
         annotations:
           summary: Shared groups of {{ $labels.job }} produce dead letters
           description: Groups gave up on messages that no member acknowledged.
-          runbook: docs/runbooks.md#rollcallshareddeadletters
+          runbook: docs/reference/runbooks.md#rollcallshareddeadletters
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallshareddeadletters
       - alert: RollcallNeedsAttention
-        # The conditions of docs/health.md that have no alert of their own.
+        # The conditions of docs/reference/health.md that have no alert of their own.
         expr: |
           max by (namespace, job, about) (
             rollcall_health_warnings{about=~"link_stalled|authentication_unavailable|handshakes_failing|sink_lagging|access_file"}
@@ -384,5 +384,5 @@ groups:
         annotations:
           summary: "{{ $labels.job }} needs attention: {{ $labels.about }}"
           description: "`rollcall ctl health` and the live page name the cause."
-          runbook: docs/runbooks.md#rollcallneedsattention
+          runbook: docs/reference/runbooks.md#rollcallneedsattention
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallneedsattention

@@ -1,4 +1,5 @@
-//! Maps the numbered statements (clauses) of the MQTT specifications to their tests, and renders `docs/conformance.md`.
+//! Maps the numbered statements (clauses) of the MQTT specifications to their tests, and renders
+//! `docs/reference/conformance.md`.
 //!
 //! A test covers a clause by naming its id in a comment above it or anywhere inside it: `[MQTT-3.8.3-3]` for 5.0,
 //! `[MQTT-3.8.3-4/3.1.1]` for 3.1.1. The clauses are paraphrased in `tests/clauses`. Each must have either a test or a
@@ -149,7 +150,7 @@ pub fn coverage_errors(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause
     errors
 }
 
-/// Renders `docs/conformance.md`.
+/// Renders `docs/reference/conformance.md`.
 pub fn render_document(clauses: &[(&str, Vec<Clause>)]) -> String {
     let mut out = String::from(INTRODUCTION);
     for (version, version_clauses) in clauses {

@@ -139,8 +139,8 @@ impl LegacyHost {
 
 /// Returns the two commands for `broker` from the migration guide, with paths relative to the working directory.
 pub fn documented_commands(broker: &str) -> [String; 2] {
-    let guide =
-        fs::read_to_string(workspace_root().join("docs/migration.md")).expect("failed to read docs/migration.md");
+    let guide = fs::read_to_string(workspace_root().join("docs/guides/migration.md"))
+        .expect("failed to read docs/guides/migration.md");
     let lines = guide.lines().map(str::trim).filter(|line| line.starts_with(&format!("rollcall import {broker} ")));
     lines
         .map(|line| line.replace(" /", " "))

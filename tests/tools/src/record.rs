@@ -81,7 +81,7 @@ async fn record_interfaces(output: &Path) -> anyhow::Result<()> {
     fs::write(output.join("config.toml"), run_rollcall(&["config", "--set", "node.name=node-0"]).await)?;
     fs::write(output.join("config.schema.json"), run_rollcall(&["config", "--schema"]).await)?;
     fs::copy(workspace_root().join("docs/events.schema.json"), output.join("events.schema.json"))?;
-    fs::copy(workspace_root().join("docs/metrics.md"), output.join("metrics.md.txt"))?;
+    fs::copy(workspace_root().join("docs/reference/metrics.md"), output.join("metrics.md.txt"))?;
 
     let mut pending = vec!["rollcall".to_owned()];
     while let Some(line) = pending.pop() {

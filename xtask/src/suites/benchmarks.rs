@@ -11,13 +11,13 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 pub const SUITE: Suite = Suite {
     name: "benchmarks",
     about: "The tests with deadlines, and one round of the load benchmark; needs an idle machine",
-    about_long: "the comparison with other brokers and all other measurements; rewrites docs/performance.md",
+    about_long: "the comparison with other brokers and all other measurements; rewrites docs/design/performance.md",
     steps,
 };
 
 const BROKER: BuildTarget = BuildTarget::Broker(BuildProfile::Release);
 /// The flag that makes a benchmark write its results into the documentation.
-const WRITE_DOCS_FLAG: &str = "--write=docs/performance.md";
+const WRITE_DOCS_FLAG: &str = "--write=docs/design/performance.md";
 /// Brokers from Debian: the name in the benchmark, and the package. FlashMQ takes part if `flashmq` is installed.
 const DEBIAN_BROKERS: [(&str, &str); 3] =
     [("mosquitto", "mosquitto"), ("NATS", "nats-server"), ("RabbitMQ", "rabbitmq-server")];

@@ -11,7 +11,7 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 pub const SUITE: Suite = Suite {
     name: "chaos",
     about: "32 simulated clusters, and short runs of faults against real nodes",
-    about_long: "10,000 simulated clusters, and the runs of docs/chaos.md with their speed limits",
+    about_long: "10,000 simulated clusters, and the runs of docs/design/chaos.md with their speed limits",
     steps,
 };
 

@@ -12,7 +12,7 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "packaging",
-    about: "The image, pulled from a registry and run read-only; the Debian package and docs/server.md",
+    about: "The image, pulled from a registry and run read-only; the Debian package and docs/tutorials/server.md",
     about_long: "with a release build, and the Compose example under podman",
     steps,
 };
@@ -68,5 +68,7 @@ fn check_deb(context: &StepContext<'_>) -> Result {
     let package = build_deb(context, "packaging.deb")?;
     context.run(context.command("python3").args([CHECKS, "deb"]).arg(&package))?;
     let mut guide = context.command_as(RunAs::Root, "unshare");
-    context.run(guide.args(NAMESPACES).args(["python3", "tests/server_guide.py"]).arg(package).arg("docs/server.md"))
+    context.run(
+        guide.args(NAMESPACES).args(["python3", "tests/server_guide.py"]).arg(package).arg("docs/tutorials/server.md"),
+    )
 }

@@ -1,4 +1,4 @@
-//! The procedures of `docs/recovery.md`, command by command.
+//! The procedures of `docs/guides/recovery.md`, command by command.
 
 use super::{Suite, clients, helm, packaging};
 use crate::cargo::BuildTarget;
@@ -9,7 +9,7 @@ use crate::step::{CpuLoad, Step, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "recovery",
-    about: "docs/recovery.md after the loss of the majority, on machines",
+    about: "docs/guides/recovery.md after the loss of the majority, on machines",
     about_long: "every procedure, also on Kubernetes with Helm 3 and 4",
     steps,
 };

@@ -59,7 +59,7 @@ pub async fn convert_problems_to_emqx_errors(request: Request, next: Next) -> Re
         StatusCode::NOT_FOUND if problem["type"] == "urn:rollcall:problem:unknown-route" => emqx_error_response(
             status,
             "NOT_FOUND",
-            "Rollcall does not have this part of EMQX's API: see docs/compatibility.md",
+            "Rollcall does not have this part of EMQX's API: see docs/reference/compatibility.md",
         ),
         StatusCode::NOT_FOUND => emqx_error_response(status, "NOT_FOUND", detail),
         StatusCode::UNPROCESSABLE_ENTITY => emqx_error_response(StatusCode::BAD_REQUEST, "BAD_REQUEST", detail),

@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn manual_lists_every_condition_by_its_name_in_the_api_with_its_alerts() {
-        let manual = include_str!("../../../../docs/health.md");
+        let manual = include_str!("../../../../docs/reference/health.md");
         for kind in WarningKind::ALL {
             assert_eq!(serde_json::json!(kind), kind.as_str());
             let row = manual.lines().find(|line| line.starts_with(&format!("| `{}` |", kind.as_str())));

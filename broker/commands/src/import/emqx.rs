@@ -62,7 +62,7 @@ const UNSUPPORTED_RESTRICTIONS: [(&str, &str); 3] =
 const UNSUPPORTED_SECTIONS: [(&str, &str); 9] = [
     (
         "rule_engine actions sources connectors bridges",
-        "write rules and forwarding with rollcall ctl sinks: docs/rules.md shows them beside EMQX's SQL",
+        "write rules and forwarding with rollcall ctl sinks: docs/guides/rules.md shows them beside EMQX's SQL",
     ),
     ("gateway", "listeners only speak MQTT"),
     ("node cluster rpc", "set node.name and [cluster] on each node"),

@@ -20,7 +20,7 @@ use super::Router;
 /// The minimum time between two warnings about dropped receipts.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The JSON of a receipt. `docs/receipts.md` describes its fields.
+/// The JSON of a receipt. `docs/guides/receipts.md` describes its fields.
 #[derive(Serialize)]
 struct ReceiptBody<'a> {
     id: String,

@@ -197,7 +197,7 @@ async fn subject_format_matches_openssl() {
 /// Checks that a TLS handshake succeeds with any server name that is a DNS name or an IP address, and with no other.
 ///
 /// rustls aborts the others before it asks for a certificate. If that half of this test fails, it no longer does:
-/// remove the limitation from `docs/migration.md` and from the import report.
+/// remove the limitation from `docs/guides/migration.md` and from the import report.
 #[tokio::test]
 async fn every_server_name_that_rustls_parses_gets_the_certificate() {
     let pki = OpensslPki::new().await;
