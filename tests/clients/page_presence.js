@@ -12,6 +12,8 @@ const [profileDir, url, broker] = process.argv.slice(2)
 const { page, dialog, button, link, row, select, audit, see, openView, confirm, run } = await openPage(profileDir)
 
 const TAKEOVERS = 5
+/** More than the page requests of the clients that left last. */
+const NORMAL_DEPARTURES = 30
 
 const connect = async (clientId, options) => {
   const client = await mqtt.connectAsync(broker, {
@@ -68,9 +70,11 @@ const pickTime = async (ms) => {
 
 const showPastFleet = async (allOnlineAt) => {
   await openView('Presence')
+  await link('Fleet').click()
   await see('the whole fleet', page.getByText('3 clients now'))
   await see('the counts by reason', button('tcp_closed (1)'))
   assert.match(await downloadCsv(), /^"north-1",false,.*tcp_closed/m)
+  await button('Filters').click()
   await page.getByLabel('Shared ID').check()
   await see('the shared id', page.getByText('1 client now'))
   await page.getByLabel('Shared ID').uncheck()
@@ -81,6 +85,7 @@ const showPastFleet = async (allOnlineAt) => {
   await page.reload()
   await see('the earlier fleet', page.getByText('2 clients at'))
   await see('the departed client, still online', row('north-1').filter({ hasText: 'online' }))
+  await button('Filters (2)').click()
   await audit('the fleet')
   await pickTime(Date.UTC(2020, 0, 1))
   await see(
@@ -101,6 +106,8 @@ const manageGroup = async () => {
   await button('Save', dialog).click()
   await see('the edited group', row('north-*').filter({ hasText: '5m' }))
   await audit('groups')
+  await openView('Overview')
+  await see('its members on the overview', page.getByRole('row', { name: 'north 1 1', exact: true }))
   await link('north').click()
   await see('its curve', page.getByRole('figure').filter({ hasText: /peak [12]/ }))
   await audit('a group')
@@ -128,10 +135,32 @@ const showNewClient = async () => {
 const showFleetOnPhone = async () => {
   await page.setViewportSize(PHONE)
   await openView('Presence')
+  const firstProblem = await row('twin').boundingBox()
+  assert.ok(firstProblem.y < PHONE.height / 2, `the problems begin at ${firstProblem.y} px`)
+  await link('Fleet').click()
+  await page.getByRole('region', { name: 'Fleet' }).waitFor()
   const firstRow = await row('north-1').boundingBox()
   assert.ok(firstRow.y < PHONE.height / 2, `the list begins at ${firstRow.y} px`)
   await button('Filters').click()
   await see('the filters', select('Status'))
+}
+
+const showClientsInTrouble = async () => {
+  for (let number = 0; number < NORMAL_DEPARTURES; number += 1) {
+    const client = await connect(`visitor-${number}`)
+    await client.endAsync()
+  }
+  for (const view of ['Overview', 'Presence']) {
+    await openView(view)
+    await see(`${view}: a shared id`, row(/twin.*Shared ID.*Two devices/))
+    await see(`${view}: a refusal`, row(/north-bad.*Refused.*The will has no valid topic/))
+    await see(`${view}: a lost connection`, row(/north-1.*Dropped out.*The connection broke/))
+    assert.doesNotMatch(await page.getByRole('region', { name: 'Clients in trouble' }).innerText(), /visitor|north-2/)
+    await audit(`${view} with clients in trouble`)
+  }
+  assert.equal(await select('Status').count(), 0, 'the filters are folded')
+  await link('Shared ID 1').click()
+  await see('the fleet with that filter', page.getByText('1 client now'))
 }
 
 await run(async () => {
@@ -140,5 +169,6 @@ await run(async () => {
   await showPastFleet(allOnlineAt)
   await manageGroup()
   await showNewClient()
+  await showClientsInTrouble()
   await showFleetOnPhone()
 })

@@ -7,6 +7,14 @@ const DEFAULT_INTERVAL_MS = 5_000
 const TICK_MS = 100
 /** After a request, polling pauses for this multiple of its duration, so that a slow node gets fewer requests. */
 const BACKOFF_FACTOR = 4
+const SCAN_BACKOFF_FACTOR = 30
+/** A scan may also be slow because a node has just failed, which is when its result matters most. */
+const MAX_SCAN_BACKOFF_MS = 60_000
+
+const backoffMs = (durationMs: number, isScan: boolean) => {
+  const scanBackoffMs = isScan ? Math.min(SCAN_BACKOFF_FACTOR * durationMs, MAX_SCAN_BACKOFF_MS) : 0
+  return Math.max(BACKOFF_FACTOR * durationMs, scanBackoffMs)
+}
 
 export interface PollOptions {
   intervalMs?: number
@@ -15,6 +23,8 @@ export interface PollOptions {
   enabled?: boolean
   /** Delays the first request, so that none is sent for each keystroke. */
   debounceMs?: number
+  /** Set for requests that scan all clients, after which polling pauses for longer. */
+  isScan?: boolean
 }
 
 export interface Polled<Data> {
@@ -37,7 +47,7 @@ interface PollState<Data> {
 export const usePolling = <Data>(
   key: string,
   load: (signal: AbortSignal, showPartial: (data: Data) => void) => Promise<Data>,
-  { intervalMs = DEFAULT_INTERVAL_MS, version, enabled = true, debounceMs = 0 }: PollOptions = {},
+  { intervalMs = DEFAULT_INTERVAL_MS, version, enabled = true, debounceMs = 0, isScan = false }: PollOptions = {},
 ): Polled<Data> => {
   const [state, setState] = useState<PollState<Data>>({ key })
   const [refreshCount, setRefreshCount] = useState(0)
@@ -56,8 +66,10 @@ export const usePolling = <Data>(
           update((previous) => (previous.isComplete ? previous : { key, data: partial })),
         )
         update(() => ({ key, data, isComplete: true }))
+        return true
       } catch (cause) {
         update((previous) => ({ ...previous, error: toApiError(cause) }))
+        return false
       }
     }
     const poll = async () => {
@@ -68,9 +80,10 @@ export const usePolling = <Data>(
         if (!document.hidden && (loadedVersion !== latestVersion.current || performance.now() >= dueAt)) {
           loadedVersion = latestVersion.current
           const startedAt = performance.now()
-          await loadOnce()
+          const hasSucceeded = await loadOnce()
           dueAt = performance.now() + intervalMs
-          await sleep(BACKOFF_FACTOR * (performance.now() - startedAt), signal)
+          // A request that failed may only have waited for a timeout.
+          await sleep(backoffMs(performance.now() - startedAt, isScan && hasSucceeded), signal)
         }
         await sleep(TICK_MS, signal)
       }

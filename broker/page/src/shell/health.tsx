@@ -74,7 +74,9 @@ const describeTolerance = ({ tolerated_failures: count }: Cluster['health']) => 
 
 export const WarningsCard = ({ cluster: { warnings, health, missing_nodes } }: { cluster: Cluster }) => {
   // Behind a load balancer, a node of an earlier version may answer without this field.
-  const incomplete = missing_nodes?.length ? `The health is incomplete: no report from ${missing_nodes.join(', ')}.` : ''
+  const incomplete = missing_nodes?.length
+    ? `The health is incomplete: no report from ${missing_nodes.join(', ')}.`
+    : ''
   if (warnings.length === 0) {
     if (health.state !== 'serving') return <Alert tone="bad">{health.text}.</Alert>
     if (incomplete) return <Alert tone="warning">{incomplete}</Alert>
@@ -82,7 +84,7 @@ export const WarningsCard = ({ cluster: { warnings, health, missing_nodes } }: {
       <p class="card all-clear good">
         <CircleCheck />
         <span>
-          <strong>Nothing needs attention.</strong> <span class="muted">{describeTolerance(health)}</span>
+          <strong>No cluster warnings.</strong> <span class="muted">{describeTolerance(health)}</span>
         </span>
       </p>
     )

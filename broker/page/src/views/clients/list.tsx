@@ -81,7 +81,7 @@ const loadSessions = async (
 const NoClients = () => (
   <EmptyState icon={MonitorSmartphone} title="No clients yet">
     Connect an MQTT client to any <a href="#/nodes">node</a>. Clients that have left without a session are under{' '}
-    <a href="#/presence">Presence</a>.
+    <a href="#/presence?show=all">Presence</a>.
   </EmptyState>
 )
 

@@ -1,4 +1,4 @@
-// The overview: headline figures, what needs attention, and the busiest clients and topics.
+// The overview: what needs attention, the presence of clients, headline figures, and the busiest clients and topics.
 import { ArrowDownToLine, ArrowUpFromLine, MailX, Wifi } from 'lucide-preact'
 import { useMemo } from 'preact/hooks'
 import { useApi } from '../../api/polling'
@@ -15,9 +15,11 @@ import { Alert, ErrorAlert, Loading, MissingNodesAlert } from '../../ui/feedback
 import { formatBytes, formatOptional, formatRate } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { NodeTable } from '../cluster/nodes'
+import { GroupsCard, ProblemClients } from '../presence/summary'
 import { TopClientsCard, TopTopicsCard } from './top'
 
 const STATS_POLL_INTERVAL_MS = 2_000
+const MAX_PROBLEM_CLIENTS = 8
 
 const overviewSeries = (activity: Activity) => ({
   window: activity.window,
@@ -97,6 +99,15 @@ const HeadlineFigures = ({ stats, series }: { stats?: ClusterStats; series?: Ret
   </div>
 )
 
+const PresenceSummary = () => (
+  <div class="presence-summary">
+    <Card title="Clients in trouble" actions={<a href="#/presence">View all</a>}>
+      <ProblemClients limit={MAX_PROBLEM_CLIENTS} />
+    </Card>
+    <GroupsCard />
+  </div>
+)
+
 const GettingStarted = () => (
   <Alert tone="info">
     <strong>No clients yet.</strong> Connect one to the MQTT address of any <a href="#/nodes">node</a>, or run{' '}
@@ -112,14 +123,17 @@ export const OverviewView = ({ parameters }: { parameters: URLSearchParams }) =>
   const canSeeTopics = useHasRole('operator')
   return (
     <>
-      <PageHeader title="Overview">
-        <SpanPicker link="#/" parameters={parameters} />
-      </PageHeader>
+      <PageHeader title="Overview" />
       <ErrorAlert error={stats.error ?? activity.error} />
       <MissingNodesAlert nodes={stats.data?.missing_nodes} />
       {cluster?.sessions === 0 && cluster.health.state !== 'not_serving' && <GettingStarted />}
-      <HeadlineFigures stats={stats.data} series={series} />
       {cluster && <WarningsCard cluster={cluster} />}
+      {cluster?.health.state !== 'not_serving' && <PresenceSummary />}
+      <div class="page-header section-header">
+        <h2>Traffic</h2>
+        <SpanPicker link="#/" parameters={parameters} />
+      </div>
+      <HeadlineFigures stats={stats.data} series={series} />
       <div class="columns">
         {series ? (
           <>

@@ -1,4 +1,4 @@
-// The fleet view: every known client, now or at an earlier time. Its filters are kept in the URL.
+// The fleet view: the clients in trouble, or all of them now or at an earlier time. Its filters are kept in the URL.
 import { Download, ListFilter, Wifi } from 'lucide-preact'
 import { useState } from 'preact/hooks'
 import { withQuery } from '../../api/client'
@@ -20,10 +20,11 @@ import { PageHeader, Tabs } from '../../ui/navigation'
 import { Pagination, usePagination } from '../../ui/table'
 import { Time } from '../../ui/text'
 import { useReasons } from '../monitor/reasons'
+import { MAX_GROUPS, ProblemClients } from './summary'
 import { PresenceTable, usePresenceList } from './table'
 import { HISTORY_GONE_STATUS, HistoryError, parseTime, TimeInput } from './time-range'
 
-const MAX_GROUPS = 256
+const MAX_PROBLEM_CLIENTS = 25
 const GROUPS_POLL_INTERVAL_MS = 30_000
 
 /** Named like the parameters of `GET /presence`. */
@@ -42,6 +43,15 @@ const FILTER_NAMES = [
 ] as const
 type FleetFilters = Record<(typeof FILTER_NAMES)[number], string>
 
+const FOLDED_FILTER_NAMES = FILTER_NAMES.filter((name) => !['search', 'sort', 'descending'].includes(name))
+
+interface FilterProps {
+  filters: FleetFilters
+  update: (change: Partial<FleetFilters>) => void
+}
+
+const isFiltered = (filters: FleetFilters) => Object.values(filters).some((value) => value !== '')
+
 const OFFLINE_FOR_OPTIONS: SelectOption[] = [
   ['5m', '5 minutes'],
   ['1h', '1 hour'],
@@ -56,7 +66,7 @@ const SORT_OPTIONS: SelectOption[] = [
   ['address', 'Address'],
 ]
 
-export const PresenceHeader = ({ current }: { current: 'fleet' | 'groups' }) => (
+export const PresenceHeader = ({ current }: { current: 'problems' | 'fleet' | 'groups' }) => (
   <>
     <PageHeader
       title="Presence"
@@ -65,20 +75,15 @@ export const PresenceHeader = ({ current }: { current: 'fleet' | 'groups' }) => 
     <Tabs
       label="Presence"
       options={[
-        { title: 'Fleet', href: '#/presence', isCurrent: current === 'fleet' },
+        { title: 'In trouble', href: '#/presence', isCurrent: current === 'problems' },
+        { title: 'Fleet', href: '#/presence?show=all', isCurrent: current === 'fleet' },
         { title: 'Groups', href: '#/presence-groups', isCurrent: current === 'groups' },
       ]}
     />
   </>
 )
 
-const FleetFilterInputs = ({
-  filters,
-  update,
-}: {
-  filters: FleetFilters
-  update: (change: Partial<FleetFilters>) => void
-}) => {
+const FleetFilterInputs = ({ filters, update }: FilterProps) => {
   const reasons = useReasons()
   const groups = useApi('presence-groups', { limit: MAX_GROUPS }, { intervalMs: GROUPS_POLL_INTERVAL_MS }).data
   const select = (name: keyof FleetFilters, label: string, options: SelectOption[]) => (
@@ -107,12 +112,12 @@ const FleetFilterInputs = ({
       {checkbox('refused', 'Refused')}
       <Select label="Sort by" options={SORT_OPTIONS} value={filters.sort} onChange={(sort) => update({ sort })} />
       {checkbox('descending', 'Descending')}
-      <div class="actions">
-        <a class="button" href={withQuery('/api/v1/presence', { ...filters, format: 'csv' })} download>
-          <Download />
-          Export CSV
-        </a>
-      </div>
+      <TimeInput label="At time" value={parseTime(filters.at)} onChange={(at) => update({ at })} />
+      {filters.at !== '' && (
+        <button type="button" onClick={() => update({ at: '' })}>
+          Now
+        </button>
+      )}
     </div>
   )
 }
@@ -122,7 +127,7 @@ const ReasonCounts = ({ counts, onSelect }: { counts: Record<string, number>; on
   const sorted = Object.entries(counts).sort(([, first], [, second]) => second - first)
   if (sorted.length === 0) return null
   return (
-    <div class="toolbar">
+    <div class="actions">
       <span class="muted">Offline by reason:</span>
       {sorted.map(([reason, count]) => (
         <button key={reason} type="button" onClick={() => onSelect(reason)}>
@@ -133,16 +138,10 @@ const ReasonCounts = ({ counts, onSelect }: { counts: Record<string, number>; on
   )
 }
 
-export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
-  const [filters, update] = useUrlFilters('#/presence', FILTER_NAMES, parameters)
+const FleetList = ({ filters, update }: FilterProps) => {
   const pagination = usePagination(filters)
   const { data, error } = usePresenceList({ ...filters, cursor: pagination.cursor })
   const list = error?.status === HISTORY_GONE_STATUS ? undefined : data
-  const isPast = filters.at !== ''
-  const isFiltered = Object.values(filters).some((value) => value !== '')
-  // On a phone, all filters except the search are behind a button.
-  const [areFiltersOpen, setFiltersOpen] = useState(false)
-  const hiddenFilterCount = FILTER_NAMES.filter((name) => name !== 'search' && filters[name] !== '').length
   const empty = (
     <EmptyState icon={Wifi} title="No clients yet">
       Every client that connects or is refused is listed here, also after it has left.
@@ -150,56 +149,73 @@ export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
   )
   return (
     <>
-      <PresenceHeader current="fleet" />
+      {list && (
+        <div class="toolbar fleet-counts">
+          <output>
+            {formatCount(list.count, 'client')}{' '}
+            {filters.at === '' ? (
+              'now'
+            ) : (
+              <>
+                at <Time at={list.at} />
+              </>
+            )}
+          </output>
+          <ReasonCounts counts={list.reasons} onSelect={(reason) => update({ reason, online: 'false' })} />
+        </div>
+      )}
+      <HistoryError error={error} />
+      {(list || !error) && (
+        <PresenceTable
+          label="Fleet"
+          records={list?.items}
+          at={list?.at}
+          empty={isFiltered(filters) ? <NoMatches noun="clients" /> : empty}
+        />
+      )}
+      <Pagination pagination={pagination} next={list?.next} />
+    </>
+  )
+}
+
+/** Shows the clients in trouble, unless the URL has a filter or `show=all`. */
+export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
+  const [{ show, ...filters }, update] = useUrlFilters('#/presence', ['show', ...FILTER_NAMES], parameters)
+  const showsFleet = show === 'all' || isFiltered(filters)
+  const [areFiltersOpen, setFiltersOpen] = useState(false)
+  const foldedFilterCount = FOLDED_FILTER_NAMES.filter((name) => filters[name] !== '').length
+  // Clearing the last of these filters must show the whole fleet.
+  const updateFleet = (change: Partial<FleetFilters>) => update({ ...change, show: 'all' })
+  return (
+    <>
+      <PresenceHeader current={showsFleet ? 'fleet' : 'problems'} />
       <Card class={areFiltersOpen ? undefined : 'filters-closed'}>
-        <div class="toolbar">
+        <div class="toolbar fleet-search">
           <SearchInput
             label="Search"
-            placeholder="Search by client ID, username or address"
+            placeholder="Client ID, user or address"
             value={filters.search}
             onChange={(search) => update({ search })}
           />
-          <button type="button" class="phone-only" aria-expanded={areFiltersOpen} onClick={() => setFiltersOpen(!areFiltersOpen)}>
+          <button type="button" aria-expanded={areFiltersOpen} onClick={() => setFiltersOpen(!areFiltersOpen)}>
             <ListFilter />
-            {hiddenFilterCount > 0 ? `Filters (${hiddenFilterCount})` : 'Filters'}
+            {foldedFilterCount > 0 ? `Filters (${foldedFilterCount})` : 'Filters'}
           </button>
-          <TimeInput
-            label="At time"
-            value={isPast ? (parseTime(filters.at) ?? list?.at) : undefined}
-            onChange={(at) => update({ at })}
-          />
-          {isPast && (
-            <button type="button" onClick={() => update({ at: '' })}>
-              Now
-            </button>
+          {showsFleet && (
+            <div class="actions">
+              <a class="button" href={withQuery('/api/v1/presence', { ...filters, format: 'csv' })} download>
+                <Download />
+                Export CSV
+              </a>
+            </div>
           )}
-          <output class="actions">
-            {list && (
-              <span>
-                {formatCount(list.count, 'client')}{' '}
-                {isPast ? (
-                  <>
-                    at <Time at={list.at} />
-                  </>
-                ) : (
-                  'now'
-                )}
-              </span>
-            )}
-          </output>
         </div>
-        <FleetFilterInputs filters={filters} update={update} />
-        <ReasonCounts counts={list?.reasons ?? {}} onSelect={(reason) => update({ reason, online: 'false' })} />
-        <HistoryError error={error} />
-        {(list || !error) && (
-          <PresenceTable
-            label="Fleet"
-            records={list?.items}
-            at={list?.at}
-            empty={isFiltered ? <NoMatches noun="clients" /> : empty}
-          />
+        {areFiltersOpen && <FleetFilterInputs filters={filters} update={updateFleet} />}
+        {showsFleet ? (
+          <FleetList filters={filters} update={updateFleet} />
+        ) : (
+          <ProblemClients limit={MAX_PROBLEM_CLIENTS} />
         )}
-        <Pagination pagination={pagination} next={list?.next} />
       </Card>
     </>
   )

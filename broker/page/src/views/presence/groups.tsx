@@ -8,13 +8,14 @@ import { COUNT } from '../../charts/axis'
 import { Chart } from '../../charts/chart'
 import type { FormSection } from '../../forms/model'
 import { type Resource, ResourceTable } from '../../forms/resource-table'
-import { fleetLink, presenceGroupLink } from '../../shell/route'
+import { presenceGroupLink } from '../../shell/route'
 import { Card, Stat } from '../../ui/card'
 import { EmptyState, ErrorAlert } from '../../ui/feedback'
 import { formatNumber, formatOptional, NO_VALUE } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { PresenceHeader } from './fleet'
 import { useOutages } from './outages'
+import { MEMBER_COUNT_COLUMNS, membersLink } from './summary'
 import { HistoryError, RangePicker, rangeFromUrl, type TimeRange, UptimeSummary } from './time-range'
 
 const CURVE_POINTS = 240
@@ -82,8 +83,6 @@ const Membership = ({ group }: { group: PresenceGroup }) => {
   )
 }
 
-const membersLink = (group: PresenceGroup, online: boolean) => fleetLink({ group: group.name, online })
-
 const GROUPS: Resource<'presence-groups'> = {
   path: 'presence-groups',
   title: 'Groups',
@@ -107,16 +106,7 @@ const GROUPS: Resource<'presence-groups'> = {
       ),
     },
     { header: 'Members', desktopOnly: true, cell: (group) => <Membership group={group} /> },
-    {
-      header: 'Online',
-      alignRight: true,
-      cell: (group) => <a href={membersLink(group, true)}>{formatNumber(group.online)}</a>,
-    },
-    {
-      header: 'Offline',
-      alignRight: true,
-      cell: (group) => <a href={membersLink(group, false)}>{formatNumber(group.offline)}</a>,
-    },
+    ...MEMBER_COUNT_COLUMNS,
     { header: 'Grace period', desktopOnly: true, alignRight: true, cell: (group) => group.grace ?? NO_VALUE },
     {
       header: 'Connection limit',

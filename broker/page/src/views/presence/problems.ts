@@ -1,0 +1,80 @@
+// Finds the clients that are in trouble: those that share an ID, are refused, flap or have dropped out.
+import { get } from '../../api/client'
+import { usePolling } from '../../api/polling'
+import type { GetParameters, PresenceRecord } from '../../api/types'
+import { currentRefusal } from './table'
+
+const MAX_RECORDS_PER_QUERY = 25
+/** The maximum number of disconnect reasons that get a query of their own. */
+const MAX_REASON_QUERIES = 3
+/** The reason of a client that sent DISCONNECT, which is not a problem. */
+const NORMAL_REASON = 'normal'
+const NEWEST_FIRST = { sort: 'since', descending: true }
+
+/** The clients that have one kind of problem. */
+export interface ProblemList {
+  label: string
+  /** The filters with which the fleet view lists them. */
+  filters: GetParameters<'presence'>
+  /** The time that the list describes. */
+  at: number
+  count: number
+  /** The most recent ones. */
+  records: PresenceRecord[]
+}
+
+const query = async (criteria: GetParameters<'presence'>, signal: AbortSignal) => {
+  const filters = { ...criteria, ...NEWEST_FIRST }
+  const { items, count, reasons, at } = await get('presence', { ...filters, limit: MAX_RECORDS_PER_QUERY }, signal)
+  return { filters, records: items, count, reasons, at }
+}
+
+const queryRefused = async (signal: AbortSignal) => {
+  const list = await query({ refused: true, online: false }, signal)
+  // The filter also matches clients that have connected since their refusal.
+  const records = list.records.filter(currentRefusal)
+  return { ...list, records, count: list.count - (list.records.length - records.length) }
+}
+
+const queryDroppedOut = async (signal: AbortSignal) => {
+  const list = await query({ online: false }, signal)
+  const reasons = Object.entries(list.reasons)
+    .filter(([reason]) => reason !== NORMAL_REASON)
+    .sort(([, first], [, second]) => second - first)
+  const count = reasons.reduce((sum, [, clients]) => sum + clients, 0)
+  const records = list.records.filter(({ reason }) => reason && reason !== NORMAL_REASON)
+  // The API cannot exclude a reason, so clients that left normally may have taken most of the page.
+  if (records.length < Math.min(count, MAX_RECORDS_PER_QUERY / 2)) {
+    for (const [reason] of reasons.slice(0, MAX_REASON_QUERIES)) {
+      const byReason = await query({ online: false, reason }, signal)
+      records.push(...byReason.records)
+    }
+    records.sort((first, second) => (second.since ?? 0) - (first.since ?? 0))
+  }
+  return { ...list, records, count }
+}
+
+/** The queries run one after another, because a node runs only two scans at once. */
+const loadProblems = async (signal: AbortSignal): Promise<ProblemList[]> => [
+  { label: 'Shared ID', ...(await query({ conflict: true }, signal)) },
+  { label: 'Refused', ...(await queryRefused(signal)) },
+  { label: 'Flapping', ...(await query({ flapping: true }, signal)) },
+  { label: 'Dropped out', ...(await queryDroppedOut(signal)) },
+]
+
+export const useProblems = () => usePolling('problems', loadProblems, { isScan: true })
+
+/** Returns up to `limit` distinct clients in the order of the lists. It takes from each in turn, so that all are shown. */
+export const selectRecords = (lists: ProblemList[], limit: number) => {
+  const seenIds = new Set<string>()
+  const distinct = lists.map(({ records }) =>
+    records.filter(({ clientid }) => {
+      const isNew = !seenIds.has(clientid)
+      seenIds.add(clientid)
+      return isNew
+    }),
+  )
+  const ranked = distinct.flatMap((records) => records.map((record, rank) => ({ record, rank })))
+  const selected = new Set(ranked.toSorted((first, second) => first.rank - second.rank).slice(0, limit))
+  return ranked.filter((entry) => selected.has(entry)).map(({ record }) => record)
+}
