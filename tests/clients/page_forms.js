@@ -178,7 +178,7 @@ const checkAccess = async () => {
 }
 
 const openSinkForm = async (kind, name) => {
-  await button('New sink').click()
+  await button('New rule or sink').click()
   await dialog
     .getByRole('button')
     .filter({ has: page.getByText(kind, { exact: true }) })
@@ -269,7 +269,7 @@ const CONDITION = 'payload.celsius > 80'
 const TRANSFORM = '{"pump": levels[1], "rpm": payload.rpm}'
 
 const createRule = async () => {
-  await openSinkForm('MQTT topic', 'hot')
+  await openSinkForm('Rule', 'hot')
   await textBox('Topic').fill('alarms/${{ levels[1] }}')
   await textBox('Message topics 1').fill('pumps/+/temperature')
   await textBox('Condition').fill('paylod.celsius > 80')
@@ -305,7 +305,7 @@ const watchAndEditRule = async () => {
   await see('the failed evaluation', page.getByText('Condition errors 1', { exact: true }))
   await see('its error', page.getByText(/Last condition error.*celsius/))
   await audit('sink with a rule')
-  await openView('Sinks and bridges')
+  await openView('Rules and sinks')
   await see('the matches in the list', row('1 matched'))
   await button('Edit hot').click()
   await dialog.getByLabel('Publish as retained messages').check()
@@ -316,7 +316,7 @@ const watchAndEditRule = async () => {
 }
 
 const auditOtherSinkForms = async () => {
-  await button('New sink').click()
+  await button('New rule or sink').click()
   await audit('sink kinds')
   await button('Cancel').click()
   for (const kind of ['Kafka', 'Kafka source', 'MQTT bridge', 'MQTT topic', 'File']) {
@@ -368,7 +368,7 @@ await run(async () => {
   await editClientWithFieldsThatTheFormLacks()
   await grantPermission()
   await checkAccess()
-  await openView('Sinks and bridges')
+  await openView('Rules and sinks')
   await testWebhookBeforeSaving()
   await editPullQueue()
   await operatePostgresSink()

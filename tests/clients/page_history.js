@@ -71,7 +71,7 @@ await run(async () => {
   await showCharts()
   await inspectNode()
 
-  await openView('Sinks and bridges')
+  await openView('Rules and sinks')
   await see(
     'the failing sink first',
     page

@@ -124,7 +124,13 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
         render: ({ parameters, visit }) => <SubscriptionsView key={visit} parameters={parameters} />,
       },
       { path: 'products', title: 'Products', icon: Boxes, needsProducts: true, render: () => <ProductsView /> },
-      { path: 'updates', title: 'Firmware updates', icon: CloudDownload, needsProducts: true, render: () => <CampaignsView /> },
+      {
+        path: 'updates',
+        title: 'Firmware updates',
+        icon: CloudDownload,
+        needsProducts: true,
+        render: () => <CampaignsView />,
+      },
     ],
   },
   {
@@ -166,7 +172,7 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
     views: [
       {
         path: 'sinks',
-        title: 'Sinks and bridges',
+        title: 'Rules and sinks',
         icon: Cable,
         render: () => <SinkListView />,
         renderItem: (name) => <SinkView key={name} name={name} />,

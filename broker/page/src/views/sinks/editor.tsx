@@ -1,5 +1,5 @@
 // The buttons that create and edit a sink.
-import { Plus } from 'lucide-preact'
+import { Plus, Workflow } from 'lucide-preact'
 import { useState } from 'preact/hooks'
 import type { Sink } from '../../api/types'
 import type { EditableResource } from '../../forms/draft'
@@ -25,8 +25,22 @@ const PROGRESS_FIELDS = [
 const ALWAYS_RETURNED_FIELDS = ['mode', 'validation']
 const TYPE_FIELD: FormField = { name: 'type', label: 'Type', kind: 'hidden' }
 
-const sinkResource = (type: Sink['type']): EditableResource => {
-  const { noun, sections } = SINK_KINDS[type]
+type Choice = Sink['type'] | 'rule'
+
+/** What the picker offers. A rule is saved as a topic sink. */
+const CHOICES = {
+  rule: {
+    ...SINK_KINDS.topic,
+    title: 'Rule',
+    noun: 'rule',
+    description: 'Select and reshape messages, and republish them.',
+    icon: Workflow,
+  },
+  ...SINK_KINDS,
+}
+
+const sinkResource = (choice: Choice): EditableResource => {
+  const { noun, sections } = CHOICES[choice]
   const [first, ...others] = sections
   return {
     path: 'sinks',
@@ -38,26 +52,26 @@ const sinkResource = (type: Sink['type']): EditableResource => {
 }
 
 interface SinkEditorProps extends EditTarget {
-  type: Sink['type']
+  choice: Choice
   onClose: () => void
   onSaved: () => void
 }
 
-const SinkEditor = ({ type, ...props }: SinkEditorProps) => {
+const SinkEditor = ({ choice, ...props }: SinkEditorProps) => {
   // The sample is kept here, so that it survives a switch to JSON and back.
   const [sample, setSample] = useState(DEFAULT_SAMPLE)
   const updateSample = (change: FormValues) => setSample((current) => ({ ...current, ...change }))
   const renderPreview = (name: string, body: FormValues) => (
     <SinkTrial name={name} definition={body} sample={sample} onChange={updateSample} />
   )
-  return <Editor {...props} resource={{ ...sinkResource(type), renderPreview }} />
+  return <Editor {...props} resource={{ ...sinkResource(choice), renderPreview }} />
 }
 
-const KindPicker = ({ onSelect, onClose }: { onSelect: (type: Sink['type']) => void; onClose: () => void }) => (
-  <Dialog title="New sink or bridge" isWide onClose={onClose}>
+const KindPicker = ({ onSelect, onClose }: { onSelect: (choice: Choice) => void; onClose: () => void }) => (
+  <Dialog title="New rule, sink or bridge" isWide onClose={onClose}>
     <div class="form-body kind-picker">
-      {Object.entries(SINK_KINDS).map(([type, { title, description, icon: Icon }]) => (
-        <button key={type} type="button" onClick={() => onSelect(type as Sink['type'])}>
+      {Object.entries(CHOICES).map(([choice, { title, description, icon: Icon }]) => (
+        <button key={choice} type="button" onClick={() => onSelect(choice as Choice)}>
           <span class="icon-tile accent">
             <Icon />
           </span>
@@ -76,18 +90,24 @@ const KindPicker = ({ onSelect, onClose }: { onSelect: (type: Sink['type']) => v
 )
 
 export const NewSinkButton = ({ onSaved }: { onSaved: () => void }) => {
-  const [step, setStep] = useState<'closed' | 'picker' | Sink['type']>('closed')
+  const [step, setStep] = useState<'closed' | 'picker' | Choice>('closed')
   const close = () => setStep('closed')
   if (!useHasRole('admin')) return null
   return (
     <>
       <button type="button" class="primary" onClick={() => setStep('picker')}>
         <Plus />
-        New sink
+        New rule or sink
       </button>
       {step === 'picker' && <KindPicker onSelect={setStep} onClose={close} />}
       {step !== 'picker' && step !== 'closed' && (
-        <SinkEditor type={step} entry={{ type: step }} isNew onClose={close} onSaved={onSaved} />
+        <SinkEditor
+          choice={step}
+          entry={{ type: step === 'rule' ? 'topic' : step }}
+          isNew
+          onClose={close}
+          onSaved={onSaved}
+        />
       )}
     </>
   )
@@ -102,7 +122,7 @@ export const EditSinkButton = ({ sink, onSaved }: { sink: Sink; onSaved: () => v
         Edit
       </button>
       {isOpen && (
-        <SinkEditor type={sink.type} entry={sink} isNew={false} onClose={() => setOpen(false)} onSaved={onSaved} />
+        <SinkEditor choice={sink.type} entry={sink} isNew={false} onClose={() => setOpen(false)} onSaved={onSaved} />
       )}
     </>
   )

@@ -84,8 +84,8 @@ export const SinkListView = () => {
   return (
     <>
       <PageHeader
-        title="Sinks and bridges"
-        description="Forward events and messages to other systems, or bring messages in."
+        title="Rules and sinks"
+        description="Filter, reshape and republish messages, forward them to other systems, or bridge to another broker."
       >
         <NewSinkButton onSaved={refresh} />
       </PageHeader>
@@ -98,8 +98,8 @@ export const SinkListView = () => {
           error={error}
           columns={columns}
           empty={
-            <EmptyState icon={Cable} title="No sinks yet">
-              Add one to forward data to a webhook, Kafka, PostgreSQL or another MQTT broker.
+            <EmptyState icon={Cable} title="No rules or sinks yet">
+              Add one to republish messages, or to forward data to a webhook, Kafka, PostgreSQL or another MQTT broker.
             </EmptyState>
           }
         />

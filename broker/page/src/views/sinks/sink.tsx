@@ -221,7 +221,7 @@ export const SinkView = ({ name }: { name: string }) => {
     <>
       <PageHeader
         title={name}
-        parent={{ title: 'Sinks and bridges', href: SINKS_LINK }}
+        parent={{ title: 'Rules and sinks', href: SINKS_LINK }}
         badges={sink && <StatusBadge status={sinkStatus(sink)} />}
       >
         {sink && <SinkActions sink={sink} onDone={onDone} />}
