@@ -2,6 +2,7 @@
 import type { LucideIcon } from 'lucide-preact'
 import type { ComponentChildren } from 'preact'
 import type { Tone } from './feedback'
+import { Wrappable } from './text'
 
 interface CardProps {
   title?: ComponentChildren
@@ -26,14 +27,15 @@ export const Card = ({ title, subtitle, actions, class: className = '', children
   </section>
 )
 
-export type Property = [label: string, value: ComponentChildren]
+/** A `wide` property takes a whole row. */
+export type Property = [label: string, value: ComponentChildren, width?: 'wide']
 
 export const PropertyList = ({ properties }: { properties: Property[] }) => (
   <dl class="properties">
-    {properties.map(([label, value], index) => (
-      <div key={`${index} ${label}`}>
+    {properties.map(([label, value, width], index) => (
+      <div key={`${index} ${label}`} class={width}>
         <dt>{label}</dt>
-        <dd>{value}</dd>
+        <dd>{typeof value === 'string' ? <Wrappable text={value} /> : value}</dd>
       </div>
     ))}
   </dl>

@@ -1,6 +1,34 @@
 // Inline values: times, links to clients and nodes, and text with code spans.
+import { Fragment } from 'preact'
 import { clientLink, nodeLink } from '../shell/route'
 import { CLOCK_FORMAT, DATE_FORMAT, NO_VALUE } from './format'
+
+/** The length of the longest part of a name that fits into a column on a phone. */
+const MAX_UNBROKEN_LENGTH = 18
+/** Bounds the number of elements for a name with thousands of levels. */
+const MAX_NAME_PARTS = 32
+
+/** Shows a topic, address or identifier, which wraps after its separators. Only long parts break elsewhere. */
+export const Wrappable = ({ text }: { text: string }) => {
+  const parts = text.split(/(?<=[/:_,])|(?<=\.)(?=\D)/)
+  if (parts.length > MAX_NAME_PARTS) return <>{text}</>
+  return (
+    <>
+      {parts.map((part, index) => (
+        <Fragment key={`${index} ${part}`}>
+          {index > 0 && <wbr />}
+          {part.length > MAX_UNBROKEN_LENGTH ? part : <span class="nowrap">{part}</span>}
+        </Fragment>
+      ))}
+    </>
+  )
+}
+
+export const Code = ({ text }: { text: string }) => (
+  <code>
+    <Wrappable text={text} />
+  </code>
+)
 
 /** Shows a time in the browser's time zone, with its date unless that is today. */
 export const Time = ({ at }: { at?: number | null }) => {
@@ -22,7 +50,7 @@ export const Prose = ({ text }: { text: string }) => (
 
 export const ClientLink = ({ clientId }: { clientId: string }) => (
   <a class="identifier" href={clientLink(clientId)}>
-    {clientId || '(empty)'}
+    <Wrappable text={clientId || '(empty)'} />
   </a>
 )
 
@@ -41,7 +69,7 @@ export const CodeList = ({ values, fallback = NO_VALUE }: { values?: readonly st
   return (
     <span class="code-list">
       {values.map((value) => (
-        <code key={value}>{value}</code>
+        <Code key={value} text={value} />
       ))}
     </span>
   )

@@ -16,7 +16,7 @@ import {
 } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { Table } from '../../ui/table'
-import { NodeLink, Prose, Time } from '../../ui/text'
+import { Code, NodeLink, Prose, Time } from '../../ui/text'
 import { SettingLink } from '../cluster/node-configuration'
 import { Reason } from '../monitor/reasons'
 import { PresenceBadges } from '../presence/table'
@@ -151,8 +151,9 @@ const denialProperties = ({ last_denial: denial }: SessionDetails): Property[] =
           'Last denial',
           <>
             <Time at={denial.at} />, {denial.action === 'sub' ? 'subscription' : 'publish'} to{' '}
-            <code>{denial.topic}</code>, by {denial.decided_by}
+            <Code text={denial.topic} />, by {denial.decided_by}
           </>,
+          'wide',
         ],
       ]
     : []
@@ -169,7 +170,7 @@ const SubscriptionsCard = ({ session }: { session: SessionDetails }) => (
         </EmptyState>
       }
       columns={[
-        { header: 'Filter', cell: (subscription) => <code>{subscription.filter}</code> },
+        { header: 'Filter', cell: (subscription) => <Code text={subscription.filter} /> },
         { header: 'QoS', cell: (subscription) => subscription.qos },
         { header: 'Options', cell: subscriptionOptions },
       ]}

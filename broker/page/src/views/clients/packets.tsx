@@ -9,7 +9,7 @@ import { Select, type SelectOption } from '../../ui/controls'
 import { EmptyState, ErrorAlert } from '../../ui/feedback'
 import { formatCount, formatNumber, NO_VALUE } from '../../ui/format'
 import { type Column, Table } from '../../ui/table'
-import { NodeLink, Time } from '../../ui/text'
+import { Code, NodeLink, Time } from '../../ui/text'
 import { formatValue } from '../cluster/node-log'
 
 /** The number of packets that the page keeps, and therefore saves. */
@@ -48,7 +48,7 @@ const summarize = (packet: Packet) => {
         : String(payload ?? '').slice(0, PAYLOAD_PREVIEW_LENGTH)
     return (
       <>
-        <code>{topic}</code> {preview}
+        <Code text={topic} /> {preview}
       </>
     )
   }

@@ -123,6 +123,7 @@ export const presenceProperties = ({ groups, last_seen, last_refusal: refusal }:
         <Time at={refusal.at} />, {origin.filter(Boolean).join(' ')}
         <Reason reason={refusal.reason} detail={refusal.detail} />
       </>,
+      'wide',
     ],
   ]
 }

@@ -9,7 +9,7 @@ import { EmptyState, NoMatches, OnlineBadge } from '../../ui/feedback'
 import { NO_VALUE } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { type Column, Pagination, Table, usePagination } from '../../ui/table'
-import { ClientLink, NodeLink } from '../../ui/text'
+import { ClientLink, Code, NodeLink } from '../../ui/text'
 
 const DEBOUNCE_MS = 200
 
@@ -25,7 +25,7 @@ export const subscriptionOptions = (subscription: SessionDetails['subscriptions'
 
 const COLUMNS: Column<ListItem<'subscriptions'>>[] = [
   { header: 'Client ID', cell: (subscription) => <ClientLink clientId={subscription.clientid} /> },
-  { header: 'Filter', cell: (subscription) => <code>{subscription.filter}</code> },
+  { header: 'Filter', cell: (subscription) => <Code text={subscription.filter} /> },
   { header: 'QoS', desktopOnly: true, cell: (subscription) => subscription.qos },
   { header: 'Status', cell: (subscription) => <OnlineBadge online={subscription.online} /> },
   { header: 'Node', desktopOnly: true, cell: (subscription) => <NodeLink name={subscription.node} /> },

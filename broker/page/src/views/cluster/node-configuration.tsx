@@ -9,7 +9,7 @@ import { Card } from '../../ui/card'
 import { Checkbox, SearchInput } from '../../ui/controls'
 import { NoMatches } from '../../ui/feedback'
 import { type Column, Table } from '../../ui/table'
-import { Prose } from '../../ui/text'
+import { Prose, Wrappable } from '../../ui/text'
 import { formatValue } from './node-log'
 
 const POLL_INTERVAL_MS = 10_000
@@ -17,7 +17,14 @@ const POLL_INTERVAL_MS = 10_000
 type Setting = ListItem<'nodes/{name}/configuration'>
 
 const COLUMNS: Column<Setting>[] = [
-  { header: 'Key', cell: (setting) => <code class="setting-key">{setting.key}</code> },
+  {
+    header: 'Key',
+    cell: (setting) => (
+      <code class="setting-key">
+        <Wrappable text={setting.key} />
+      </code>
+    ),
+  },
   {
     header: 'Value',
     cell: (setting) =>

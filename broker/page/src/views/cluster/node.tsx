@@ -101,7 +101,8 @@ export const NodeView = ({ name, parameters }: { name: string; parameters: URLSe
         description={
           node && (
             <>
-              Since <Time at={node.silent_since ?? node.since} /> · MQTT {node.mqtt_address} · HTTP {node.http_address}
+              Since <Time at={node.silent_since ?? node.since} /> · MQTT&nbsp;{node.mqtt_address} · HTTP&nbsp;
+              {node.http_address}
             </>
           )
         }

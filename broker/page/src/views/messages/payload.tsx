@@ -4,6 +4,7 @@ import { useState } from 'preact/hooks'
 import type { Message } from '../../api/types'
 import { SegmentedButtons } from '../../ui/controls'
 import { formatNumber } from '../../ui/format'
+import { Code } from '../../ui/text'
 
 type EncodedPayload = Pick<Message, 'payload' | 'encoding' | 'size'>
 
@@ -118,7 +119,7 @@ export const previewPayload = (message: EncodedPayload) => {
 export const ExpandablePayload = ({ message }: { message: Message }) => {
   const [isOpen, setOpen] = useState(false)
   if (message.encoding === 'plain' && message.payload.length <= PREVIEW_LENGTH && !message.payload.includes('\n'))
-    return <code>{message.payload}</code>
+    return <Code text={message.payload} />
   return (
     <details open={isOpen} onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>

@@ -13,7 +13,7 @@ import { EmptyState, NoMatches } from '../../ui/feedback'
 import { formatBytes, formatCount, NO_VALUE } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { type Column, Pagination, Table, usePagination } from '../../ui/table'
-import { ClientLink } from '../../ui/text'
+import { ClientLink, Wrappable } from '../../ui/text'
 import { ExpandablePayload } from './payload'
 import { draftFromMessage, EMPTY_DRAFT, PublishDialog, type PublishDraft } from './publish'
 
@@ -47,7 +47,14 @@ export const DeleteRetainedButton = ({
 )
 
 const COLUMNS: Column<RetainedMessage>[] = [
-  { header: 'Topic', cell: (message) => <strong>{message.topic}</strong> },
+  {
+    header: 'Topic',
+    cell: (message) => (
+      <strong>
+        <Wrappable text={message.topic} />
+      </strong>
+    ),
+  },
   { header: 'Payload', cell: (message) => <ExpandablePayload message={message} /> },
   {
     header: 'Publisher',

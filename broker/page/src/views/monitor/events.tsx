@@ -12,7 +12,7 @@ import { Badge, EmptyState, type Tone } from '../../ui/feedback'
 import { NO_VALUE } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { type Column, Table } from '../../ui/table'
-import { ClientLink, Time } from '../../ui/text'
+import { ClientLink, Code, Time } from '../../ui/text'
 import { Reason, useReasons } from './reasons'
 
 const MAX_ROWS = 200
@@ -39,7 +39,7 @@ const eventDetails = (event: LifecycleEvent) => {
   if (event.topic)
     return (
       <span>
-        <code>{event.topic}</code> <span class="muted nowrap">QoS {event.qos}</span>
+        <Code text={event.topic} /> <span class="muted nowrap">QoS {event.qos}</span>
       </span>
     )
   return event.status ?? event.state

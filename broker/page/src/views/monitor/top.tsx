@@ -10,7 +10,7 @@ import { EmptyState, MissingNodesAlert } from '../../ui/feedback'
 import { formatBytes, formatNumber, formatPercent } from '../../ui/format'
 import { PageHeader, Tabs } from '../../ui/navigation'
 import { type Column, Table } from '../../ui/table'
-import { ClientLink, NodeLink } from '../../ui/text'
+import { ClientLink, NodeLink, Wrappable } from '../../ui/text'
 
 const CARD_ROWS = 5
 const VIEW_ROWS = 50
@@ -185,7 +185,7 @@ const TopTopicsTable = ({ ranking, isCompact }: RankingTableProps) => {
             header: 'Topic',
             cell: ({ topic }) => (
               <a class="identifier" href={subscribersLink(topic)} title="Show subscribers">
-                {topic}
+                <Wrappable text={topic} />
               </a>
             ),
           },

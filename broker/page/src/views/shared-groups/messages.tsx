@@ -8,7 +8,7 @@ import { Card } from '../../ui/card'
 import { ConfirmButton } from '../../ui/dialog'
 import { EmptyState } from '../../ui/feedback'
 import { Table } from '../../ui/table'
-import { Time } from '../../ui/text'
+import { Code, Time, Wrappable } from '../../ui/text'
 import { previewPayload } from '../messages/payload'
 import { sharedGroupPath } from './links'
 
@@ -22,7 +22,10 @@ export const MessageContent = ({ message }: Pick<ListItem<'shared-groups/{name}/
   return (
     <details class="message-content" open={isOpen} onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>
-        <code>{message.topic}</code> <code class="muted">{previewPayload(message)}</code>
+        <Code text={message.topic} />{' '}
+        <code class="muted">
+          <Wrappable text={previewPayload(message)} />
+        </code>
       </summary>
       {isOpen && <pre>{JSON.stringify(message, null, 2)}</pre>}
     </details>

@@ -9,7 +9,7 @@ import { Alert, EmptyState, ErrorAlert, OnlineBadge, ReadOnlyNotice, StatusBadge
 import { formatBytes, formatCount, formatDuration, formatNumber, formatOptional, NO_VALUE } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { type Column, Pagination, Table, usePagination } from '../../ui/table'
-import { ClientLink, NodeLink } from '../../ui/text'
+import { ClientLink, Code, NodeLink } from '../../ui/text'
 import { DeclareButton, DeleteButton, PurgeButton } from './actions'
 import { SHARED_GROUPS_LINK, sharedGroupLink, sharedSubscription } from './links'
 import { DeadLettersCard, MessagesCard } from './messages'
@@ -47,7 +47,7 @@ const GROUP_COLUMNS: Column<SharedGroup>[] = [
           {group.name}
         </a>
         <small>
-          <code>{group.filter}</code>
+          <Code text={group.filter} />
         </small>
       </>
     ),
@@ -122,7 +122,7 @@ const QueueFigures = ({ group }: { group: SharedGroup }) => (
 
 const settingProperties = (group: SharedGroup): Property[] => {
   const common: Property[] = [
-    ['Subscription', <code key="subscription">{sharedSubscription(group)}</code>],
+    ['Subscription', <Code key="subscription" text={sharedSubscription(group)} />],
     ['Strategy', group.strategy],
   ]
   if (!group.durable) return common
@@ -162,7 +162,7 @@ const MembersCard = ({ group }: { group: SharedGroupDetails }) => (
       columns={MEMBER_COLUMNS}
       empty={
         <EmptyState icon={Split} title="No members">
-          Subscribe a consumer to <code>{sharedSubscription(group)}</code> at QoS 1 to read the queue.
+          Subscribe a consumer to <Code text={sharedSubscription(group)} /> at QoS 1 to read the queue.
         </EmptyState>
       }
     />

@@ -9,6 +9,7 @@ import { EmptyState, ReadOnlyNotice, StatusBadge } from '../../ui/feedback'
 import { formatNumber } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { type Column, Pagination, Table, usePagination } from '../../ui/table'
+import { Wrappable } from '../../ui/text'
 import { EditSinkButton, NewSinkButton } from './editor'
 import { SINK_KINDS } from './kinds'
 import { deliveredCount, PauseButton, queuedCount, SINK_POLL_INTERVAL_MS, SINK_STATUSES, sinkStatus } from './status'
@@ -30,7 +31,9 @@ const SinkName = ({ sink }: { sink: Sink }) => {
         <a class="identifier" href={sinkLink(sink.name)}>
           {sink.name}
         </a>
-        <small>{[title, sink.url ?? sink.topic].filter(Boolean).join(' · ')}</small>
+        <small>
+          <Wrappable text={[title, sink.url ?? sink.topic].filter(Boolean).join(' · ')} />
+        </small>
       </div>
     </div>
   )
