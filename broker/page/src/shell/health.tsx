@@ -99,8 +99,7 @@ export const WarningsCard = ({ cluster: { warnings, health, missing_nodes } }: {
         </>
       }
     >
-      {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the list scrolls, which must work by keyboard */}
-      <ul aria-label="Warnings" tabIndex={0}>
+      <ul aria-label="Warnings">
         {warnings.map((warning, index) => (
           <WarningItem key={`${warning.about} ${warning.clientid ?? index}`} warning={warning} />
         ))}

@@ -3,8 +3,9 @@ import { Layers } from 'lucide-preact'
 import { useApi } from '../../api/polling'
 import { Card } from '../../ui/card'
 import { EmptyState } from '../../ui/feedback'
-import { formatBytes, formatNumber, formatOptional, formatPercent } from '../../ui/format'
+import { formatBytes, formatNumber, formatOptional, formatPercent, formatRate } from '../../ui/format'
 import { Table } from '../../ui/table'
+import { NodeLink } from '../../ui/text'
 
 export const ShardCard = () => {
   const { data, error } = useApi('shards', {})
@@ -17,8 +18,17 @@ export const ShardCard = () => {
         error={error}
         empty={<EmptyState icon={Layers} title="The cluster is starting" />}
         columns={[
-          { header: 'Shard', cell: (shard) => <strong>{shard.name}</strong> },
-          { header: 'Nodes', cell: (shard) => shard.nodes.join(', ') },
+          { header: 'Shard', cell: (shard) => <strong class="nowrap">{shard.name}</strong> },
+          {
+            header: 'Nodes',
+            cell: (shard) => (
+              <div class="inline">
+                {shard.nodes.map((name) => (
+                  <NodeLink key={name} name={name} />
+                ))}
+              </div>
+            ),
+          },
           { header: 'Share', alignRight: true, desktopOnly: true, cell: (shard) => formatPercent(shard.share * 100) },
           {
             header: 'Messages',
@@ -30,7 +40,7 @@ export const ShardCard = () => {
           {
             header: 'Stored /s',
             alignRight: true,
-            cell: (shard) => formatOptional(shard.messages_per_second, formatNumber),
+            cell: (shard) => formatOptional(shard.messages_per_second, formatRate),
           },
         ]}
       />

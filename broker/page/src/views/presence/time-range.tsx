@@ -5,7 +5,7 @@ import { type ApiError, withQuery } from '../../api/client'
 import { useApi } from '../../api/polling'
 import type { GroupUptime, PresenceHistory } from '../../api/types'
 import { Alert, ErrorAlert } from '../../ui/feedback'
-import { DAY_MS, formatOptional, HOUR_MS } from '../../ui/format'
+import { DAY_MS, formatDuration, formatOptional, HOUR_MS } from '../../ui/format'
 import { SegmentedLinks } from '../../ui/navigation'
 import { Time } from '../../ui/text'
 
@@ -15,6 +15,12 @@ const OLDEST_POLL_INTERVAL_MS = 60_000
 
 /** Formats a fraction as a percentage. It rounds down, so that only an uninterrupted range shows 100 %. */
 const formatUptime = (uptime: number) => `${Math.floor(uptime * 10_000 + 1e-6) / 100} %`
+
+/** Rounds to seconds, so that a range which lacks a few milliseconds of an hour does not read `59 min 59 s`. */
+const formatSpan = (ms: number) => {
+  const text = formatDuration(Math.round(ms / 1000) * 1000)
+  return text === '1 d' ? '24 h' : text
+}
 
 /** Converts a time of a URL to milliseconds. A duration before now, such as `2h`, gives `undefined`. */
 export const parseTime = (text: string) => {
@@ -106,8 +112,8 @@ export const RangePicker = ({ link, range, historyPath }: { link: string; range:
 
 export const UptimeSummary = ({ uptime, since, until, truncated }: PresenceHistory | GroupUptime) => (
   <p>
-    <strong class="uptime">{formatOptional(uptime, formatUptime)}</strong> online from <Time at={since} /> until{' '}
-    <Time at={until} />.{truncated && <span class="muted"> No earlier history is stored.</span>}
+    <strong class="uptime">{formatOptional(uptime, formatUptime)}</strong> online in the {formatSpan(until - since)} up
+    to <Time at={until} />.{truncated && <span class="muted"> No earlier history is stored.</span>}
   </p>
 )
 
