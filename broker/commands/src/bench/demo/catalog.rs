@@ -27,12 +27,13 @@ pub fn demo_resources() -> Vec<(&'static str, Value)> {
 pub(super) fn client_profiles() -> Vec<ClientProfile> {
     let mut profiles = services();
     profiles.push(chatty_gateway());
-    profiles.extend((1..=40).map(truck));
     profiles.extend((1..=60).map(|number| machine("berlin", "pump", number, pump_reading)));
     profiles.extend((1..=30).map(|number| machine("berlin", "valve", number, valve_reading)));
     profiles.extend((1..=25).map(|number| machine("lyon", "pump", number, pump_reading)));
     profiles.extend((1..=35).map(|number| machine("lyon", "conveyor", number, conveyor_reading)));
     profiles.extend((1..=100).map(meter));
+    // The overview lists the clients that dropped out last, and only trucks have queues to show.
+    profiles.extend((1..=40).map(truck));
     profiles.push(ClientProfile { client_id: "north-8".to_owned(), username: "pump".to_owned(), ..Default::default() });
     profiles
 }
@@ -50,6 +51,13 @@ fn services() -> Vec<ClientProfile> {
         interval: Duration::from_secs(8),
         payload: || json!({ "road": format!("A{}", random_range(1..10)), "delay_min": random_range(5..45) }),
     };
+    // This truck is mostly offline, so its orders wait in its queue.
+    let orders = Telemetry {
+        topic: "fleet/orders/truck-040".to_owned(),
+        qos: QoS::AtLeastOnce,
+        interval: Duration::from_secs(20),
+        payload: || json!({ "command": "pick_up", "dock": random_range(1..10) }),
+    };
     let mut services = vec![
         service("historian", "scada", "plant/#", QoS::AtMostOnce),
         service("status-board", "scada", "plant/+/+/status", QoS::AtMostOnce),
@@ -57,6 +65,10 @@ fn services() -> Vec<ClientProfile> {
         ClientProfile {
             telemetry: Some(traffic_reports),
             ..service("dispatch", "logistics", "fleet/trucks/#", QoS::AtMostOnce)
+        },
+        ClientProfile {
+            telemetry: Some(orders),
+            ..service("order-desk", "logistics", "fleet/trucks/+/status", QoS::AtMostOnce)
         },
     ];
     let shared_filter = format!("$share/billing/{METER_READINGS_FILTER}");
