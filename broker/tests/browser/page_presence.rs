@@ -9,5 +9,5 @@ async fn page_explains_offline_clients_and_shows_past_fleet() {
     let cluster = PROFILE.start(1).await;
     let node = &cluster.nodes[0];
     let mqtt_url = format!("mqtt://{}", node.mqtt());
-    BrowserScript::start("page_presence.js", &cluster, &[node.api().base(), &mqtt_url]).finish(12).await;
+    BrowserScript::start("page_presence.js", &cluster, &[node.api().base(), &mqtt_url]).finish(26).await;
 }

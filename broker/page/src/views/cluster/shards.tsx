@@ -5,7 +5,7 @@ import { Card } from '../../ui/card'
 import { EmptyState } from '../../ui/feedback'
 import { formatBytes, formatNumber, formatOptional, formatPercent, formatRate } from '../../ui/format'
 import { Table } from '../../ui/table'
-import { NodeLink } from '../../ui/text'
+import { Wrappable } from '../../ui/text'
 
 export const ShardCard = () => {
   const { data, error } = useApi('shards', {})
@@ -19,16 +19,7 @@ export const ShardCard = () => {
         empty={<EmptyState icon={Layers} title="The cluster is starting" />}
         columns={[
           { header: 'Shard', cell: (shard) => <strong class="nowrap">{shard.name}</strong> },
-          {
-            header: 'Nodes',
-            cell: (shard) => (
-              <div class="inline">
-                {shard.nodes.map((name) => (
-                  <NodeLink key={name} name={name} />
-                ))}
-              </div>
-            ),
-          },
+          { header: 'Nodes', cell: (shard) => <Wrappable text={shard.nodes.join(', ')} /> },
           { header: 'Share', alignRight: true, desktopOnly: true, cell: (shard) => formatPercent(shard.share * 100) },
           {
             header: 'Messages',

@@ -1,5 +1,5 @@
 // The buttons that create and edit a sink.
-import { Plus, Workflow } from 'lucide-preact'
+import { Funnel, Plus } from 'lucide-preact'
 import { useState } from 'preact/hooks'
 import type { Sink } from '../../api/types'
 import type { EditableResource } from '../../forms/draft'
@@ -34,7 +34,7 @@ const CHOICES = {
     title: 'Rule',
     noun: 'rule',
     description: 'Select and reshape messages, and republish them.',
-    icon: Workflow,
+    icon: Funnel,
   },
   ...SINK_KINDS,
 }
