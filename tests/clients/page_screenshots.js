@@ -56,7 +56,7 @@ const requestPolicies = async (method) => {
 try {
   await capture('page', '')
   await capture('page-clients', 'clients?text=truck')
-  await capture('page-client', 'clients/truck-007')
+  await capture('page-client', 'clients/truck-040')
   await capture('page-node', 'nodes/node-1')
   await capture('page-messages', 'messages', async () => {
     await page.getByLabel('Topic filter').fill('fleet/#')
