@@ -104,7 +104,7 @@ async fn lost_permission_clean_start_purge_and_expiry_are_counted() {
             ),
         }
         until("the drop is counted", 2 * HANG_TIMEOUT, || async {
-            let drop = get(&cluster, &format!("sessions/{client_id}/drops")).await["drops"][0].take();
+            let drop = get(&cluster, &format!("sessions/{client_id}/drops")).await["drops"][0].clone();
             if drop["reason"] == reason && drop["count"] == 1 { Ok(()) } else { Err(drop.to_string()) }
         })
         .await;
@@ -153,12 +153,12 @@ async fn client_cannot_forge_receipts_or_read_those_of_forbidden_topics() {
     assert!(put(&cluster, "policies/secret", policy("deny", "secret")).await.is_success());
     let mut eve = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("eve")).await;
     assert_eq!(eve.subscribe("$receipts/#", QoS::AtLeastOnce).await, ReasonCode::NotAuthorized);
+    put(&cluster, "policies/letters", policy("allow", "$dead-letter/#")).await;
     put(&cluster, "policies/receipts", policy("allow", "$receipts/#")).await;
     let mut eve = subscriber(&cluster, 0, "eve", "$receipts/#").await;
     backend.publish("secret", b"open", QoS::AtLeastOnce).await;
     backend.publish("public", b"open", QoS::AtLeastOnce).await;
     expect_receipt(&mut eve, json!({ "topic": "public" })).await;
-    put(&cluster, "policies/letters", policy("allow", "$dead-letter/#")).await;
     eve.subscribe("$dead-letter/#", QoS::AtLeastOnce).await;
     for topic in ["$dead-letter/g/$receipts/secret", "$dead-letter/g/$receipts/public"] {
         backend.publish(topic, b"{}", QoS::AtLeastOnce).await;
