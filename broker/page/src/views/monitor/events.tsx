@@ -67,7 +67,7 @@ const EVENT_COLUMNS: Column<LifecycleEvent>[] = [
     ),
   },
   SUBJECT_COLUMN,
-  { header: 'Node address', desktopOnly: true, cell: (event) => event.node },
+  { header: 'Node', desktopOnly: true, cell: (event) => event.node },
   { header: 'Client address', desktopOnly: true, cell: (event) => event.peername ?? event.peerhost ?? NO_VALUE },
 ]
 
