@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{DirEntryExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use super::{ACTIVITY_FILE, BODY_INDEX_DIR};
@@ -113,9 +113,18 @@ impl PageCache {
         inode.unsynced_writes.clear();
         if metadata.is_dir() {
             let mut entries = BTreeMap::new();
-            for (name, path) in list(&link_to(file))? {
-                let entry = File::open(path)?;
-                entries.insert(name, self.inode(entry.as_fd()).handle.metadata()?.ino());
+            for entry in fs::read_dir(link_to(file))? {
+                let entry = entry?;
+                let name = entry.file_name();
+                if name == BODY_INDEX_DIR {
+                    continue;
+                }
+                // Opening the known files again would slow down a seed with many body files.
+                if self.0.contains_key(&entry.ino()) {
+                    entries.insert(name, entry.ino());
+                } else {
+                    entries.insert(name, self.inode(File::open(entry.path())?.as_fd()).handle.metadata()?.ino());
+                }
             }
             self.inode(file).synced_entries = entries;
             self.forget_deleted_files();
