@@ -485,9 +485,10 @@ impl Connection {
         if online && self.client.mailbox.take_groups_changed() {
             self.deliveries.sync_group_memberships(&self.client);
         }
-        if let Some(queries) = self.client.mailbox.take_inbox_queries()
+        if self.client.mailbox.take_inbox_queried()
             && let Some(inbox) = &mut self.deliveries.inbox
         {
+            let queries = self.client.listener.router.take_inbox_queries(&self.client.mailbox);
             queries.into_iter().for_each(|query| inbox.answer(query, &self.client));
         }
         let takes_messages = online && !self.client.authorization.has_pending_deliveries();

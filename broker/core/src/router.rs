@@ -9,6 +9,7 @@ mod destinations;
 mod direct;
 mod drops;
 pub mod filter;
+pub mod inbox_query;
 mod incoming;
 mod internal_publish;
 pub mod internal_session;
@@ -24,6 +25,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytestring::ByteString;
 use dashmap::DashMap;
+use parking_lot::Mutex;
 use rollcall_cluster::forward::{LinkMessage, NodeLink, Qos0Connections};
 use rollcall_cluster::{Cluster, QueueRoom};
 use rollcall_proto::message::{Delivery, Message};
@@ -41,6 +43,7 @@ pub use batch::PublishBatch;
 use batch::{BatchLinks, LastMatch};
 use destinations::{ClientDestination, PublishDestinations};
 use filter::{FilterResults, MAX_STEPS_PER_TURN, SessionFilters};
+use inbox_query::InboxQuery;
 pub use internal_publish::PublishRefusal;
 use rollcall_schema::ids::{Epoch, GroupId};
 use route_cache::RouteCache;
@@ -67,6 +70,7 @@ pub struct Router {
     /// The mailbox of each local connection, by connection number.
     connections: DashMap<u64, Arc<Mailbox>>,
     route_cache: RouteCache,
+    inbox_queries: Mutex<Vec<InboxQuery>>,
     session_filters: OnceLock<Arc<dyn SessionFilters>>,
     meters: Arc<BrokerMeters>,
     accounting: Arc<TrafficAccounting>,
@@ -80,6 +84,7 @@ impl Router {
             cluster,
             connections: DashMap::new(),
             route_cache: RouteCache::default(),
+            inbox_queries: Mutex::default(),
             session_filters: OnceLock::new(),
             receipt_warnings: LogThrottle::default(),
             meters,

@@ -107,7 +107,7 @@ impl ConnectionQuery {
     }
 
     async fn send_locally(self, state: &AdminState) -> Option<ConnectionReply> {
-        let reply = state.router().ok()?.mailbox_of(&self.clientid)?.query_inbox(Epoch(self.epoch), self.cancel);
+        let reply = state.router().ok()?.query_inbox(&self.clientid, Epoch(self.epoch), self.cancel)?;
         let reply = timeout(CONNECTION_TIMEOUT, reply).await.ok()?.ok()?;
         let is_cancelled = match reply.cancellation {
             Some(cancellation) => cancellation.await.ok()?,

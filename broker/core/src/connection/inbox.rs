@@ -14,7 +14,7 @@ use tokio::task::coop::consume_budget;
 
 use super::client::ClientState;
 use super::inbox_progress::InboxProgress;
-use crate::router::mailbox::{InboxQuery, InboxQueryReply};
+use crate::router::inbox_query::{InboxQuery, InboxQueryReply};
 
 /// The maximum number of messages read in one turn.
 const MAX_MESSAGES_PER_TURN: usize = 64;

@@ -7,16 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use bytestring::ByteString;
-use futures_util::future::BoxFuture;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use rollcall_access::PeerCertificate;
-use rollcall_cluster::ClusterError;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::time::BootTime;
-use rollcall_schema::ids::Epoch;
 use rollcall_schema::roster::Release;
 use rollcall_telemetry::traffic::ConnectionTraffic;
 use tokio::sync::oneshot;
@@ -31,7 +28,7 @@ const RECORDING_STARTED: u8 = 1 << 1;
 const GROUPS_CHANGED: u8 = 1 << 2;
 /// A notice to a connection: the node needs the memory of its buffers.
 const OUT_OF_MEMORY: u8 = 1 << 3;
-/// A notice to a connection: an [`InboxQuery`] waits.
+/// A notice to a connection: the router has a [query](super::inbox_query) for it.
 const INBOX_QUERIED: u8 = 1 << 4;
 
 /// The bit in `Mailbox::notices` that is set if the client has sent a username without proving it. It is never taken.
@@ -78,28 +75,6 @@ impl From<CloseRequest> for Box<CloseState> {
     }
 }
 
-/// An operator's request about an inbox. Only its connection knows exactly what has been sent.
-#[derive(Debug)]
-pub(crate) struct InboxQuery {
-    /// A connection with another epoch does not reply.
-    pub epoch: Epoch,
-    pub position_to_cancel: Option<u64>,
-    pub reply: oneshot::Sender<InboxQueryReply>,
-}
-
-/// A connection's reply to [`Mailbox::query_inbox`].
-pub struct InboxQueryReply {
-    pub sent_up_to: u64,
-    /// Set if the message to cancel had not been sent. It yields whether the shard has removed it.
-    pub cancellation: Option<BoxFuture<'static, Result<bool, ClusterError>>>,
-}
-
-impl std::fmt::Debug for InboxQueryReply {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("InboxQueryReply").field("sent_up_to", &self.sent_up_to).finish_non_exhaustive()
-    }
-}
-
 /// The capacity of a [`Mailbox`].
 #[derive(Debug, Clone, Copy)]
 pub struct MailboxLimits {
@@ -127,8 +102,6 @@ struct MailboxState {
     waiting: Option<VecDeque<Delivery>>,
     bytes: QueuedBytes,
     close_state: Option<Box<CloseState>>,
-    #[allow(clippy::box_collection)]
-    inbox_queries: Option<Box<Vec<InboxQuery>>>,
 }
 
 /// The queue of messages and control requests for one connection. It drops messages when it is full, so a slow client
@@ -170,12 +143,7 @@ impl Mailbox {
         let bytes = QueuedBytes { used: 0, max: u32::try_from(limits.max_bytes).unwrap_or(u32::MAX - 1) };
         Mailbox {
             max_messages: u32::try_from(limits.max_messages).unwrap_or(u32::MAX),
-            state: Mutex::new(MailboxState {
-                waiting: Some(VecDeque::new()),
-                bytes,
-                close_state: None,
-                inbox_queries: None,
-            }),
+            state: Mutex::new(MailboxState { waiting: Some(VecDeque::new()), bytes, close_state: None }),
             woken: AtomicBool::new(false),
             notices: AtomicU8::new(0),
             busy: AtomicBool::new(false),
@@ -411,16 +379,14 @@ impl Mailbox {
         self.take_notice(OUT_OF_MEMORY)
     }
 
-    /// Asks the connection at `epoch` how far it has sent its inbox, and perhaps to cancel a message that is queued there.
-    pub fn query_inbox(&self, epoch: Epoch, position_to_cancel: Option<u64>) -> oneshot::Receiver<InboxQueryReply> {
-        let (reply, receiver) = oneshot::channel();
-        self.state.lock().inbox_queries.get_or_insert_default().push(InboxQuery { epoch, position_to_cancel, reply });
+    /// Notifies the connection that the router has a query about its inbox.
+    pub(super) fn notify_inbox_queried(&self) {
         self.post_notice(INBOX_QUERIED);
-        receiver
     }
 
-    pub(crate) fn take_inbox_queries(&self) -> Option<Vec<InboxQuery>> {
-        self.take_notice(INBOX_QUERIED).then(|| *self.state.lock().inbox_queries.take().unwrap_or_default())
+    /// Returns whether there is such a query, and clears the flag.
+    pub(crate) fn take_inbox_queried(&self) -> bool {
+        self.take_notice(INBOX_QUERIED)
     }
 
     fn post_notice(&self, notice: u8) {
