@@ -372,6 +372,7 @@ impl NaiveShard {
             events_sent_up_to,
             closed,
             expired: _,
+            failed: _,
         } = acknowledge;
         let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
         inbox.items.retain(|item| !completed.contains(&item.position));

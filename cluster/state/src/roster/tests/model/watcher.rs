@@ -154,7 +154,7 @@ fn matching_routes(routes: &RouteTable, topic: &str) -> Vec<String> {
     let mut found = Vec::new();
     routes.for_each_match(topic, |route| {
         // The id and the version depend on the order of the changes.
-        let FilterRoute { id: _, version: _, local, remote, durable, shared } = route;
+        let FilterRoute { id: _, version: _, local, remote, durable, shared, has_receipts: _ } = route;
         found.push(format!("{local:?} {remote:?} {durable:?} {shared:?}"));
     });
     found.sort();
