@@ -95,6 +95,9 @@ def discover(home):
 home = start_home_assistant(PORTS[0], mqtt.MQTTv311)
 zigbee = subprocess.Popen(["node", Path(__file__).with_name("smart_home_zigbee.js"), str(PORTS[1]), str(LAMPS)])
 try:
+    # The time that Node.js takes to start is not the broker's.
+    with home.changed:
+        assert home.changed.wait_for(lambda: home.last, 120), "Zigbee2MQTT has published nothing"
     discover(home)
 
     frigate = Program(PORTS[2], "frigate", {"topic": "frigate/available", "payload": "offline", "qos": 1, "retain": True})
