@@ -1,5 +1,7 @@
 //! Registered clients: their authentication, their permissions, and the disconnection reasons that a webhook gets.
 
+use std::collections::HashSet;
+
 use reqwest::StatusCode;
 use ring::digest::{SHA256, digest};
 use rollcall_proto::packet::QoS;
@@ -8,6 +10,7 @@ use rollcall_testkit::access::{delete, put};
 use rollcall_testkit::authority::TestCa;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::string_field;
 use rollcall_testkit::profile::SHORT_LEASES;
 use rollcall_testkit::receiver::WebhookReceiver;
 use rollcall_testkit::wait::until;
@@ -241,7 +244,10 @@ async fn webhook_gets_every_azure_disconnection_reason() {
         })
         .await;
     }
-    let events = receiver.accepted_events();
+    // If the killed node ran the sink, its successor repeats the events since the last saved position.
+    let mut events = receiver.accepted_events();
+    let mut seen = HashSet::new();
+    events.retain(|event| seen.insert(string_field(event, "id").to_owned()));
     let of_client: Vec<&Value> =
         events.iter().filter(|event| event["type"] == "Microsoft.EventGrid.MQTTClientCreatedOrUpdated").collect();
     let states: Vec<&Value> = of_client.iter().map(|event| &event["data"]["state"]).collect();
