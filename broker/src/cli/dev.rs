@@ -12,7 +12,7 @@ use std::{
 };
 
 use rollcall_commands::bench::demo::DemoFleet;
-use rollcall_commands::terminal::TextTable;
+use rollcall_commands::terminal::{TextTable, format_count};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,
@@ -128,7 +128,7 @@ impl DevCluster {
         }
         // Stop the clients first, or they would move from one draining node to the next.
         drop(fleet);
-        eprintln!("rollcall dev: stopping {} nodes", self.children.len());
+        eprintln!("rollcall dev: stopping {}", format_count(self.children.len() as u64, "node"));
         self.desired_state.send_replace(DesiredState::Terminate);
         let shutdown_timeout = self.shutdown_timeout();
         tokio::select! {

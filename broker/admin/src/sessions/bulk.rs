@@ -84,8 +84,9 @@ pub async fn disconnect_block_or_forget_clients(
         BulkClientAction::Forget => "end the sessions of",
         BulkClientAction::Block => "block",
     };
+    let noun = if clientids.len() == 1 { "client" } else { "clients" };
     let audit_detail =
-        AuditEntryOverride::Description(format!("{verb} {} clients: {}", clientids.len(), clientids.join(", ")));
+        AuditEntryOverride::Description(format!("{verb} {} {noun}: {}", clientids.len(), clientids.join(", ")));
     Ok((Extension(audit_detail), Json(BulkActionResponse { clients })))
 }
 

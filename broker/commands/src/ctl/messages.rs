@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::client::AdminClient;
 use super::error::CtlError;
 use super::retained::with_payload_preview;
-use crate::terminal::format_value;
+use crate::terminal::{format_count_were, format_value};
 
 #[derive(Debug, Args)]
 pub(super) struct WatchMessagesArgs {
@@ -37,7 +37,7 @@ impl AdminClient<'_> {
             let Some(data) = line.strip_prefix("data:") else { continue };
             let Ok(message) = serde_json::from_str::<Value>(data) else { continue };
             if let Some(dropped) = message["dropped"].as_u64() {
-                eprintln!("{dropped} messages were dropped: they arrived faster than they were read");
+                eprintln!("{} dropped: more arrived than could be read", format_count_were(dropped, "message"));
                 continue;
             }
             self.print(&message, |message| {
