@@ -25,7 +25,7 @@ fn main() -> io::Result<()> {
     for name in manual::build(&out_dir.join("manual"))? {
         files.push(static_file_source(&format!("/docs/{name}"), HTML_CONTENT_TYPE, &format!("manual/{name}.html")));
     }
-    for (alias, name) in manual::ALIASES {
+    for (alias, name) in manual::ADDRESS_ALIASES {
         files.push(static_file_source(&format!("/docs/{alias}"), HTML_CONTENT_TYPE, &format!("manual/{name}.html")));
     }
     fs::write(out_dir.join("files.rs"), format!("&[{}]", files.join(",\n")))

@@ -14,7 +14,7 @@ const RUNBOOKS_NAME: &str = "reference/runbooks";
 
 /// Further addresses below `/docs/`, each with the name of its document. Alerts and warnings link to them, and released
 /// versions have served them, so none may be removed.
-pub const ALIASES: &[(&str, &str)] = &[
+pub const ADDRESS_ALIASES: &[(&str, &str)] = &[
     ("access", "guides/access"),
     ("capacity", "guides/capacity"),
     ("database-auth", "guides/database-auth"),
@@ -37,7 +37,7 @@ pub fn build(dir: &Path) -> io::Result<BTreeSet<String>> {
     fs::create_dir_all(dir.join(GUIDES_DIR))?;
     fs::create_dir_all(dir.join(REFERENCE_DIR))?;
     let mut names = linked_documents(RUNBOOKS_NAME)?;
-    names.extend(ALIASES.iter().map(|&(_, name)| name.to_owned()));
+    names.extend(ADDRESS_ALIASES.iter().map(|&(_, name)| name.to_owned()));
     for guide in names.clone() {
         names.extend(linked_documents(&guide)?.into_iter().filter(|name| name.starts_with(REFERENCE_DIR)));
     }

@@ -59,11 +59,15 @@ pub(super) fn encode_cursor(after: &str) -> String {
     hex::encode(after)
 }
 
+/// The error for a cursor that no page has returned.
+pub(super) fn invalid_cursor() -> Problem {
+    Problem::bad_request("cursor: send the `next` of the previous page, unchanged")
+}
+
 /// Decodes a hexadecimal page cursor into the last key of the previous page. An invalid one is a 400 error.
 pub(super) fn decode_cursor(cursor: &str) -> Result<String, Problem> {
-    let invalid = || Problem::bad_request("cursor: send the `next` of the previous page, unchanged");
-    let bytes = hex::decode(cursor).map_err(|_| invalid())?;
-    String::from_utf8(bytes).map_err(|_| invalid())
+    let bytes = hex::decode(cursor).map_err(|_| invalid_cursor())?;
+    String::from_utf8(bytes).map_err(|_| invalid_cursor())
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::{ExportFormat, QueryScope, check_range, csv_response, run_query, unknown_client_problem, wants_csv};
 use crate::extract::{ApiPath, ApiQuery};
 use crate::openapi::enums::DisconnectReasonName;
-use crate::paging::page_size_or_default;
+use crate::paging::{invalid_cursor, page_size_or_default};
 use crate::problem::Problem;
 use crate::query_time::QueryClock;
 use crate::responses::{BadRequest, HistoryGone, HistoryUnavailable, NotFound};
@@ -122,7 +122,7 @@ pub(crate) async fn get_presence_history(
     let since_ms = clock.parse_optional("since", query.since.as_deref())?;
     let until_ms = clock.parse_optional("until", query.until.as_deref())?;
     let cursor = query.cursor.as_deref().map(str::parse).transpose();
-    let cursor = cursor.map_err(|_| Problem::bad_request("cursor: send the `next` of the previous page, unchanged"))?;
+    let cursor = cursor.map_err(|_| invalid_cursor())?;
     let page_size = page_size_or_default(query.limit.or(Some(DEFAULT_INTERVALS_PER_PAGE)), MAX_INTERVALS_PER_PAGE)?;
     let is_csv = wants_csv(query.format, &headers);
     let limit = if is_csv { MAX_CSV_INTERVALS } else { page_size };

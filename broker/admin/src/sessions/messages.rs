@@ -196,8 +196,7 @@ pub(crate) async fn list_session_messages(
     ApiQuery(query): ApiQuery<LimitAndCursorQuery>,
 ) -> Result<Json<List<SessionMessageView>>, Problem> {
     let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
-    let invalid = || Problem::bad_request("cursor: send the `next` of the previous page, unchanged");
-    let after = query.cursor.map(|cursor| MessageId::parse(&cursor).ok_or_else(invalid)).transpose()?;
+    let after = query.cursor.map(|cursor| MessageId::parse(&cursor).ok_or_else(paging::invalid_cursor)).transpose()?;
     let page = read_queue(&state, &client_id, after, limit).await?;
     let mut inbox = page.inbox.unwrap_or_default();
     let query = ConnectionQuery { clientid: client_id, epoch: inbox.epoch, cancel: None };

@@ -106,7 +106,7 @@ async fn read_page<T>(
 ) -> Result<Json<List<T>>, Problem> {
     let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let after = query.cursor.as_deref().map_or(Ok(0), str::parse);
-    let after = after.map_err(|_| Problem::bad_request("cursor: send the `next` of the previous page, unchanged"))?;
+    let after = after.map_err(|_| paging::invalid_cursor())?;
     let Some(queue) = select_queue(cluster, name, query.filter.as_deref())? else {
         return Ok(Json(List { items: Vec::new(), next: None }));
     };
