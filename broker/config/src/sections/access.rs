@@ -142,7 +142,7 @@ config_section! {
         /// PEM file with the CAs of the servers at `url`, `acl_url` and `superuser_url`. Unset: the system's CAs.
         #[config(ValueType::OptionalPath)]
         pub ca: Option<PathBuf>,
-        /// The request timeout, after which the client is refused as "server busy".
+        /// The request timeout, after which the client is refused as "server unavailable".
         #[config(duration(10, MINUTE), default = "2s")]
         pub timeout: Duration,
         /// Maximum concurrent requests. Further ones wait.
