@@ -159,6 +159,11 @@ const showClientsInTrouble = async () => {
     await audit(`${view} with clients in trouble`)
   }
   assert.equal(await select('Status').count(), 0, 'the filters are folded')
+  const droppedOut = page.getByRole('link', { name: /^Dropped out/ })
+  const [count] = (await droppedOut.innerText()).match(/\d+/)
+  await droppedOut.click()
+  await see('as many clients as the link counted', page.getByText(new RegExp(`^${count} clients? now`)))
+  await link('In trouble').click()
   await link('Shared ID 1').click()
   await see('the fleet with that filter', page.getByText('1 client now'))
 }

@@ -116,7 +116,7 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         R::NotAuthenticated,
         "CONNACK 0x86; 4 or 5. While connected: 0x87; closed",
         "the credentials are wrong or missing, or the user, client or device was changed, disabled or removed",
-        "if there is no `detail`, compare the `username` with what is registered: `rollcall ctl users list`, `clients list`, `certs list`",
+        "unless the event has a `detail` that says more, compare the username with what is registered: `rollcall ctl users list`, `clients list`, `certs list`",
     ),
     explanation_without_detail(
         R::AuthenticationExpired,

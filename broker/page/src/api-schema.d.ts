@@ -2108,6 +2108,7 @@ export interface paths {
                     online?: boolean;
                     offline_for?: string;
                     reason?: "normal" | "takeovered" | "kicked" | "keepalive_timeout" | "not_authenticated" | "authentication_expired" | "not_authorized" | "tcp_closed" | "ping_without_connect" | "too_many_connection" | "go_away" | "client_id_too_long" | "client_id_invalid" | "client_id_required" | "bad_will_message" | "server_internal_error";
+                    dropped_out?: boolean;
                     group?: string;
                     flapping?: boolean;
                     conflict?: boolean;

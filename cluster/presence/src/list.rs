@@ -25,6 +25,8 @@ pub struct PresenceFilter<'a> {
     pub offline_for_ms: Option<u64>,
     /// The reason of its last disconnect.
     pub reason: Option<Reason>,
+    /// Whether it is offline without having sent DISCONNECT.
+    pub dropped_out: Option<bool>,
     pub group: Option<&'a PresenceGroup>,
     pub flapping: Option<bool>,
     /// Whether two devices use its id.
@@ -168,9 +170,11 @@ impl PresenceView {
 
     fn matches_state(&self, filter: &PresenceFilter<'_>, scanned: &ScannedClient<'_>) -> bool {
         let unchanged_for_ms = filter.at_ms.unwrap_or(self.now_ms()).saturating_sub(scanned.since_ms);
+        let has_dropped_out = !scanned.online && scanned.reason.is_some_and(|reason| reason != Reason::Normal);
         filter.online.is_none_or(|online| online == scanned.online)
             && filter.offline_for_ms.is_none_or(|min_ms| !scanned.online && unchanged_for_ms >= min_ms)
             && filter.reason.is_none_or(|reason| scanned.reason == Some(reason))
+            && filter.dropped_out.is_none_or(|dropped_out| dropped_out == has_dropped_out)
             && filter.flapping.is_none_or(|flapping| flapping == scanned.is_flapping)
             && filter.conflict.is_none_or(|conflict| conflict == scanned.has_conflict)
             && filter
@@ -220,8 +224,8 @@ fn plan_scan<'a>(
     sort_key: SortKey,
     registered: &'a dyn RegisteredClients,
 ) -> FleetScan<'a> {
-    let needs_connection =
-        [filter.online, filter.flapping, filter.conflict].contains(&Some(true)) || filter.reason.is_some();
+    let needs_connection = [filter.online, filter.dropped_out, filter.flapping, filter.conflict].contains(&Some(true))
+        || filter.reason.is_some();
     let is_about_refusals = filter.search.is_some() || filter.refused == Some(true);
     let is_address_part = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit() || b".:[]%".contains(&byte));
     let uses_address = matches!(sort_key, SortKey::Address) || filter.search.is_some_and(is_address_part);

@@ -46,6 +46,8 @@ pub(crate) struct ListPresenceQuery {
     /// Only clients whose last disconnect had this reason.
     #[param(value_type = Option<DisconnectReasonName>, inline)]
     reason: Option<String>,
+    /// Only clients that are offline for another reason than `normal`, or with `false` only the others.
+    dropped_out: Option<bool>,
     /// Only members of this presence group.
     group: Option<String>,
     /// Only flapping clients, or with `false` only the others.
@@ -129,6 +131,7 @@ pub(crate) async fn list_presence(
             online: query.online,
             offline_for_ms,
             reason,
+            dropped_out: query.dropped_out,
             group: query.group.as_deref().map(find_group).transpose()?,
             flapping: query.flapping,
             conflict: query.conflict,

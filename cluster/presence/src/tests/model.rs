@@ -91,6 +91,9 @@ fn assert_fleet_at(history: &TestHistory, at_ms: Option<u64>) {
     };
     assert_list(all, |_| true);
     assert_list(PresenceFilter { online: Some(true), ..all }, |client| client.online);
+    assert_list(PresenceFilter { dropped_out: Some(true), ..all }, |client| {
+        !client.online && !matches!(client.reason, None | Some(Reason::Normal))
+    });
     assert_list(PresenceFilter { flapping: Some(true), ..all }, |client| client.flapping);
     assert_list(PresenceFilter { reason: Some(Reason::Kicked), ..all }, |client| client.reason == Some(Reason::Kicked));
 }

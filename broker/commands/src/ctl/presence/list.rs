@@ -37,6 +37,9 @@ pub(super) struct PresenceListArgs {
     /// Only clients that reconnect unusually often
     #[arg(long)]
     flapping: bool,
+    /// Only clients that are offline without having sent DISCONNECT
+    #[arg(long)]
+    dropped_out: bool,
     /// Only client ids that two devices share
     #[arg(long)]
     conflict: bool,
@@ -73,6 +76,7 @@ impl PresenceListArgs {
             ("offline_for", offline_for.as_deref()),
             ("reason", self.reason.as_deref()),
             ("group", self.group.as_deref()),
+            ("dropped_out", self.dropped_out.then_some("true")),
             ("flapping", self.flapping.then_some("true")),
             ("refused", self.refused.then_some("true")),
             ("conflict", self.conflict.then_some("true")),

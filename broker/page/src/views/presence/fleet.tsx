@@ -34,6 +34,7 @@ const FILTER_NAMES = [
   'offline_for',
   'reason',
   'group',
+  'dropped_out',
   'flapping',
   'conflict',
   'refused',
@@ -107,6 +108,7 @@ const FleetFilterInputs = ({ filters, update }: FilterProps) => {
       {select('group', 'Group', toOptions(groups?.items.map(({ name }) => name) ?? []))}
       {select('offline_for', 'Offline for at least', OFFLINE_FOR_OPTIONS)}
       {select('reason', 'Last disconnect', toOptions([...new Set(reasons.map(({ reason }) => reason))]))}
+      {checkbox('dropped_out', 'Dropped out')}
       {checkbox('flapping', 'Flapping')}
       {checkbox('conflict', 'Shared ID')}
       {checkbox('refused', 'Refused')}

@@ -5,10 +5,6 @@ import type { GetParameters, PresenceRecord } from '../../api/types'
 import { currentRefusal } from './table'
 
 const MAX_RECORDS_PER_QUERY = 25
-/** The maximum number of disconnect reasons that get a query of their own. */
-const MAX_REASON_QUERIES = 3
-/** The reason of a client that sent DISCONNECT, which is not a problem. */
-const NORMAL_REASON = 'normal'
 const NEWEST_FIRST = { sort: 'since', descending: true }
 
 /** The clients that have one kind of problem. */
@@ -25,8 +21,8 @@ export interface ProblemList {
 
 const query = async (criteria: GetParameters<'presence'>, signal: AbortSignal) => {
   const filters = { ...criteria, ...NEWEST_FIRST }
-  const { items, count, reasons, at } = await get('presence', { ...filters, limit: MAX_RECORDS_PER_QUERY }, signal)
-  return { filters, records: items, count, reasons, at }
+  const { items, count, at } = await get('presence', { ...filters, limit: MAX_RECORDS_PER_QUERY }, signal)
+  return { filters, records: items, count, at }
 }
 
 const queryRefused = async (signal: AbortSignal) => {
@@ -36,30 +32,12 @@ const queryRefused = async (signal: AbortSignal) => {
   return { ...list, records, count: list.count - (list.records.length - records.length) }
 }
 
-const queryDroppedOut = async (signal: AbortSignal) => {
-  const list = await query({ online: false }, signal)
-  const reasons = Object.entries(list.reasons)
-    .filter(([reason]) => reason !== NORMAL_REASON)
-    .sort(([, first], [, second]) => second - first)
-  const count = reasons.reduce((sum, [, clients]) => sum + clients, 0)
-  const records = list.records.filter(({ reason }) => reason && reason !== NORMAL_REASON)
-  // The API cannot exclude a reason, so clients that left normally may have taken most of the page.
-  if (records.length < Math.min(count, MAX_RECORDS_PER_QUERY / 2)) {
-    for (const [reason] of reasons.slice(0, MAX_REASON_QUERIES)) {
-      const byReason = await query({ online: false, reason }, signal)
-      records.push(...byReason.records)
-    }
-    records.sort((first, second) => (second.since ?? 0) - (first.since ?? 0))
-  }
-  return { ...list, records, count }
-}
-
 /** The queries run one after another, because a node runs only two scans at once. */
 const loadProblems = async (signal: AbortSignal): Promise<ProblemList[]> => [
   { label: 'Shared ID', ...(await query({ conflict: true }, signal)) },
   { label: 'Refused', ...(await queryRefused(signal)) },
   { label: 'Flapping', ...(await query({ flapping: true }, signal)) },
-  { label: 'Dropped out', ...(await queryDroppedOut(signal)) },
+  { label: 'Dropped out', ...(await query({ dropped_out: true }, signal)) },
 ]
 
 export const useProblems = () => usePolling('problems', loadProblems, { isScan: true })

@@ -16,18 +16,25 @@ export const MAX_GROUPS = 256
 const MAX_LISTED_GROUPS = 8
 const QUEUE_POLL_INTERVAL_MS = 30_000
 
-const problemStatus = (record: PresenceRecord) => {
-  if (record.conflict) return 'shared ID'
-  if (currentRefusal(record)) return 'refused'
-  return record.flapping ? 'flapping' : 'dropped out'
+/** Returns each problem under which the client is counted. */
+const problemStatuses = (record: PresenceRecord) => {
+  const statuses: string[] = []
+  if (record.conflict) statuses.push('shared ID')
+  if (currentRefusal(record)) statuses.push('refused')
+  if (record.flapping) statuses.push('flapping')
+  if (!record.online && record.reason && record.reason !== 'normal') statuses.push('dropped out')
+  return statuses
 }
+
+const ProblemTime = ({ record }: { record: PresenceRecord }) => <Time at={currentRefusal(record)?.at ?? record.since} />
 
 const Cause = ({ record }: { record: PresenceRecord }) => {
   const reasons = useReasons()
   if (record.conflict) return <>Two devices take over each other's connection</>
   const { reason, detail } = currentRefusal(record) ?? record
   if (!reason) return null
-  return <Prose text={capitalize(findReason(reasons, reason, detail)?.why ?? reason)} />
+  const cause = findReason(reasons, reason, detail)?.why ?? reason
+  return <Prose text={record.online ? `Online again. Last time, ${cause}` : capitalize(cause)} />
 }
 
 const QueuedCount = ({ clientId }: { clientId: string }) => {
@@ -42,14 +49,21 @@ const PROBLEM_COLUMNS: Column<PresenceRecord>[] = [
     header: 'Problem',
     cell: (record) => (
       <div class="problem">
-        <StatusBadge status={problemStatus(record)} />
+        <div class="inline">
+          {problemStatuses(record).map((status) => (
+            <StatusBadge key={status} status={status} />
+          ))}
+          <small class="phone-only">
+            <ProblemTime record={record} />
+          </small>
+        </div>
         <small>
           <Cause record={record} />
         </small>
       </div>
     ),
   },
-  { header: 'When', desktopOnly: true, cell: (record) => <Time at={currentRefusal(record)?.at ?? record.since} /> },
+  { header: 'When', desktopOnly: true, cell: (record) => <ProblemTime record={record} /> },
   { header: 'Queued', alignRight: true, cell: (record) => <QueuedCount clientId={record.clientid} /> },
 ]
 

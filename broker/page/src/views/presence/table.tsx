@@ -8,7 +8,7 @@ import { Card } from '../../ui/card'
 import { ErrorAlert, OnlineBadge, StatusBadge } from '../../ui/feedback'
 import { formatDuration, formatNumber, NO_VALUE } from '../../ui/format'
 import { Table } from '../../ui/table'
-import { ClientLink, NodeLink, Time } from '../../ui/text'
+import { ClientLink, NodeLink, Time, Wrappable } from '../../ui/text'
 import { Reason } from '../monitor/reasons'
 
 const LIST_DEBOUNCE_MS = 250
@@ -34,7 +34,7 @@ export const GroupLinks = ({ names }: { names: string[] }) =>
         <span key={name}>
           {index > 0 && ', '}
           <a class="subtle" href={presenceGroupLink(name)}>
-            {name}
+            <Wrappable text={name} />
           </a>
         </span>
       ))
@@ -89,7 +89,7 @@ export const PresenceTable = ({ label, records, at, error, empty }: PresenceTabl
       {
         header: 'Duration',
         desktopOnly: true,
-        cell: ({ since }) => (since && at ? formatDuration(at - since) : NO_VALUE),
+        cell: ({ since }) => <span class="nowrap">{since && at ? formatDuration(at - since) : NO_VALUE}</span>,
       },
       { header: 'Groups', desktopOnly: true, cell: (record) => <GroupLinks names={record.groups} /> },
       { header: 'Username', desktopOnly: true, cell: (record) => latestAttempt(record).username ?? NO_VALUE },
