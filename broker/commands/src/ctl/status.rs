@@ -39,7 +39,7 @@ impl AdminClient<'_> {
             );
             print!("\n{}\n{}", format_labeled(&totals), format_labeled(&identity));
             if cluster["stale"] != true {
-                print_json_table(&cluster["groups"], &["group", "leader", "term", "applied", "state_hash"]);
+                print_groups(&cluster["groups"]);
             }
             print_memory(&cluster["stats"]["memory"]);
         });
@@ -269,6 +269,17 @@ fn print_health(cluster: &Value) {
         println!("{text}");
     }
     warnings(cluster).for_each(|warning| println!("\n{}", warning_line(warning)));
+}
+
+/// Prints the node's replicas, and only names the other groups, which would seem to have no leader.
+fn print_groups(groups: &Value) {
+    let groups = groups.as_array().into_iter().flatten().cloned();
+    let (remote, local): (Vec<Value>, Vec<Value>) = groups.partition(|group| group["held"] == false);
+    print_json_table(&Value::Array(local), &["group", "leader", "term", "applied", "state_hash"]);
+    if !remote.is_empty() {
+        let names: Value = remote.iter().map(|group| group["group"].clone()).collect();
+        println!("on other nodes: {} (see `rollcall ctl shards`)", format_value(&names));
+    }
 }
 
 /// Prints what each node uses its memory for. Older nodes do not report that.
