@@ -23,7 +23,7 @@ const DISK_SIZE_MIB: u32 = 128;
 const PAYLOAD: &[u8] = &[b'z'; 100_000];
 /// The limit on messages published to fill the disks: more than any of them holds.
 const MAX_MESSAGES: usize = 2_000;
-/// With this many messages stored, a disk that [`SmallDisk::fill`] has filled stays low even after its log is purged.
+/// At least this many messages must fit on a disk.
 const MIN_MESSAGES_ON_FULL_DISK: usize = 800;
 const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(40);
 const ACCEPTED_CODES: [ReasonCode; 2] = [ReasonCode::Success, ReasonCode::NoMatchingSubscribers];
@@ -76,6 +76,27 @@ async fn wait_until_disk_is_low(cluster: &TestCluster, node: usize) {
         if is_low { Ok(()) } else { Err("not yet".to_owned()) }
     })
     .await;
+}
+
+/// Fills a node's disk so that it stays low. A low disk makes the node purge its log, so this waits for that first.
+async fn fill_after_log_purge(cluster: &TestCluster, node: usize, disk: &SmallDisk) {
+    /// Below the reserve of 32 MiB, with room for the snapshot that a purge needs.
+    const FREE_BYTES_DURING_PURGE: u64 = 30 << 20;
+    const FINAL_FREE_BYTES: u64 = 8 << 20;
+    /// Purging a log of this size cannot bring the free space back above the reserve.
+    const MAX_LOG_BYTES: u64 = 22 << 20;
+    until("the node has purged its log", SPACE_RECLAIM_TIMEOUT, || async {
+        let segments = std::fs::read_dir(cluster.nodes[node].spec.data_dir.join("raft-log")).expect("no log");
+        let log_bytes: u64 = segments.flatten().flat_map(|segment| segment.metadata()).map(|file| file.len()).sum();
+        if log_bytes <= MAX_LOG_BYTES {
+            return Ok(());
+        }
+        disk.fill(FREE_BYTES_DURING_PURGE);
+        Err(format!("it has {log_bytes} bytes"))
+    })
+    .await;
+    disk.fill(FINAL_FREE_BYTES);
+    wait_until_disk_is_low(cluster, node).await;
 }
 
 async fn status_of(cluster: &TestCluster, node: usize) -> Value {
@@ -260,8 +281,7 @@ async fn client_filling_disks_is_refused_while_others_are_served() {
     assert!(cluster.nodes[0].api().metric("rollcall_messages_dropped_total{reason=\"disk_low\"}").await > 0.0);
     // Also fill a majority of the disks from outside, so that no snapshot frees enough space.
     for node in [1, 2] {
-        disks[node].fill(8 << 20);
-        wait_until_disk_is_low(&cluster, node).await;
+        fill_after_log_purge(&cluster, node, &disks[node]).await;
     }
     for node in &cluster.nodes {
         until("the node refuses what it would have to store", HANG_TIMEOUT, || async {
