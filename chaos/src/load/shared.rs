@@ -4,15 +4,17 @@
 //! Both members have clean sessions, so the group has no queue. [`crate::shared_groups`] tests the groups that have one.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
+use tokio::sync::Notify;
 
 use crate::history::{DeliveryExpectation, DeliveryRound};
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::load::{DELIVERY_TIMEOUT, LoadContext};
 use crate::mqtt::link::{ConnectionError, MqttConnection};
-use crate::mqtt::wire::{self, ConnectPacket, InboundPacket, MqttVersion};
+use crate::mqtt::wire::{self, ConnectPacket, InboundPacket, MqttVersion, PublishPacket};
 
 /// How many messages are published in a round: more than can be queued for one member with default settings.
 const JOBS_PER_ROUND: usize = 4_000;
@@ -54,18 +56,30 @@ async fn run_round(
     let jobs: Vec<(String, String)> =
         (0..context.bulk_size(JOBS_PER_ROUND)).map(|job| (topic.clone(), format!("{number}.{job}"))).collect();
     let published_at = context.recorder.now();
+    let publishing_ended = Notify::new();
     let publishing = async {
-        for jobs in jobs.chunks(PUBLISH_BATCH_SIZE) {
-            publisher.publish_all(jobs, false).await?;
-        }
+        let result = publish_jobs(&mut publisher, &jobs).await;
         drop(stuck);
-        Ok::<_, ConnectionError>(())
+        publishing_ended.notify_one();
+        result
     };
     let missing: Mutex<BTreeSet<&str>> = Mutex::new(jobs.iter().map(|(_, job)| job.as_str()).collect());
-    let receiving = member.wait_for_message(DELIVERY_TIMEOUT, |message| {
+    let is_last_job = |message: &PublishPacket| {
         let mut missing = missing.lock();
         std::str::from_utf8(&message.payload).is_ok_and(|job| missing.remove(job)) && missing.is_empty()
-    });
+    };
+    // The stuck member holds its jobs until publishing ends, so the timeout starts then.
+    let deadline = async {
+        publishing_ended.notified().await;
+        tokio::time::sleep(DELIVERY_TIMEOUT).await;
+    };
+    let receiving = async {
+        tokio::select! {
+            biased;
+            received = member.wait_for_message(Duration::MAX, is_last_job) => received,
+            () = deadline => Ok(None),
+        }
+    };
     let (publish_result, received) = tokio::join!(publishing, receiving);
     let missing = missing.into_inner().len();
     let round = DeliveryRound {
@@ -83,6 +97,13 @@ async fn run_round(
     received?;
     publisher.disconnect().await;
     member.disconnect().await;
+    Ok(())
+}
+
+async fn publish_jobs(publisher: &mut RecordedConnection, jobs: &[(String, String)]) -> Result<(), ConnectionError> {
+    for batch in jobs.chunks(PUBLISH_BATCH_SIZE) {
+        publisher.publish_all(batch, false).await?;
+    }
     Ok(())
 }
 
