@@ -15,6 +15,9 @@ pub fn check(history: &RunHistory) -> Verdict {
     if let Some(durable) = &history.durable {
         let audit = audit_deliveries(durable);
         verdict.checked = audit.expected;
+        if audit.late_after_refusal > 0 {
+            verdict.notes.push(format!("{} deliveries were late after a possible refusal", audit.late_after_refusal));
+        }
         for (violations, label) in audit.violations() {
             verdict.add_violations(violations.count, || {
                 format!("{} {label}: {}", violations.count, violations.examples().join("; "))
@@ -72,7 +75,7 @@ mod tests {
     /// arrived.
     fn check_counts(arrived: &[u32]) -> (u64, u64) {
         let plan = StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
-        let sent = SentMessages([(STREAM, vec![Some(secs(1)); 3])].into());
+        let sent = SentMessages::new([(STREAM, vec![Some(secs(1)); 3])].into());
         let received = vec![ReceivedMessages([(STREAM, arrived.to_vec())].into())];
         let verdict = check(&RunHistory {
             durable: Some(DurableHistory { started_at: secs(0), plan, sent, received, unacknowledged: 0 }),

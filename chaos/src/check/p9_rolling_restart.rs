@@ -91,7 +91,7 @@ fn check_no_messages_lost(durable: &DurableHistory, drains: &[DrainRecord], verd
     };
     for (subscriber, received) in durable.received.iter().enumerate() {
         let filter = durable.plan.filter(subscriber);
-        for (stream, published) in durable.sent.0.iter().filter(|(stream, _)| filter.matches(**stream)) {
+        for (stream, published) in durable.sent.streams.iter().filter(|(stream, _)| filter.matches(**stream)) {
             let arrived: HashSet<u32> = received.0.get(stream).into_iter().flatten().copied().collect();
             for (number, at) in (0..).zip(published) {
                 let Some(at) = at.map(|at| durable.started_at + at).filter(|at| is_during_drain(*at)) else { continue };
@@ -163,7 +163,7 @@ mod tests {
     fn loss_violations(acknowledged: u64, arrived: &[u32]) -> u64 {
         let plan = StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
         let stream = StreamId { publisher: 0, topic: 0, qos: 1 };
-        let sent = SentMessages([(stream, vec![Some(secs(acknowledged))])].into());
+        let sent = SentMessages::new([(stream, vec![Some(secs(acknowledged))])].into());
         let received = vec![ReceivedMessages([(stream, arrived.to_vec())].into())];
         let drains = vec![DrainRecord { node: 0, started_at: secs(10), exited_at: secs(12) }];
         let durable = Some(DurableHistory { started_at: secs(2), plan, sent, received, unacknowledged: 0 });

@@ -1,7 +1,7 @@
 //! Compares the messages that subscribers received with those that were acknowledged to the publishers (P4). It does no
 //! I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::durable::plan::{StreamId, StreamPlan};
@@ -14,9 +14,21 @@ const MAX_EXAMPLES_PER_SUBSCRIBER: usize = 2;
 /// For each message of a stream, by number, when it was acknowledged to the publisher, if at all.
 pub type AckTimes = Vec<Option<Duration>>;
 
-/// All published messages, by stream.
+/// All published messages.
 #[derive(Debug, Default)]
-pub struct SentMessages(pub BTreeMap<StreamId, AckTimes>);
+pub struct SentMessages {
+    pub streams: BTreeMap<StreamId, AckTimes>,
+    /// The messages that were resent because their answer was lost, and that answer may have been a refusal. The
+    /// broker then takes the second copy for a new message, which follows those that it has accepted in between.
+    pub possibly_refused: BTreeSet<(StreamId, u32)>,
+}
+
+impl SentMessages {
+    #[cfg(test)]
+    pub fn new(streams: BTreeMap<StreamId, AckTimes>) -> Self {
+        Self { streams, ..Self::default() }
+    }
+}
 
 /// The message numbers that one subscriber received, by stream and in order of arrival.
 #[derive(Debug, Default)]
@@ -62,6 +74,8 @@ pub struct DeliveryAudit {
     pub delivered: u64,
     /// Redeliveries at QoS 1, which are allowed.
     pub duplicates: u64,
+    /// Deliveries of [possibly refused](SentMessages::possibly_refused) messages after later ones, which are allowed.
+    pub late_after_refusal: u64,
     /// Required deliveries that did not happen.
     pub lost: Violations,
     /// Redeliveries at QoS 2.
@@ -80,18 +94,18 @@ impl DeliveryAudit {
         received: impl Iterator<Item = &'a ReceivedMessages>,
     ) -> Self {
         let mut audit = Self::default();
-        for published in sent.0.values() {
+        for published in sent.streams.values() {
             audit.acknowledged += published.iter().flatten().count() as u64;
         }
         for (subscriber, received) in received.enumerate() {
             audit.delivered += received.count();
             let filter = plan.filter(subscriber);
-            for (&stream, published) in sent.0.iter().filter(|(stream, _)| filter.matches(**stream)) {
+            for &stream in sent.streams.keys().filter(|stream| filter.matches(**stream)) {
                 let arrived = received.0.get(&stream).map_or(&[][..], Vec::as_slice);
-                audit.check_stream(subscriber, stream, published, arrived);
+                audit.check_stream(subscriber, stream, sent, arrived);
             }
             for (stream, arrived) in &received.0 {
-                if !filter.matches(*stream) || !sent.0.contains_key(stream) {
+                if !filter.matches(*stream) || !sent.streams.contains_key(stream) {
                     let describe =
                         || format!("{stream}: numbers {arrived:?} were delivered without a matching subscription");
                     audit.unexpected.add(arrived.len() as u64, subscriber, describe);
@@ -101,7 +115,8 @@ impl DeliveryAudit {
         audit
     }
 
-    fn check_stream(&mut self, subscriber: usize, stream: StreamId, published: &AckTimes, arrived: &[u32]) {
+    fn check_stream(&mut self, subscriber: usize, stream: StreamId, sent: &SentMessages, arrived: &[u32]) {
+        let published = &sent.streams[&stream];
         let mut seen = vec![false; published.len()];
         // One above the highest number received so far.
         let mut next = 0;
@@ -118,7 +133,9 @@ impl DeliveryAudit {
                 Some(true) => self.duplicates += 1,
                 Some(first) => {
                     *first = true;
-                    if number < next {
+                    if number < next && sent.possibly_refused.contains(&(stream, number)) {
+                        self.late_after_refusal += 1;
+                    } else if number < next {
                         let describe = || format!("{stream}: number {number} was delivered after number {}", next - 1);
                         self.reordered.add(1, subscriber, describe);
                     }
@@ -179,7 +196,7 @@ mod tests {
     }
 
     fn audit_stream(stream: StreamId, acknowledged: &[bool], arrived: &[u32]) -> DeliveryAudit {
-        let sent = SentMessages([(stream, ack_times(acknowledged))].into());
+        let sent = SentMessages::new([(stream, ack_times(acknowledged))].into());
         let received = ReceivedMessages([(stream, arrived.to_vec())].into());
         DeliveryAudit::compute(&plan(), &sent, [received].iter())
     }
@@ -206,7 +223,7 @@ mod tests {
 
     #[test]
     fn subscriber_without_deliveries_loses_every_message() {
-        let sent = SentMessages([(QOS_1, ack_times(&[true; 5]))].into());
+        let sent = SentMessages::new([(QOS_1, ack_times(&[true; 5]))].into());
         assert_eq!(DeliveryAudit::compute(&plan(), &sent, [ReceivedMessages::default()].iter()).lost.count, 5);
     }
 
@@ -239,6 +256,17 @@ mod tests {
     }
 
     #[test]
+    fn only_a_possibly_refused_message_may_arrive_late() {
+        let mut sent = SentMessages::new([(QOS_2, ack_times(&[true; 3]))].into());
+        sent.possibly_refused.insert((QOS_2, 1));
+        for (arrived, passes) in [(&[0, 2, 1][..], true), (&[1, 0, 2], false), (&[0, 2], false), (&[0, 1, 2, 1], false)]
+        {
+            let received = ReceivedMessages([(QOS_2, arrived.to_vec())].into());
+            assert_eq!(DeliveryAudit::compute(&plan(), &sent, [received].iter()).passes(), passes, "{arrived:?}");
+        }
+    }
+
+    #[test]
     fn unsent_message_is_detected() {
         assert_eq!(audit_stream(QOS_1, &[true], &[0, 1]).unexpected.count, 1);
         let sent = SentMessages::default();
@@ -250,7 +278,7 @@ mod tests {
     fn delivery_without_subscription_is_detected() {
         let plan = StreamPlan { root: "d".into(), publishers: 2, topics: 1, subscribers: 24 };
         let other = StreamId { publisher: 1, ..QOS_1 };
-        let sent = SentMessages([(other, ack_times(&[true]))].into());
+        let sent = SentMessages::new([(other, ack_times(&[true]))].into());
         let is_subscribed = |subscriber: usize| plan.filter(subscriber).matches(other);
         assert!(!is_subscribed(22), "it listens to publisher 0 only");
         let got = |subscriber: usize| {
@@ -265,7 +293,7 @@ mod tests {
     #[test]
     fn all_violations_are_counted_but_examples_are_capped() {
         let plan = StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 20 };
-        let sent = SentMessages([(QOS_2, ack_times(&[true; 100]))].into());
+        let sent = SentMessages::new([(QOS_2, ack_times(&[true; 100]))].into());
         let again = || ReceivedMessages([(QOS_2, [vec![0; 100], (1..100).collect()].concat())].into());
         let all: Vec<ReceivedMessages> = (0..20).map(|_| again()).collect();
         let audit = DeliveryAudit::compute(&plan, &sent, all.iter());

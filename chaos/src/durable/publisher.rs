@@ -15,7 +15,7 @@ use crate::durable::plan::{StreamId, StreamPlan, encode_payload};
 use crate::durable::publisher_session::{AckOutcome, InFlightMessage, PublisherSession};
 use crate::durable::stats::WorkloadStats;
 use crate::mqtt::link::{ConnectionError, MqttConnection, PING_INTERVAL};
-use crate::mqtt::wire::{self, AckReply, InboundPacket, PublishPacket};
+use crate::mqtt::wire::{self, AckReply, InboundPacket, MqttVersion, PublishPacket};
 
 /// The range of the number of messages in a burst. Ordering bugs only show among messages that are in flight together.
 const BURST_SIZE: std::ops::RangeInclusive<usize> = 1..=7;
@@ -65,6 +65,10 @@ impl StreamPublisher {
             let DialedConnection { mut link, session, receive_maximum } = self.dialer.dial().await;
             if session == SessionStatus::Lost {
                 self.state.discard_released();
+            }
+            // Only MQTT 5 can refuse a single message.
+            if link.version() == MqttVersion::V5 {
+                self.state.record_possible_refusals();
             }
             self.max_in_flight = self.max_in_flight.min(receive_maximum.into());
             let served = match self.resend_in_flight(&mut link, session).await {

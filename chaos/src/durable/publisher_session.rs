@@ -54,7 +54,7 @@ impl PublisherSession {
 
     /// Assigns the next number of `stream` and a packet id to a new message, and records it as sent.
     pub fn start_message(&mut self, stream: StreamId, now: Instant) -> InFlightMessage {
-        let published = self.sent.0.entry(stream).or_default();
+        let published = self.sent.streams.entry(stream).or_default();
         let number = published.len() as u32;
         published.push(None);
         let message =
@@ -122,10 +122,16 @@ impl PublisherSession {
         let latency = now.saturating_duration_since(message.sent_at);
         self.ack_latencies.push((now, latency));
         if code < MIN_FAILURE_CODE
-            && let Some(published) = self.sent.0.get_mut(&message.stream)
+            && let Some(published) = self.sent.streams.get_mut(&message.stream)
         {
             published[message.number as usize] = Some(now.saturating_duration_since(self.started));
         }
+    }
+
+    /// Records that the unanswered messages may have been refused on a connection that has ended.
+    pub fn record_possible_refusals(&mut self) {
+        let unanswered = self.in_flight.iter().filter(|message| !message.released);
+        self.sent.possibly_refused.extend(unanswered.map(|message| (message.stream, message.number)));
     }
 
     /// Returns the messages that a new connection must resend, in the required order [MQTT-4.6.0-1].
@@ -170,12 +176,15 @@ mod tests {
         let two = session.start_message(QOS_2, now);
         let later = now + Duration::from_secs(3);
         assert_eq!(session.handle_ack(&InboundPacket::PubRec(ack(two.packet_id, 0)), later), Ok(AckOutcome::Received));
-        assert_eq!((&session.sent.0[&QOS_1], &session.sent.0[&QOS_2]), (&vec![None], &vec![Some(later - now)]));
+        assert_eq!(
+            (&session.sent.streams[&QOS_1], &session.sent.streams[&QOS_2]),
+            (&vec![None], &vec![Some(later - now)])
+        );
         assert_eq!(
             session.handle_ack(&InboundPacket::PubAck(ack(one.packet_id, 0x10)), now),
             Ok(AckOutcome::Acknowledged)
         );
-        assert_eq!(session.sent.0[&QOS_1], [Some(Duration::ZERO)]);
+        assert_eq!(session.sent.streams[&QOS_1], [Some(Duration::ZERO)]);
         assert_eq!(session.handle_ack(&InboundPacket::PubComp(ack(two.packet_id, 0)), now), Ok(AckOutcome::Completed));
         assert!(session.is_empty());
         assert_eq!(session.ack_latencies, [(later, Duration::from_secs(3)), (now, Duration::ZERO)]);
@@ -204,7 +213,7 @@ mod tests {
         assert_eq!(session.handle_ack(&InboundPacket::PubAck(ack(1, 0x97)), now), Ok(AckOutcome::Rejected));
         assert_eq!(session.handle_ack(&InboundPacket::PubRec(ack(2, 0x97)), now), Ok(AckOutcome::Rejected));
         assert!(session.is_empty());
-        assert_eq!((&session.sent.0[&QOS_1], &session.sent.0[&QOS_2]), (&vec![None], &vec![None]));
+        assert_eq!((&session.sent.streams[&QOS_1], &session.sent.streams[&QOS_2]), (&vec![None], &vec![None]));
     }
 
     #[test]

@@ -41,7 +41,7 @@ fn write_operations(text: &mut String, history: &RunHistory) -> std::fmt::Result
         let of_kind = || history.operations.iter().filter(|operation| operation.kind == kind);
         let latencies: Vec<Duration> = of_kind().filter_map(|operation| operation.latency).collect();
         let tried = match (&history.durable, kind) {
-            (Some(durable), OperationKind::Queue) => durable.sent.0.values().map(Vec::len).sum(),
+            (Some(durable), OperationKind::Queue) => durable.sent.streams.values().map(Vec::len).sum(),
             _ => of_kind().count(),
         };
         let [p50, p99] = [0.5, 0.99].map(|quantile| format_milliseconds(percentile(&latencies, quantile)));
@@ -133,7 +133,7 @@ pub fn ensure_enough_activity(history: &RunHistory, time: Duration) -> anyhow::R
 /// # Errors
 /// Fails if fewer than `min` of its messages were acknowledged.
 pub fn ensure_enough_acknowledged(history: &RunHistory, min: u64) -> anyhow::Result<()> {
-    let published = history.durable.iter().flat_map(|durable| durable.sent.0.values());
+    let published = history.durable.iter().flat_map(|durable| durable.sent.streams.values());
     let acknowledged = published.flatten().flatten().count() as u64;
     if acknowledged < min {
         bail!("only {acknowledged} messages were acknowledged; a meaningful run needs {min}");
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn only_acknowledged_messages_count_towards_the_minimum() {
         let plan = StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
-        let sent = SentMessages(
+        let sent = SentMessages::new(
             [(StreamId { publisher: 0, topic: 0, qos: 1 }, vec![Some(secs(1)), None, Some(secs(2))])].into(),
         );
         let durable = Some(DurableHistory { started_at: secs(0), plan, sent, received: Vec::new(), unacknowledged: 0 });
