@@ -100,7 +100,7 @@ async fn wait_for_original_membership(
     loop {
         let nodes = sorted_node_names(&cluster.api.get(api_node, "nodes").await?);
         let view = cluster.api.get(api_node, "cluster").await?;
-        if nodes == expected && group_sizes(&view)? == *before {
+        if nodes == expected && has_original_sizes(&group_sizes(&view)?, before) {
             return Ok(());
         }
         if started.elapsed() > REBALANCE_TIMEOUT {
@@ -108,6 +108,13 @@ async fn wait_for_original_membership(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns whether every group has its original size. The spare node may have caused splits, whose shards stay, and must
+/// be as large as the first shard.
+fn has_original_sizes(now: &GroupSizes, before: &GroupSizes) -> bool {
+    before.keys().all(|group| now.contains_key(group))
+        && now.iter().all(|(group, size)| before.get(group).or(before.get("shard-1")) == Some(size))
 }
 
 fn sorted_node_names(nodes: &Value) -> Vec<String> {
@@ -145,6 +152,16 @@ mod tests {
         assert_ne!(group_sizes(&view(&["a", "b"], &[])).expect("groups"), before);
         assert_ne!(group_sizes(&view(&["a", "b", "c"], &["d"])).expect("groups"), before);
         assert!(group_sizes(&json!({})).is_err());
+    }
+
+    #[test]
+    fn shard_from_a_split_must_be_as_large_as_the_first() {
+        let shards = |voters: &[usize]| -> GroupSizes {
+            (1..).zip(voters).map(|(shard, voters)| (format!("shard-{shard}"), (*voters, 0))).collect()
+        };
+        assert!(has_original_sizes(&shards(&[3, 3]), &shards(&[3])));
+        assert!(!has_original_sizes(&shards(&[3, 2]), &shards(&[3])));
+        assert!(!has_original_sizes(&shards(&[3]), &shards(&[3, 3])));
     }
 
     #[test]
