@@ -267,11 +267,6 @@ pub struct TimeLimit {
 }
 
 impl RunHistory {
-    /// Returns whether a disk was so full at some time that messages could be refused.
-    pub fn had_full_disk(&self) -> bool {
-        self.disk_full_count > 0 || self.spans.iter().any(|span| span.fault == FaultKind::DiskFull)
-    }
-
     /// Returns the part of `limit` that applies to this run.
     pub fn time_allowed(&self, limit: TimeLimit) -> Duration {
         if self.is_simulated { limit.simulated } else { limit.real }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::check::verdict::Verdict;
 use crate::history::RunHistory;
 use crate::history::command::CommandRecord;
+use crate::run::schedule::FaultKind;
 
 /// A fault this soon after a disconnect may still lose the connection's last acknowledgements.
 const COMMIT_TIME: Duration = Duration::from_secs(2);
@@ -15,7 +16,8 @@ const COMMIT_TIME: Duration = Duration::from_secs(2);
 /// Compares the receipts of every command with its history.
 pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P18 receipts are true");
-    let had_full_disk = history.had_full_disk();
+    let had_full_disk =
+        history.disk_full_count > 0 || history.spans.iter().any(|span| span.fault == FaultKind::DiskFull);
     let mut ids = BTreeSet::new();
     let mut outcomes: BTreeMap<&str, u64> = BTreeMap::new();
     for (topic, command) in &history.commands {

@@ -1,7 +1,7 @@
 //! Compares the messages that subscribers received with those that were acknowledged to the publishers (P4). It does no
 //! I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::durable::plan::{StreamId, StreamPlan};
@@ -19,8 +19,9 @@ pub type AckTimes = Vec<Option<Duration>>;
 pub struct SentMessages {
     pub streams: BTreeMap<StreamId, AckTimes>,
     /// The messages that were resent because their answer was lost, and that answer may have been a refusal. The
-    /// broker then takes the second copy for a new message, which follows those that it has accepted in between.
-    pub possibly_refused: BTreeSet<(StreamId, u32)>,
+    /// broker then takes the second copy for a new message, which follows those that it has accepted in between. The value
+    /// is the first number of the stream that was sent after the last copy, and so must not overtake it.
+    pub possibly_refused: BTreeMap<(StreamId, u32), u32>,
 }
 
 impl SentMessages {
@@ -133,7 +134,7 @@ impl DeliveryAudit {
                 Some(true) => self.duplicates += 1,
                 Some(first) => {
                     *first = true;
-                    if number < next && sent.possibly_refused.contains(&(stream, number)) {
+                    if number < next && sent.possibly_refused.get(&(stream, number)).is_some_and(|end| next <= *end) {
                         self.late_after_refusal += 1;
                     } else if number < next {
                         let describe = || format!("{stream}: number {number} was delivered after number {}", next - 1);
@@ -257,10 +258,15 @@ mod tests {
 
     #[test]
     fn only_a_possibly_refused_message_may_arrive_late() {
-        let mut sent = SentMessages::new([(QOS_2, ack_times(&[true; 3]))].into());
-        sent.possibly_refused.insert((QOS_2, 1));
-        for (arrived, passes) in [(&[0, 2, 1][..], true), (&[1, 0, 2], false), (&[0, 2], false), (&[0, 1, 2, 1], false)]
-        {
+        let mut sent = SentMessages::new([(QOS_2, ack_times(&[true, true, true, false]))].into());
+        sent.possibly_refused.insert((QOS_2, 1), 3);
+        for (arrived, passes) in [
+            (&[0, 2, 1][..], true),
+            (&[1, 0, 2], false),
+            (&[0, 2], false),
+            (&[0, 2, 3, 1], false),
+            (&[0, 1, 2, 1], false),
+        ] {
             let received = ReceivedMessages([(QOS_2, arrived.to_vec())].into());
             assert_eq!(DeliveryAudit::compute(&plan(), &sent, [received].iter()).passes(), passes, "{arrived:?}");
         }

@@ -130,8 +130,10 @@ impl PublisherSession {
 
     /// Records that the unanswered messages may have been refused on a connection that has ended.
     pub fn record_possible_refusals(&mut self) {
-        let unanswered = self.in_flight.iter().filter(|message| !message.released);
-        self.sent.possibly_refused.extend(unanswered.map(|message| (message.stream, message.number)));
+        for message in self.in_flight.iter().filter(|message| !message.released) {
+            let next_number = self.sent.streams[&message.stream].len() as u32;
+            self.sent.possibly_refused.insert((message.stream, message.number), next_number);
+        }
     }
 
     /// Returns the messages that a new connection must resend, in the required order [MQTT-4.6.0-1].
@@ -200,6 +202,8 @@ mod tests {
         session.handle_ack(&InboundPacket::PubRec(ack(1, 0)), now).unwrap();
         session.handle_ack(&InboundPacket::PubAck(ack(2, 0)), now).unwrap();
         assert_eq!(in_flight_ids(&session), [(1, true), (3, false), (4, false)]);
+        session.record_possible_refusals();
+        assert_eq!(session.sent.possibly_refused, [((QOS_1, 1), 2), ((QOS_2, 1), 2)].into());
         session.discard_released();
         assert_eq!(in_flight_ids(&session), [(3, false), (4, false)]);
     }

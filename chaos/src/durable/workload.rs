@@ -19,7 +19,7 @@ use crate::durable::publisher_session::PublisherSession;
 use crate::durable::stats::WorkloadStats;
 use crate::durable::subscriber::StreamSubscriber;
 use crate::durable::subscriber_session::SubscriberSession;
-use crate::history::{DurableHistory, OperationKind, OperationRecord, RunHistory, RunRecorder};
+use crate::history::{DurableHistory, OperationKind, OperationRecord, RunRecorder};
 use crate::mqtt::wire::MqttVersion;
 
 /// How long all subscribers together may take to get their SUBACKs.
@@ -145,7 +145,7 @@ impl DurableWorkload {
             unacknowledged += publisher_state.len();
             sent.streams.extend(publisher_state.sent.streams);
             // Nothing else makes the broker refuse these messages.
-            if recorder.read(RunHistory::had_full_disk) {
+            if recorder.read(|history| history.disk_full_count > 0) {
                 sent.possibly_refused.extend(publisher_state.sent.possibly_refused);
             }
             for (at, latency) in publisher_state.ack_latencies {
