@@ -238,6 +238,22 @@ async fn health_warns_when_the_limits_of_queues_exceed_a_disk() {
     wait_for_warning(&cluster, "disk_too_small", "may grow to 1124 MiB").await;
 }
 
+/// Otherwise the snapshot that saves them may not fit, and the log that it would replace keeps the disk low.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_disk_limits_the_messages_in_memory() {
+    let (cluster, _disk) = start_with_one_small_disk().await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("writer")).await;
+    retain_all(&mut client, 0..300, PAYLOAD).await;
+    let spilled_count =
+        async |node: usize| cluster.nodes[node].api().metric("rollcall_inbox_spilled_total").await as u64;
+    until("at most 16 MB are left in memory", HANG_TIMEOUT, || async {
+        let count = spilled_count(2).await;
+        if count >= 140 { Ok(()) } else { Err(format!("{count} messages have left it")) }
+    })
+    .await;
+    assert_eq!(spilled_count(0).await, 0);
+}
+
 /// Retains messages until they themselves fill the disks, and returns their number. Earlier refusals are retried: they
 /// last only until the log, which holds a second copy of the messages, is purged.
 async fn retain_until_disks_are_full(cluster: &TestCluster, client: &mut RawClient) -> usize {

@@ -124,9 +124,10 @@ impl ShardManager {
         children::release_children(&self.context, &replica);
     }
 
-    /// Returns a shard's share of `inbox.max_memory`.
+    /// Returns a shard's share of `inbox.max_memory`, which a small disk lowers.
     fn budget_bytes(&self, shard: GroupId) -> u64 {
-        self.context.replica.roster().shard_map().range_of(shard).share_of(self.context.config.inbox_memory_bytes)
+        let node_bytes = self.context.config.inbox_memory_bytes.min(self.context.disk_space.max_unsaved_bytes());
+        self.context.replica.roster().shard_map().range_of(shard).share_of(node_bytes)
     }
 
     async fn start(&mut self, shard: GroupId) {

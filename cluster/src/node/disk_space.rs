@@ -204,6 +204,12 @@ impl DiskSpaceMonitor {
         *self.usage.lock()
     }
 
+    /// Returns the limit on messages that are only in memory and in the log: half of the largest reserve. A snapshot must
+    /// write them before the log can be purged, so they have to fit when the disk becomes low.
+    pub(crate) fn max_unsaved_bytes(&self) -> u64 {
+        self.usage().total_bytes / MAX_RESERVE_DIVISOR / 2
+    }
+
     /// Returns the free space below which the disk counts as almost full.
     pub fn min_free_bytes(&self) -> u64 {
         self.min_free_bytes

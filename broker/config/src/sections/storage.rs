@@ -25,7 +25,7 @@ config_section! {
         pub overflow: InboxOverflowAction,
         /// Maximum memory for queued and retained messages on one node. Their index counts too, and never spills: 24
         /// bytes per message plus 4 per inbox that holds it, or less if many inboxes share messages. The default is at most
-        /// a quarter of `node.max_memory`.
+        /// a quarter of `node.max_memory`. Any value is capped at an eighth of the disk.
         #[config(size(MIB, TIB), default = "256MiB", formerly = "memory")]
         pub max_memory: u64,
     }
