@@ -74,8 +74,8 @@ impl RosterMembership {
     fn active_learners(&self, metrics: &RaftMetrics) -> Vec<NodeId> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        let roster = self.context.replica.roster();
-        let stays = |id: &NodeId| roster.node(*id).is_some_and(|node| !node.leaving);
+        // The lease table is locked before the roster elsewhere, so the roster must not stay locked here.
+        let stays = |id: &NodeId| self.context.replica.roster().node(*id).is_some_and(|node| !node.leaving);
         let learners = membership.nodes().map(|(id, _)| *id).filter(|id| !voters.contains(id));
         learners.filter(|id| stays(id) && self.context.leader_service.has_route_lease(*id)).collect()
     }
