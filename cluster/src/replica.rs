@@ -39,6 +39,7 @@ use rollcall_state::routes::RouteTable;
 use rollcall_state::shared_group::SharedGroup;
 use rollcall_state::will_recipients::WillRecipients;
 use rollcall_util::clock::boottime;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{Notify, watch};
 
 use crate::node::clock::LogClock;
@@ -176,7 +177,7 @@ impl RosterReplica {
 
     /// Returns whether this node has an epoch.
     pub(crate) fn is_up(&self) -> bool {
-        *self.epoch.borrow() != NodeEpoch(0)
+        self.epoch.get() != NodeEpoch(0)
     }
 
     /// Watches the number up to which all wills are in their inboxes.
@@ -215,7 +216,7 @@ impl RosterReplica {
         };
         self.apply_route_changes(&effects);
         self.update_will_recipients(&effects);
-        let epoch = *self.epoch.borrow();
+        let epoch = self.epoch.get();
         let is_own = batch.node() == self.me && self.pending.is_in_flight(batch.node_epoch(), batch.number);
         self.observer().on_roster_changed(&effects, epoch, is_own);
         self.end_epoch_if_fenced(&effects);
@@ -315,7 +316,7 @@ impl RosterReplica {
 
     fn end_epoch_if_fenced(&self, effects: &RosterEffects) {
         for (node, epoch) in &effects.fenced_nodes {
-            if *node == self.me && *self.epoch.borrow() == *epoch {
+            if *node == self.me && self.epoch.get() == *epoch {
                 tracing::warn!(epoch = epoch.0, "the cluster has declared this node down: closing its connections");
                 self.end_epoch();
             }
@@ -367,7 +368,7 @@ impl RosterReplica {
         drop(routes);
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
         self.route_index.store(index.0, Ordering::Release);
-        let epoch = *self.epoch.borrow();
+        let epoch = self.epoch.get();
         let stays_up = epoch != NodeEpoch(0) && roster.is_current(self.me, epoch);
         drop(roster);
         self.observer().on_roster_replaced(stays_up);

@@ -17,6 +17,7 @@ use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::{BRIDGES, upgrade_advice};
 use rollcall_util::clock::wall_ms;
 use rollcall_util::retry::wait_until;
+use rollcall_util::watch::WatchExt as _;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -367,7 +368,7 @@ impl SinkManager {
     }
 
     async fn serve_with_restarts(&self, mut stop: StopSignal) {
-        while !*stop.is_requested.borrow() {
+        while !stop.is_requested.get() {
             if let Err(error) = self.try_to_serve(&stop.sink, stop.definition.clone(), stop.clone()).await {
                 tracing::info!(%error, "sink worker stopped");
             }

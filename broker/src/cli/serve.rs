@@ -16,6 +16,7 @@ use rollcall_telemetry::LogFormat;
 use rollcall_telemetry::log_output::{self, QueuedStderr};
 use rollcall_telemetry::process::release_thread_memory_if_due;
 use rollcall_util::open_files;
+use rollcall_util::watch::WatchExt as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
@@ -95,7 +96,7 @@ fn serve(effective: EffectiveConfig, options: ServerOptions, exit_with_parent: b
         });
         // An error means that the sender is gone, which also means to stop.
         let result = server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await;
-        if matches!(result, Err(NodeFailure::Diverged(_))) && !*stop.borrow() {
+        if matches!(result, Err(NodeFailure::Diverged(_))) && !stop.get() {
             tracing::warn!("restarting to replace this node's data");
             log_output::flush();
             let error = restart_process();

@@ -10,6 +10,7 @@ use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::{GroupList, PingReply, ShardSummary, SnapshotTransferHeader, VoterSet};
 use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
 use rollcall_util::clock::{boottime, wall_ms};
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
 use crate::NodeFailure;
@@ -131,7 +132,7 @@ impl NodeContext {
             max_feature_level: announced_feature_level(),
             fenced: !self.may_lead(),
             instance_id: self.instance_id,
-            unhealthy_disk: self.disk_health.borrow().is_unhealthy
+            unhealthy_disk: self.disk_health.get().is_unhealthy
                 || matches!(self.config.supervisor.failure(), Some(NodeFailure::Disk(_))),
             log_time_ms: self.replica.clock().now().max(self.downtime_clock.now()).0,
             wall_clock_ms: wall_ms(),

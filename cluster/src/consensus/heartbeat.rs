@@ -20,6 +20,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
 use rollcall_schema::node::{GroupTerm, Heartbeat, HeartbeatReply, PeerRequest, peer_reply};
 use rollcall_util::clock::boottime;
+use rollcall_util::watch::WatchExt as _;
 use tokio::time::timeout;
 
 use super::groups::{RaftGroup, RaftGroups};
@@ -159,7 +160,7 @@ impl HeartbeatSender {
 
     /// Returns how far a shard is applied here, or 0 for the roster.
     fn applied_index(&self, group: GroupId) -> LogIndex {
-        self.groups.shard(group).map_or(LogIndex(0), |replica| *replica.applied().borrow())
+        self.groups.shard(group).map_or(LogIndex(0), |replica| replica.applied().get())
     }
 
     fn is_recent(&self, arrived_at: BootTime, now: BootTime) -> bool {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rollcall_schema::ids::LogIndex;
 use rollcall_schema::node::{self as wire, confirm_reply, propose_reply};
+use rollcall_util::watch::WatchReceiverExt as _;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
@@ -68,7 +69,7 @@ pub(crate) async fn serve_follower(
                 None
             }
         };
-        let response = wire::LeaderUpdate { barrier: barrier.borrow_and_update().0, grant };
+        let response = wire::LeaderUpdate { barrier: barrier.get_and_update().0, grant };
         if sender.send(Ok(response)).await.is_err() {
             return;
         }

@@ -17,6 +17,7 @@ use rollcall_schema::roster::{NodeState, RosterBatch, roster_command};
 use rollcall_schema::shard;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_util::clock::boottime;
+use rollcall_util::watch::{WatchExt as _, WatchReceiverExt as _};
 use tokio::sync::{Notify, watch};
 
 use crate::consensus::batch_committer::NotLeader;
@@ -183,7 +184,7 @@ impl LeaderService {
         // A node that has just restarted is expected to be behind.
         let is_serving = self.replica.roster().is_current(node, request.node_epoch());
         let mut table = self.lease_table.lock();
-        table.record_progress(*self.replica.applied().borrow(), now);
+        table.record_progress(self.replica.applied().get(), now);
         let was_lagging = table.is_lagging(node);
         let keeps_up = table.check_keeps_up(node, LogIndex(request.applied_index), request.slow_disk, now);
         if is_serving && !keeps_up && !was_lagging && table.has_route_lease(node, now) {
@@ -270,7 +271,7 @@ impl LeaderService {
                 let mut table = self.lease_table.lock();
                 // Read the index before the roster. A node that the roster then shows as stopped, but that has
                 // restarted, has applied more than this index.
-                let index = *applied.borrow_and_update();
+                let index = applied.get_and_update();
                 table.record_progress(index, now);
                 let roster = self.replica.roster();
                 let has_stopped = |id| roster.node(id).is_some_and(|node| node.state() == NodeState::Stopped);

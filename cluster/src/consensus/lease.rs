@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{LogIndex, NodeEpoch, NodeId};
 use rollcall_util::clock::boottime;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
 use crate::node::interruptions::InterruptionTracker;
@@ -73,7 +74,7 @@ impl NodeLeases {
 
     /// Returns whether the node lease is valid. That of the roster's only voter does not expire.
     pub fn may_keep_connections(&self) -> bool {
-        let expiry_ns = *self.node_expiry_ns.borrow();
+        let expiry_ns = self.node_expiry_ns.get();
         boottime().as_nanos() < expiry_ns || (is_granted(expiry_ns) && self.interruptions.lock().is_only_voter)
     }
 
@@ -96,7 +97,7 @@ impl NodeLeases {
 
     /// Returns the time until the node lease expires.
     pub fn node_lease_remaining(&self) -> Duration {
-        Duration::from_nanos(self.node_expiry_ns.borrow().saturating_sub(boottime().as_nanos()))
+        Duration::from_nanos(self.node_expiry_ns.get().saturating_sub(boottime().as_nanos()))
     }
 
     /// Starts the service of a connection. The router must know the connection already, so that a fence closes it.
@@ -115,7 +116,7 @@ impl NodeLeases {
         let mut interruptions = self.interruptions.lock();
         // Read the clock first, so that a concurrent renewal cannot look like an expiry.
         let now = boottime();
-        let expiry = Some(*self.node_expiry_ns.borrow()).filter(|ns| is_granted(*ns)).map(BootTime::from_nanos);
+        let expiry = Some(self.node_expiry_ns.get()).filter(|ns| is_granted(*ns)).map(BootTime::from_nanos);
         interruptions.observe(now, expiry.map(|expiry| expiry - self.node_lease..expiry));
         interruptions
     }

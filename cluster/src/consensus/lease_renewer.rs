@@ -9,6 +9,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
 use rollcall_schema::node::{FollowerReport, LeaderUpdate};
 use rollcall_util::clock::boottime;
+use rollcall_util::watch::{WatchExt as _, WatchReceiverExt as _};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
@@ -95,10 +96,10 @@ impl LeaseRenewer {
                 closed = applied.changed() => if closed.is_err() { return },
                 closed = barrier.changed() => if closed.is_err() { return },
             }
-            let index = *applied.borrow_and_update();
+            let index = applied.get_and_update();
             self.activate_grants(&mut pending, index);
             self.leader_service.report_applied(me, index);
-            self.advance_barrier(*barrier.borrow_and_update());
+            self.advance_barrier(barrier.get_and_update());
         }
     }
 
@@ -146,7 +147,7 @@ impl LeaseRenewer {
                 last_response_at = boottime();
                 self.handle_response(&response, &mut pending);
             }
-            let index = *applied.borrow_and_update();
+            let index = applied.get_and_update();
             self.activate_grants(&mut pending, index);
             // Report progress only after routing changes, because nobody waits for other entries. A change that is
             // still being applied is reported when it is complete.
@@ -160,7 +161,7 @@ impl LeaseRenewer {
     /// Returns false if only this node's disk is stalled. It then lets its lease expire, so that its clients move to
     /// nodes that can store their messages.
     fn wants_lease(&self) -> bool {
-        let disk = self.disk_health.borrow();
+        let disk = self.disk_health.get();
         !(disk.is_stalled && disk.is_unhealthy)
     }
 
@@ -168,15 +169,15 @@ impl LeaseRenewer {
     fn build_request(&self, wants_lease: bool) -> FollowerReport {
         FollowerReport {
             node: self.replica.node_id().0,
-            node_epoch: self.replica.epoch().borrow().0,
-            applied_index: self.replica.applied().borrow().0,
+            node_epoch: self.replica.epoch().get().0,
+            applied_index: self.replica.applied().get().0,
             lease_request_id: wants_lease.then(|| boottime().as_nanos()),
             unreachable_nodes: if wants_lease {
                 self.unreachable_peers().into_iter().map(|node| node.0).collect()
             } else {
                 Vec::new()
             },
-            slow_disk: self.disk_health.borrow().is_slow,
+            slow_disk: self.disk_health.get().is_slow,
             // The vote must be read after the time from which the lease runs.
             follower: wants_lease.then(|| self.leader_service.follower_vote(GroupId::ROSTER)).flatten(),
         }

@@ -14,6 +14,7 @@ use rollcall_schema::ids::{GroupId, NodeEpoch};
 use rollcall_schema::roster::{RosterBatch, RosterCommand, roster_command, roster_outcome};
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_util::clock::boottime;
+use rollcall_util::watch::{WatchExt as _, WatchReceiverExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -124,7 +125,7 @@ impl<W: ProposalSource> BatchProposer<W> {
     /// that are queued when an epoch begins belong to it.
     fn sync_epoch(&mut self) {
         let before = self.sequencer.epoch;
-        let epoch = *self.sequencer.node_epoch.borrow_and_update();
+        let epoch = self.sequencer.node_epoch.get_and_update();
         if epoch == NodeEpoch(0) || epoch != before && before != NodeEpoch(0) {
             self.source.clear();
         }
@@ -206,7 +207,7 @@ impl RosterClient {
         command: Box<RosterCommand>,
         dispatched: Option<Arc<AtomicBool>>,
     ) -> Result<RosterResponse, ClusterError> {
-        if *self.epoch.borrow() == NodeEpoch(0) {
+        if self.epoch.get() == NodeEpoch(0) {
             return Err(ClusterError::NodeNotUp);
         }
         let (reply, response) = oneshot::channel();
@@ -308,7 +309,7 @@ impl ProposalSource for RosterQueue {
         let proposed_at_ms = Some(self.connections_open_at_ms(oldest_proposed_at));
         let batch =
             RosterBatch { node, node_epoch: epoch.0, number, commands, deadline_ms, proposed_at_ms, wall_time_ms: 0 };
-        if *self.replica.epoch().borrow() != epoch {
+        if self.replica.epoch().get() != epoch {
             self.replica.pending.abandon();
             return;
         }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
 use crate::consensus::catch_up_target::CatchUpTarget;
@@ -74,7 +75,7 @@ impl VoteGuard {
         // leader that lacks them.
         let needs_every_voter = matches!(voter_count, 1 | 2);
         let state = self.state.lock();
-        if !*self.is_surveyed.borrow() {
+        if !self.is_surveyed.get() {
             false
         } else if self.is_repairing() && !state.repaired.contains(&group) && !needs_every_voter {
             state.of_all_voters.get(&group).is_some_and(is_long_enough)
@@ -124,7 +125,7 @@ impl VoteGuard {
     }
 
     pub(crate) fn is_repairing(&self) -> bool {
-        *self.is_repairing.borrow()
+        self.is_repairing.get()
     }
 
     /// Waits until a repair has begun.

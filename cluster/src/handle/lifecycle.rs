@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rollcall_schema::roster::{NodeDraining, NodeStopped, roster_command};
 use rollcall_util::retry::wait_until;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
@@ -58,13 +59,13 @@ impl NodeLifecycle {
             Err(NotReadyReason::Failed(failure))
         } else if self.draining.load(Ordering::Acquire) {
             Err(NotReadyReason::Draining)
-        } else if self.context.disk_health.borrow().is_stalled {
+        } else if self.context.disk_health.get().is_stalled {
             Err(NotReadyReason::DiskStalled)
         } else if !self.context.replica.is_up()
             || !self.context.replica.roster().placements().iter().all(|placement| placement.formed)
         {
             Err(NotReadyReason::Joining)
-        } else if !*self.caught_up.borrow() || self.context.groups.vote_guard().is_repairing() {
+        } else if !self.caught_up.get() || self.context.groups.vote_guard().is_repairing() {
             Err(NotReadyReason::CatchingUp)
         } else if !self.context.leases.may_keep_connections() {
             Err(NotReadyReason::Fenced)
@@ -78,14 +79,14 @@ impl NodeLifecycle {
     pub fn should_client_wait(&self, reason: &NotReadyReason) -> bool {
         match reason {
             NotReadyReason::Draining | NotReadyReason::Failed(_) => false,
-            NotReadyReason::DiskStalled => !self.context.disk_health.borrow().is_unhealthy,
+            NotReadyReason::DiskStalled => !self.context.disk_health.get().is_unhealthy,
             NotReadyReason::Joining | NotReadyReason::CatchingUp | NotReadyReason::Fenced => self.is_starting(),
         }
     }
 
     fn is_starting(&self) -> bool {
         let is_forming = self.context.replica.roster().placements().iter().any(|placement| !placement.formed);
-        is_forming || !*self.caught_up.borrow() || !self.context.leases.was_granted()
+        is_forming || !self.caught_up.get() || !self.context.leases.was_granted()
     }
 
     /// Waits until this node is ready or [waiting is pointless](Self::should_client_wait), for at most

@@ -11,6 +11,7 @@ use rollcall_state::message::{self, from_wire, to_body};
 use rollcall_state::shard_map::ShardRange;
 use rollcall_util::clock::boottime;
 use rollcall_util::retry::wait_until;
+use rollcall_util::watch::WatchExt as _;
 use tokio::time::{sleep, timeout};
 
 use super::inboxes::remaining_lifetime_ms;
@@ -111,8 +112,7 @@ impl RetainedStore {
 
     /// Returns `false` if the local replica shows that [`Self::read_retained_page`] would find nothing.
     pub fn may_have_retained(&self, range: ShardRange, filter: &str, read_point: RetainedReadPoint) -> bool {
-        let replica =
-            self.shards.replica(range.shard).filter(|replica| *replica.applied().borrow() >= read_point.index);
+        let replica = self.shards.replica(range.shard).filter(|replica| replica.applied().get() >= read_point.index);
         replica.is_none_or(|replica| {
             let now = replica.log_time_now();
             let page = replica.shard().find_retained(filter, None, 1, None, now);

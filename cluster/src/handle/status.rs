@@ -12,6 +12,7 @@ use rollcall_schema::roster::NodeState;
 use rollcall_state::roster::Roster;
 use rollcall_storage::RaftLogStats;
 use rollcall_util::clock::boottime;
+use rollcall_util::watch::WatchExt as _;
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::{RaftGroup, group_name};
@@ -294,12 +295,12 @@ impl ClusterStatus {
 
     /// Returns the addresses of another cluster of the same name that shares its origin or an address with this one.
     pub fn other_cluster_addresses(&self) -> Vec<String> {
-        self.context.other_cluster.borrow().clone()
+        self.context.other_cluster.get()
     }
 
     /// Returns how well the local disk keeps up with writes.
     pub fn disk_health(&self) -> DiskHealth {
-        *self.context.disk_health.borrow()
+        self.context.disk_health.get()
     }
 
     /// Returns the corruption that has been found on the local disk.

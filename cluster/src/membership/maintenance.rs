@@ -15,6 +15,7 @@ use rollcall_schema::roster::{
 };
 use rollcall_state::page_map::PAGE_COUNT;
 use rollcall_state::roster::level::{PRESENCE, SESSION_EXPIRY_LIMIT, ZONES};
+use rollcall_util::watch::WatchReceiverExt as _;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
@@ -231,7 +232,7 @@ pub(crate) async fn fence_on_lease_expiry(context: Arc<NodeContext>) {
             leases.invalidate();
             replica.observer().on_fenced();
         }
-        if *epoch.borrow_and_update() == NodeEpoch(0) || !is_granted(*granted.borrow_and_update()) {
+        if epoch.get_and_update() == NodeEpoch(0) || !is_granted(granted.get_and_update()) {
             leases.invalidate();
             granted.mark_unchanged();
             tokio::select! {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_util::watch::WatchExt as _;
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::{RaftGroup, group_name};
@@ -81,7 +82,7 @@ impl DiskWatchdog {
                 }
                 health.is_unhealthy = is_unhealthy;
             });
-            let now = *health.borrow();
+            let now = health.get();
             if now.is_slow {
                 // A Raft instance that is waiting for the disk may never take the request.
                 let groups = self.0.groups.all();

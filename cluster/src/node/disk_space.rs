@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rollcall_schema::ids::NodeId;
 use rollcall_storage::{DataDir, DiskReserve, DiskSpace, SetAsideDir};
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
 use crate::node::blocking::run_blocking;
@@ -158,18 +159,18 @@ impl DiskSpaceMonitor {
 
     /// Returns whether the local disk is almost full.
     pub fn is_low(&self) -> bool {
-        self.low_nodes.borrow().contains(&self.me)
+        self.low_nodes.with(|low_nodes| low_nodes.contains(&self.me))
     }
 
     /// Returns whether the disk of any of these nodes is almost full.
     pub(crate) fn is_low_on_any(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
-        let low_nodes = self.low_nodes.borrow();
-        !low_nodes.is_empty() && nodes.into_iter().any(|node| low_nodes.contains(&node))
+        self.low_nodes
+            .with(|low_nodes| !low_nodes.is_empty() && nodes.into_iter().any(|node| low_nodes.contains(&node)))
     }
 
     /// Returns whether the disk of any node in the cluster is almost full.
     pub fn is_low_anywhere(&self) -> bool {
-        !self.low_nodes.borrow().is_empty()
+        !self.low_nodes.with(BTreeSet::is_empty)
     }
 
     /// Watches the set of nodes that are low on disk space.

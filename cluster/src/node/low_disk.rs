@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -104,7 +105,7 @@ impl ReplicaAdmission {
         if !self.disk_space.is_low() {
             self.backlog_bytes.lock().clear();
         }
-        let previous = self.withdrawn.borrow().clone();
+        let previous = self.withdrawn.get();
         if previous != *shards {
             self.withdrawn.send_replace(shards.clone());
         }
@@ -118,7 +119,7 @@ impl ReplicaAdmission {
             return Ok(());
         }
         let withdrawn = self.withdrawn.subscribe();
-        if withdrawn.borrow().contains(&shard) {
+        if withdrawn.with(|shards| shards.contains(&shard)) {
             return Err(NoRoom(withdrawn));
         }
         let mut backlogs = self.backlog_bytes.lock();
@@ -144,7 +145,7 @@ impl ReplicaAdmission {
     /// Checks whether a shard's replica may receive a snapshot. Keep the permit until it is installed.
     pub(crate) fn admit_snapshot(&self, shard: GroupId, bytes: u64) -> Result<SnapshotPermit, NoRoom> {
         let withdrawn = self.withdrawn.subscribe();
-        let is_withdrawn = withdrawn.borrow().contains(&shard);
+        let is_withdrawn = withdrawn.with(|shards| shards.contains(&shard));
         let mut incoming_bytes = self.incoming_bytes.lock();
         let total_bytes = incoming_bytes.saturating_add(bytes);
         let is_too_large = total_bytes > self.disk_space.usage().free_bytes;

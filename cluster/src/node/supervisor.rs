@@ -7,6 +7,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
 /// A fatal failure, after which the node stops serving and exits.
@@ -63,7 +64,7 @@ impl Supervisor {
 
     /// Returns the first failure, if there has been one.
     pub fn failure(&self) -> Option<NodeFailure> {
-        self.0.borrow().clone()
+        self.0.get()
     }
 
     /// Waits until the node has failed, and returns the first failure.

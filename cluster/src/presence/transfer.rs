@@ -11,6 +11,7 @@ use futures_util::{Stream, stream};
 use rollcall_presence::{HistoryOrigin, PresenceError, PresenceExport, PresenceImport, PresenceStore};
 use rollcall_schema::ids::{NodeId, Seq};
 use rollcall_schema::node::{PresenceChunk, PresenceRequest};
+use rollcall_util::watch::WatchExt as _;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tonic::Status;
@@ -104,7 +105,7 @@ pub(crate) async fn serve_history(
 ) -> Result<impl Stream<Item = Result<PresenceChunk, Status>> + Send + use<>, Status> {
     let unavailable = |error: HistoryError| Status::unavailable(error.to_string());
     // Do not wait for the store, because two nodes that are both loading would wait for each other.
-    if history.store.borrow().is_none() {
+    if history.store.with(Option::is_none) {
         return Err(unavailable(HistoryError::Loading));
     }
     let export = history.export().await.map_err(unavailable)?;

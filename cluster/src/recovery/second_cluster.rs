@@ -13,6 +13,7 @@ use std::sync::Arc;
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::HelloReply;
 use rollcall_storage::{DataDir, FormerCluster};
+use rollcall_util::watch::WatchExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::divergence::record_and_stop;
@@ -77,7 +78,7 @@ async fn find_other_cluster(context: &NodeContext, group: &RaftGroup) -> HelloRe
         return HelloReplies::new();
     }
     let mut strangers = BTreeSet::from_iter(callers.addresses());
-    strangers.extend(other_cluster.borrow().iter().cloned());
+    strangers.extend(other_cluster.get());
     strangers.retain(|address| {
         let roster = replica.roster();
         !roster.nodes().any(|node| node.rpc_address == *address && !roster.is_down(node.id()))

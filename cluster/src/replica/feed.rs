@@ -16,6 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use rollcall_schema::roster::{LifecycleEvent, lifecycle_event};
 use rollcall_storage::EventLog;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{Notify, watch};
 
 use client_index::ClientEventIndex;
@@ -100,7 +101,7 @@ impl EventFeed {
 
     /// Returns the sequence number of the latest event.
     pub fn last(&self) -> Seq {
-        *self.last.borrow()
+        self.last.get()
     }
 
     /// Watches the sequence number of the latest event.

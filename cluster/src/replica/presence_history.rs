@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rollcall_presence::{EventBatch, PresenceError, PresenceExport, PresenceStore, PresenceView, StorePosition};
 use rollcall_schema::ids::Seq;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -112,7 +113,7 @@ impl PresenceHistory {
 
     /// Writes the remaining events, so that the history is complete even if the next version to run does not keep it.
     pub(crate) async fn shutdown(self: &Arc<Self>) {
-        let Some(store) = self.store.borrow().clone() else { return };
+        let Some(store) = self.store.get() else { return };
         if let Err(error) = self.with_store(&store, |history, store| history.catch_up_durably(store)).await {
             tracing::warn!(%error, "failed to sync the presence history; it will catch up at the next start");
         }
@@ -157,7 +158,7 @@ impl PresenceHistory {
         let _append_guard = self.append_lock.lock();
         let indexed = self.append_events(store, until)?;
         // The store may have been replaced meanwhile.
-        if self.store.borrow().as_deref().is_some_and(|current| std::ptr::eq(current, store)) {
+        if self.store.with(|current| current.as_deref().is_some_and(|current| std::ptr::eq(current, store))) {
             self.indexed_seq.store(indexed.0, Ordering::Release);
         }
         Ok(())

@@ -11,6 +11,7 @@ use rollcall_schema::roster::{
 use rollcall_state::message::to_body;
 use rollcall_state::roster::level::INITIAL_LEVEL;
 use rollcall_storage::{EventLog, EventLogOptions};
+use rollcall_util::watch::WatchExt as _;
 use tempfile::TempDir;
 
 use super::*;
@@ -59,7 +60,7 @@ impl ReplicaFixture {
             7,
             roster_command::Kind::NodeUp(NodeUp { boot_id: 7, name: "me".into(), ..NodeUp::default() }),
         );
-        assert_eq!(*fixture.replica.epoch().borrow(), NodeEpoch(1));
+        assert_eq!(fixture.replica.epoch().get(), NodeEpoch(1));
         fixture
     }
 

@@ -15,6 +15,7 @@ use rollcall_schema::shard::{CloseInbox, ForgetOrigins, OriginKind, SweepExpired
 use rollcall_state::inbox::OriginKey;
 use rollcall_state::page_map::PAGE_COUNT;
 use rollcall_state::shared_group::subscription_of_inbox;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
 use super::{ShardReplica, ShardRouter};
@@ -87,7 +88,7 @@ impl ShardCleanupTask {
     /// Closes the inboxes in `pages` whose sessions or groups are no longer in the roster. Inboxes that are newer than
     /// the local roster are skipped. Returns how many were closed.
     async fn close_ended_inboxes(&self, pages: Range<usize>) -> usize {
-        let roster_index = *self.roster.applied().borrow();
+        let roster_index = self.roster.applied().get();
         let now = self.replica.log_time_now();
         let ended: Vec<CloseInbox> = {
             let shard = self.replica.shard();

@@ -15,6 +15,7 @@ use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{GROUP_ACCOUNTING, ORDERED_TAKEOVER, PACKED_TARGETS, RETAINED_ORDER};
 use rollcall_state::shard_map::ShardMap;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
@@ -206,7 +207,7 @@ impl BatchListener for ShardClient {
                 self.removals.report_removals(effects, &self.context.config.meters);
             }
         }
-        if proposer == replica.node_id() && *replica.epoch().borrow() == epoch {
+        if proposer == replica.node_id() && replica.epoch().get() == epoch {
             self.removals.report_overflow(effects, &self.context.config.meters);
         }
     }
@@ -322,7 +323,7 @@ impl ShardProposalSource {
     ) {
         // A child's proposer would not know that the lease has lapsed, or the epoch ended, since these were queued.
         let has_lease = self.wait_for_route_lease(&mut commands, &mut replies, sequencer).await;
-        let is_current = has_lease && *sequencer.node_epoch.borrow() == sequencer.epoch;
+        let is_current = has_lease && sequencer.node_epoch.get() == sequencer.epoch;
         let Some(router) = self.router.upgrade().filter(|_| is_current) else { return };
         self.map = self.client.context.replica.roster().shard_map().clone();
         self.map_sent_in = None;

@@ -19,6 +19,7 @@ use rollcall_state::shared_group::scheduler::{
 };
 use rollcall_state::shared_group::{ErrorAckAction, GroupQueue, ShareStrategy, SharedGroup};
 use rollcall_util::throttle::LogThrottle;
+use rollcall_util::watch::WatchReceiverExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::StreamMap;
@@ -101,7 +102,7 @@ impl SharedGroupDispatchers {
     /// Starts the dispatcher of a queue, if this node leads its shard.
     fn spawn(self: &Arc<Self>, queue: &Arc<GroupQueue>) -> Option<mpsc::Sender<NodeStream>> {
         let mut leader_term = self.shards.watch_leader_term(queue.shard)?;
-        let is_leader = *leader_term.borrow_and_update() != 0;
+        let is_leader = leader_term.get_and_update() != 0;
         let replica = self.shards.replica(queue.shard).filter(|_| is_leader)?;
         let mut scheduler = SharedGroupScheduler::default();
         scheduler.settings = self.context.config.shared.settings_of(Some(queue));

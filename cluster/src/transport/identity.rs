@@ -13,6 +13,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::node::CallerLocation;
 use rollcall_util::clock::boottime;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -83,14 +84,15 @@ impl RecentCallers {
 
     pub(crate) fn addresses(&self) -> Vec<String> {
         let now = boottime();
-        let callers = self.calls.borrow();
-        callers.iter().filter(|(_, last)| now < last.at + CALLER_TTL).map(|(address, _)| address.clone()).collect()
+        self.calls.with(|callers| {
+            callers.iter().filter(|(_, last)| now < last.at + CALLER_TTL).map(|(address, _)| address.clone()).collect()
+        })
     }
 
     /// Returns the IP address from which the node that advertises a host name has last called, with the advertised port.
     pub(super) fn last_socket_address(&self, advertised: &str) -> Option<SocketAddr> {
         let (_, port) = advertised.rsplit_once(':')?;
-        let direct = self.calls.borrow().get(advertised).and_then(|last| Some((last.at, last.source?)));
+        let direct = self.calls.with(|callers| callers.get(advertised).and_then(|last| Some((last.at, last.source?))));
         let (_, ip) = direct.max(self.relayed.lock().get(advertised).copied())?;
         Some(SocketAddr::new(ip, port.parse().ok()?))
     }
@@ -102,7 +104,7 @@ impl RecentCallers {
             let ip = last.source.filter(|_| now < last.source_since + MOVE_TTL)?.to_string();
             Some(CallerLocation { rpc_address: address.clone(), ip, age_ms: now.since(last.at).as_millis() as u64 })
         };
-        self.calls.borrow().iter().filter_map(location).collect()
+        self.calls.with(|callers| callers.iter().filter_map(location).collect())
     }
 
     pub(crate) fn record_relayed(&self, moved: &[CallerLocation]) {

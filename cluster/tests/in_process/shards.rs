@@ -10,6 +10,7 @@ use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::{FollowerVote, Vote};
 use rollcall_schema::shard::{Enqueue, SetRetained, shard_command, shard_outcome};
 use rollcall_state::message::to_body;
+use rollcall_util::watch::WatchExt as _;
 
 use super::*;
 
@@ -139,7 +140,7 @@ async fn every_node_reaches_every_shard_and_leaders_are_balanced() {
             let response = submit_retain(node, GroupId(shard), &format!("t/{node_index}/{shard}")).await;
             assert_eq!(count_in_done_outcome(&response), 1);
             assert!(
-                node.shards().replica(GroupId(shard)).unwrap().applied().borrow().0 + 1 >= response.index.0,
+                node.shards().replica(GroupId(shard)).unwrap().applied().get().0 + 1 >= response.index.0,
                 "applied here"
             );
             let confirmed = node.shards().read_index(GroupId(shard)).await.unwrap();

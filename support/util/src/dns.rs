@@ -11,6 +11,8 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
+use crate::watch::WatchExt as _;
+
 type LookupResult = Result<Vec<SocketAddr>, String>;
 
 static RUNNING_LOOKUPS: Mutex<BTreeMap<String, watch::Receiver<Option<LookupResult>>>> = Mutex::new(BTreeMap::new());
@@ -39,8 +41,8 @@ pub fn resolve_blocking(host_and_port: &str, timeout: Duration) -> io::Result<Ve
         return Ok(vec![address]);
     }
     let lookup = start_or_join_lookup(host_and_port)?;
-    LOOKUP_ENDED.wait_while_for(&mut RUNNING_LOOKUPS.lock(), |_| lookup.borrow().is_none(), timeout);
-    let result = lookup.borrow().clone();
+    LOOKUP_ENDED.wait_while_for(&mut RUNNING_LOOKUPS.lock(), |_| lookup.with(Option::is_none), timeout);
+    let result = lookup.get();
     result.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)
 }
 

@@ -12,5 +12,6 @@ pub mod retry;
 pub mod template;
 pub mod text;
 pub mod throttle;
+pub mod watch;
 
 pub use rollcall_proto::glob;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::Packet;
+use rollcall_util::watch::{WatchExt as _, WatchReceiverExt as _};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -62,12 +63,12 @@ impl SubscriberTasks {
 
     /// Returns how many messages all subscribers together have received so far.
     pub fn received(&self) -> u64 {
-        *self.received.borrow()
+        self.received.get()
     }
 
     /// Waits until `expected` messages have been received, or until none has arrived for `idle_timeout`.
     pub async fn wait_for(&mut self, expected: u64, idle_timeout: Duration) {
-        while *self.received.borrow_and_update() < expected {
+        while self.received.get_and_update() < expected {
             if !matches!(timeout(idle_timeout, self.received.changed()).await, Ok(Ok(()))) {
                 return;
             }

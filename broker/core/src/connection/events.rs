@@ -16,6 +16,7 @@ use rollcall_proto::session::FIRST_GROUP_PACKET_ID;
 use rollcall_proto::trie::TopicTrie;
 use rollcall_schema::ids::Seq;
 use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
+use rollcall_util::watch::WatchReceiverExt as _;
 use tokio::sync::watch;
 
 use crate::events;
@@ -88,7 +89,7 @@ fn seq_of(number: u64) -> Seq {
 
 /// Waits until the log has events after `position`. Returns immediately if `has_more` is set.
 async fn wait_for_events(latest_seq: &mut watch::Receiver<Seq>, position: Seq, has_more: bool) {
-    while !has_more && *latest_seq.borrow_and_update() <= position {
+    while !has_more && latest_seq.get_and_update() <= position {
         if latest_seq.changed().await.is_err() {
             // The node is stopping, which also ends this connection.
             return std::future::pending().await;

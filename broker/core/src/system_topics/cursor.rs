@@ -14,6 +14,7 @@ use rollcall_proto::packet::{QoS, SubscribeOptions};
 use rollcall_proto::topic::TopicFilter;
 use rollcall_proto::trie::TopicTrie;
 use rollcall_schema::ids::Seq;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
 use crate::system_topics::{StatsMessages, SystemTopics};
@@ -97,7 +98,7 @@ impl SystemCursor {
             self.event_filter_count += usize::from(self.topics.overlaps_client_events(&subscription.topic_filter));
         }
         if self.latest_stats.is_none() && self.stats_filter_count > 0 {
-            self.sent_stats = self.latest_stats.insert(self.topics.watch()).borrow().clone();
+            self.sent_stats = self.latest_stats.insert(self.topics.watch()).get();
         }
         if self.events.is_none() && self.event_filter_count > 0 {
             self.events = Some((subscription.since, self.cluster.events().watch()));
@@ -147,7 +148,7 @@ impl SystemCursor {
     /// Returns the statistics that are due, and the messages for up to `max_events` events.
     pub fn next_messages(&mut self, max_events: usize) -> io::Result<Vec<Delivery>> {
         let mut deliveries = self.take_due_stats();
-        let Some((position, _)) = self.events.as_mut().filter(|(position, last)| *last.borrow() > *position) else {
+        let Some((position, _)) = self.events.as_mut().filter(|(position, last)| last.get() > *position) else {
             return Ok(deliveries);
         };
         let events = self.cluster.events().read(*position, max_events)?;
@@ -165,7 +166,7 @@ impl SystemCursor {
     /// Returns the statistics for all subscriptions if there are new values, and otherwise for the new subscriptions
     /// only.
     fn take_due_stats(&mut self) -> Vec<Delivery> {
-        let values = self.latest_stats.as_ref().map(|values| values.borrow().clone());
+        let values = self.latest_stats.as_ref().map(|values| values.get());
         let Some(values) = values.filter(|values| !values.is_empty()) else { return Vec::new() };
         let are_fresh = !Arc::ptr_eq(&values, &self.sent_stats);
         if !are_fresh && !self.has_new {

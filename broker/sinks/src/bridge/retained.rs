@@ -14,6 +14,7 @@ use bytestring::ByteString;
 use parking_lot::Mutex;
 use rollcall_proto::message::Message;
 use rollcall_util::clock::wall_ms;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -87,7 +88,7 @@ impl RetainedSync {
         let mut last_seen = None;
         let mut deadline = Instant::now() + FLUSH_STALL_TIMEOUT;
         while let Ok(Ok(())) = timeout_at(deadline, oldest_pending_ms.changed()).await {
-            let Some(oldest) = oldest_pending_ms.borrow().filter(|oldest| *oldest <= started_at) else { break };
+            let Some(oldest) = oldest_pending_ms.get().filter(|oldest| *oldest <= started_at) else { break };
             if last_seen.replace(oldest) != Some(oldest) {
                 deadline = Instant::now() + FLUSH_STALL_TIMEOUT;
             }

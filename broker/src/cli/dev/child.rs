@@ -10,6 +10,7 @@ use std::{
 };
 
 use rollcall_util::blocking::spawn_blocking;
+use rollcall_util::watch::WatchReceiverExt as _;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, BufReader},
@@ -85,7 +86,7 @@ impl DevNodeProcess {
                 status = self.process.wait() => return status,
                 Ok(()) = desired_state.changed() => {}
             }
-            let state = *desired_state.borrow_and_update();
+            let state = desired_state.get_and_update();
             match state {
                 DesiredState::Run => {}
                 DesiredState::Terminate => self.terminate()?,

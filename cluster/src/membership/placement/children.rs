@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_util::watch::WatchExt as _;
 
 use super::raft_member;
 use crate::consensus::context::NodeContext;
@@ -64,7 +65,7 @@ pub(super) fn release_children(context: &NodeContext, parent: &ShardReplica) {
         let is_established = context
             .groups
             .shard(shard)
-            .is_some_and(|replica| *replica.applied().borrow() > child.index || replica.is_paused());
+            .is_some_and(|replica| replica.applied().get() > child.index || replica.is_paused());
         let roster = context.replica.roster();
         let is_left_to_others =
             shard.0 <= roster.shard_count() && roster.founders_with(shard, context.replica.node_id()).is_none();

@@ -15,6 +15,7 @@ use rollcall_schema::roster::SetRegistryEntry;
 use rollcall_state::roster::Roster;
 use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::clock::wall_ms;
+use rollcall_util::watch::WatchExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -185,7 +186,7 @@ impl DevicePlatform {
         loop {
             next_tick(SYNC_INTERVAL).await;
             // Skip the check if nothing was applied since this node last had all files.
-            let applied = *self.cluster.replica().applied().borrow();
+            let applied = self.cluster.replica().applied().get();
             if applied == synced_index || self.cluster.lifecycle().readiness().is_err() {
                 continue;
             }
