@@ -17,6 +17,7 @@ pub(crate) mod retained_watermarks;
 mod retained_writers;
 pub(crate) mod shard;
 pub(crate) mod snapshot_import;
+pub(crate) mod state_lock;
 pub(crate) mod ticker;
 
 use std::io::{self, Read, Write};
@@ -25,7 +26,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_proto::message::Message;
 use rollcall_proto::time::BootTime;
@@ -48,16 +49,17 @@ use crate::replica::observer::{ClusterObserver, NoBroker};
 use crate::replica::pending::PendingProposals;
 use crate::replica::qos0_connections::Qos0Connections;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
+use crate::replica::state_lock::{StateLock, StateReadGuard};
 use crate::replica::ticker::AdaptiveTicker;
 
 /// The local copy of the roster, with the routing table and the event log that are derived from it.
 pub struct RosterReplica {
     me: NodeId,
-    roster: RwLock<Roster>,
+    roster: StateLock<Roster>,
     clock: Arc<LogClock>,
     /// The index of the last batch that was applied to `roster`. It is written under that lock.
     last_batch_index: AtomicU64,
-    routes: RwLock<RouteTable>,
+    routes: StateLock<RouteTable>,
     /// Increases whenever the routes change. A match that was made under another generation may be stale.
     routes_generation: AtomicU64,
     feed: EventFeed,
@@ -85,10 +87,10 @@ impl RosterReplica {
     pub(crate) fn new(me: NodeId, feed: EventFeed) -> Self {
         RosterReplica {
             me,
-            roster: RwLock::default(),
+            roster: StateLock::default(),
             clock: Arc::default(),
             last_batch_index: AtomicU64::new(0),
-            routes: RwLock::new(RouteTable::new(me)),
+            routes: StateLock::new(RouteTable::new(me)),
             routes_generation: AtomicU64::new(1),
             feed,
             applied: watch::Sender::new(LogIndex(0)),
@@ -124,7 +126,7 @@ impl RosterReplica {
     }
 
     /// Read-locks the roster. Hold the guard briefly, because no log entry can be applied meanwhile.
-    pub fn roster(&self) -> RwLockReadGuard<'_, Roster> {
+    pub fn roster(&self) -> StateReadGuard<'_, Roster> {
         self.roster.read()
     }
 
@@ -134,7 +136,7 @@ impl RosterReplica {
     }
 
     /// Read-locks the routing table.
-    pub fn routes(&self) -> RwLockReadGuard<'_, RouteTable> {
+    pub fn routes(&self) -> StateReadGuard<'_, RouteTable> {
         self.routes.read()
     }
 

@@ -5,6 +5,7 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::fleet::{DeviceTestCluster, FleetDevice, PRODUCT_KEY};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -80,6 +81,34 @@ async fn gateway_obeys_deny_rules_of_itself_and_its_sub_devices() {
     }
     gateway.publish(&topic("c"), b"end", QoS::AtLeastOnce).await;
     assert_eq!(backend.messages_before(b"end").await, []);
+}
+
+#[apply(simulated!)]
+async fn new_policy_is_checked_against_the_subscriptions_of_sub_devices() {
+    let fleet = PROFILE.start_fleet().await;
+    let [hub, valve] = ["hub", "valve"].map(device);
+    fleet.register(&[hub.clone(), valve.clone()]).await;
+    let mut backend = connect_backend(&fleet).await;
+    let mut gateway = fleet.connect(0, &hub).await;
+    assert_eq!(log_in_sub_device(&mut gateway, &hub, &valve).await, 200);
+    let [kept, denied] = ["kept", "denied"].map(|last| format!("/{}/user/{last}", valve.path()));
+    for topic in [&kept, &denied] {
+        assert_eq!(gateway.subscribe(topic, QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
+    }
+    let username = format!("hub&{PRODUCT_KEY}");
+    let policy = json!({ "effect": "deny", "username": username, "actions": ["sub"], "resources": [denied] });
+    fleet.put("policies/hub", &policy).await;
+    let sessions = fleet.api().get("sessions?username=hub").await.expect("failed to list sessions");
+    let client_id = sessions["items"][0]["clientid"].as_str().expect("the gateway has no session");
+    until("only the allowed subscription is left", HANG_TIMEOUT, || async {
+        let session = fleet.api().session(client_id).await.unwrap_or_default();
+        let filters = session["subscriptions"].to_string();
+        if filters.contains(&kept) && !filters.contains(&denied) { Ok(()) } else { Err(filters) }
+    })
+    .await;
+    backend.publish(&denied, b"forbidden", QoS::AtLeastOnce).await;
+    backend.publish(&kept, b"end", QoS::AtLeastOnce).await;
+    assert_eq!(gateway.messages_before(b"end").await, []);
 }
 
 #[apply(simulated!)]

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
@@ -30,6 +30,7 @@ use super::retained_writers::RetainedWriters;
 use crate::node::clock::LogClock;
 use crate::replica::progress::ReplicaProgress;
 use crate::replica::replicated::{FrozenState, ReplicatedState, SnapshotCost};
+use crate::replica::state_lock::{StateLock, StateReadGuard};
 use bodies::ReplicaBodies;
 use children::PendingChildren;
 use frozen::FrozenShard;
@@ -62,7 +63,7 @@ pub(crate) trait BatchListener: Send + Sync + 'static {
 pub struct ShardReplica {
     shard_id: GroupId,
     me: NodeId,
-    shard: RwLock<Shard>,
+    shard: StateLock<Shard>,
     clock: LogClock,
     roster_clock: Arc<LogClock>,
     /// The index of the last batch that was applied to `shard`. It is written under that lock.
@@ -129,7 +130,7 @@ impl ShardReplica {
         Arc::new(ShardReplica {
             shard_id,
             me,
-            shard: RwLock::new(Shard::new(shard_id)),
+            shard: StateLock::new(Shard::new(shard_id)),
             clock: LogClock::default(),
             roster_clock,
             last_batch_index: AtomicU64::new(0),
@@ -156,7 +157,7 @@ impl ShardReplica {
     }
 
     /// Read-locks the shard's state. Hold the guard briefly, because no log entry can be applied meanwhile.
-    pub fn shard(&self) -> RwLockReadGuard<'_, Shard> {
+    pub fn shard(&self) -> StateReadGuard<'_, Shard> {
         self.shard.read()
     }
 

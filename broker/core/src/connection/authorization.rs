@@ -270,9 +270,10 @@ impl ClientAuthorization {
         if permissions.is_unrestricted() {
             return Vec::new();
         }
-        let roster = cluster.roster();
-        let Some(session) = roster.session(session.client_id()) else { return Vec::new() };
-        let all = session.subscriptions.iter();
+        // The roster must not stay locked, because a gateway's plugin reads it to check the sub-devices.
+        let subscriptions = cluster.roster().session(session.client_id()).map(|session| session.subscriptions.clone());
+        let Some(subscriptions) = subscriptions else { return Vec::new() };
+        let all = subscriptions.iter();
         let all = all.map(|(filter, options)| (&filter[..], QoS::from_bits(options.qos as u8).unwrap_or_default()));
         let all = all.chain(self.proposed_subscriptions.iter().map(|(filter, qos)| (&filter[..], *qos)));
         let forbidden = all.filter(|(filter, qos)| !self.rights_allow_subscription(permissions, filter, *qos));
