@@ -53,6 +53,9 @@ use crate::replica::state_lock::{StateLock, StateReadGuard};
 use crate::replica::ticker::AdaptiveTicker;
 
 /// The local copy of the roster, with the routing table and the event log that are derived from it.
+///
+/// Only the task that applies entries writes `roster`, `routes`, `applied` and `wills_delivered`, and it waits for one at a
+/// time. Other tasks may therefore read-lock them in any order.
 pub struct RosterReplica {
     me: NodeId,
     roster: StateLock<Roster>,
@@ -351,10 +354,10 @@ impl RosterReplica {
         {
             let mut current = self.roster.write();
             self.last_batch_index.store(index.0, Ordering::Release);
-            *current = roster;
+            // Cloning is cheap, and the observer below reads the roster, so it must not stay locked.
+            *current = roster.clone();
             self.clock.observe(current.time());
         }
-        let roster = self.roster.read();
         let mut routes = self.routes.write();
         routes.clear();
         routes
@@ -372,9 +375,7 @@ impl RosterReplica {
         self.route_index.store(index.0, Ordering::Release);
         let epoch = self.epoch.get();
         let stays_up = epoch != NodeEpoch(0) && roster.is_current(self.me, epoch);
-        drop(roster);
         self.observer().on_roster_replaced(stays_up);
-        let roster = self.roster.read();
         if epoch != NodeEpoch(0) {
             match roster.node(self.me) {
                 Some(node) if stays_up => {
@@ -386,7 +387,6 @@ impl RosterReplica {
         }
         self.last_will.store(roster.last_will_number(), Ordering::Release);
         self.wills_delivered.send_replace(roster.wills_delivered_up_to());
-        drop(roster);
         self.wills_fired.notify_one();
         self.mark_applied(index);
     }

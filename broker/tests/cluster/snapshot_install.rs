@@ -10,6 +10,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::PROFILE;
+use crate::wills::wait_for_disconnected_event;
 
 const WORKER_COUNT: usize = 4;
 const ROUNDS_PER_WORKER: usize = 10;
@@ -59,6 +60,21 @@ async fn churn_until_logs_are_purged(cluster: &TestCluster) {
     }
 }
 
+/// Makes the two running nodes purge every entry that their logs have now.
+async fn purge_earlier_entries(cluster: &TestCluster) {
+    let leader = until("one of the two nodes leads", HANG_TIMEOUT, || async {
+        let leader = cluster.leader().await;
+        if leader == 2 { Err("the third node is still the leader".to_owned()) } else { Ok(cluster.nodes[leader].api()) }
+    })
+    .await;
+    for number in 0..LOG_ENTRY_COUNT {
+        let limits = json!({ "max_connections": 1_000 + number });
+        let response = leader.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
+        assert_eq!(response.status(), 200);
+    }
+    churn_until_logs_are_purged(cluster).await;
+}
+
 /// Waits until all nodes report the same hash of the roster, and returns it.
 async fn wait_for_same_state_hash(cluster: &TestCluster) -> String {
     let apis: Vec<_> = cluster.nodes.iter().map(|node| node.api()).collect();
@@ -81,21 +97,7 @@ async fn wait_for_same_state_hash(cluster: &TestCluster) -> String {
 async fn node_behind_purged_log_installs_snapshot_and_earlier_events() {
     let mut cluster = PROFILE.start_with(3, &["cluster.snapshot_after=64KiB"]).await;
     cluster.nodes[2].kill();
-    let leader = until("one of the two nodes leads", HANG_TIMEOUT, || async {
-        let leader = cluster.leader().await;
-        if leader == 2 {
-            Err("the killed node is still the leader".to_owned())
-        } else {
-            Ok(cluster.nodes[leader].api())
-        }
-    })
-    .await;
-    for number in 0..LOG_ENTRY_COUNT {
-        let limits = json!({ "max_connections": 1_000 + number });
-        let response = leader.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
-        assert_eq!(response.status(), 200);
-    }
-    churn_until_logs_are_purged(&cluster).await;
+    purge_earlier_entries(&cluster).await;
     cluster.nodes[2].spawn();
     cluster.wait_until_ready(2).await;
     let events = cluster.agreed_events().await;
@@ -117,4 +119,29 @@ async fn node_behind_purged_log_installs_snapshot_and_earlier_events() {
         let session = cluster.nodes[2].api().session(&format!("left-{worker}")).await.expect("session not found");
         assert_eq!(session["subscriptions"][0]["filter"], "left/#", "{session}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_stays_up_delivers_a_will_that_its_snapshot_skips() {
+    let settings = ["cluster.snapshot_threshold=64KiB", "cluster.lease=2m", "cluster.node_timeout=3m"];
+    let mut cluster = PROFILE.start_with(3, &settings).await;
+    let mut subscriber = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("subscriber")).await;
+    subscriber.subscribe("wills/#", QoS::AtLeastOnce).await;
+    let with_will = ClientOptions::v5("sensor").will("wills/sensor", b"gone");
+    let sensor = RawClient::connect(cluster.nodes[0].mqtt(), &with_will).await;
+
+    cluster.nodes[2].pause();
+    // The first entries still reach the paused node's socket, so the will must come after them.
+    purge_earlier_entries(&cluster).await;
+    drop(sensor);
+    wait_for_disconnected_event(&cluster, 0, "sensor").await;
+    purge_earlier_entries(&cluster).await;
+    cluster.nodes[2].resume();
+
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.topic, "wills/sensor");
+    until("the node has installed a snapshot", HANG_TIMEOUT, || async {
+        let log = cluster.nodes[2].log_tail(usize::MAX);
+        if log.contains("installed snapshot from leader") { Ok(()) } else { Err(log) }
+    })
+    .await;
 }

@@ -36,7 +36,7 @@ async fn receive_topics_until(subscriber: &mut RawClient, last: &str) -> Vec<Str
     }
 }
 
-async fn wait_for_disconnected_event(cluster: &TestCluster, node: usize, client_id: &str) {
+pub async fn wait_for_disconnected_event(cluster: &TestCluster, node: usize, client_id: &str) {
     let api = cluster.nodes[node].api();
     until("the disconnected event is in the log", HANG_TIMEOUT, || async {
         let events = events_of_client(&api.events_after(0).await, client_id);
