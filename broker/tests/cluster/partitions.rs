@@ -5,11 +5,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use reqwest::Method;
 use rollcall_chaos::net::LinkCondition;
-use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Subscribe, Unsubscribe};
+use rollcall_proto::packet::{Disconnect, Packet, PacketId, Publish, QoS, Subscribe, Unsubscribe};
+use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_simulator::scripted::faults;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::events::{events_of_client, string_field};
 use rollcall_testkit::wait::until;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -72,6 +74,49 @@ async fn partial_partition_fences_node_with_fewer_connections_until_healed() {
     let mut publisher = RawClient::connect(cluster.nodes[fenced_node].mqtt(), &ClientOptions::v5("back")).await;
     publisher.publish("half/cut", b"again", QoS::AtLeastOnce).await;
     assert_eq!(losing.next_message(HANG_TIMEOUT).await.payload, b"again"[..]);
+}
+
+#[apply(simulated!)]
+async fn disconnect_is_not_a_takeover_during_a_partial_partition() {
+    check_disconnect_across_partial_partition(false).await;
+}
+
+#[apply(simulated!)]
+async fn disconnect_is_not_a_takeover_right_after_a_partial_partition() {
+    check_disconnect_across_partial_partition(true).await;
+}
+
+/// Checks that a DISCONNECT counts if the client at once connects to a node that has long had no answer from the old one.
+///
+/// With `is_healed`, the partition ends just before, so that no ping has been answered yet.
+async fn check_disconnect_across_partial_partition(is_healed: bool) {
+    let cluster = PROFILE.start_with(3, &["cluster.route_lease=2s", "cluster.node_timeout=60s"]).await;
+    let leader = cluster.leader().await;
+    let followers = cluster.others(leader);
+    let (old_node, new_node) = (&cluster.nodes[followers[0]], &cluster.nodes[followers[1]]);
+    let mut watcher = RawClient::connect(cluster.nodes[leader].mqtt(), &ClientOptions::v5("watcher")).await;
+    watcher.subscribe("wills/#", QoS::AtLeastOnce).await;
+    let mut pump = RawClient::connect(old_node.mqtt(), &ClientOptions::v5("pump").will("wills/pump", b"never")).await;
+    faults::cut_link(&old_node.spec, &new_node.spec);
+    sleep(Duration::from_millis(4_500)).await;
+    if is_healed {
+        faults::heal_network();
+    }
+    // The old node is farther from the leader, so a claim that does not wait is committed before the release.
+    let delayed = LinkCondition { delay: Duration::from_millis(50), ..LinkCondition::GOOD };
+    faults::set_link(&old_node.spec, &cluster.nodes[leader].spec, delayed);
+    let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+    pump.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send");
+    let mut pump = RawClient::connect(new_node.mqtt(), &ClientOptions::v5("pump")).await;
+    faults::heal_network();
+    pump.publish("wills/marker", b"marker", QoS::AtLeastOnce).await;
+    assert_eq!(watcher.messages_before(b"marker").await, [], "a will was published after a DISCONNECT");
+    let events = cluster.agreed_events().await;
+    let ends = events_of_client(&events, "pump")
+        .into_iter()
+        .filter(|event| string_field(event, "event") == "client.disconnected");
+    let reasons: Vec<String> = ends.map(|event| string_field(&event, "reason").to_owned()).collect();
+    assert_eq!(reasons, ["normal"]);
 }
 
 /// Lets clients of the node `partitioned` each retain a value, cuts that node off, and lets them send a second value.

@@ -1,7 +1,7 @@
 //! The lock around replicated state, which many tasks read while entries are applied.
 //!
-//! A waiting writer blocks new readers. A thread that reads again while it holds a guard therefore deadlocks, but only if an entry
-//! arrives in between. Debug builds panic on every such read, so that tests find it without that race.
+//! A waiting writer blocks new readers. A thread that reads again while it holds a guard therefore deadlocks, but only if a log entry
+//! is applied in between. Debug builds panic on every such read, so that tests find it without that race.
 
 use std::cell::RefCell;
 use std::ops::Deref;
