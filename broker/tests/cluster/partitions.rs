@@ -97,6 +97,8 @@ async fn check_disconnect_across_partial_partition(is_healed: bool) {
     let mut watcher = RawClient::connect(cluster.nodes[leader].mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("wills/#", QoS::AtLeastOnce).await;
     let mut pump = RawClient::connect(old_node.mqtt(), &ClientOptions::v5("pump").will("wills/pump", b"never")).await;
+    let mut reader = RawClient::connect(new_node.mqtt(), &ClientOptions::v5("reader")).await;
+    reader.subscribe("readings", QoS::AtMostOnce).await;
     faults::cut_link(&old_node.spec, &new_node.spec);
     sleep(Duration::from_millis(4_500)).await;
     if is_healed {
@@ -105,6 +107,8 @@ async fn check_disconnect_across_partial_partition(is_healed: bool) {
     // The old node is farther from the leader, so a claim that does not wait is committed before the release.
     let delayed = LinkCondition { delay: Duration::from_millis(50), ..LinkCondition::GOOD };
     faults::set_link(&old_node.spec, &cluster.nodes[leader].spec, delayed);
+    // The release also waits for the new node to confirm this message.
+    pump.send(&Packet::Publish(new_publish("readings", "last", QoS::AtMostOnce))).await.expect("failed to send");
     let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
     pump.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send");
     let mut pump = RawClient::connect(new_node.mqtt(), &ClientOptions::v5("pump")).await;
@@ -117,6 +121,40 @@ async fn check_disconnect_across_partial_partition(is_healed: bool) {
         .filter(|event| string_field(event, "event") == "client.disconnected");
     let reasons: Vec<String> = ends.map(|event| string_field(&event, "reason").to_owned()).collect();
     assert_eq!(reasons, ["normal"]);
+}
+
+#[apply(simulated!)]
+async fn retained_write_that_a_partial_partition_holds_back_does_not_overwrite_a_newer_one() {
+    let cluster =
+        PROFILE.start_with(3, &["cluster.route_lease=2s", "cluster.node_timeout=60s", "cluster.shards=6"]).await;
+    let leader = cluster.leader().await;
+    let followers = cluster.others(leader);
+    // In both directions, because only the shards that the new node leads hold a write back.
+    for (old, new) in [(followers[0], followers[1]), (followers[1], followers[0])] {
+        let (old_node, new_node) = (&cluster.nodes[old], &cluster.nodes[new]);
+        let topics: Vec<String> = (0..24).map(|number| format!("from-{old}/{number}")).collect();
+        let options: Vec<ClientOptions> = topics.iter().map(ClientOptions::v5).collect();
+        let connect_all = |address| join_all(options.iter().map(move |options| RawClient::connect(address, options)));
+        let mut old_clients = connect_all(old_node.mqtt()).await;
+        faults::cut_link(&old_node.spec, &new_node.spec);
+        sleep(Duration::from_millis(4_500)).await;
+        for (client, topic) in old_clients.iter_mut().zip(&topics) {
+            let late = new_publish(topic.as_str(), "late", QoS::AtLeastOnce);
+            let late = Publish { retain: true, packet_id: PacketId::new(777), ..late };
+            client.send(&Packet::Publish(late)).await.expect("failed to send");
+        }
+        let mut new_clients = connect_all(new_node.mqtt()).await;
+        let retaining = new_clients.iter_mut().zip(&topics).map(|(client, topic)| client.retain(topic, b"since"));
+        let healing = async {
+            sleep(Duration::from_millis(300)).await;
+            faults::heal_network();
+        };
+        tokio::join!(join_all(retaining), healing);
+        wait_until_settled(&cluster, old, old_clients).await;
+        for topic in &topics {
+            assert_eq!(retained_payload(&cluster, leader, topic).await, b"since"[..], "{topic}");
+        }
+    }
 }
 
 /// Lets clients of the node `partitioned` each retain a value, cuts that node off, and lets them send a second value.

@@ -24,8 +24,8 @@ pub(crate) const PINGS_PER_LEASE: u32 = 2;
 /// A ping that takes longer than this fraction (1/N) of a route lease does not update the offset of the wall clock.
 const MAX_CLOCK_ROUND_TRIP_DIVISOR: u32 = 4;
 
-/// Returns how long a peer must have been silent before its route lease has certainly expired. It may have renewed the
-/// lease up to one ping interval after its last response.
+/// Returns how long a peer must have been silent before the route lease that it held has expired. It may have renewed
+/// that lease up to one ping interval after its last response.
 pub(crate) fn silence_until_lease_expiry(route_lease: Duration) -> Duration {
     route_lease + route_lease / PINGS_PER_LEASE
 }

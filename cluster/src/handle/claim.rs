@@ -38,9 +38,6 @@ const ROUNDING_MS: u64 = 2;
 const MAX_IMMEDIATE_FAILURES: u32 = 3;
 /// The delay between takeover requests. A request that fails sooner than this counts as an immediate failure.
 const TAKEOVER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a takeover waits even for a node that has long been silent. The partition may just have healed, or the node may
-/// still reach the leader and be committing the client's DISCONNECT.
-const MIN_TAKEOVER_WAIT: Duration = Duration::from_millis(250);
 /// The maximum total size of the wills that are being published. Above it, new connections with a will are rejected.
 const MAX_PENDING_WILL_BYTES: u64 = 256 << 20;
 /// The largest will that is accepted while any node is low on disk space.
@@ -241,15 +238,17 @@ impl Sessions {
         }
     }
 
-    /// Waits until another node has been silent for so long that its route lease has expired, unless it still reaches the
-    /// leader. Without that lease, no publish from its clients can take effect. Takes at least [`MIN_TAKEOVER_WAIT`].
+    /// Waits until another node has been silent for longer than a route lease. By then, the shards reject the publishes
+    /// that it had proposed, and it has had time to commit a DISCONNECT.
+    ///
+    /// Silence before the call does not count, because the node may still renew its lease at the leader.
     async fn wait_for_route_lease_expiry(&self, node: NodeId) {
         let lease = silence_until_lease_expiry(self.context.config.route_lease);
-        let silence = || self.peer_monitor.ping_status(node).0;
-        let mut remaining = lease.saturating_sub(silence().unwrap_or_default()).max(MIN_TAKEOVER_WAIT);
+        let mut remaining = lease;
         while !remaining.is_zero() {
             sleep(remaining).await;
-            remaining = lease.saturating_sub(silence().unwrap_or(lease));
+            let (silence, _) = self.peer_monitor.ping_status(node);
+            remaining = lease.saturating_sub(silence.unwrap_or(lease));
         }
     }
 
