@@ -24,7 +24,8 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         SuiteForm::Long => long_runs(),
     };
     let reconnects: &[&str] = form.pick(&["--devices=1000", "--outage=2", "--most=600"], &[]);
-    steps.push(Step::tool("reconnects", CpuLoad::Heavy, "reconnects", form.build_profile(), reconnects));
+    // Every claim must finish within `cluster.claim_timeout`, which other steps on the same cores can prevent.
+    steps.push(Step::tool("reconnects", CpuLoad::Full, "reconnects", form.build_profile(), reconnects));
     steps.push(simulation(form));
     steps
 }
