@@ -93,7 +93,8 @@ async fn check_disconnect_across_partial_partition(is_healed: bool) {
     let cluster = PROFILE.start_with(3, &["cluster.route_lease=2s", "cluster.node_timeout=60s"]).await;
     let leader = cluster.leader().await;
     let followers = cluster.others(leader);
-    let (old_node, new_node) = (&cluster.nodes[followers[0]], &cluster.nodes[followers[1]]);
+    let old_node = &cluster.nodes[followers[0]];
+    let new_node = &cluster.nodes[followers[1]];
     let mut watcher = RawClient::connect(cluster.nodes[leader].mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("wills/#", QoS::AtLeastOnce).await;
     let mut pump = RawClient::connect(old_node.mqtt(), &ClientOptions::v5("pump").will("wills/pump", b"never")).await;
@@ -131,7 +132,8 @@ async fn retained_write_that_a_partial_partition_holds_back_does_not_overwrite_a
     let followers = cluster.others(leader);
     // In both directions, because only the shards that the new node leads hold a write back.
     for (old, new) in [(followers[0], followers[1]), (followers[1], followers[0])] {
-        let (old_node, new_node) = (&cluster.nodes[old], &cluster.nodes[new]);
+        let old_node = &cluster.nodes[old];
+        let new_node = &cluster.nodes[new];
         let topics: Vec<String> = (0..24).map(|number| format!("from-{old}/{number}")).collect();
         let options: Vec<ClientOptions> = topics.iter().map(ClientOptions::v5).collect();
         let connect_all = |address| join_all(options.iter().map(move |options| RawClient::connect(address, options)));

@@ -24,8 +24,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/forgotten_sessions.rs", 4),
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
-    // The length of a partition.
-    ("cluster/partitions.rs", 1),
+    // The lengths of partitions.
+    ("cluster/partitions.rs", 4),
     // A window of measurement and a slow handshake, both only in the `timing` target.
     ("cluster/measurements.rs", 2),
     // The lengths of two outages.
