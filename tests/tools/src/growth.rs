@@ -7,7 +7,6 @@
 //! `cargo build --release -p rollcall && ROLLCALL_BIN=target/release/rollcall cargo run -p rollcall-tools -- growth`.
 //! Only a release build gives meaningful results, because other builds repeatedly check their whole state.
 
-use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
@@ -18,7 +17,6 @@ use rollcall_proto::packet::QoS;
 use rollcall_testkit::binary::rollcall_binary;
 use rollcall_testkit::client::{ClientOptions, RawClient};
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::doc_section;
 use rollcall_testkit::external::command;
 use rollcall_testkit::footprint::cpu_time;
 use rollcall_testkit::http::ApiClient;
@@ -29,9 +27,6 @@ use tokio::time::sleep;
 /// Whether operations cost the same with ten times as much of everything.
 #[derive(Debug, Args)]
 pub struct GrowthArgs {
-    /// Rewrite the part of this document between `<!-- growth -->` and `<!-- end -->`.
-    #[arg(long)]
-    write: Option<PathBuf>,
     /// Run only the scenario with this name.
     #[arg(long)]
     only: Option<String>,
@@ -308,8 +303,5 @@ pub async fn run(arguments: GrowthArgs) -> ExitCode {
         }
     }
     println!("{table}");
-    if let Some(document) = &arguments.write {
-        doc_section::rewrite(document, "growth", &table);
-    }
     if grows { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
