@@ -509,6 +509,9 @@ impl Connection {
             **self.mailbox_buffer.get_or_insert_default() = taken;
         }
         if let Some(request) = close_request {
+            if online && request.is_fence() {
+                self.skip_to_disconnect();
+            }
             if !(online && request.is_graceful()) {
                 self.client.session.disconnect(request.reason, request.server_reference.clone());
             }

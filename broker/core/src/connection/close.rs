@@ -93,10 +93,8 @@ impl Connection {
             tracing::info!(%client_id, "timed out handling the last packets of a connection; discarding the rest");
         }
         let close = handled.flatten().unwrap_or_else(|| {
-            // Publishes can be blocked by a full disk or a network partition. A DISCONNECT behind them still counts.
-            if let Some(ClientInput::Packet(disconnect @ Packet::Disconnect(_))) = self.skip_to_end() {
-                self.client.session.handle_packet(disconnect, boottime());
-            } else if let Some(request) = &self.client.close_request {
+            self.skip_to_disconnect();
+            if let Some(request) = &self.client.close_request {
                 self.client.session.disconnect(request.reason, request.server_reference.clone());
             }
             loop {
@@ -108,6 +106,14 @@ impl Connection {
         });
         self.client.flush_counters(&mut self.framed);
         close
+    }
+
+    /// Discards the remaining input, except for a DISCONNECT, which closes the session normally. It may be behind
+    /// publishes that a full disk or a network partition has blocked.
+    pub(super) fn skip_to_disconnect(&mut self) {
+        if let Some(ClientInput::Packet(disconnect @ Packet::Disconnect(_))) = self.skip_to_end() {
+            self.client.session.handle_packet(disconnect, boottime());
+        }
     }
 
     /// Runs turns until no input is left (`None`), or the session closes.

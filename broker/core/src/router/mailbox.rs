@@ -50,6 +50,11 @@ impl CloseRequest {
     pub fn is_graceful(&self) -> bool {
         !self.released && matches!(self.reason, DisconnectReason::TakenOver | DisconnectReason::GoAway)
     }
+
+    /// Returns whether the node is closing all its connections because it can no longer serve them.
+    pub(crate) fn is_fence(&self) -> bool {
+        !self.released && self.reason == DisconnectReason::ServerInternalError
+    }
 }
 
 /// The state of a connection that has been asked to close, or has closed.
