@@ -12,7 +12,7 @@ use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::events::{events_of_client, string_field};
+use rollcall_testkit::events::disconnect_reasons;
 use rollcall_testkit::wait::until;
 
 use crate::PROFILE;
@@ -86,10 +86,7 @@ async fn reconnect_right_after_disconnect_is_not_a_takeover() {
     }
     let events = cluster.agreed_events().await;
     for client in ["hasty", "brief"] {
-        let ends = events_of_client(&events, client)
-            .into_iter()
-            .filter(|event| string_field(event, "event") == "client.disconnected");
-        let reasons: Vec<String> = ends.map(|event| string_field(&event, "reason").to_owned()).collect();
+        let reasons = disconnect_reasons(&events, client);
         assert!(reasons.len() >= 5 && reasons.iter().all(|reason| reason == "normal"), "{client}: {reasons:?}");
     }
 }

@@ -11,7 +11,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_simulator::scripted::faults;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::events::{events_of_client, string_field};
+use rollcall_testkit::events::disconnect_reasons;
 use rollcall_testkit::wait::until;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -86,7 +86,14 @@ async fn disconnect_is_not_a_takeover_right_after_a_partial_partition() {
     check_disconnect_across_partial_partition(true).await;
 }
 
-/// Checks that a DISCONNECT counts if the client at once connects to a node that has long had no answer from the old one.
+#[apply(simulated!)]
+async fn disconnect_is_not_a_takeover_while_a_firewall_rejects_connections() {
+    faults::reject_on_cut_links();
+    check_disconnect_across_partial_partition(false).await;
+}
+
+/// Checks that a DISCONNECT is logged as `normal` and discards the will, if the client at once connects to a node that
+/// has long had no answer from the old one.
 ///
 /// With `is_healed`, the partition ends just before, so that no ping has been answered yet.
 async fn check_disconnect_across_partial_partition(is_healed: bool) {
@@ -109,27 +116,98 @@ async fn check_disconnect_across_partial_partition(is_healed: bool) {
     let delayed = LinkCondition { delay: Duration::from_millis(50), ..LinkCondition::GOOD };
     faults::set_link(&old_node.spec, &cluster.nodes[leader].spec, delayed);
     // The release also waits for the new node to confirm this message.
-    pump.send(&Packet::Publish(new_publish("readings", "last", QoS::AtMostOnce))).await.expect("failed to send");
-    let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
-    pump.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send");
+    send_reading_and_disconnect(&mut pump).await;
     let mut pump = RawClient::connect(new_node.mqtt(), &ClientOptions::v5("pump")).await;
     faults::heal_network();
     pump.publish("wills/marker", b"marker", QoS::AtLeastOnce).await;
     assert_eq!(watcher.messages_before(b"marker").await, [], "a will was published after a DISCONNECT");
-    let events = cluster.agreed_events().await;
-    let ends = events_of_client(&events, "pump")
-        .into_iter()
-        .filter(|event| string_field(event, "event") == "client.disconnected");
-    let reasons: Vec<String> = ends.map(|event| string_field(&event, "reason").to_owned()).collect();
-    assert_eq!(reasons, ["normal"]);
+    assert_eq!(disconnect_reasons(&cluster.agreed_events().await, "pump"), ["normal"]);
+}
+
+/// Sends a PUBLISH and a DISCONNECT, without waiting for the node to close the connection.
+async fn send_reading_and_disconnect(client: &mut RawClient) {
+    client.send(&Packet::Publish(new_publish("readings", "last", QoS::AtMostOnce))).await.expect("failed to send");
+    let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+    client.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send");
+}
+
+/// Moves the client `pump` from a partitioned node to `new_node`, heals the network after `heal_after`, and checks that
+/// its DISCONNECT is logged as `normal`.
+async fn check_move_before_healing(cluster: &TestCluster, mut pump: RawClient, new_node: usize, heal_after: Duration) {
+    send_reading_and_disconnect(&mut pump).await;
+    let options = ClientOptions::v5("pump");
+    let healing = async {
+        sleep(heal_after).await;
+        faults::heal_network();
+    };
+    let (_pump, ()) = tokio::join!(RawClient::connect(cluster.nodes[new_node].mqtt(), &options), healing);
+    assert_eq!(disconnect_reasons(&cluster.agreed_events().await, "pump"), ["normal"]);
+}
+
+#[apply(simulated!)]
+async fn takeover_waits_for_the_tcp_retransmission_after_a_short_partition() {
+    let cluster = PROFILE.start(3).await;
+    let old_node = &cluster.nodes[cluster.follower().await];
+    let leader = cluster.leader().await;
+    let pump = RawClient::connect(old_node.mqtt(), &ClientOptions::v5("pump")).await;
+    faults::isolate(&old_node.spec);
+    // On Linux, a partition of 2 s stalls a connection for this long.
+    check_move_before_healing(&cluster, pump, leader, Duration::from_millis(3_300)).await;
+}
+
+#[apply(simulated!)]
+async fn node_that_starts_behind_a_rejecting_firewall_waits_for_the_old_node() {
+    let mut cluster = PROFILE.start_with(5, &["cluster.node_timeout=60s"]).await;
+    let followers = cluster.others(cluster.leader().await);
+    let old_node = followers[0];
+    let new_node = followers[1];
+    let pump = RawClient::connect(cluster.nodes[old_node].mqtt(), &ClientOptions::v5("pump")).await;
+    cluster.nodes[new_node].kill();
+    faults::reject_on_cut_links();
+    faults::cut_link(&cluster.nodes[old_node].spec, &cluster.nodes[new_node].spec);
+    cluster.nodes[new_node].spawn();
+    cluster.wait_until_ready(new_node).await;
+    faults::isolate(&cluster.nodes[old_node].spec);
+    check_move_before_healing(&cluster, pump, new_node, Duration::from_secs(1)).await;
+}
+
+#[apply(simulated!)]
+async fn fenced_node_honours_a_disconnect_behind_a_held_publish() {
+    let cluster = PROFILE.start(3).await;
+    let old_node = &cluster.nodes[cluster.follower().await];
+    let leader = cluster.leader().await;
+    let pump = RawClient::connect(old_node.mqtt(), &ClientOptions::v5("pump")).await;
+    faults::isolate(&old_node.spec);
+    // The route lease has ended by then, and the node lease ends before the partition does.
+    sleep(Duration::from_secs(6)).await;
+    check_move_before_healing(&cluster, pump, leader, Duration::from_millis(1_500)).await;
+    assert_eq!(old_node.api().metric("rollcall_fences_total").await, 1.0);
 }
 
 #[apply(simulated!)]
 async fn retained_write_that_a_partial_partition_holds_back_does_not_overwrite_a_newer_one() {
+    check_retained_write_across_partial_partition().await;
+}
+
+#[apply(simulated!)]
+async fn retained_write_that_a_firewall_rejects_does_not_overwrite_a_newer_one() {
+    faults::reject_on_cut_links();
+    check_retained_write_across_partial_partition().await;
+}
+
+/// Checks that the value which a client retains after moving to another node wins over one that its old node could not commit.
+async fn check_retained_write_across_partial_partition() {
     let cluster =
         PROFILE.start_with(3, &["cluster.route_lease=2s", "cluster.node_timeout=60s", "cluster.shards=6"]).await;
     let leader = cluster.leader().await;
     let followers = cluster.others(leader);
+    until("a follower of the roster leads a shard", HANG_TIMEOUT, || async {
+        let view = cluster.nodes[leader].api().get("cluster").await?;
+        let groups = view["groups"].as_array().expect("expected a list");
+        let mut leaders = groups.iter().filter_map(|group| group["leader"].as_str());
+        if leaders.any(|name| name != &*cluster.nodes[leader].spec.name) { Ok(()) } else { Err(view.to_string()) }
+    })
+    .await;
     // In both directions, because only the shards that the new node leads hold a write back.
     for (old, new) in [(followers[0], followers[1]), (followers[1], followers[0])] {
         let old_node = &cluster.nodes[old];
@@ -140,11 +218,7 @@ async fn retained_write_that_a_partial_partition_holds_back_does_not_overwrite_a
         let mut old_clients = connect_all(old_node.mqtt()).await;
         faults::cut_link(&old_node.spec, &new_node.spec);
         sleep(Duration::from_millis(4_500)).await;
-        for (client, topic) in old_clients.iter_mut().zip(&topics) {
-            let late = new_publish(topic.as_str(), "late", QoS::AtLeastOnce);
-            let late = Publish { retain: true, packet_id: PacketId::new(777), ..late };
-            client.send(&Packet::Publish(late)).await.expect("failed to send");
-        }
+        send_late_values(&mut old_clients, &topics).await;
         let mut new_clients = connect_all(new_node.mqtt()).await;
         let retaining = new_clients.iter_mut().zip(&topics).map(|(client, topic)| client.retain(topic, b"since"));
         let healing = async {
@@ -172,12 +246,17 @@ async fn publish_during_partition(cluster: &TestCluster, partitioned: usize) -> 
         clients.push(client);
     }
     faults::isolate(&cluster.nodes[partitioned].spec);
-    for (client, topic) in clients.iter_mut().zip(&topics) {
+    send_late_values(&mut clients, &topics).await;
+    (topics, clients)
+}
+
+/// Lets each client send the retained value `late` on its topic, without waiting for the PUBACK.
+async fn send_late_values(clients: &mut [RawClient], topics: &[String]) {
+    for (client, topic) in clients.iter_mut().zip(topics) {
         let late = new_publish(topic.as_str(), "late", QoS::AtLeastOnce);
         let late = Publish { retain: true, packet_id: PacketId::new(777), ..late };
         client.send(&Packet::Publish(late)).await.expect("failed to send");
     }
-    (topics, clients)
 }
 
 /// Waits until the formerly partitioned node has closed the old connections and has nothing left to send for them.

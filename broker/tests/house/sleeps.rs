@@ -25,7 +25,7 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
     // The lengths of partitions.
-    ("cluster/partitions.rs", 4),
+    ("cluster/partitions.rs", 6),
     // A window of measurement and a slow handshake, both only in the `timing` target.
     ("cluster/measurements.rs", 2),
     // The lengths of two outages.

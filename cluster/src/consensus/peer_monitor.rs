@@ -40,6 +40,8 @@ struct PingResults {
     last_response_at: BTreeMap<(NodeId, NodeEpoch), BootTime>,
     /// The total number of failed pings of each member.
     failed_pings: BTreeMap<NodeId, u64>,
+    /// When the last ping was sent that each member has left unanswered for a whole ping interval before it failed.
+    timed_out_ping_at: BTreeMap<NodeId, BootTime>,
     clocks: BTreeMap<NodeId, ClockOffsets>,
     /// The last response of each member, with the epoch in which it was given.
     last_replies: BTreeMap<NodeId, (NodeEpoch, PingReply)>,
@@ -103,6 +105,19 @@ impl PeerMonitor {
         (silence, results.failed_pings.get(&node).copied().unwrap_or_default())
     }
 
+    /// Returns whether a peer that refuses connections may still be running: it has never responded, or a ping has timed
+    /// out since its last response.
+    ///
+    /// A firewall or a missing route stalls the open connections. A process that exits closes them, so no ping times out.
+    pub(crate) fn may_be_partitioned(&self, node: NodeId) -> bool {
+        let results = self.0.lock();
+        if !results.last_replies.contains_key(&node) {
+            return true;
+        }
+        let Some(sent_at) = results.timed_out_ping_at.get(&node) else { return false };
+        results.last_response_at.iter().any(|((peer, _), responded_at)| *peer == node && responded_at <= sent_at)
+    }
+
     /// Returns whether the peer's last response reported an unhealthy disk.
     pub(crate) fn has_unhealthy_disk(&self, node: NodeId) -> bool {
         self.0.lock().current_reply(node).is_some_and(|reply| reply.unhealthy_disk)
@@ -162,6 +177,7 @@ impl PeerMonitor {
         let found: Vec<_> = current.map(|node| (node.id(), node.epoch(), node.rpc_address.clone())).collect();
         let mut results = self.0.lock();
         results.failed_pings.retain(|known, _| roster.node(*known).is_some());
+        results.timed_out_ping_at.retain(|known, _| roster.node(*known).is_some());
         results.clocks.retain(|known, _| roster.node(*known).is_some());
         results.last_replies.retain(|known, _| roster.node(*known).is_some());
         drop(roster);
@@ -187,6 +203,9 @@ impl PeerMonitor {
         let mut results = self.0.lock();
         let Some(peer_reply::Result::Status(reply)) = response else {
             *results.failed_pings.entry(node).or_default() += 1;
+            if boottime().since(sent_at) >= context.config.route_lease / PINGS_PER_LEASE {
+                results.timed_out_ping_at.insert(node, sent_at);
+            }
             return;
         };
         context.callers.record_relayed(&reply.moved_callers);

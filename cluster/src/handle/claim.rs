@@ -38,6 +38,11 @@ const ROUNDING_MS: u64 = 2;
 const MAX_IMMEDIATE_FAILURES: u32 = 3;
 /// The delay between takeover requests. A request that fails sooner than this counts as an immediate failure.
 const TAKEOVER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The delay between takeover requests that a partition rejects. It is longer, because they continue for seconds.
+const PARTITION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How much longer than a route lease's expiry (3 s by default) a takeover waits for a silent node. After a partition of
+/// 1.7 s or more, Linux retransmits the request only 3.3 s after it was sent.
+const RETRANSMISSION_MARGIN: Duration = Duration::from_millis(500);
 /// The maximum total size of the wills that are being published. Above it, new connections with a will are rejected.
 const MAX_PENDING_WILL_BYTES: u64 = 256 << 20;
 /// The largest will that is accepted while any node is low on disk space.
@@ -222,12 +227,15 @@ impl Sessions {
                 let sent_at = Instant::now();
                 match client.take_over(TakeOverRequest { node: node.0, connection }).await {
                     Ok(reply) => return Ok(reply.into_inner().release),
-                    Err(status) => {
-                        tracing::debug!(%status, %address, "takeover request failed");
-                        // A slow error proves nothing: it comes from a network partition, which may have healed.
-                        immediate_failures += u32::from(sent_at.elapsed() < TAKEOVER_RETRY_INTERVAL);
-                    }
+                    Err(status) => tracing::debug!(%status, %address, "takeover request failed"),
                 }
+                // A slow error proves nothing: it comes from a network partition, which may have healed.
+                let is_immediate = sent_at.elapsed() < TAKEOVER_RETRY_INTERVAL;
+                if is_immediate && self.peer_monitor.may_be_partitioned(node) {
+                    sleep(PARTITION_RETRY_INTERVAL).await;
+                    continue;
+                }
+                immediate_failures += u32::from(is_immediate);
                 sleep(TAKEOVER_RETRY_INTERVAL).await;
             }
             Err(ClusterError::Unreachable)
@@ -238,13 +246,13 @@ impl Sessions {
         }
     }
 
-    /// Waits until another node has been silent for longer than a route lease. By then, the shards reject the publishes
-    /// that it had proposed, and it has had time to commit a DISCONNECT.
+    /// Waits until another node has been silent for longer than a route lease. By then, the deadlines of the batches
+    /// that it had proposed have passed, and it has had time to commit a DISCONNECT.
     ///
     /// Silence before the call does not count, because the node may still renew its lease at the leader.
     async fn wait_for_route_lease_expiry(&self, node: NodeId) {
         let lease = silence_until_lease_expiry(self.context.config.route_lease);
-        let mut remaining = lease;
+        let mut remaining = lease + RETRANSMISSION_MARGIN;
         while !remaining.is_zero() {
             sleep(remaining).await;
             let (silence, _) = self.peer_monitor.ping_status(node);

@@ -39,6 +39,8 @@ pub struct Network {
     pub socket_buffer_bytes: Option<usize>,
     /// The condition of each direction between two hosts. The default is [`LinkCondition::GOOD`].
     links: BTreeMap<(Host, Host), LinkCondition>,
+    /// Whether a cut link refuses new connections, as an ICMP error does. Established ones ignore such errors, and stall.
+    pub(crate) cut_links_reject: bool,
     /// The node that has last listened on each port.
     port_owners: BTreeMap<u16, usize>,
     /// Stands for DNS: a new connection to one of these ports reaches the port that it is mapped to.
@@ -269,8 +271,13 @@ impl Stream {
         let client = Socket { host: clock::current_node(), port: local_port as u16, ..Socket::default() };
         let server = Socket { host: network.port_owners.get(&port).copied(), port, ..Socket::default() };
         network.connections.insert(connection, [client, server]);
-        network.send((connection, CLIENT_SIDE), Segment::Syn);
-        Stream((connection, CLIENT_SIDE))
+        let id = (connection, CLIENT_SIDE);
+        if network.cut_links_reject && !network.link_from(id).open {
+            network.receive(id, Segment::Reset);
+        } else {
+            network.send(id, Segment::Syn);
+        }
+        Stream(id)
     }
 
     fn poll_established(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -19,6 +19,13 @@ pub fn events_of_client(events: &[Value], client_id: &str) -> Vec<Value> {
     events.iter().filter(|event| string_field(event, "clientid") == client_id).cloned().collect()
 }
 
+/// Returns the reasons of one client id's disconnects, in order.
+pub fn disconnect_reasons(events: &[Value], client_id: &str) -> Vec<String> {
+    let events = events_of_client(events, client_id);
+    let disconnects = events.iter().filter(|event| string_field(event, "event") == "client.disconnected");
+    disconnects.map(|event| string_field(event, "reason").to_owned()).collect()
+}
+
 /// Formats an event as `client.connected` or `client.disconnected(reason)`, for comparing sequences of events.
 pub fn event_summary(event: &Value) -> String {
     match event["reason"].as_str() {

@@ -19,6 +19,11 @@ pub fn cut_link(one: &NodeSpec, other: &NodeSpec) {
     set_link(other, one, LinkCondition::CUT);
 }
 
+/// Makes cut links refuse new connections for the rest of the test, like a firewall that rejects packets.
+pub fn reject_on_cut_links() {
+    NETWORK.lock().cut_links_reject = true;
+}
+
 /// Cuts a node off from all others. Clients still reach it.
 pub fn isolate(node: &NodeSpec) {
     let node = machine_of(node);
