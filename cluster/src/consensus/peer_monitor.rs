@@ -105,13 +105,15 @@ impl PeerMonitor {
         (silence, results.failed_pings.get(&node).copied().unwrap_or_default())
     }
 
-    /// Returns whether a peer that refuses connections may still be running: it has never responded, or a ping has timed
-    /// out since its last response.
+    /// Returns whether a peer that refuses connections may still be running: there has been no contact since one of
+    /// the two nodes started, or a ping has timed out since its last response.
     ///
     /// A firewall or a missing route stalls the open connections. A process that exits closes them, so no ping times out.
-    pub(crate) fn may_be_partitioned(&self, node: NodeId) -> bool {
+    pub(crate) fn may_be_partitioned(&self, context: &NodeContext, node: NodeId, address: &str) -> bool {
+        // Until the first ping, only its calls show that a peer was reachable.
+        let has_called = context.callers.addresses().iter().any(|caller| caller == address);
         let results = self.0.lock();
-        if !results.last_replies.contains_key(&node) {
+        if results.current_reply(node).is_none() && !has_called {
             return true;
         }
         let Some(sent_at) = results.timed_out_ping_at.get(&node) else { return false };

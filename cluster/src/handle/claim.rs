@@ -231,7 +231,7 @@ impl Sessions {
                 }
                 // A slow error proves nothing: it comes from a network partition, which may have healed.
                 let is_immediate = sent_at.elapsed() < TAKEOVER_RETRY_INTERVAL;
-                if is_immediate && self.peer_monitor.may_be_partitioned(node) {
+                if is_immediate && self.peer_monitor.may_be_partitioned(&self.context, node, &address) {
                     sleep(PARTITION_RETRY_INTERVAL).await;
                     continue;
                 }
