@@ -2,6 +2,7 @@
 import { Inbox } from 'lucide-preact'
 import { useState } from 'preact/hooks'
 import { hasStatus, request, routePath } from '../../api/client'
+import { PAGE_SIZE } from '../../api/paging'
 import { useApi } from '../../api/polling'
 import type { DeleteResponse, ListItem, SessionDetails } from '../../api/types'
 import { useHasRole } from '../../shell/context'
@@ -13,7 +14,7 @@ import { type Column, Pagination, Table, usePagination } from '../../ui/table'
 import { ClientLink, Time } from '../../ui/text'
 import { MessageContent } from '../shared-groups/messages'
 
-/** Pages are small, because each message comes with its whole payload. */
+/** Pages are small by default, because each message comes with its whole payload. */
 const MESSAGES_PER_PAGE = 5
 const MESSAGE_ROUTE = 'sessions/{clientid}/messages/{id}'
 
@@ -52,10 +53,11 @@ const COLUMNS: Column<QueuedMessage>[] = [
 ]
 
 export const QueueCard = ({ session: { clientid, online } }: { session: SessionDetails }) => {
-  const pagination = usePagination()
+  const [limit, setLimit] = useState(MESSAGES_PER_PAGE)
+  const pagination = usePagination(limit)
   const { data, error, refresh } = useApi(
     'sessions/{clientid}/messages',
-    { clientid, limit: MESSAGES_PER_PAGE, cursor: pagination.cursor },
+    { clientid, limit, cursor: pagination.cursor },
     { version: online },
   )
   // The dialog is outside the table, so that it stays open if its message is delivered meanwhile.
@@ -78,8 +80,13 @@ export const QueueCard = ({ session: { clientid, online } }: { session: SessionD
       ),
   }
   const columns = useHasRole('operator') ? [...COLUMNS, actionColumn] : COLUMNS
+  const showMore = limit < PAGE_SIZE && data?.next && (
+    <button type="button" onClick={() => setLimit(PAGE_SIZE)}>
+      Show {PAGE_SIZE}
+    </button>
+  )
   return (
-    <Card title="Queued messages" subtitle="oldest first">
+    <Card title="Queued messages" subtitle="oldest first" actions={showMore}>
       {outcome && (
         <Alert tone={outcome.tone} role="status">
           {outcome.text}

@@ -50,12 +50,12 @@ const PROBLEM_COLUMNS: Column<PresenceRecord>[] = [
     cell: (record) => (
       <div class="problem">
         <div class="inline">
-          {problemStatuses(record).map((status) => (
-            <StatusBadge key={status} status={status} />
-          ))}
           <small class="phone-only">
             <ProblemTime record={record} />
           </small>
+          {problemStatuses(record).map((status) => (
+            <StatusBadge key={status} status={status} />
+          ))}
         </div>
         <small>
           <Cause record={record} />
