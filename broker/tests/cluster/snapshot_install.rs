@@ -51,8 +51,9 @@ async fn churn_until_logs_are_purged(cluster: &TestCluster) {
     // The first may have been begun already. A node purges behind the second before it begins the third.
     for _ in 0..3 {
         let before = snapshot_indexes(cluster).await;
-        generate_session_churn(cluster).await;
         until("both nodes have taken another snapshot", HANG_TIMEOUT, || async {
+            // Only a growing log causes a snapshot, and one round is not always enough.
+            generate_session_churn(cluster).await;
             let now = snapshot_indexes(cluster).await;
             if now[0] > before[0] && now[1] > before[1] { Ok(()) } else { Err(format!("{before:?}, then {now:?}")) }
         })
