@@ -10,9 +10,9 @@ use std::sync::{Arc, Weak};
 use futures_util::future::BoxFuture;
 use rollcall_schema::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
 use rollcall_state::roster::level;
-use rollcall_storage::DataDir;
+use rollcall_storage::{DataDir, RaftLog};
 use rollcall_util::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tracing::Instrument as _;
@@ -44,6 +44,7 @@ use crate::membership::upgrade::FeatureLevelUpgrader;
 use crate::membership::watchdog::DiskWatchdog;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::DamageTracker;
+use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::downtime::DowntimeClock;
 use crate::node::low_disk::ReplicaAdmission;
 use crate::node::supervisor::NodeFailure;
@@ -161,8 +162,7 @@ impl Cluster {
         let config = Arc::new(config);
         let NodeStorage { data_dir, replicated, bodies, files, disk_space, former_cluster } = disk;
         let ReplicatedStores { log, had_end_mark, snapshot_indexes, events } = replicated;
-        let log_sync = config.meters.log_sync.clone();
-        log.on_sync(move |took| log_sync.record(took));
+        observe_log_syncs(&log, &config, disk_space.clone());
         let feed = EventFeed::new(events, config.max_cached_events, config.max_stored_events);
         let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed));
         let presence = Arc::new(PresenceHistory::new(replica.clone(), data_dir.presence_dir()));
@@ -212,6 +212,7 @@ impl Cluster {
             downtime_clock,
             admission: ReplicaAdmission::new(disk_space.clone()),
             disk_space,
+            peer_disk_status_changed: Notify::new(),
             disk_health: watch::Sender::default(),
             repair_marker: data_dir.repair_marker(),
             former_cluster,
@@ -424,7 +425,7 @@ fn spawn_liveness_tasks(context: &Arc<NodeContext>, peer_monitor: PeerMonitor, b
         HeartbeatSender::new(groups.clone(), peers.clone(), config.heartbeat_interval, config.election_timeout);
     supervisor.spawn("heartbeats", heartbeats.run());
     supervisor.spawn("pings", peer_monitor.clone().run(context.clone()));
-    supervisor.spawn("low disk", LowDiskTask { context: context.clone(), peer_monitor: peer_monitor.clone() }.run());
+    supervisor.spawn("low disk", LowDiskTask::new(context.clone(), peer_monitor.clone()).run());
     let barrier_service = leader_service.clone();
     let announce_barrier = async move { barrier_service.run_barrier_announcer().await };
     supervisor.spawn("barrier", announce_barrier.instrument(group_span(GroupId::ROSTER)));
@@ -563,6 +564,15 @@ async fn serve(server: NodeService, connections: ReceiverStream<io::Result<NodeS
     }
 }
 
+/// Reports each sync of the log to the metrics and to the monitor of the free space.
+fn observe_log_syncs(log: &RaftLog, config: &ClusterNodeConfig, disk_space: Arc<DiskSpaceMonitor>) {
+    let log_sync = config.meters.log_sync.clone();
+    log.on_sync(move |took, bytes| {
+        log_sync.record(took);
+        disk_space.record_log_write(bytes);
+    });
+}
+
 /// Spawns the tasks that write events, monitor the disk, and detect and repair corruption.
 fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>) {
     let supervisor = &context.config.supervisor;
@@ -572,7 +582,8 @@ fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>) {
     let writing_events = EventFeed::run_backlog_writer(context.replica.clone());
     supervisor.spawn("event writer", async move { log.mark_failed("writing events", &writing_events.await) });
     let space = context.disk_space.clone();
-    supervisor.spawn("disk space", async move { space.run().await });
+    let groups = context.groups.clone();
+    supervisor.spawn("disk space", async move { space.run(|| groups.unsaved_message_bytes()).await });
     supervisor.spawn("disk watchdog", DiskWatchdog(context.clone()).run());
     supervisor.spawn("scrubber", DiskScrubber::run(context.clone()));
     supervisor.spawn("body scrubber", scrub_body_files(context.clone()));

@@ -359,14 +359,19 @@ impl RaftLog {
         self.inner.shared.lock().groups.get(&group).map_or(0, GroupLog::bytes)
     }
 
+    /// Returns the total payload size of the group's entries after `index`. It takes time in proportion to their number.
+    pub fn group_bytes_after(&self, group: u32, index: u64) -> u64 {
+        self.inner.shared.lock().groups.get(&group).map_or(0, |log| log.bytes_after(index))
+    }
+
     /// Returns a group whose entries keep the oldest segment from being deleted. `None` if there is only one segment.
     pub fn oldest_segment_pin(&self) -> Option<SegmentPin> {
         self.inner.shared.lock().pin
     }
 
-    /// Registers a callback that gets the duration of every sync of records, on the writer thread. Only the first
-    /// registration takes effect.
-    pub fn on_sync(&self, callback: impl Fn(Duration) + Send + Sync + 'static) {
+    /// Registers a callback that gets the duration and the bytes of every sync of records, on the writer thread. Only
+    /// the first registration takes effect.
+    pub fn on_sync(&self, callback: impl Fn(Duration, u64) + Send + Sync + 'static) {
         // A second registration would be a bug in the caller.
         let _ = self.inner.shared.sync_callback.set(Box::new(callback));
     }

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rollcall_chaos::disk::SmallDisk;
 use rollcall_proto::packet::{Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
@@ -78,21 +79,21 @@ async fn wait_until_disk_is_low(cluster: &TestCluster, node: usize) {
     .await;
 }
 
+/// Returns an error unless the node's log is too small for a purge to bring 8 MiB of free space back above the reserve.
+fn check_log_is_purged(cluster: &TestCluster, node: usize) -> Result<(), String> {
+    const MAX_LOG_BYTES: u64 = 22 << 20;
+    let segments = std::fs::read_dir(cluster.nodes[node].spec.data_dir.join("raft-log")).expect("no log");
+    let log_bytes: u64 = segments.flatten().flat_map(|segment| segment.metadata()).map(|file| file.len()).sum();
+    if log_bytes <= MAX_LOG_BYTES { Ok(()) } else { Err(format!("it has {log_bytes} bytes")) }
+}
+
 /// Fills a node's disk so that it stays low. A low disk makes the node purge its log, so this waits for that first.
 async fn fill_after_log_purge(cluster: &TestCluster, node: usize, disk: &SmallDisk) {
     /// Below the reserve of 32 MiB, with room for the snapshot that a purge needs.
     const FREE_BYTES_DURING_PURGE: u64 = 30 << 20;
     const FINAL_FREE_BYTES: u64 = 8 << 20;
-    /// Purging a log of this size cannot bring the free space back above the reserve.
-    const MAX_LOG_BYTES: u64 = 22 << 20;
     until("the node has purged its log", SPACE_RECLAIM_TIMEOUT, || async {
-        let segments = std::fs::read_dir(cluster.nodes[node].spec.data_dir.join("raft-log")).expect("no log");
-        let log_bytes: u64 = segments.flatten().flat_map(|segment| segment.metadata()).map(|file| file.len()).sum();
-        if log_bytes <= MAX_LOG_BYTES {
-            return Ok(());
-        }
-        disk.fill(FREE_BYTES_DURING_PURGE);
-        Err(format!("it has {log_bytes} bytes"))
+        check_log_is_purged(cluster, node).inspect_err(|_| disk.fill(FREE_BYTES_DURING_PURGE))
     })
     .await;
     disk.fill(FINAL_FREE_BYTES);
@@ -138,6 +139,17 @@ async fn start_with_one_small_disk_and(settings: &[&str]) -> (TestCluster, Small
     };
     let cluster = PROFILE.start_customized(3, settings, mount).await;
     (cluster, disk.into_inner().expect("mutex poisoned").expect("the third node has started"))
+}
+
+/// The disks come last, so that they are unmounted before the cluster's directory is removed.
+async fn start_with_small_disks(node_count: u16, settings: &[&str]) -> (TestCluster, Vec<SmallDisk>) {
+    let disks = Mutex::new(Vec::new());
+    let mount = |spec: &mut NodeSpec| {
+        let disk = SmallDisk::mount(&spec.data_dir, DISK_SIZE_MIB).expect("mounting a small disk needs root");
+        disks.lock().expect("mutex poisoned").push(disk);
+    };
+    let cluster = PROFILE.start_customized(node_count, settings, mount).await;
+    (cluster, disks.into_inner().expect("mutex poisoned"))
 }
 
 async fn retain_all(client: &mut RawClient, numbers: Range<usize>, payload: &[u8]) {
@@ -254,6 +266,38 @@ async fn small_disk_limits_the_messages_in_memory() {
     assert_eq!(spilled_count(0).await, 0);
 }
 
+/// The messages fit only once the log has been purged. Until then, MQTT 3.1.1 publishers are held back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flood_with_a_small_reserve_leaves_room_for_the_snapshot() {
+    const PUBLISHER_COUNT: usize = 4;
+    const MESSAGES_PER_PUBLISHER: usize = MIN_MESSAGES_ON_FULL_DISK / PUBLISHER_COUNT;
+    for node_count in [1, 3] {
+        let (cluster, _disks) = start_with_small_disks(node_count, &["disk.reserve=16MiB"]).await;
+        let publish = async |publisher: usize| {
+            let options = ClientOptions::v311(format!("publisher-{publisher}"));
+            let mut client = RawClient::connect(cluster.nodes[publisher % cluster.nodes.len()].mqtt(), &options).await;
+            let first = publisher * MESSAGES_PER_PUBLISHER;
+            retain_all(&mut client, first..first + MESSAGES_PER_PUBLISHER, PAYLOAD).await;
+        };
+        join_all((0..PUBLISHER_COUNT).map(publish)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_is_purged_up_to_the_last_snapshot_when_no_new_one_fits() {
+    let (cluster, disks) = start_with_small_disks(1, &[]).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("writer")).await;
+    retain_all(&mut client, 0..300, PAYLOAD).await;
+    until("the shard has a snapshot of most messages", HANG_TIMEOUT, || async {
+        let index = cluster.nodes[0].api().metric("rollcall_raft_snapshot_index{group=\"shard-1\"}").await;
+        if index > 200.0 { Ok(()) } else { Err(format!("its index is {index}")) }
+    })
+    .await;
+    retain_all(&mut client, 300..330, PAYLOAD).await;
+    disks[0].fill(8 << 20);
+    until("the node has purged its log", SPACE_RECLAIM_TIMEOUT, || async { check_log_is_purged(&cluster, 0) }).await;
+}
+
 /// Retains messages until they themselves fill the disks, and returns their number. Earlier refusals are retried: they
 /// last only until the log, which holds a second copy of the messages, is purged.
 async fn retain_until_disks_are_full(cluster: &TestCluster, client: &mut RawClient) -> usize {
@@ -276,17 +320,7 @@ async fn retain_until_disks_are_full(cluster: &TestCluster, client: &mut RawClie
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_filling_disks_is_refused_while_others_are_served() {
-    let disks = Mutex::new(Vec::new());
-    let mut cluster = PROFILE
-        .start_customized(3, &["inbox.memory=32MiB"], |spec| {
-            disks
-                .lock()
-                .expect("mutex poisoned")
-                .push(SmallDisk::mount(&spec.data_dir, DISK_SIZE_MIB).expect("mounting a small disk needs root"));
-        })
-        .await;
-    // Declared after the cluster, so that the disks are unmounted before its directory is removed.
-    let disks = disks.into_inner().expect("mutex poisoned");
+    let (mut cluster, disks) = start_with_small_disks(3, &["inbox.memory=32MiB"]).await;
     let offline = ClientOptions::v5("asleep").persistent();
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &offline).await;
     subscriber.subscribe("stored", QoS::AtLeastOnce).await;

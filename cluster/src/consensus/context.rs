@@ -11,7 +11,7 @@ use rollcall_schema::node::{GroupList, PingReply, ShardSummary, SnapshotTransfer
 use rollcall_storage::{FileStore, FormerCluster, RepairMarker};
 use rollcall_util::clock::{boottime, wall_ms};
 use rollcall_util::watch::WatchExt as _;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::NodeFailure;
 use crate::consensus::groups::RaftGroups;
@@ -45,6 +45,8 @@ pub(crate) struct NodeContext {
     pub downtime_clock: Arc<DowntimeClock>,
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub admission: ReplicaAdmission,
+    /// Notified when a peer asks to be pinged, because its disk status has changed.
+    pub peer_disk_status_changed: Notify,
     pub disk_health: watch::Sender<DiskHealth>,
     pub repair_marker: RepairMarker,
     /// The cluster that this node must rejoin, as of its start.

@@ -378,6 +378,14 @@ impl RaftGroups {
         self.running.read().groups.values().cloned().collect()
     }
 
+    /// Returns the size of the messages that are in the log but in no file yet. Entries that are not applied count in full.
+    pub(crate) fn unsaved_message_bytes(&self) -> u64 {
+        let unsaved_bytes = |replica: Arc<ShardReplica>| {
+            self.log().group_bytes_after(replica.shard_id().0, replica.last_batch_index().0) + replica.unsaved_bytes()
+        };
+        self.all().iter().filter_map(|group| self.shard(group.group_id)).map(unsaved_bytes).sum()
+    }
+
     pub(crate) fn node_id(&self) -> NodeId {
         self.env.me
     }

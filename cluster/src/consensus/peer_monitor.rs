@@ -1,7 +1,8 @@
 //! Pings all other nodes periodically, to learn which are reachable, how their clocks differ, and the state of their
 //! disks.
 //!
-//! A ping is sent on a tick of the heartbeats and on their stream, so both share a wakeup and a write.
+//! A ping is sent on a tick of the heartbeats and on their stream, so both share a wakeup and a write. A change of a
+//! node's disk status causes extra pings, because a flood can use up the reserve within one interval.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,8 +41,10 @@ struct PingResults {
     last_response_at: BTreeMap<(NodeId, NodeEpoch), BootTime>,
     /// The total number of failed pings of each member.
     failed_pings: BTreeMap<NodeId, u64>,
-    /// When the last ping was sent that each member has left unanswered for a whole ping interval before it failed.
+    /// The send time of each member's last ping that timed out.
     timed_out_ping_at: BTreeMap<NodeId, BootTime>,
+    /// The send time of each member's last ping that was answered.
+    answered_ping_at: BTreeMap<NodeId, BootTime>,
     clocks: BTreeMap<NodeId, ClockOffsets>,
     /// The last response of each member, with the epoch in which it was given.
     last_replies: BTreeMap<NodeId, (NodeEpoch, PingReply)>,
@@ -105,15 +108,14 @@ impl PeerMonitor {
         (silence, results.failed_pings.get(&node).copied().unwrap_or_default())
     }
 
-    /// Returns whether a peer that refuses connections may still be running: there has been no contact since one of
-    /// the two nodes started, or a ping has timed out since its last response.
+    /// Returns whether a peer that refuses connections may still be running: it has neither answered a ping in its
+    /// current epoch nor called recently, or a ping has timed out since its last response.
     ///
     /// A firewall or a missing route stalls the open connections. A process that exits closes them, so no ping times out.
     pub(crate) fn may_be_partitioned(&self, context: &NodeContext, node: NodeId, address: &str) -> bool {
-        // Until the first ping, only its calls show that a peer was reachable.
-        let has_called = context.callers.addresses().iter().any(|caller| caller == address);
+        let has_called = || context.callers.addresses().iter().any(|caller| caller == address);
         let results = self.0.lock();
-        if results.current_reply(node).is_none() && !has_called {
+        if results.current_reply(node).is_none() && !has_called() {
             return true;
         }
         let Some(sent_at) = results.timed_out_ping_at.get(&node) else { return false };
@@ -163,10 +165,23 @@ impl PeerMonitor {
 
     pub(crate) async fn run(self, context: Arc<NodeContext>) {
         loop {
-            for (node, epoch, address) in self.refresh_peers(&context) {
-                spawn_boxed(self.clone().ping(context.clone(), node, epoch, address));
+            self.ping_all(&context, PingRequest::default());
+            tokio::select! {
+                biased;
+                () = context.peer_disk_status_changed.notified() => {}
+                () = next_tick(context.config.route_lease / PINGS_PER_LEASE) => {}
             }
-            next_tick(context.config.route_lease / PINGS_PER_LEASE).await;
+        }
+    }
+
+    /// Makes all peers fetch this node's status now, and fetches theirs.
+    pub(crate) fn announce_disk_status(&self, context: &Arc<NodeContext>) {
+        self.ping_all(context, PingRequest { disk_status_changed: true, ..PingRequest::default() });
+    }
+
+    fn ping_all(&self, context: &Arc<NodeContext>, request: PingRequest) {
+        for (node, epoch, address) in self.refresh_peers(context) {
+            spawn_boxed(self.clone().ping(context.clone(), PingRequest { to: node.0, ..request }, epoch, address));
         }
     }
 
@@ -180,6 +195,7 @@ impl PeerMonitor {
         let mut results = self.0.lock();
         results.failed_pings.retain(|known, _| roster.node(*known).is_some());
         results.timed_out_ping_at.retain(|known, _| roster.node(*known).is_some());
+        results.answered_ping_at.retain(|known, _| roster.node(*known).is_some());
         results.clocks.retain(|known, _| roster.node(*known).is_some());
         results.last_replies.retain(|known, _| roster.node(*known).is_some());
         drop(roster);
@@ -198,9 +214,10 @@ impl PeerMonitor {
         found
     }
 
-    async fn ping(self, context: Arc<NodeContext>, node: NodeId, epoch: NodeEpoch, address: String) {
+    async fn ping(self, context: Arc<NodeContext>, request: PingRequest, epoch: NodeEpoch, address: String) {
+        let node = request.to();
         let sent_at = boottime();
-        let call = peer_request::Call::Ping(PingRequest { to: node.0, probe_disk: false });
+        let call = peer_request::Call::Ping(request);
         let response = call_peer(&context, node, &address, call, context.config.route_lease).await;
         let mut results = self.0.lock();
         let Some(peer_reply::Result::Status(reply)) = response else {
@@ -210,6 +227,11 @@ impl PeerMonitor {
             }
             return;
         };
+        // Concurrent pings can finish in any order, and an older status must not replace a newer one.
+        if results.answered_ping_at.get(&node).is_some_and(|latest| *latest > sent_at) {
+            return;
+        }
+        results.answered_ping_at.insert(node, sent_at);
         context.callers.record_relayed(&reply.moved_callers);
         results.last_replies.insert(node, (epoch, reply.clone()));
         if let Some(mut clocks) = ClockOffsets::from_reply(&reply, sent_at) {

@@ -192,7 +192,12 @@ async fn serve_call(context: Arc<NodeContext>, call: peer_request::Call) -> Opti
             let reply = timeout(config.rpc_timeout, serve_read_index(leader_service, request)).await.ok()?;
             Some(peer_reply::Result::Confirmed(reply))
         }
-        peer_request::Call::Ping(_) => Some(peer_reply::Result::Status(context.ping_reply())),
+        peer_request::Call::Ping(request) => {
+            if request.disk_status_changed {
+                context.peer_disk_status_changed.notify_one();
+            }
+            Some(peer_reply::Result::Status(context.ping_reply()))
+        }
     }
 }
 

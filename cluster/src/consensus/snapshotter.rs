@@ -45,6 +45,8 @@ struct RaftGroupLogSize {
     changed_at: Instant,
     /// When a snapshot was last requested.
     requested_at: Option<Instant>,
+    /// Whether a snapshot has been postponed for lack of disk space since then.
+    is_waiting_for_space: bool,
 }
 
 /// A snapshot that has been requested and is not complete yet.
@@ -110,8 +112,13 @@ impl SnapshotScheduler {
 
     fn update_log_usage(&mut self, group_id: GroupId) {
         let size_bytes = self.groups.log().group_bytes(group_id.0);
-        let new =
-            || RaftGroupLogSize { size_bytes: 0, covered_bytes: 0, changed_at: Instant::now(), requested_at: None };
+        let new = || RaftGroupLogSize {
+            size_bytes: 0,
+            covered_bytes: 0,
+            changed_at: Instant::now(),
+            requested_at: None,
+            is_waiting_for_space: false,
+        };
         let usage = self.log_usage.entry(group_id).or_insert_with(new);
         usage.covered_bytes = usage.covered_bytes.min(size_bytes);
         if usage.size_bytes != size_bytes {
@@ -219,13 +226,16 @@ impl SnapshotScheduler {
     /// Starts a snapshot, after which the log is purged at least up to `purge_to`. Returns false if there is no disk space.
     async fn trigger_snapshot(&mut self, group: &RaftGroup, purge_to: u64) -> bool {
         let index = group.metrics().last_applied.map_or(0, |id| id.index);
-        if !self.disk_space.try_reserve_for_snapshot(group.state.snapshot_cost().write_bytes) {
+        let needed_bytes = group.state.snapshot_cost().write_bytes;
+        if !self.disk_space.try_reserve_for_snapshot(needed_bytes) {
+            self.make_room_for_snapshot(group, needed_bytes).await;
             return false;
         }
         let requested_at = Instant::now();
         if let Some(usage) = self.log_usage.get_mut(&group.group_id) {
             usage.covered_bytes = usage.size_bytes;
             usage.requested_at = Some(requested_at);
+            usage.is_waiting_for_space = false;
         }
         let abandoned_count_before = group.snapshots.abandoned_snapshot_count();
         self.pending = Some(PendingSnapshot {
@@ -240,6 +250,17 @@ impl SnapshotScheduler {
             self.pending = None;
         }
         true
+    }
+
+    /// Purges the entries that were kept behind the last snapshot, and warns once that the next one does not fit.
+    async fn make_room_for_snapshot(&mut self, group: &RaftGroup, needed_bytes: u64) {
+        if let Some(usage) = self.log_usage.get_mut(&group.group_id).filter(|usage| !usage.is_waiting_for_space) {
+            usage.is_waiting_for_space = true;
+            let group = group_name(group.group_id);
+            let free_bytes = self.disk_space.usage().free_bytes;
+            tracing::warn!(group, needed_bytes, free_bytes, "not enough disk space for a snapshot; will retry later");
+        }
+        self.purge_log(group, group.snapshots.latest().map_or(0, |snapshot| snapshot.index)).await;
     }
 
     async fn purge_log(&self, group: &RaftGroup, up_to: u64) {

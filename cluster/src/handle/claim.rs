@@ -38,7 +38,7 @@ const ROUNDING_MS: u64 = 2;
 const MAX_IMMEDIATE_FAILURES: u32 = 3;
 /// The delay between takeover requests. A request that fails sooner than this counts as an immediate failure.
 const TAKEOVER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The delay between takeover requests that a partition rejects. It is longer, because they continue for seconds.
+/// The retry interval while a possibly partitioned node refuses connections, which can last for seconds.
 const PARTITION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How much longer than a route lease's expiry (3 s by default) a takeover waits for a silent node. After a partition of
 /// 1.7 s or more, Linux retransmits the request only 3.3 s after it was sent.

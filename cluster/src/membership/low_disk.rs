@@ -35,16 +35,23 @@ struct QuorumWithRoom {
 
 /// The task that decides which shards can do without this node, and withdraws from them while its disk is almost full.
 pub(crate) struct LowDiskTask {
-    pub context: Arc<NodeContext>,
-    pub peer_monitor: PeerMonitor,
+    context: Arc<NodeContext>,
+    peer_monitor: PeerMonitor,
+    /// The dispensable shards as of the last announcement to the peers, or `None` if the disk had room.
+    announced: Option<BTreeSet<GroupId>>,
 }
 
 impl LowDiskTask {
-    pub(crate) async fn run(self) {
-        let NodeContext { config, disk_space, .. } = &*self.context;
+    pub(crate) fn new(context: Arc<NodeContext>, peer_monitor: PeerMonitor) -> Self {
+        LowDiskTask { context, peer_monitor, announced: None }
+    }
+
+    pub(crate) async fn run(mut self) {
+        let NodeContext { config, disk_space, .. } = &*self.context.clone();
         let mut low_nodes = disk_space.watch();
         loop {
-            self.tick().await;
+            let quorums = self.update_dispensable_shards();
+            self.withdraw_from(&quorums).await;
             // A node with room decides too, so that no publish is refused at the moment when its disk becomes low.
             let interval = if disk_space.is_low() { LOW_DISK_INTERVAL } else { config.route_lease / PINGS_PER_LEASE };
             tokio::select! {
@@ -55,20 +62,29 @@ impl LowDiskTask {
         }
     }
 
-    async fn tick(&self) {
-        let NodeContext { config, replica, groups, disk_space, admission, .. } = &*self.context;
+    /// Decides which shards can do without this node, and announces a change. Returns those shards if the disk is low.
+    fn update_dispensable_shards(&mut self) -> BTreeMap<GroupId, QuorumWithRoom> {
+        let NodeContext { config, replica, disk_space, admission, .. } = &*self.context;
         let mut quorums = BTreeMap::new();
         // An older leader would hand its leadership to a replica that is withdrawn.
         if replica.roster().level() >= LOW_DISK_WITHDRAWAL {
             quorums = quorums_with_room(&self.peer_monitor.recent_replies(config.route_lease));
         }
         admission.set_dispensable(replica.node_id(), quorums.keys().copied().collect());
-        if !disk_space.is_low() {
-            quorums.clear();
+        let is_low = disk_space.is_low();
+        let status = is_low.then(|| quorums.keys().copied().collect());
+        if status != self.announced {
+            self.announced = status;
+            self.peer_monitor.announce_disk_status(&self.context);
         }
+        if is_low { quorums } else { BTreeMap::new() }
+    }
 
+    /// Withdraws from these shards, and resumes all others.
+    async fn withdraw_from(&self, quorums: &BTreeMap<GroupId, QuorumWithRoom>) {
+        let NodeContext { groups, admission, .. } = &*self.context;
         let mut withdrawn = BTreeSet::new();
-        for (shard_id, quorum) in &quorums {
+        for (shard_id, quorum) in quorums {
             let Some((group, shard)) = groups.get(*shard_id).zip(groups.shard(*shard_id)) else { continue };
             let own_bytes = shard.shard().body_bytes();
             if group.leader_term().is_some() {

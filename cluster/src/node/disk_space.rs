@@ -13,12 +13,14 @@ use parking_lot::Mutex;
 use rollcall_schema::ids::NodeId;
 use rollcall_storage::{DataDir, DiskReserve, DiskSpace, SetAsideDir};
 use rollcall_util::watch::WatchExt as _;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::node::blocking::run_blocking;
 use crate::node::clock::next_tick;
 
-/// How often a nearly full disk is polled. What is written in between must fit into the space that is kept free.
+/// The disk is also polled whenever the log has grown by this much, so that no flood outruns the polls.
+const LOG_BYTES_PER_POLL: u64 = 1 << 20;
+/// How often a nearly full disk is polled.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a disk with plenty of space is polled.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,6 +30,9 @@ const MAX_FILL_BYTES_PER_SECOND: u64 = 8 << 30;
 const MAX_RESERVE_DIVISOR: u64 = 4;
 /// Snapshots and spilling must leave the minimum free space, divided by this, for the logs.
 const LOG_HEADROOM_DIVISOR: u64 = 4;
+/// New messages must leave room to save the earlier ones, plus the minimum free space divided by this. That covers the logs'
+/// headroom, and as much again for the messages in flight.
+const MESSAGE_HEADROOM_DIVISOR: u64 = 2;
 /// A snapshot counts as small if it is at most the free space divided by this.
 const SMALL_SNAPSHOT_DIVISOR: u64 = 8;
 /// A low disk counts as normal again only when its free space is above the minimum by this fraction (1/N) of it.
@@ -47,6 +52,10 @@ pub struct DiskSpaceMonitor {
     set_aside: SetAsideDir,
     deleted_set_aside_count: AtomicU64,
     usage: Mutex<DiskSpace>,
+    /// The size of the messages that snapshots must save before the log can be purged, as of the last poll.
+    unsaved_bytes: AtomicU64,
+    log_bytes_since_poll: AtomicU64,
+    poll_requested: Notify,
     low_nodes: watch::Sender<BTreeSet<NodeId>>,
 }
 
@@ -69,16 +78,21 @@ impl DiskSpaceMonitor {
             set_aside: data_dir.set_aside_dir(),
             deleted_set_aside_count: AtomicU64::new(0),
             usage: Mutex::new(usage),
+            unsaved_bytes: AtomicU64::new(0),
+            log_bytes_since_poll: AtomicU64::new(0),
+            poll_requested: Notify::new(),
             low_nodes: watch::Sender::default(),
         };
         space.record_measurement(usage);
         Ok(space)
     }
 
-    /// Polls the free space for ever.
-    pub(crate) async fn run(&self) {
+    /// Polls the free space and the size of the unsaved messages for ever.
+    pub(crate) async fn run(&self, unsaved_bytes: impl Fn() -> u64) {
         let mut is_logged = false;
         loop {
+            self.log_bytes_since_poll.store(0, Ordering::Relaxed);
+            self.unsaved_bytes.store(unsaved_bytes(), Ordering::Relaxed);
             match DiskSpace::query(&self.dir) {
                 Ok(usage) => {
                     self.record_measurement(usage);
@@ -93,7 +107,18 @@ impl DiskSpaceMonitor {
             if self.is_low() {
                 self.delete_oldest_set_aside().await;
             }
-            next_tick(self.poll_interval()).await;
+            tokio::select! {
+                biased;
+                () = self.poll_requested.notified() => {}
+                () = next_tick(self.poll_interval()) => {}
+            }
+        }
+    }
+
+    /// Counts a write to the log towards the next poll.
+    pub(crate) fn record_log_write(&self, bytes: u64) {
+        if self.log_bytes_since_poll.fetch_add(bytes, Ordering::Relaxed) + bytes >= LOG_BYTES_PER_POLL {
+            self.poll_requested.notify_one();
         }
     }
 
@@ -126,13 +151,14 @@ impl DiskSpaceMonitor {
     pub(super) fn record_measurement(&self, usage: DiskSpace) {
         *self.usage.lock() = usage;
         let was_low = self.is_low();
-        let needed = self.min_free_bytes + if was_low { self.min_free_bytes / HYSTERESIS_DIVISOR } else { 0 };
+        let min_free_bytes = self.min_free_bytes.max(self.snapshot_room_bytes());
+        let needed = min_free_bytes + if was_low { self.min_free_bytes / HYSTERESIS_DIVISOR } else { 0 };
         let is_low = usage.free_bytes < needed;
         self.set_low(self.me, is_low);
         match (was_low, is_low) {
             (false, true) => tracing::warn!(
                 free_bytes = usage.free_bytes,
-                min_free_bytes = self.min_free_bytes,
+                min_free_bytes,
                 "the disk is almost full: this node stores no new messages until there is room"
             ),
             (true, false) => tracing::info!(free_bytes = usage.free_bytes, "the disk has room again"),
@@ -176,6 +202,17 @@ impl DiskSpaceMonitor {
     /// Watches the set of nodes that are low on disk space.
     pub(crate) fn watch(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.low_nodes.subscribe()
+    }
+
+    /// Returns the free space that new messages must leave. With less, the snapshots that free the log might not fit.
+    fn snapshot_room_bytes(&self) -> u64 {
+        self.unsaved_bytes.load(Ordering::Relaxed) + self.min_free_bytes / MESSAGE_HEADROOM_DIVISOR
+    }
+
+    /// Reserves space for log entries and for saving their messages. Returns false if that leaves no room for snapshots.
+    pub(crate) fn try_reserve_for_entries(&self, entry_bytes: u64) -> bool {
+        let bytes = 2 * entry_bytes;
+        self.try_reserve_if(bytes, |free| free >= bytes + self.snapshot_room_bytes())
     }
 
     /// Reserves space for a write that can be postponed, and returns false if it would use the logs' headroom.
@@ -254,6 +291,19 @@ mod tests {
             space.is_low()
         });
         assert_eq!(results, [false, false, true, true, true, false, false]);
+    }
+
+    #[test]
+    fn unsaved_messages_keep_their_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = open_monitor(dir.path(), 800 << 10);
+        space.unsaved_bytes.store(1_000 << 10, Ordering::Relaxed);
+        space.record_measurement(DiskSpace { free_bytes: 1_600 << 10, total_bytes: 10 << 20 });
+        assert!(!space.is_low());
+        assert_eq!([101, 100, 1].map(|kib| space.try_reserve_for_entries(kib << 10)), [false, true, false]);
+        space.record_measurement(DiskSpace { free_bytes: 1_399 << 10, total_bytes: 10 << 20 });
+        assert!(space.is_low());
+        assert!(space.try_reserve_for_snapshot(1_000 << 10));
     }
 
     #[test]

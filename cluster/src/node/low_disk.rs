@@ -115,7 +115,7 @@ impl ReplicaAdmission {
     /// Checks whether a shard's replica may store `bytes` of entries. They are a backlog if they were committed without it.
     pub(crate) fn admit_entries(&self, shard: GroupId, bytes: u64, is_backlog: bool) -> Result<(), NoRoom> {
         // A backlog can arrive faster than the free space is polled, so it is always counted.
-        if !self.disk_space.is_low() && (!is_backlog || self.disk_space.try_reserve(bytes)) {
+        if !self.disk_space.is_low() && (!is_backlog || self.disk_space.try_reserve_for_entries(bytes)) {
             return Ok(());
         }
         let withdrawn = self.withdrawn.subscribe();
@@ -125,7 +125,7 @@ impl ReplicaAdmission {
         let mut backlogs = self.backlog_bytes.lock();
         if !is_backlog {
             backlogs.remove(&shard);
-        } else if !self.disk_space.try_reserve(bytes) {
+        } else if !self.disk_space.try_reserve_for_entries(bytes) {
             let used_bytes = backlogs.entry(shard).or_default();
             if *used_bytes + bytes > self.disk_space.usage().free_bytes / SMALL_BACKLOG_DIVISOR {
                 return Err(NoRoom(withdrawn));

@@ -115,12 +115,12 @@ impl PeerConnections {
 
     /// Pings a node and returns its status, or `None` if it does not respond within `max_wait`.
     pub(crate) async fn ping(&self, node: NodeId, address: &str, max_wait: Duration) -> Option<PingReply> {
-        self.send_ping(PingRequest { to: node.0, probe_disk: false }, address, max_wait).await
+        self.send_ping(PingRequest { to: node.0, ..PingRequest::default() }, address, max_wait).await
     }
 
     /// Like [`Self::ping`], but the node responds only after its disk has completed a write.
     pub(crate) async fn probe_disk(&self, node: NodeId, address: &str, max_wait: Duration) -> Option<PingReply> {
-        self.send_ping(PingRequest { to: node.0, probe_disk: true }, address, max_wait).await
+        self.send_ping(PingRequest { to: node.0, probe_disk: true, ..PingRequest::default() }, address, max_wait).await
     }
 
     async fn send_ping(&self, request: PingRequest, address: &str, max_wait: Duration) -> Option<PingReply> {

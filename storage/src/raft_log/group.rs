@@ -105,6 +105,12 @@ impl GroupLog {
         self.bytes
     }
 
+    /// Returns the total payload size of the entries after `index`.
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        let skipped_count = (index + 1).saturating_sub(self.first_index) as usize;
+        self.slots.iter().skip(skipped_count).map(|slot| u64::from(slot.len)).sum()
+    }
+
     pub(crate) fn cached_bytes(&self) -> u64 {
         self.cached_bytes
     }

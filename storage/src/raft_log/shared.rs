@@ -21,8 +21,8 @@ use crate::worker_signal::WorkerSignal;
 pub(crate) type DoneCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Called with the error message when the log fails.
 pub(crate) type FailureCallback = Box<dyn FnOnce(String) + Send>;
-/// Called with the duration of each `fdatasync`.
-pub(crate) type SyncCallback = Box<dyn Fn(Duration) + Send + Sync>;
+/// Called with the duration of each `fdatasync`, and the number of bytes that it has covered.
+pub(crate) type SyncCallback = Box<dyn Fn(Duration, u64) + Send + Sync>;
 
 /// Counters since the write-ahead log was opened, and its current sizes, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -158,7 +158,7 @@ impl WalWriter {
         let start = Instant::now();
         self.active.file.sync_data()?;
         if let Some(callback) = self.shared.sync_callback.get() {
-            callback(start.elapsed());
+            callback(start.elapsed(), self.buf.len() as u64);
         }
         self.syncs += 1;
         self.written_bytes += self.buf.len() as u64;

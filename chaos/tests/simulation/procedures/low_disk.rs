@@ -1,4 +1,4 @@
-//! The disk of one node is almost full, while the others have room.
+//! The disks of some nodes are almost full, while others have room.
 
 use std::time::Duration;
 
@@ -17,6 +17,9 @@ const TOPIC: &str = "low-disk";
 const REACTION_TIME: Duration = Duration::from_secs(5);
 /// How long a sick minority may delay a client.
 const MAX_DELAY: Duration = Duration::from_secs(10);
+/// How long publishes may still be accepted after a majority has found its disks almost full: a few round trips.
+const MAX_REFUSAL_DELAY: Duration = Duration::from_millis(100);
+const LOW_DISK_WARNING: &str = "the disk is almost full";
 
 impl ProcedureRun<'_> {
     /// Fails unless stored messages reach a client of the low node without being stored there, and unless that node takes
@@ -54,6 +57,8 @@ impl ProcedureRun<'_> {
         let after = self.shard_log_ends(low).await?;
         ensure!(before == after, "P13: the logs of the low node have grown from {before:?} to {after:?}");
 
+        self.fill_remaining_disks(low, other).await?;
+
         // With three nodes, every shard is on both.
         if self.nodes.members.len() == 3 {
             self.nodes.cluster.kill(&[other]).await?;
@@ -63,8 +68,26 @@ impl ProcedureRun<'_> {
             self.nodes.cluster.spawn(other)?;
         }
         disk::limit_free_bytes(low, None);
-        logs::take_nodes_that_logged(&["the disk is almost full"]);
+        logs::take_nodes_that_logged(&[LOW_DISK_WARNING]);
         Ok(())
+    }
+
+    /// Fills all other disks for a moment, and fails unless the one node with room refuses stored messages at once.
+    async fn fill_remaining_disks(&self, already_low: usize, with_room: usize) -> anyhow::Result<()> {
+        let mut filled = self.nodes.members.clone();
+        filled.retain(|node| ![already_low, with_room].contains(node));
+        let warning_count = logs::count(LOW_DISK_WARNING) + filled.len() as u64;
+        filled.iter().for_each(|node| disk::limit_free_bytes(*node, Some(DISK_RESERVE_BYTES - 1)));
+        while logs::count(LOW_DISK_WARNING) < warning_count {
+            timeout(REACTION_TIME, logs::wait_for_line(LOW_DISK_WARNING))
+                .await
+                .context("a full disk is not reported")?;
+        }
+        sleep(MAX_REFUSAL_DELAY).await;
+        ensure!(self.retain(with_room, vec![0]).await.is_err(), "P13: a majority without room stores a message");
+        filled.iter().for_each(|node| disk::limit_free_bytes(*node, None));
+        sleep(REACTION_TIME).await;
+        self.retain(with_room, vec![0]).await.context("P13: publishing does not resume")
     }
 
     async fn retain(&self, node: usize, payload: Vec<u8>) -> anyhow::Result<()> {

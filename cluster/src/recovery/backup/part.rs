@@ -88,7 +88,7 @@ impl LeaderConnection {
         }
         let client = context.peers.dedicated_client(leader.node, &leader.address);
         let mut client = client.map_err(|error| failed(CaptureFailure::InvalidAddress(error)))?;
-        let ping = client.ping(PingRequest { to: leader.node.0, probe_disk: false });
+        let ping = client.ping(PingRequest { to: leader.node.0, ..PingRequest::default() });
         let response = timeout(context.config.rpc_timeout, ping).await.map_err(|_| failed(CaptureFailure::Timeout))?;
         response.map_err(|status| failed(CaptureFailure::Rpc(status)))?;
         Ok(LeaderConnection { group, client: Some(client) })

@@ -261,6 +261,11 @@ impl ShardReplica {
         self.bodies.files().content_bytes()
     }
 
+    /// Returns the disk space that the bodies which are in no file yet will take.
+    pub(crate) fn unsaved_bytes(&self) -> u64 {
+        disk_bytes(self.shard().bodies().unsaved_totals())
+    }
+
     /// Returns how much of a leader's snapshot with these bodies is in this replica's files already.
     pub(crate) fn reusable_bytes(&self, ranges: &[BodyRange]) -> u64 {
         let first_unsaved_id = self.shard().bodies().first_unsaved_id();

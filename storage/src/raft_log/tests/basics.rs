@@ -142,7 +142,7 @@ fn concurrent_appends_share_syncs() {
     let syncs = Arc::new(AtomicU64::new(0));
     let acknowledged = AtomicU64::new(0);
     let counter = syncs.clone();
-    log.on_sync(move |_| {
+    log.on_sync(move |_, _| {
         counter.fetch_add(1, Ordering::Relaxed);
     });
     std::thread::scope(|scope| {

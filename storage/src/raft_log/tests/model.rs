@@ -80,6 +80,10 @@ fn assert_matches_model(log: &RaftLog, models: &[GroupModel]) -> Result<(), Test
         prop_assert_eq!(log.group_state(group), model.state());
         prop_assert_eq!(read_all(log, group), model.entries.clone().into_iter().collect::<Vec<_>>());
         prop_assert_eq!(log.group_bytes(group), model.entries.values().map(|entry| entry.len() as u64).sum::<u64>());
+        for index in 0..=model.state().last_index.unwrap_or(0) + 1 {
+            let expected_bytes: u64 = model.entries.range(index + 1..).map(|(_, entry)| entry.len() as u64).sum();
+            prop_assert_eq!(log.group_bytes_after(group, index), expected_bytes);
+        }
     }
     Ok(())
 }
