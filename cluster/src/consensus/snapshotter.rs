@@ -211,7 +211,10 @@ impl SnapshotScheduler {
     /// Purges the log if an existing snapshot covers `purge_to`, and otherwise requests a snapshot. Returns false if
     /// there is nothing to do or no disk space.
     async fn request_snapshot(&mut self, group: &RaftGroup, purge_to: u64) -> bool {
-        if let Some(pin) = self.groups.log().oldest_segment_pin().filter(|pin| pin.group == group.group_id.0) {
+        // The default purge keeps some entries, so it is no attempt to release the oldest segment.
+        if purge_to != 0
+            && let Some(pin) = self.groups.log().oldest_segment_pin().filter(|pin| pin.group == group.group_id.0)
+        {
             self.last_purge = Some((pin, Instant::now()));
         }
         let latest = group.snapshots.latest().map_or(0, |snapshot| snapshot.index);
