@@ -79,12 +79,20 @@ async fn wait_until_disk_is_low(cluster: &TestCluster, node: usize) {
     .await;
 }
 
-/// Returns an error unless the node's log is too small for a purge to bring 8 MiB of free space back above the reserve.
-fn check_log_is_purged(cluster: &TestCluster, node: usize) -> Result<(), String> {
+/// Waits until a node has purged its log, and meanwhile keeps only `free_bytes` of its disk free.
+async fn wait_for_log_purge(cluster: &TestCluster, node: usize, disk: &SmallDisk, free_bytes: u64) {
+    /// Purging a log of this size cannot bring 8 MiB of free space back above the reserve.
     const MAX_LOG_BYTES: u64 = 22 << 20;
-    let segments = std::fs::read_dir(cluster.nodes[node].spec.data_dir.join("raft-log")).expect("no log");
-    let log_bytes: u64 = segments.flatten().flat_map(|segment| segment.metadata()).map(|file| file.len()).sum();
-    if log_bytes <= MAX_LOG_BYTES { Ok(()) } else { Err(format!("it has {log_bytes} bytes")) }
+    until("the node has purged its log", SPACE_RECLAIM_TIMEOUT, || async {
+        let segments = std::fs::read_dir(cluster.nodes[node].spec.data_dir.join("raft-log")).expect("no log");
+        let log_bytes: u64 = segments.flatten().flat_map(|segment| segment.metadata()).map(|file| file.len()).sum();
+        if log_bytes <= MAX_LOG_BYTES {
+            return Ok(());
+        }
+        disk.fill(free_bytes);
+        Err(format!("it has {log_bytes} bytes"))
+    })
+    .await;
 }
 
 /// Fills a node's disk so that it stays low. A low disk makes the node purge its log, so this waits for that first.
@@ -92,10 +100,7 @@ async fn fill_after_log_purge(cluster: &TestCluster, node: usize, disk: &SmallDi
     /// Below the reserve of 32 MiB, with room for the snapshot that a purge needs.
     const FREE_BYTES_DURING_PURGE: u64 = 30 << 20;
     const FINAL_FREE_BYTES: u64 = 8 << 20;
-    until("the node has purged its log", SPACE_RECLAIM_TIMEOUT, || async {
-        check_log_is_purged(cluster, node).inspect_err(|_| disk.fill(FREE_BYTES_DURING_PURGE))
-    })
-    .await;
+    wait_for_log_purge(cluster, node, disk, FREE_BYTES_DURING_PURGE).await;
     disk.fill(FINAL_FREE_BYTES);
     wait_until_disk_is_low(cluster, node).await;
 }
@@ -266,10 +271,10 @@ async fn small_disk_limits_the_messages_in_memory() {
     assert_eq!(spilled_count(0).await, 0);
 }
 
-/// The messages fit only once the log has been purged. Until then, MQTT 3.1.1 publishers are held back.
+/// All messages are sent at once, and fit only when the log has been purged. MQTT 3.1.1 publishers wait for that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flood_with_a_small_reserve_leaves_room_for_the_snapshot() {
-    const PUBLISHER_COUNT: usize = 4;
+    const PUBLISHER_COUNT: usize = 20;
     const MESSAGES_PER_PUBLISHER: usize = MIN_MESSAGES_ON_FULL_DISK / PUBLISHER_COUNT;
     for node_count in [1, 3] {
         let (cluster, _disks) = start_with_small_disks(node_count, &["disk.reserve=16MiB"]).await;
@@ -277,7 +282,8 @@ async fn flood_with_a_small_reserve_leaves_room_for_the_snapshot() {
             let options = ClientOptions::v311(format!("publisher-{publisher}"));
             let mut client = RawClient::connect(cluster.nodes[publisher % cluster.nodes.len()].mqtt(), &options).await;
             let first = publisher * MESSAGES_PER_PUBLISHER;
-            retain_all(&mut client, first..first + MESSAGES_PER_PUBLISHER, PAYLOAD).await;
+            let numbers = first..first + MESSAGES_PER_PUBLISHER;
+            client.publish_all(numbers.map(|number| retained_message(number, PAYLOAD))).await;
         };
         join_all((0..PUBLISHER_COUNT).map(publish)).await;
     }
@@ -294,8 +300,7 @@ async fn log_is_purged_up_to_the_last_snapshot_when_no_new_one_fits() {
     })
     .await;
     retain_all(&mut client, 300..330, PAYLOAD).await;
-    disks[0].fill(8 << 20);
-    until("the node has purged its log", SPACE_RECLAIM_TIMEOUT, || async { check_log_is_purged(&cluster, 0) }).await;
+    wait_for_log_purge(&cluster, 0, &disks[0], 8 << 20).await;
 }
 
 /// Retains messages until they themselves fill the disks, and returns their number. Earlier refusals are retried: they

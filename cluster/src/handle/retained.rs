@@ -65,13 +65,6 @@ impl RetainedStore {
             && self.shards.is_low_on_disk(self.context.replica.shard_of(&message.topic))
     }
 
-    /// Waits until [`Self::is_disk_too_full_to_retain`] is false for this message.
-    pub async fn wait_for_disk_space_to_retain(&self, message: &Message) {
-        if self.is_disk_too_full_to_retain(message) {
-            self.shards.wait_for_disk_space(self.context.replica.shard_of(&message.topic)).await;
-        }
-    }
-
     /// Returns the range that has a topic. It can still be read after its shard has split.
     pub fn range_of(&self, topic: &str) -> ShardRange {
         let roster = self.context.replica.roster();

@@ -248,6 +248,12 @@ impl DiskSpaceMonitor {
         self.usage().total_bytes / MAX_RESERVE_DIVISOR / 2
     }
 
+    /// Returns the size of the messages that may still arrive after the disk has become low. Each is written twice: to
+    /// the log, and to a file.
+    pub(crate) fn max_in_flight_bytes(&self) -> u64 {
+        (self.min_free_bytes / MESSAGE_HEADROOM_DIVISOR - self.min_free_bytes / LOG_HEADROOM_DIVISOR) / 2
+    }
+
     /// Returns the free space below which the disk counts as almost full.
     pub fn min_free_bytes(&self) -> u64 {
         self.min_free_bytes

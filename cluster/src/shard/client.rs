@@ -67,6 +67,8 @@ struct RefusedCommands {
 
 /// How long lazy commands wait for others.
 const MAX_LAZY_DELAY: Duration = Duration::from_millis(200);
+/// A small `disk.reserve` does not lower the limit of a queue below this.
+const MIN_QUEUE_BYTES: usize = 256 << 10;
 
 impl ShardClient {
     /// Creates the client and spawns its background tasks.
@@ -103,6 +105,18 @@ impl ShardClient {
 
     pub(crate) fn queue(&self) -> &ShardQueue {
         &self.queue
+    }
+
+    /// Returns the limit on the queue's size. What is queued when a disk becomes low is still stored, so the queues of all
+    /// nodes for all shards on that disk must fit into its reserve.
+    fn max_queue_bytes(&self) -> usize {
+        let roster = self.context.replica.roster();
+        let replicas_per_shard = roster.placement(self.shard_id).map_or(1, |placement| placement.members().count());
+        let node_count = roster.nodes().count().max(1);
+        let shards_per_node = (roster.shard_count() as usize * replicas_per_shard).div_ceil(node_count).max(1);
+        // Each queue also has a batch in flight, which can be as large.
+        let share_bytes = self.context.disk_space.max_in_flight_bytes() as usize / (2 * node_count * shards_per_node);
+        share_bytes.max(MIN_QUEUE_BYTES).min(self.context.config.shard_queue_bytes)
     }
 
     pub(super) fn ordering_permits(&self) -> &OrderingPermits {
@@ -237,6 +251,7 @@ impl ProposalSource for ShardProposalSource {
     }
 
     fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<ShardProposal>> {
+        self.client.queue.set_max_bytes(self.client.max_queue_bytes());
         Some(self.client.queue.take_batch(max_commands, max_bytes)).filter(|proposals| !proposals.is_empty())
     }
 

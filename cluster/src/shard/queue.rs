@@ -50,6 +50,7 @@ impl ShardProposal {
 struct QueueState {
     commands: VecDeque<ShardProposal>,
     bytes: usize,
+    max_bytes: usize,
     /// Whether a command is queued that is not lazy.
     is_urgent: bool,
     wake_condition: WakeCondition,
@@ -84,7 +85,6 @@ impl QueueState {
 pub(crate) struct ShardQueue {
     state: Mutex<QueueState>,
     max_commands: usize,
-    max_bytes: usize,
     wake_condition_met: Notify,
     /// Changes whenever commands are removed.
     dequeued: watch::Sender<()>,
@@ -93,12 +93,16 @@ pub(crate) struct ShardQueue {
 impl ShardQueue {
     pub(crate) fn new(max_commands: usize, max_bytes: usize) -> Self {
         ShardQueue {
-            state: Mutex::default(),
+            state: Mutex::new(QueueState { max_bytes, ..QueueState::default() }),
             max_commands,
-            max_bytes,
             wake_condition_met: Notify::new(),
             dequeued: watch::Sender::new(()),
         }
+    }
+
+    /// Changes the limit on the size. Those that wait for capacity notice it with the next batch.
+    pub(crate) fn set_max_bytes(&self, max_bytes: usize) {
+        self.state.lock().max_bytes = max_bytes;
     }
 
     /// Returns whether the queue is below both of its limits.
@@ -107,7 +111,7 @@ impl ShardQueue {
     }
 
     fn is_below_limits(&self, state: &QueueState) -> bool {
-        state.commands.len() < self.max_commands && state.bytes < self.max_bytes
+        state.commands.len() < self.max_commands && state.bytes < state.max_bytes
     }
 
     /// Waits until the queue is below both of its limits.

@@ -76,7 +76,8 @@ config_section! {
         /// Maximum commands queued for one shard on one node.
         #[config(integer(1, 10_000_000), default = "16384", formerly = "shard_queue")]
         pub max_pending_shard_commands: usize,
-        /// Like `max_pending_shard_commands`, in bytes. The default is at most a 32nd of `node.max_memory`.
+        /// Like `max_pending_shard_commands`, in bytes. The default is at most a 32nd of `node.max_memory`. It is lowered,
+        /// down to 256KiB, until the queues of all nodes for the shards of one node fit into a 16th of `disk.reserve`.
         #[config(size(64 * KIB, 4 * GIB), default = "16MiB", formerly = "shard_queue_bytes")]
         pub max_pending_shard_bytes: u64,
         /// How long a CONNECT, SUBSCRIBE or UNSUBSCRIBE waits for the cluster's decision before it is refused.

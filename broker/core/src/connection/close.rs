@@ -140,7 +140,7 @@ impl Connection {
                 && self.client.listener.cluster.leases().may_route()
                 && !self.publishes.has_lost_session(&mut self.client)
             {
-                let unblocked = self.publishes.queue.wait_until_unblocked(&self.client.listener.cluster).await;
+                let unblocked = self.publishes.queue.wait_until_unblocked().await;
                 self.continue_publishes(unblocked);
                 self.publishes.flush_batch(&self.client);
             }

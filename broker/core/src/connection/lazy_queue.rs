@@ -31,6 +31,10 @@ impl<T> LazyQueue<T> {
         self.0.iter().flat_map(|items| items.iter())
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.0.iter_mut().flat_map(|items| items.iter_mut())
+    }
+
     pub(super) fn front(&self) -> Option<&T> {
         self.0.as_ref()?.front()
     }

@@ -1,6 +1,7 @@
 //! Handling of a client's PUBLISH: rate limits, authorization, plug-in hooks, retention and routing, all in arrival
 //! order.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -98,23 +99,11 @@ impl PublishState {
     }
 
     /// Submits a retained message to its shard, and defers routing it until the shard has committed it.
-    fn submit_retained(&mut self, client: &mut ClientState, publish: InboundPublish) {
-        let mut retained = publish.message.clone();
-        let mut has_disk_space = !client.listener.cluster.retained().is_disk_too_full_to_retain(&retained);
-        if !has_disk_space && retained.qos == QoS::AtMostOnce {
-            // Deliver the message, but clear the topic's retained message instead of storing it [MQTT-3.3.1-7 of
-            // 3.1.1].
-            Arc::make_mut(&mut retained).payload = Bytes::new();
-            has_disk_space = true;
-        }
-        if !has_disk_space && refuses_when_disk_low(client) {
-            return refuse_publish(client, publish.token, &ClusterError::DiskFull);
-        }
-        let cluster = &client.listener.cluster;
-        let commit = if has_disk_space && cluster.leases().may_route() && !self.queue.has_unsubmitted() {
-            CommitState::Submitted(cluster.retained().retain(&retained, client.connection_number))
+    fn submit_retained(&mut self, client: &ClientState, publish: InboundPublish) {
+        let commit = if self.queue.has_unsubmitted() {
+            CommitState::NotSubmitted(Box::pin(ready(())))
         } else {
-            CommitState::NotSubmitted
+            try_submit_retained(client, &publish.message)
         };
         self.queue.defer(DeferredInput::Publish(publish, commit));
     }
@@ -143,13 +132,10 @@ impl PublishState {
     ) {
         match (self.queue.pop_front(), result) {
             (None, _) => {}
-            (Some(DeferredInput::Publish(publish, CommitState::NotSubmitted)), _) => {
-                if self.has_lost_session(client) {
-                    client.count_discarded_publishes(1);
-                } else {
-                    let response =
-                        client.listener.cluster.retained().retain(&publish.message, client.connection_number);
-                    self.queue.push_front(DeferredInput::Publish(publish, CommitState::Submitted(response)));
+            (Some(unsubmitted @ DeferredInput::Publish(_, CommitState::NotSubmitted(_))), _) => {
+                self.queue.push_front(unsubmitted);
+                if !self.has_lost_session(client) {
+                    self.queue.retry_unsubmitted(|message| try_submit_retained(client, message));
                 }
                 return;
             }
@@ -260,6 +246,37 @@ impl PublishState {
         }
         self.queue.clear();
     }
+}
+
+/// Passes a retained message to its shard, unless it must be refused or has to wait.
+fn try_submit_retained(client: &ClientState, message: &Arc<Message>) -> CommitState {
+    let cluster = &client.listener.cluster;
+    let shard = cluster.shard_of(&message.topic);
+    let wait_for = |backpressure: Backpressure| {
+        client.listener.router.count_backpressure(&backpressure);
+        CommitState::NotSubmitted(Box::pin(backpressure.wait_until_cleared()))
+    };
+    let mut retained = message.clone();
+    if cluster.retained().is_disk_too_full_to_retain(message) {
+        if message.qos == QoS::AtMostOnce {
+            // Deliver the message, but clear the topic's retained message instead of storing it [MQTT-3.3.1-7 of
+            // 3.1.1].
+            Arc::make_mut(&mut retained).payload = Bytes::new();
+        } else if refuses_when_disk_low(client) {
+            return CommitState::Submitted(Box::pin(ready(Err(ClusterError::DiskFull))));
+        } else {
+            return wait_for(Backpressure::Disk(cluster.clone(), shard));
+        }
+    }
+    // A node that was paused or partitioned must not overwrite what the client has since published elsewhere. Once it has
+    // a lease again, it knows whether it still owns the session.
+    if !cluster.leases().may_route() {
+        return wait_for(Backpressure::Lease(cluster.clone()));
+    }
+    if !cluster.shards().has_capacity(shard) {
+        return wait_for(Backpressure::Shard(cluster.clone(), shard));
+    }
+    CommitState::Submitted(cluster.retained().retain(&retained, client.connection_number))
 }
 
 /// Runs loop detection and the dialect's publish hook.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, MaybeDone, OptionFuture};
 use rollcall_access::quota::RateQuota;
 use rollcall_access::{Refusal, quota};
-use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, RetainFuture};
+use rollcall_cluster::{ClusterError, OrderingPermit, RetainFuture};
 use rollcall_config::RateLimitAction;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
@@ -67,13 +67,9 @@ pub(super) enum AuthorizerResponse {
 pub(super) enum CommitState {
     /// The message is not retained, and waits only for the input before it.
     NotNeeded,
-    /// The retained message is not submitted yet, because this node has no route lease or a replica's disk is almost
-    /// full.
-    ///
-    /// A node that was paused or partitioned must not overwrite what the client has since published elsewhere. Once it
-    /// has a lease again, it knows whether it still owns the session.
-    NotSubmitted,
-    /// The retained message is being committed by its shard.
+    /// The retained message is not submitted yet. The future completes when that should be tried again.
+    NotSubmitted(BoxFuture<'static, ()>),
+    /// The retained message is being committed by its shard, or has been refused.
     Submitted(RetainFuture),
     /// The listener's dialect is still handling the message. The channel closes when it is done.
     Dialect(oneshot::Receiver<()>),
@@ -155,11 +151,11 @@ impl PublishQueue {
     }
 
     /// Waits until something becomes unblocked, or forever if nothing is blocked. Cancel safe.
-    pub(super) async fn wait_until_unblocked(&mut self, cluster: &Cluster) -> Unblocked {
+    pub(super) async fn wait_until_unblocked(&mut self) -> Unblocked {
         let is_blocked = self.blocked.is_some();
         let blocked = OptionFuture::from(self.blocked.as_mut().map(|blocked| blocked.routable.as_mut()));
         let pause = OptionFuture::from(self.rate_limit_pause.as_mut().map(|pause| pause.as_mut()));
-        let deferred = wait_for_first_deferred(self.deferred.front_mut(), cluster);
+        let deferred = wait_for_first_deferred(self.deferred.front_mut());
         tokio::select! {
             Some(()) = blocked => Unblocked::BlockedPublish,
             Some(()) = pause => Unblocked::PauseElapsed,
@@ -215,7 +211,18 @@ impl PublishQueue {
 
     /// Returns whether a deferred retained message is not submitted yet. Later ones must not be submitted before it.
     pub(super) fn has_unsubmitted(&self) -> bool {
-        self.deferred.iter().any(|item| matches!(item, DeferredInput::Publish(_, CommitState::NotSubmitted)))
+        self.deferred.iter().any(|item| matches!(item, DeferredInput::Publish(_, CommitState::NotSubmitted(_))))
+    }
+
+    /// Passes the retained messages that are not submitted yet to `try_submit` in order, until one has to wait again.
+    pub(super) fn retry_unsubmitted(&mut self, mut try_submit: impl FnMut(&Arc<Message>) -> CommitState) {
+        for item in self.deferred.iter_mut() {
+            let DeferredInput::Publish(publish, commit @ CommitState::NotSubmitted(_)) = item else { continue };
+            *commit = try_submit(&publish.message);
+            if matches!(commit, CommitState::NotSubmitted(_)) {
+                return;
+            }
+        }
     }
 
     /// Appends an item to the deferred input.
@@ -255,17 +262,13 @@ impl PublishQueue {
 
 /// Waits until the first deferred item can be handled, or forever if there is none. For a retained message that is when
 /// it has been committed, or can be submitted.
-async fn wait_for_first_deferred(
-    first: Option<&mut DeferredInput>,
-    cluster: &Cluster,
-) -> Result<Option<OrderingPermit>, ClusterError> {
+async fn wait_for_first_deferred(first: Option<&mut DeferredInput>) -> Result<Option<OrderingPermit>, ClusterError> {
     match first {
         Some(DeferredInput::Publish(_, CommitState::Submitted(response))) => {
             response.await.map(|response| response.ordering_permit)
         }
-        Some(DeferredInput::Publish(publish, CommitState::NotSubmitted)) => {
-            cluster.retained().wait_for_disk_space_to_retain(&publish.message).await;
-            cluster.leases().wait_for_route_lease().await;
+        Some(DeferredInput::Publish(_, CommitState::NotSubmitted(retry))) => {
+            retry.await;
             Ok(None)
         }
         Some(DeferredInput::Publish(_, CommitState::NotNeeded)) => Ok(None),
@@ -356,7 +359,7 @@ mod tests {
     #[test]
     fn publish_overtakes_neither_a_waiting_nor_a_blocked_one() {
         let mut queue = PublishQueue::new(None);
-        queue.defer(DeferredInput::Publish(publish("retained", 1), CommitState::NotSubmitted));
+        queue.defer(DeferredInput::Publish(publish("retained", 1), CommitState::NotSubmitted(Box::pin(pending()))));
         queue.defer(DeferredInput::Publish(publish("plain", 1), CommitState::NotNeeded));
         assert_eq!(next_topic(&mut queue), None);
         let Some(DeferredInput::Publish(retained, _)) = queue.pop_front() else { panic!("not a publish") };

@@ -35,7 +35,7 @@ impl Connection {
             let has_rare_source = self.publishes.queue.is_waiting() || inbox.is_some() || events.is_some();
             // Boxed, so that the majority of connections, which wait for none of these, reserve no memory for them.
             has_rare_source.then(|| {
-                let publishing = self.publishes.queue.wait_until_unblocked(&self.client.listener.cluster);
+                let publishing = self.publishes.queue.wait_until_unblocked();
                 let inbox = OptionFuture::from(inbox.map(|inbox| inbox.changed()));
                 let events = OptionFuture::from(events.map(|events| events.changed(has_window())));
                 Box::pin(async move {

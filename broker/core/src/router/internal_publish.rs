@@ -97,6 +97,7 @@ impl Router {
         if !message.retain {
             return Ok(SubmittedPublish { message, receipt, retaining: None });
         }
+        self.cluster.shards().wait_for_capacity(self.cluster.shard_of(&message.topic)).await;
         self.check_fence(fence).await?;
         if self.cluster.retained().is_disk_too_full_to_retain(&message) {
             return Err(ClusterError::DiskFull);
