@@ -106,6 +106,7 @@ async fn node_with_failed_disk_stops_serving_while_others_continue() {
             acknowledged.push(number);
         }
         wait_for_disk_failure(&cluster, faulty).await;
+        assert_eq!(cluster.nodes[faulty].log_lines("lacks entry"), [""; 0], "a failed log has lost no entries");
         cluster.nodes[faulty].kill();
         cluster.nodes[faulty].spawn();
         cluster.wait_until_all_ready().await;

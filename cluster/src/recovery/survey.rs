@@ -267,6 +267,10 @@ impl SurveyTask {
         for position in survey.positions() {
             let group = position.group();
             let own = last_log_id(&self.context, group).await;
+            // A log that has failed returns no entries, although it has lost none.
+            if groups.log().failure_reason().is_some() {
+                continue;
+            }
             let snapshot = self.snapshot_indexes.get(&group.0).copied();
             let lacks = |entry: &LogId| own < Some(*entry) && snapshot < Some(entry.index);
             if let Some(acknowledged) = position.acknowledged.as_ref().map(decode_log_id).filter(lacks) {
