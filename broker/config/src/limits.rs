@@ -97,7 +97,7 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["cluster.max_pending_shard_commands", "cluster.max_pending_shard_bytes"],
-        effect: "Publishers wait.",
+        effect: "Publishers wait. Each connection may still have 4 KiB of retained messages in flight.",
         signals: "`rollcall_publishes_held_total{reason=\"shard_busy\"}`",
     },
     LimitEffect {

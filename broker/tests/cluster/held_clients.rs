@@ -3,9 +3,9 @@
 use std::future::pending;
 
 use rollcall_harness::http_server::{HttpServer, Request};
-use rollcall_proto::packet::QoS;
+use rollcall_proto::packet::{Publish, QoS};
 use rollcall_testkit::access::wait_for_disconnect_event;
-use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::string_field;
 
@@ -83,4 +83,17 @@ async fn rate_limit_neither_holds_up_the_will_nor_loses_the_publishes_before_it(
     drop(meter);
     wait_for_disconnect_event(&cluster, "meter").await;
     assert_eq!(server.messages_before(b"offline").await.len(), READING_COUNT);
+}
+
+/// A device that waited for room beside a flood could lose its last state by leaving.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_shard_queue_holds_a_retained_flood_but_not_a_few_small_messages() {
+    const HELD_PUBLISHES: &str = "rollcall_publishes_held_total{reason=\"shard_busy\"}";
+    let cluster = PROFILE.start_with(1, &["cluster.max_pending_shard_commands=1"]).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("device")).await;
+    let retained = |number| Publish { retain: true, ..new_publish(format!("state/{number}"), "on", QoS::AtLeastOnce) };
+    client.publish_all((0..10).map(retained)).await;
+    assert_eq!(cluster.nodes[0].api().metric(HELD_PUBLISHES).await, 0.0);
+    client.publish_all((0..500).map(retained)).await;
+    assert!(cluster.nodes[0].api().metric(HELD_PUBLISHES).await > 0.0);
 }

@@ -28,6 +28,10 @@ use crate::accounting::drop_cause::DropCause;
 use crate::plugin::PublishAction;
 use crate::router::{Backpressure, PublishBatch, Qos2Receipt, RoutedPublish};
 
+/// A connection may have this much in flight without waiting for room in a shard's queue. Otherwise a flood could keep a
+/// device's last retained state waiting until the device has left.
+const RETAINED_ALLOWANCE_BYTES: usize = 4 << 10;
+
 /// A client's publishes, from their arrival until they are acknowledged.
 pub(super) struct PublishState {
     /// Messages routed in this turn. Allocated at the client's first publish.
@@ -103,7 +107,7 @@ impl PublishState {
         let commit = if self.queue.has_unsubmitted() {
             CommitState::NotSubmitted(Box::pin(ready(())))
         } else {
-            try_submit_retained(client, &publish.message)
+            try_submit_retained(client, &publish.message, self.queue.size_bytes())
         };
         self.queue.defer(DeferredInput::Publish(publish, commit));
     }
@@ -135,7 +139,8 @@ impl PublishState {
             (Some(unsubmitted @ DeferredInput::Publish(_, CommitState::NotSubmitted(_))), _) => {
                 self.queue.push_front(unsubmitted);
                 if !self.has_lost_session(client) {
-                    self.queue.retry_unsubmitted(|message| try_submit_retained(client, message));
+                    self.queue
+                        .retry_unsubmitted(|message, bytes_ahead| try_submit_retained(client, message, bytes_ahead));
                 }
                 return;
             }
@@ -248,8 +253,9 @@ impl PublishState {
     }
 }
 
-/// Passes a retained message to its shard, unless it must be refused or has to wait.
-fn try_submit_retained(client: &ClientState, message: &Arc<Message>) -> CommitState {
+/// Passes a retained message to its shard, unless it must be refused or has to wait. `bytes_ahead` is the size of the
+/// connection's earlier publishes that are not routed yet.
+fn try_submit_retained(client: &ClientState, message: &Arc<Message>, bytes_ahead: usize) -> CommitState {
     let cluster = &client.listener.cluster;
     let shard = cluster.shard_of(&message.topic);
     let wait_for = |backpressure: Backpressure| {
@@ -273,7 +279,7 @@ fn try_submit_retained(client: &ClientState, message: &Arc<Message>) -> CommitSt
     if !cluster.leases().may_route() {
         return wait_for(Backpressure::Lease(cluster.clone()));
     }
-    if !cluster.shards().has_capacity(shard) {
+    if bytes_ahead + message.memory_bytes() > RETAINED_ALLOWANCE_BYTES && !cluster.shards().has_capacity(shard) {
         return wait_for(Backpressure::Shard(cluster.clone(), shard));
     }
     CommitState::Submitted(cluster.retained().retain(&retained, client.connection_number))

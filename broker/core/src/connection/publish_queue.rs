@@ -215,13 +215,17 @@ impl PublishQueue {
     }
 
     /// Passes the retained messages that are not submitted yet to `try_submit` in order, until one has to wait again.
-    pub(super) fn retry_unsubmitted(&mut self, mut try_submit: impl FnMut(&Arc<Message>) -> CommitState) {
+    /// Its second argument is the size of the deferred items before the message.
+    pub(super) fn retry_unsubmitted(&mut self, mut try_submit: impl FnMut(&Arc<Message>, usize) -> CommitState) {
+        let mut bytes_ahead = 0;
         for item in self.deferred.iter_mut() {
-            let DeferredInput::Publish(publish, commit @ CommitState::NotSubmitted(_)) = item else { continue };
-            *commit = try_submit(&publish.message);
-            if matches!(commit, CommitState::NotSubmitted(_)) {
-                return;
+            if let DeferredInput::Publish(publish, commit @ CommitState::NotSubmitted(_)) = item {
+                *commit = try_submit(&publish.message, bytes_ahead);
+                if matches!(commit, CommitState::NotSubmitted(_)) {
+                    return;
+                }
             }
+            bytes_ahead += item.memory_bytes();
         }
     }
 
