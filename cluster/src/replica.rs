@@ -417,7 +417,8 @@ impl ReplicatedState for RosterReplica {
     fn estimated_snapshot_bytes(&self) -> u64 {
         /// The size of a session with a few subscriptions.
         const AVERAGE_SESSION_BYTES: u64 = 256;
-        self.roster().session_count() as u64 * AVERAGE_SESSION_BYTES
+        let roster = self.roster();
+        roster.session_count() as u64 * AVERAGE_SESSION_BYTES + roster.total_will_bytes()
     }
 
     fn check_invariants(&self) {

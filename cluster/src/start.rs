@@ -583,7 +583,13 @@ fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>) {
     supervisor.spawn("event writer", async move { log.mark_failed("writing events", &writing_events.await) });
     let space = context.disk_space.clone();
     let groups = context.groups.clone();
-    supervisor.spawn("disk space", async move { space.run(|| groups.unsaved_message_bytes()).await });
+    let replica = context.replica.clone();
+    let unwritten_bytes = move || {
+        // A will can be neither refused nor held back when it is due. It is then written to the log, and to a file.
+        let will_bytes = 2 * replica.roster().total_will_bytes();
+        groups.unsaved_message_bytes() + will_bytes
+    };
+    supervisor.spawn("disk space", async move { space.run(unwritten_bytes).await });
     supervisor.spawn("disk watchdog", DiskWatchdog(context.clone()).run());
     supervisor.spawn("scrubber", DiskScrubber::run(context.clone()));
     supervisor.spawn("body scrubber", scrub_body_files(context.clone()));

@@ -289,6 +289,44 @@ async fn flood_with_a_small_reserve_leaves_room_for_the_snapshot() {
     }
 }
 
+/// A will cannot be refused when it is due, so other messages must leave room for it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retained_wills_fit_on_a_disk_that_a_client_has_filled() {
+    const DEVICE_COUNT: usize = 350;
+    const WILL_PAYLOAD: &[u8] = &[b'w'; 60_000];
+    /// Shorter refusals end when the log is purged.
+    const LASTING_REFUSAL_TIME: Duration = Duration::from_secs(3);
+    let (mut cluster, _disks) = start_with_small_disks(1, &["disk.reserve=16MiB"]).await;
+    let node = cluster.nodes[0].mqtt();
+    let mut devices = Vec::new();
+    for number in 0..DEVICE_COUNT {
+        let options = ClientOptions::v311(format!("device-{number}")).will(&format!("will/{number}"), WILL_PAYLOAD);
+        let mut connect = options.to_packet();
+        connect.will.as_mut().expect("no will").retain = true;
+        devices.push(RawClient::connect(node, connect).await);
+    }
+    let mut filler = RawClient::connect(node, &ClientOptions::v5("filler")).await;
+    let mut kept_count = 0;
+    let mut deadline = Deadline::after(LASTING_REFUSAL_TIME);
+    loop {
+        if ACCEPTED_CODES.contains(&filler.publish_with(retained_message(kept_count, PAYLOAD)).await) {
+            kept_count += 1;
+            deadline = Deadline::after(LASTING_REFUSAL_TIME);
+        } else if !deadline.next_poll().await {
+            break;
+        }
+    }
+    assert!(kept_count > 0, "the wills alone fill the disk");
+
+    drop(devices);
+    until("all wills are retained", SPACE_RECLAIM_TIMEOUT, || async {
+        let count = cluster.nodes[0].api().metric("rollcall_retained_messages").await as usize;
+        if count == kept_count + DEVICE_COUNT { Ok(()) } else { Err(format!("{count} messages are retained")) }
+    })
+    .await;
+    cluster.nodes[0].assert_alive();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_is_purged_up_to_the_last_snapshot_when_no_new_one_fits() {
     let (cluster, disks) = start_with_small_disks(1, &[]).await;

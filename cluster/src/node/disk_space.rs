@@ -52,8 +52,9 @@ pub struct DiskSpaceMonitor {
     set_aside: SetAsideDir,
     deleted_set_aside_count: AtomicU64,
     usage: Mutex<DiskSpace>,
-    /// The size of the messages that snapshots must save before the log can be purged, as of the last poll.
-    unsaved_bytes: AtomicU64,
+    /// The space that accepted messages will still take, as of the last poll: those that snapshots must save before the
+    /// log can be purged, and the wills.
+    unwritten_bytes: AtomicU64,
     log_bytes_since_poll: AtomicU64,
     poll_requested: Notify,
     low_nodes: watch::Sender<BTreeSet<NodeId>>,
@@ -78,7 +79,7 @@ impl DiskSpaceMonitor {
             set_aside: data_dir.set_aside_dir(),
             deleted_set_aside_count: AtomicU64::new(0),
             usage: Mutex::new(usage),
-            unsaved_bytes: AtomicU64::new(0),
+            unwritten_bytes: AtomicU64::new(0),
             log_bytes_since_poll: AtomicU64::new(0),
             poll_requested: Notify::new(),
             low_nodes: watch::Sender::default(),
@@ -87,12 +88,12 @@ impl DiskSpaceMonitor {
         Ok(space)
     }
 
-    /// Polls the free space and the size of the unsaved messages for ever.
-    pub(crate) async fn run(&self, unsaved_bytes: impl Fn() -> u64) {
+    /// Polls the free space, and how much of it accepted messages will still take, for ever.
+    pub(crate) async fn run(&self, unwritten_bytes: impl Fn() -> u64) {
         let mut is_logged = false;
         loop {
             self.log_bytes_since_poll.store(0, Ordering::Relaxed);
-            self.unsaved_bytes.store(unsaved_bytes(), Ordering::Relaxed);
+            self.unwritten_bytes.store(unwritten_bytes(), Ordering::Relaxed);
             match DiskSpace::query(&self.dir) {
                 Ok(usage) => {
                     self.record_measurement(usage);
@@ -206,7 +207,7 @@ impl DiskSpaceMonitor {
 
     /// Returns the free space that new messages must leave. With less, the snapshots that free the log might not fit.
     fn snapshot_room_bytes(&self) -> u64 {
-        self.unsaved_bytes.load(Ordering::Relaxed) + self.min_free_bytes / MESSAGE_HEADROOM_DIVISOR
+        self.unwritten_bytes.load(Ordering::Relaxed) + self.min_free_bytes / MESSAGE_HEADROOM_DIVISOR
     }
 
     /// Reserves space for log entries and for saving their messages. Returns false if that leaves no room for snapshots.
@@ -303,7 +304,7 @@ mod tests {
     fn unsaved_messages_keep_their_room() {
         let dir = tempfile::tempdir().unwrap();
         let space = open_monitor(dir.path(), 800 << 10);
-        space.unsaved_bytes.store(1_000 << 10, Ordering::Relaxed);
+        space.unwritten_bytes.store(1_000 << 10, Ordering::Relaxed);
         space.record_measurement(DiskSpace { free_bytes: 1_600 << 10, total_bytes: 10 << 20 });
         assert!(!space.is_low());
         assert_eq!([101, 100, 1].map(|kib| space.try_reserve_for_entries(kib << 10)), [false, true, false]);

@@ -107,6 +107,8 @@ pub struct Roster {
     sessions: PageMap<RosterSession>,
     client_sessions: ClientSessionCounts,
     devices: DeviceSessions,
+    /// The total message size of the wills in `sessions`.
+    session_will_bytes: u64,
     /// The wills of connections that have ended.
     wills: WillStore,
     /// The placement of shard `n` is at index `n - 1`.

@@ -57,7 +57,8 @@ config_section! {
     /// The `[disk]` section: protection against full, stalled and corrupt disks.
     pub struct DiskSection {
         /// Space to keep free on the disk of `node.data_dir`, at most a quarter of it. Below that, the node stores no new
-        /// messages, and `low_space_action` applies to the shards that have no majority without it.
+        /// messages, and `low_space_action` applies to the shards that have no majority without it. It stops earlier if
+        /// wills and unsaved messages need more room.
         #[config(size(0, TIB), default = "512MiB")]
         pub reserve: u64,
         /// How long a write may hang before the node exits. Unless a majority of the other nodes have working disks, it

@@ -79,6 +79,8 @@ impl Roster {
         self.client_sessions.replace(before, Some(&session));
         self.devices.replace(&claim.client_id, before, Some(&session));
         self.internal_connections.add(&session);
+        self.session_will_bytes -= before.map_or(0, RosterSession::will_bytes);
+        self.session_will_bytes += session.will_bytes();
         self.count_group_connection(&claim.client_id, &session);
         let is_newly_online = self.end_absence(proposer, &claim.client_id, &mut session, effects);
         self.sessions.insert(&claim.client_id, session);

@@ -22,6 +22,7 @@ impl Roster {
         let mut clients = ClientSessionCounts::default();
         let mut devices = DeviceSessions::default();
         let mut internal = InternalConnections::default();
+        let mut session_will_bytes = 0;
         for entry in self.sessions.iter() {
             let client_id = &*entry.key;
             let session = &entry.value;
@@ -30,6 +31,7 @@ impl Roster {
             clients.replace(None, Some(session));
             devices.replace(client_id, None, Some(session));
             internal.add(session);
+            session_will_bytes += session.will_bytes();
             shared_groups.add_session(client_id, session);
             self.check_session_presence(client_id, session);
             if let Some(owner) = session.owner {
@@ -41,6 +43,7 @@ impl Roster {
         assert_eq!(clients, self.client_sessions, "sessions by client");
         assert_eq!(devices, self.devices, "sessions by device");
         assert_eq!(internal, self.internal_connections, "internal connections");
+        assert_eq!(session_will_bytes, self.session_will_bytes, "size of the sessions' wills");
         self.wills.check_invariants();
         self.check_presence_invariants();
     }

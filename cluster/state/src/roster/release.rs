@@ -144,6 +144,7 @@ impl Roster {
         session.session_expiry_secs = ending.session_expiry_secs_for(session);
         let epoch = session.epoch;
         let expiry = session.session_expiry_secs;
+        self.session_will_bytes -= session.will_bytes();
         let will = session.will.take();
         if let Some(will) = will.filter(|_| !ending.discard_will) {
             self.schedule_will(client_id, epoch, will, expiry, effects);

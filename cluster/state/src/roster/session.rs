@@ -75,6 +75,11 @@ impl RosterSession {
         self.disconnected_at.is_some_and(|at| at <= time)
     }
 
+    /// Returns the message size of the connection's will, or 0 if it has none.
+    pub(super) fn will_bytes(&self) -> u64 {
+        self.will.as_ref().map_or(0, |will| will.message.len() as u64)
+    }
+
     /// Creates the session for a granted claim. If one is `resumed`, its incarnation and subscriptions carry over.
     pub(super) fn from_claim(
         claim: &Claim,

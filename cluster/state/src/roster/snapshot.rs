@@ -11,7 +11,7 @@ use rollcall_schema::roster::{self as wire, RosterSnapshotHeader, Subscription};
 
 use super::index::{ClientSessionCounts, DeviceSessions};
 use super::internal::InternalConnections;
-use super::level::{DEVICE_PRESENCE, INITIAL_LEVEL};
+use super::level::DEVICE_PRESENCE;
 use super::presence::PresenceState;
 use super::shared_groups::SharedGroupIndex;
 use super::subscription_map::SubscriptionMap;
@@ -86,67 +86,19 @@ impl Roster {
     /// Reads a snapshot, and rebuilds the indexes that it does not contain.
     pub fn read_from(input: &mut impl Read) -> Result<Roster, SnapshotDecodeError> {
         let header: RosterSnapshotHeader = read_record(input)?;
-        let mut sessions = PageMap::default();
-        let mut client_sessions = ClientSessionCounts::default();
-        let mut devices = DeviceSessions::default();
-        let mut internal_connections = InternalConnections::default();
-        let mut shared_groups = SharedGroupIndex::default();
-        shared_groups.last_incarnation = Epoch(header.last_group_incarnation);
-        let mut presence = PresenceState::from_header(&header);
-        let has_device_presence = INITIAL_LEVEL + header.levels_above_first >= DEVICE_PRESENCE;
+        let mut roster = Roster::from_header(header.clone());
         for _ in 0..header.session_count {
-            let mut record: wire::SessionRecord = read_record(input)?;
-            let client_id = record.client_id.clone();
-            let announced_as = record.announced_as.take();
-            let session = RosterSession::from_wire(record);
-            if has_device_presence {
-                presence.online_devices.restore(announced_as.as_deref().unwrap_or(&client_id), &session);
-            }
-            client_sessions.replace(None, Some(&session));
-            devices.replace(&client_id, None, Some(&session));
-            internal_connections.add(&session);
-            shared_groups.add_session(&client_id, &session);
-            sessions.insert(&client_id, session);
+            roster.restore_session(read_record(input)?);
         }
-        let mut wills = WillStore::new(header.last_will_number, header.wills_delivered);
         for _ in 0..header.will_count {
-            wills.restore(read_record(input)?);
+            roster.wills.restore(read_record(input)?);
         }
-        let mut registry = SortedMap::default();
         for _ in 0..header.registry_entry_count {
-            registry::restore_entry(&mut registry, read_record(input)?);
+            registry::restore_entry(&mut roster.registry, read_record(input)?);
         }
         for _ in 0..header.absence_count {
-            presence.absences.restore(read_record(input)?);
+            roster.presence.absences.restore(read_record(input)?);
         }
-        let initial_count = header.placements.len().saturating_sub(header.splits.len()) as u32;
-        let mut roster = Roster {
-            cluster_id: header.cluster_id,
-            limits: header.limits.unwrap_or_default(),
-            time: LogTime(header.log_time_ms),
-            wall_time_ms: if header.wall_time_ms == 0 { header.log_time_ms } else { header.wall_time_ms },
-            seq: header.seq(),
-            max_removed_epoch: header.forgotten_epoch(),
-            connections: header.connections,
-            internal_connections,
-            nodes: header.nodes.into_iter().map(|node| (node.id(), node)).collect(),
-            orphans: header.orphans.into_iter().map(|orphans| ((orphans.node(), orphans.epoch()), orphans)).collect(),
-            sessions,
-            client_sessions,
-            devices,
-            wills,
-            placements: header.placements,
-            shard_map: ShardMap { initial_count, splits: header.splits },
-            founders: header.founders,
-            requested_shard_count: header.requested_shard_count,
-            balanced_nodes: header.balanced_nodes,
-            replicas: header.replicas,
-            removed_nodes: header.removed.into_iter().map(NodeId).collect(),
-            levels_above_initial: header.levels_above_first,
-            registry,
-            presence,
-            shared_groups,
-        };
         for _ in 0..header.group_queue_count {
             roster.restore_queue(&read_record(input)?);
         }
@@ -155,6 +107,58 @@ impl Roster {
         }
         roster.rebuild_presence_groups();
         Ok(roster)
+    }
+
+    /// Creates the roster that a snapshot's header describes, without the records that follow it.
+    fn from_header(header: RosterSnapshotHeader) -> Roster {
+        let mut shared_groups = SharedGroupIndex::default();
+        shared_groups.last_incarnation = Epoch(header.last_group_incarnation);
+        let presence = PresenceState::from_header(&header);
+        let initial_count = header.placements.len().saturating_sub(header.splits.len()) as u32;
+        Roster {
+            cluster_id: header.cluster_id,
+            limits: header.limits.unwrap_or_default(),
+            time: LogTime(header.log_time_ms),
+            wall_time_ms: if header.wall_time_ms == 0 { header.log_time_ms } else { header.wall_time_ms },
+            seq: header.seq(),
+            max_removed_epoch: header.forgotten_epoch(),
+            connections: header.connections,
+            internal_connections: InternalConnections::default(),
+            nodes: header.nodes.into_iter().map(|node| (node.id(), node)).collect(),
+            orphans: header.orphans.into_iter().map(|orphans| ((orphans.node(), orphans.epoch()), orphans)).collect(),
+            sessions: PageMap::default(),
+            client_sessions: ClientSessionCounts::default(),
+            devices: DeviceSessions::default(),
+            session_will_bytes: 0,
+            wills: WillStore::new(header.last_will_number, header.wills_delivered),
+            placements: header.placements,
+            shard_map: ShardMap { initial_count, splits: header.splits },
+            founders: header.founders,
+            requested_shard_count: header.requested_shard_count,
+            balanced_nodes: header.balanced_nodes,
+            replicas: header.replicas,
+            removed_nodes: header.removed.into_iter().map(NodeId).collect(),
+            levels_above_initial: header.levels_above_first,
+            registry: SortedMap::default(),
+            presence,
+            shared_groups,
+        }
+    }
+
+    /// Adds a session from a snapshot, and enters it in the indexes and counters.
+    fn restore_session(&mut self, mut record: wire::SessionRecord) {
+        let client_id = record.client_id.clone();
+        let announced_as = record.announced_as.take();
+        let session = RosterSession::from_wire(record);
+        if self.level() >= DEVICE_PRESENCE {
+            self.presence.online_devices.restore(announced_as.as_deref().unwrap_or(&client_id), &session);
+        }
+        self.client_sessions.replace(None, Some(&session));
+        self.devices.replace(&client_id, None, Some(&session));
+        self.internal_connections.add(&session);
+        self.session_will_bytes += session.will_bytes();
+        self.shared_groups.add_session(&client_id, &session);
+        self.sessions.insert(&client_id, session);
     }
 }
 

@@ -54,6 +54,8 @@ pub(super) struct WillStore {
     last_number: u64,
     /// All published wills up to this number are in their subscribers' inboxes.
     delivered_up_to: u64,
+    /// The total message size of all waiting wills.
+    waiting_bytes: u64,
     /// The total message size of all firing and matched wills.
     bytes: u64,
 }
@@ -70,12 +72,14 @@ impl WillStore {
 
     fn add_waiting(&mut self, will: Arc<PendingWill>) {
         self.by_due_time.insert((will.due_at, will.client_id.clone()), ());
+        self.waiting_bytes += will.will.message.len() as u64;
         self.waiting.insert(will.client_id.clone(), will);
     }
 
     fn take_waiting(&mut self, client_id: &str) -> Option<Arc<PendingWill>> {
         let will = self.waiting.remove(client_id)?;
         self.by_due_time.remove(&(will.due_at, will.client_id.clone()));
+        self.waiting_bytes -= will.will.message.len() as u64;
         Some(will)
     }
 
@@ -111,6 +115,10 @@ impl WillStore {
         let numbers = self.matched.iter().map(|(number, will)| ((will.client_id.clone(), will.epoch), *number));
         let numbers: BTreeMap<_, _> = numbers.collect();
         assert!(self.matched_numbers.iter().eq(numbers.iter()), "matched wills by client id and epoch");
+        assert_eq!(
+            self.waiting_bytes,
+            self.waiting.iter().map(|(_, will)| will.will.message.len() as u64).sum::<u64>()
+        );
         let published = self.firing.iter().map(|(_, will)| will).chain(self.matched.iter().map(|(_, will)| will));
         assert_eq!(self.bytes, published.map(|will| will.will.message.len() as u64).sum::<u64>());
         assert!(self.delivered_up_to <= self.last_number);

@@ -115,6 +115,7 @@ impl Roster {
                 self.wills.take_waiting(&id.client_id);
             }
             if let Some(session) = self.sessions.get_mut(&id.client_id).filter(|session| session.epoch == id.epoch()) {
+                self.session_will_bytes -= session.will_bytes();
                 session.will = None;
             }
         }
@@ -209,6 +210,11 @@ impl Roster {
     /// Returns the total message size of the wills that are due or published, and have not been dropped.
     pub fn will_bytes(&self) -> u64 {
         self.wills.bytes
+    }
+
+    /// Returns the total message size of all wills, including those of open connections and those that are delayed.
+    pub fn total_will_bytes(&self) -> u64 {
+        self.session_will_bytes + self.wills.waiting_bytes + self.wills.bytes
     }
 
     /// Returns the number of wills that are waiting for their delay.
