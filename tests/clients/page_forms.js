@@ -329,7 +329,7 @@ const auditOtherSinkForms = async () => {
 const editProduct = async () => {
   await openView('Access control')
   assert.equal(await link('Products', page.getByRole('navigation', { name: 'Views' })).count(), 0)
-  await link('Alibaba Cloud IoT products').click()
+  await link('Manage Alibaba Cloud IoT products').click()
   await button('New product').click()
   await textBox('Product key').fill('a1Valve')
   await select('Dynamic registration').selectOption('listed')

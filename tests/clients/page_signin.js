@@ -36,7 +36,7 @@ const workAsAdmin = async () => {
   await see('the kick', row('kicked'))
 
   await openView('Audit log')
-  await see('her change', row(/ann \(admin\)Disconnect pump-7Succeeded203\.0\.113\.7/))
+  await see('her change', row(/ann \(admin\)Disconnect pump-7by annSucceeded203\.0\.113\.7/))
   await see('a change made with a token', row(/http\.token \(admin\)Save the user eve.*node-2/))
   await audit('audit log')
   await searchBox().fill('USER EVE')

@@ -131,7 +131,9 @@ export const ResourceTable = <Route extends GetRoute>({ resource }: { resource: 
   }
   const controls = (
     <>
-      {resource.isSearchable && <SearchInput label={`Search ${plural}`} value={search} onChange={setSearch} />}
+      {resource.isSearchable && (
+        <SearchInput label={`Search ${plural}`} placeholder="Search" value={search} onChange={setSearch} />
+      )}
       {isAdmin && sections && (
         <button
           type="button"

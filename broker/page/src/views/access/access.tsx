@@ -51,7 +51,7 @@ export const AccessView = ({ tab }: { tab?: string }) => {
         title="Access control"
         description="Which clients may connect, publish and subscribe. Changes also apply to connected clients."
       >
-        <a href="#/products">Alibaba Cloud IoT products</a>
+        <a href="#/products">Manage Alibaba Cloud IoT products</a>
       </PageHeader>
       <AccessSettings />
       <Tabs

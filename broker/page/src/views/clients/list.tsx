@@ -112,7 +112,7 @@ export const ClientListView = ({ parameters }: { parameters: URLSearchParams }) 
         <div class="toolbar">
           <SearchInput
             label="Search"
-            placeholder="Search by client ID, username or address"
+            placeholder="Client ID, username or address"
             value={filters.text}
             onChange={(text) => update({ text })}
           />

@@ -29,17 +29,28 @@ const Result = ({ status }: { status?: number | null }) => {
   )
 }
 
+const userName = (entry: ListItem<'audit'>) => entry.user ?? 'Anonymous'
+
 const COLUMNS: Column<ListItem<'audit'>>[] = [
   { header: 'Time', cell: (entry) => <Time at={entry.time} /> },
   {
     header: 'User',
+    desktopOnly: true,
     cell: (entry) => (
       <>
-        {entry.user ?? 'Anonymous'} {entry.role && <span class="muted">({entry.role})</span>}
+        {userName(entry)} {entry.role && <span class="muted">({entry.role})</span>}
       </>
     ),
   },
-  { header: 'Action', cell: (entry) => <span title={`${entry.method} ${entry.path}`}>{capitalize(entry.what)}</span> },
+  {
+    header: 'Action',
+    cell: (entry) => (
+      <>
+        <div title={`${entry.method} ${entry.path}`}>{capitalize(entry.what)}</div>
+        <small class="phone-only">by {userName(entry)}</small>
+      </>
+    ),
+  },
   { header: 'Result', cell: (entry) => <Result status={entry.status} /> },
   {
     header: 'Address',

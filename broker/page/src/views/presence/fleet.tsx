@@ -195,7 +195,7 @@ export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
         <div class="toolbar fleet-search">
           <SearchInput
             label="Search"
-            placeholder="Client ID, user or address"
+            placeholder="ID, user or address"
             value={filters.search}
             onChange={(search) => update({ search })}
           />

@@ -82,7 +82,7 @@ export const ProblemClients = ({ limit }: { limit: number }) => {
             </a>
           ))}
           <span class="muted">
-            {records?.length === limit ? 'The latest of each, as of' : 'As of'} <Time at={data?.at(-1)?.at} />
+            {records?.length === limit ? `Showing ${limit} recent ones, as of` : 'As of'} <Time at={data?.at(-1)?.at} />
           </span>
         </nav>
       )}
