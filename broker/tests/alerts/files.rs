@@ -5,8 +5,10 @@ use std::fs;
 
 use rollcall_telemetry::{MetricKind, table};
 use rollcall_testkit::binary::workspace_root;
+use rollcall_testkit::client::HANG_TIMEOUT;
 use rollcall_testkit::node::TestNode;
 use rollcall_testkit::prometheus::{Prometheus, alerts_file, promtool};
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 /// Returns the alert names in a rules file, in order.
@@ -54,8 +56,12 @@ fn substitute_variables(query: &str) -> String {
 pub async fn assert_panels_have_data(prometheus: &Prometheus) {
     for (title, query) in panel_queries() {
         let query = substitute_variables(query.strip_suffix(" > 0").unwrap_or(&query));
-        let found = prometheus.query(&query).await.unwrap_or_else(|error| panic!("{title}: {error}"));
-        assert!(!found.is_empty(), "{title} has no data: {query}");
+        // Some series come only from a leader, and are absent after a failed scrape or while its lease has lapsed.
+        until(&format!("{title} has data"), HANG_TIMEOUT, || async {
+            let found = prometheus.query(&query).await.unwrap_or_else(|error| panic!("{title}: {error}"));
+            if found.is_empty() { Err(format!("{query} is empty")) } else { Ok(()) }
+        })
+        .await;
     }
 }
 
