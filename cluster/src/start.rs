@@ -585,9 +585,8 @@ fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>) {
     let groups = context.groups.clone();
     let replica = context.replica.clone();
     let unwritten_bytes = move || {
-        // A will can be neither refused nor held back when it is due. It is then written to the log, and to a file.
-        let will_bytes = 2 * replica.roster().total_will_bytes();
-        groups.unsaved_message_bytes() + will_bytes
+        let will_bytes = replica.roster().total_will_bytes();
+        groups.unsaved_message_bytes() + groups.max_disk_bytes_for_wills(will_bytes)
     };
     supervisor.spawn("disk space", async move { space.run(unwritten_bytes).await });
     supervisor.spawn("disk watchdog", DiskWatchdog(context.clone()).run());

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_chaos::disk::SmallDisk;
-use rollcall_proto::packet::{Publish, QoS, Version};
+use rollcall_proto::packet::{Publish, QoS, Version, Will};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::put;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, new_publish};
@@ -292,17 +292,24 @@ async fn flood_with_a_small_reserve_leaves_room_for_the_snapshot() {
 /// A will cannot be refused when it is due, so other messages must leave room for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retained_wills_fit_on_a_disk_that_a_client_has_filled() {
-    const DEVICE_COUNT: usize = 350;
+    const DEVICE_COUNT: usize = 120;
     const WILL_PAYLOAD: &[u8] = &[b'w'; 60_000];
     /// Shorter refusals end when the log is purged.
     const LASTING_REFUSAL_TIME: Duration = Duration::from_secs(3);
-    let (mut cluster, _disks) = start_with_small_disks(1, &["disk.reserve=16MiB"]).await;
+    let (mut cluster, _disks) = start_with_small_disks(1, &["disk.reserve=16MiB", "cluster.shards=4"]).await;
     let node = cluster.nodes[0].mqtt();
+    // Each shard with one of these sessions stores its own copy of every will.
+    for number in 0..16 {
+        let mut subscriber =
+            RawClient::connect(node, &ClientOptions::v5(format!("absent-{number}")).persistent()).await;
+        subscriber.subscribe("will/#", QoS::AtLeastOnce).await;
+        subscriber.disconnect().await;
+    }
     let mut devices = Vec::new();
     for number in 0..DEVICE_COUNT {
         let options = ClientOptions::v311(format!("device-{number}")).will(&format!("will/{number}"), WILL_PAYLOAD);
         let mut connect = options.to_packet();
-        connect.will.as_mut().expect("no will").retain = true;
+        connect.will = connect.will.map(|will| Will { qos: QoS::AtLeastOnce, retain: true, ..will });
         devices.push(RawClient::connect(node, connect).await);
     }
     let mut filler = RawClient::connect(node, &ClientOptions::v5("filler")).await;
@@ -324,6 +331,8 @@ async fn retained_wills_fit_on_a_disk_that_a_client_has_filled() {
         if count == kept_count + DEVICE_COUNT { Ok(()) } else { Err(format!("{count} messages are retained")) }
     })
     .await;
+    // The CONNACK waits until the client's will is in all inboxes.
+    RawClient::connect(node, &ClientOptions::v311(format!("device-{}", DEVICE_COUNT - 1))).await;
     cluster.nodes[0].assert_alive();
 }
 

@@ -386,6 +386,14 @@ impl RaftGroups {
         self.all().iter().filter_map(|group| self.shard(group.group_id)).map(unsaved_bytes).sum()
     }
 
+    /// Returns the most disk space that wills of this size can take. They can be neither refused nor held back when they
+    /// are due.
+    pub(crate) fn max_disk_bytes_for_wills(&self, will_bytes: u64) -> u64 {
+        // One copy is retained, and each shard may queue one. Each is written to the log, and then to a file.
+        let copy_count = 1 + self.running.read().shards.len() as u64;
+        2 * copy_count * will_bytes
+    }
+
     pub(crate) fn node_id(&self) -> NodeId {
         self.env.me
     }

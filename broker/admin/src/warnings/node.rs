@@ -37,7 +37,7 @@ pub(super) fn collect_node_warnings(state: &AdminState, cluster: &Cluster) -> Ve
     warnings.extend(settings::local_warnings(state));
     warnings.extend(damage_warnings(cluster));
     if cluster.disk_space().is_low() {
-        let text = "the disk is almost full: the node stores only what it cannot refuse (disk.reserve)";
+        let text = "the disk is almost full: the node stores only what it cannot refuse (disk.reserve, or the space kept for wills)";
         warnings.push(ClusterWarning::new(WarningKind::DiskLow, text));
     }
     warnings.extend(memory_warning(cluster.memory().pressure()));
