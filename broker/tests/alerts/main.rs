@@ -17,7 +17,7 @@ use std::time::Duration;
 use rollcall_admin::WarningKind;
 use rollcall_chaos::clock::SkewedClock;
 use rollcall_chaos::disk::{DiskOperation, FaultyDisk, InjectedErrno, SmallDisk, damage};
-use rollcall_chaos::net::LinkCondition;
+use rollcall_chaos::net::{FaultyNetwork, LinkCondition};
 use rollcall_testkit::authority::{IssuedCertificate, TestCa};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::node::NodeSpec;
@@ -108,7 +108,13 @@ async fn no_leader_evaluations(prometheus: &Prometheus) -> u64 {
 
 /// Removes a scrape target, corrupts the log of the node whose disk failed, and then kills a majority of the nodes.
 /// One of those returns with too little memory.
-async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Prometheus, leader: usize, faulty: usize) {
+async fn cause_node_loss_alerts(
+    cluster: &mut TestCluster,
+    net: &FaultyNetwork,
+    prometheus: &Prometheus,
+    leader: usize,
+    faulty: usize,
+) {
     // The alert waits only a second here, so it may have fired during the earlier faults, when a shard lost its leader.
     let no_leader_before = no_leader_evaluations(prometheus).await;
     prometheus.set_targets(&cluster.nodes[..2]);
@@ -119,6 +125,7 @@ async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Promethe
     FaultyDisk::for_data_dir(&cluster.nodes[faulty].spec.data_dir).heal();
     damage::truncate_log(&cluster.nodes[faulty].spec.data_dir).expect("failed to modify log files");
     cluster.nodes[faulty].spawn();
+    net.register_process(faulty, cluster.nodes[faulty].pid());
     wait_for_alerts(prometheus, &["RollcallDataDamaged"]).await;
     cluster.nodes[faulty].kill();
     cluster.nodes[leader].kill();
@@ -201,7 +208,7 @@ async fn every_alert_fires_on_its_cause() {
     causes::fill_presence_history(cluster.nodes[healthy].mqtt()).await;
     wait_for_alerts(&prometheus, &["RollcallPresenceCut"]).await;
 
-    cause_node_loss_alerts(&mut cluster, &prometheus, leader, faulty).await;
+    cause_node_loss_alerts(&mut cluster, &net, &prometheus, leader, faulty).await;
     let all: BTreeSet<String> = files::alert_names(&rules).into_iter().collect();
     assert_eq!(prometheus.fired_alerts().await.unwrap(), all, "this test must trigger every alert");
     assert_health_has_agreed(&prometheus, &all).await;
