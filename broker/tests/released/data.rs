@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use rollcall_chaos::clock::SkewedClock;
 use rollcall_proto::packet::{Packet, PacketId, QoS};
@@ -17,6 +18,10 @@ use serde_json::Value;
 
 /// Fields of sinks that change with every attempt to deliver.
 const VOLATILE_FIELDS: [&str; 5] = ["position", "lag_seconds", "waiting", "dead_letters", "last_error"];
+
+/// How long all nodes stay stopped. Log time leaves out a downtime of up to about a second, which would shift the
+/// sessions' dates by as much. A longer one is added in full.
+const DOWNTIME: Duration = Duration::from_secs(2);
 
 /// Counts the records that a sink has not delivered. Each failed attempt may move some from one field to the next.
 fn undelivered_records(sink: &Value) -> u64 {
@@ -151,6 +156,7 @@ async fn finalize_and_restart(cluster: &mut TestCluster) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     wait_for_level(cluster, MAX_SUPPORTED_LEVEL).await;
     cluster.kill_all();
+    tokio::time::sleep(DOWNTIME).await;
     for node in &mut cluster.nodes {
         node.spawn();
     }
