@@ -48,6 +48,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("forwarding/kafka.rs", 1),
     // The length of an outage.
     ("forwarding/postgres.rs", 1),
+    // The downtime of a whole cluster.
+    ("released/data.rs", 1),
 ];
 
 fn count_sleeps(text: &str) -> usize {
