@@ -19,9 +19,9 @@ use serde_json::Value;
 /// Fields of sinks that change with every attempt to deliver.
 const VOLATILE_FIELDS: [&str; 5] = ["position", "lag_seconds", "waiting", "dead_letters", "last_error"];
 
-/// How long all nodes stay stopped. Log time leaves out a downtime of up to about a second, which would shift the
-/// sessions' dates by as much. A longer one is added in full.
-const DOWNTIME: Duration = Duration::from_secs(2);
+/// How long all nodes stay stopped. The cluster's replicated clock ignores a downtime of up to about a second, which
+/// would shift each session's `disconnected_at` by as much. A longer downtime is added to that clock in full.
+const CLUSTER_DOWNTIME: Duration = Duration::from_secs(2);
 
 /// Counts the records that a sink has not delivered. Each failed attempt may move some from one field to the next.
 fn undelivered_records(sink: &Value) -> u64 {
@@ -156,7 +156,7 @@ async fn finalize_and_restart(cluster: &mut TestCluster) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     wait_for_level(cluster, MAX_SUPPORTED_LEVEL).await;
     cluster.kill_all();
-    tokio::time::sleep(DOWNTIME).await;
+    tokio::time::sleep(CLUSTER_DOWNTIME).await;
     for node in &mut cluster.nodes {
         node.spawn();
     }
