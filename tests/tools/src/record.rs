@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use rollcall_chaos::api::Method;
 use rollcall_chaos::clock::SkewedClock;
 use rollcall_proto::packet::QoS;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
@@ -109,7 +110,11 @@ async fn record_data(name: &str, output: &Path) -> anyhow::Result<()> {
         if level == MAX_SUPPORTED_LEVEL { Ok(()) } else { Err(level.to_string()) }
     })
     .await;
-    add_data(&cluster, &format!("release-{name}")).await?;
+    let release = format!("release-{name}");
+    // A release that stores a new kind of data adds one of that kind here.
+    add_group_backlog(&cluster, &release).await?;
+    add_receipts(&cluster, &release).await?;
+    split_a_shard(&cluster).await?;
 
     let mut lists = Map::new();
     for path in previous.lists.as_object().context("expected an object of lists by path")?.keys() {
@@ -136,8 +141,8 @@ fn replace_boot_id(data_dir: &Path) -> anyhow::Result<()> {
     Ok(fs::write(path, format!("{times} recorded\n"))?)
 }
 
-/// Stores data in this version's format. A release that stores a new kind of data adds one of that kind here.
-async fn add_data(cluster: &TestCluster, name: &str) -> anyhow::Result<()> {
+/// Declares a group, and stores messages for it in this version's format.
+async fn add_group_backlog(cluster: &TestCluster, name: &str) -> anyhow::Result<()> {
     let status = put(cluster, &format!("shared-groups/{name}"), json!({ "filter": name })).await;
     ensure!(status.is_success(), "failed to declare the group {name}: {status}");
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(name)).await;
@@ -145,5 +150,41 @@ async fn add_data(cluster: &TestCluster, name: &str) -> anyhow::Result<()> {
     publisher.publish_all((0..MESSAGE_COUNT).map(message)).await;
     publisher.disconnect().await;
     wait_for_disconnect_event(cluster, name).await;
+    Ok(())
+}
+
+/// Applies a document that turns receipts on, and queues a command that asks for one.
+async fn add_receipts(cluster: &TestCluster, name: &str) -> anyhow::Result<()> {
+    let topic = format!("commands/{name}");
+    let document = json!({ "receipts": { "topics": ["commands/#"] } });
+    let response =
+        cluster.nodes[0].api().request(Method::POST, "/api/v1/document/apply?owner=team", Some(&document)).await?;
+    ensure!(response.status().is_success(), "failed to apply the document: {}", response.text().await?);
+
+    let device_id = format!("{name}-device");
+    let mut device = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(&device_id).persistent()).await;
+    device.subscribe(&topic, QoS::AtLeastOnce).await;
+    device.disconnect().await;
+    let backend_id = format!("{name}-backend");
+    let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(&backend_id)).await;
+    backend.publish(&topic, b"open", QoS::AtLeastOnce).await;
+    backend.disconnect().await;
+    wait_for_disconnect_event(cluster, &device_id).await;
+    wait_for_disconnect_event(cluster, &backend_id).await;
+    Ok(())
+}
+
+/// Adds one shard, which shares its parent's files of messages.
+async fn split_a_shard(cluster: &TestCluster) -> anyhow::Result<()> {
+    let api = cluster.nodes[0].api();
+    let count = api.get("shards").await?["count"].as_u64().context("the shards have no count")? + 1;
+    let status = put(cluster, "shards", json!({ "count": count })).await;
+    ensure!(status.is_success(), "failed to request {count} shards: {status}");
+    until("the shard has split", HANG_TIMEOUT, || async {
+        let shards = api.get("shards").await?;
+        let is_complete = shards["items"].as_array().is_some_and(|items| items.len() as u64 == count);
+        if is_complete && shards["progress"].is_null() { Ok(()) } else { Err(shards.to_string()) }
+    })
+    .await;
     Ok(())
 }
