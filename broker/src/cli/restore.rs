@@ -13,7 +13,7 @@ use rollcall_commands::terminal::{TextTable, progress_bar, spinner};
 use rollcall_config::EffectiveConfig;
 use rollcall_schema::backup::BackupHeader;
 use rollcall_sinks::restore::ActiveSinks;
-use rollcall_state::roster::level::BODY_FILES;
+use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 
 use super::backup::BackupLocation;
 use super::recover::{ChownError, chown_to_dir_owner, recovery_target_from_config};
@@ -90,7 +90,7 @@ pub fn run(
 ) -> Result<(), RestoreCommandError> {
     let OpenBackup { location, records: backup, progress } = OpenBackup::open(from)?;
     let description = describe(backup.header());
-    let is_of_older_version = backup.header().feature_level < BODY_FILES;
+    let is_of_older_version = backup.header().feature_level < MAX_SUPPORTED_LEVEL;
     // The roster is a group too.
     let shard_count = shards.map_or(backup.header().group_count.saturating_sub(1), NonZeroU32::get);
     let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RestoreCommandError::Runtime)?;

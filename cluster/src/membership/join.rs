@@ -58,7 +58,7 @@ impl JoinHandler {
     /// Adds the new node to the roster group as a learner, unless its version is too old or its name is taken.
     async fn admit(&self, request: &JoinRequest) -> join_reply::Result {
         let Some(newcomer) = &request.member else { return rejection("the join request does not identify the node") };
-        let level = self.context.replica.roster().level();
+        let level = self.context.replica.roster().min_member_level();
         if request.max_feature_level.max(INITIAL_LEVEL) < level {
             return rejection(&format!("its version is too old: the cluster is at feature level {level}"));
         }

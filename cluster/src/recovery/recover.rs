@@ -6,6 +6,7 @@
 //! All survivors get new node ids. So only a replica with that entry can be elected, and if nodes of the old cluster come
 //! back, neither side recognizes the other.
 
+mod history;
 mod inspect;
 mod plan;
 mod report;
@@ -184,7 +185,8 @@ fn recovery_entries(plan: &RecoveryPlan, planned: &GroupPlan) -> io::Result<Vec<
     let mut payloads = Vec::new();
     if is_roster {
         let me = plan.new_id(&planned.source);
-        let commands = vec![RosterCommand { kind: Some(roster_command::Kind::Recovered(plan.roster_command(me))) }];
+        let commands =
+            vec![RosterCommand { kind: Some(roster_command::Kind::Recovered(plan.roster_command(planned))) }];
         let batch = RosterBatch { node: me.0, number: 1, commands, ..RosterBatch::default() };
         let stamped = StampedBatch { time: LogTime(wall_ms()), batch: batch.encode_to_vec().into() };
         payloads.push(EntryPayload::Normal(stamped));

@@ -364,9 +364,7 @@ impl ReplicatedState for ShardReplica {
         let effects = {
             let mut shard = self.shard.write();
             self.last_batch_index.store(index.0, Ordering::Release);
-            if let Some(map) = &batch.map {
-                self.adopt_map(&mut shard, map, index);
-            }
+            self.add_children(shard.prepare_for(&batch), index);
             let effects = shard.apply(time, &batch);
             self.clock.observe(shard.time());
             self.bodies.evict(&mut shard);

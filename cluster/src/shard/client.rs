@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_schema::node::RetainPredecessor;
-use rollcall_schema::shard::{ShardBatch, ShardCommand, ShardOutcome, shard_command, shard_outcome};
+use rollcall_schema::shard::{RecoveryNotice, ShardBatch, ShardCommand, ShardOutcome, shard_command, shard_outcome};
 use rollcall_state::inbox::{ShardEffects, is_client_publish};
 use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
@@ -117,6 +117,20 @@ impl ShardClient {
         // Each queue also has a batch in flight, which can be as large.
         let share_bytes = self.context.disk_space.max_in_flight_bytes() as usize / (2 * node_count * shards_per_node);
         share_bytes.max(MIN_QUEUE_BYTES).min(self.context.config.shard_queue_bytes)
+    }
+
+    /// Returns what the shard must know about the cluster's latest recovery, if there has been one.
+    fn recovery_notice(&self) -> Option<RecoveryNotice> {
+        let roster = self.context.replica.roster();
+        let recovery = roster.recovery()?;
+        Some(RecoveryNotice {
+            generation: recovery.generation,
+            roster_index: recovery.roster_index,
+            last_event_seq: recovery.last_event_seq,
+            is_intact: recovery.intact_shards.contains(&self.shard_id.0),
+            session_limits: Some(self.context.config.inbox_limits),
+            internal_session_limits: Some(self.context.config.internal_inbox_limits),
+        })
     }
 
     pub(super) fn ordering_permits(&self) -> &OrderingPermits {
@@ -300,6 +314,8 @@ impl ProposalSource for ShardProposalSource {
                 packed_targets: None,
                 map_version: self.map.version(),
                 map: if is_map_new { self.map.to_wire() } else { None },
+                // The first batch of each node epoch has the map too.
+                recovery: if is_map_new { self.client.recovery_notice() } else { None },
             };
             let removed =
                 if level >= PACKED_TARGETS { self.packer.pack(&mut batch, now) } else { RemovedTargets::default() };

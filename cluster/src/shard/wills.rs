@@ -148,7 +148,7 @@ impl WillPublisher {
             let will = &matched.will;
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
             for ShardTargets { shard, targets } in self.inbox_targets(matched, &message) {
-                let mut body = with_retained_index(&will.will.message, will.retained_index);
+                let mut body = with_retained_index(&will.will.message, self.retained_index_of(will));
                 if targets.iter().any(|target| target.group_limits.is_some() || target.wants_receipt) {
                     body = with_queued_at(&body, wall_ms());
                 }
@@ -169,6 +169,13 @@ impl WillPublisher {
             *delivered = last.will.number;
         }
         Ok(())
+    }
+
+    /// Returns the log index at which a will was retained. It is 0 if that was before a recovery, after which the topic's
+    /// shard may give out lower indexes to newer messages.
+    fn retained_index_of(&self, will: &PendingWill) -> u64 {
+        let last_former_will = self.replica.roster().recovery().map_or(0, |recovery| recovery.last_will_number);
+        if will.number > last_former_will { will.retained_index } else { 0 }
     }
 
     /// Records in the roster that all wills up to `up_to` are in their inboxes.

@@ -32,6 +32,7 @@ mod qos2;
 mod queue;
 mod read;
 mod receipts;
+mod recovery;
 mod reshard;
 mod retained;
 mod retained_order;
@@ -48,8 +49,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rollcall_schema::shard::{
-    DeadlineExceeded, Handoff, OutdatedMap, ProposerRecord, ShardBatch, ShardCommand, UnknownTargets, shard_command,
-    shard_outcome,
+    DeadlineExceeded, Handoff, OutdatedMap, ProposerRecord, RecoveryNotice, ShardBatch, ShardCommand, UnknownTargets,
+    shard_command, shard_outcome,
 };
 
 pub use bodies::{BodyRef, BodyStore, BodyTotals};
@@ -82,6 +83,8 @@ pub struct Shard {
     group_id: GroupId,
     /// The newest map that a batch has brought.
     map: ShardMap,
+    /// The latest recovery that a batch has announced.
+    recovery: Option<RecoveryNotice>,
     /// The log time of the last applied entry.
     time: LogTime,
     /// By node id: the node's current epoch, and the number and outcomes of its last batch, by which retries are
@@ -112,6 +115,7 @@ impl Shard {
         Shard {
             group_id,
             map: ShardMap::default(),
+            recovery: None,
             time: LogTime::NEVER,
             proposers: BTreeMap::new(),
             target_tables: TargetTables::default(),
@@ -127,6 +131,16 @@ impl Shard {
         }
     }
 
+    /// Adopts the recovery and the map that a batch announces, and returns the children that the map splits off.
+    /// [`Self::apply`] does this too, so call it beforehand only to get the children.
+    pub fn prepare_for(&mut self, batch: &ShardBatch) -> Vec<ChildShard> {
+        // The recovery comes first, so that the children inherit it.
+        if let Some(notice) = &batch.recovery {
+            self.adopt_recovery(notice);
+        }
+        batch.map.as_ref().map_or_else(Vec::new, |map| self.adopt_map(map))
+    }
+
     /// Applies one log entry, and returns its outcomes and side effects.
     ///
     /// `time` is the log time that the leader stamped on the entry. The shard's own time never decreases.
@@ -134,9 +148,7 @@ impl Shard {
     /// A batch from an older epoch of its node is stale. A retry of the node's last batch changes nothing and returns
     /// the same outcomes, and an even older batch returns none.
     pub fn apply(&mut self, time: LogTime, batch: &ShardBatch) -> ShardEffects {
-        if let Some(map) = &batch.map {
-            self.adopt_map(map);
-        }
+        self.prepare_for(batch);
         self.time = self.time.max(time);
         let mut effects = ShardEffects::default();
         let fresh = || ProposerRecord { id: batch.node, epoch: batch.node_epoch, ..ProposerRecord::default() };
@@ -195,6 +207,8 @@ impl Shard {
             Some(shard_command::Kind::Enqueue(copy)) if copy.copy_as_of != 0 => {
                 return !self.retained_order.is_outdated(&copy.message, copy.copy_as_of);
             }
+            // The topic's shard may give out the log index in this message again.
+            Some(shard_command::Kind::Enqueue(enqueue)) if self.is_former_qos2_handoff(enqueue.origin.as_ref()) => {}
             Some(shard_command::Kind::Enqueue(enqueue)) => self.retained_order.record(&enqueue.message),
             Some(shard_command::Kind::ReceiveQos2(receive)) => self.retained_order.record(&receive.message),
             Some(_) | None => {}

@@ -14,6 +14,7 @@
 
 pub mod delivery_options;
 pub mod flat_map;
+pub mod generation;
 pub mod group_query;
 pub mod inbox;
 pub mod message;

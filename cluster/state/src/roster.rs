@@ -27,6 +27,7 @@ mod peer;
 mod placement;
 mod plan;
 pub mod presence;
+mod recovery;
 mod registry;
 mod release;
 mod session;
@@ -48,8 +49,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_schema::roster::{
-    ConnectionLimits, DeadlineExceeded, InitCluster, NodeRecord, NodeState, OrphanedSessions, RosterBatch,
-    RosterCommand, ShardFounders, ShardPlacement, Stale, roster_command, roster_outcome,
+    ConnectionLimits, DeadlineExceeded, InitCluster, NodeRecord, NodeState, OrphanedSessions, RecoveryRecord,
+    RosterBatch, RosterCommand, ShardFounders, ShardPlacement, Stale, roster_command, roster_outcome,
 };
 
 pub use effects::{LostConnection, QueueChange, RegistryChange, RosterEffects, RouteChange};
@@ -125,6 +126,8 @@ pub struct Roster {
     removed_nodes: BTreeSet<NodeId>,
     /// How many times the feature level was raised.
     levels_above_initial: u32,
+    /// The latest recovery, if it has begun a [generation](crate::generation).
+    recovery: Option<RecoveryRecord>,
     /// Registry values by `section/name`.
     registry: SortedMap<Arc<str>, Bytes>,
     presence: PresenceState,

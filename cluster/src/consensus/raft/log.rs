@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use prost::Message as _;
-use rollcall_schema::ids::GroupId;
+use rollcall_schema::ids::{GroupId, LogIndex, LogTime};
 use rollcall_schema::node as wire;
 use rollcall_storage::RaftLog;
 use rollcall_util::retry::wait_until;
@@ -75,6 +75,25 @@ impl LogStore {
     /// Returns the entry at `index`, unless it has been purged or does not exist yet.
     pub(crate) async fn entry(&self, index: u64) -> io::Result<Option<RaftLogEntry>> {
         Ok(self.read(index..index.saturating_add(1), u64::MAX).await?.pop())
+    }
+
+    /// Passes on each batch in a range of entries, up to the first entry that the log lacks. Returns the index after the
+    /// last entry that was read.
+    pub(crate) async fn replay<B: prost::Message + Default>(
+        &self,
+        entries: Range<LogIndex>,
+        mut apply: impl FnMut(LogTime, B),
+    ) -> io::Result<LogIndex> {
+        let mut index = entries.start.0;
+        while index < entries.end.0
+            && let Some(entry) = self.entry(index).await?
+        {
+            if let EntryPayload::Normal(stamped) = entry.payload {
+                apply(stamped.time, B::decode(stamped.batch).map_err(invalid_data)?);
+            }
+            index += 1;
+        }
+        Ok(LogIndex(index))
     }
 
     /// Waits until the disk has completed a test write, and thereby all earlier writes.

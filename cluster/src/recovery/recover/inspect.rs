@@ -33,7 +33,7 @@ impl OfflineStorage {
             node_id: self.dir.node_id(),
             rpc_address: target.rpc_address.clone(),
             nonce: rand::random(),
-            shard_count: self.read_maps(GroupId::ROSTER).await?.latest.initial_count,
+            shard_count: self.read_history(GroupId::ROSTER).await?.map.initial_count,
             is_diverged: self.dir.repair_marker().divergence()?.is_some(),
             replicas,
         })
@@ -45,14 +45,16 @@ impl OfflineStorage {
         let store = LogStore::new(self.log.clone(), group).with_catch_up_target(catch_up_target.clone())?;
         let membership = self.latest_membership(group).await?.unwrap_or_default();
         let voter_sets = membership.get_joint_config().iter();
-        let maps = self.read_maps(group).await?;
+        let history = self.read_history(group).await?;
         Ok(Some(StoredReplica {
             last: LastEntry { term: last.leader_id.term, leader: last.leader_id.node_id.0, index: last.index },
             voted_term: store.vote()?.map_or(0, |vote| vote.leader_id.term),
             members: membership.nodes().map(|(id, member)| (id.0, member.name.clone())).collect(),
             voter_sets: voter_sets.map(|voters| voters.iter().map(|voter| voter.0).collect()).collect(),
-            splits: maps.latest.splits.iter().map(|split| (split.parent, split.first_slot)).collect(),
-            snapshot_split_count: maps.snapshot_version as usize,
+            splits: history.map.splits.iter().map(|split| (split.parent, split.first_slot)).collect(),
+            snapshot_split_count: history.snapshot_map_version as usize,
+            generation: history.generation,
+            founders: history.founders,
             is_complete: catch_up_target.get() <= Some(last) && !self.dir.repair_marker().is_set(),
         }))
     }

@@ -144,11 +144,16 @@ impl RecoveryPlan {
         ShardMap { initial_count, splits: splits.collect() }
     }
 
-    /// Plans a child without a replica, if the best replica of its parent still contains it.
+    /// Plans a child without a replica, if its split was interrupted and the best replica of its parent still contains it.
     fn plan_from_parent(&self, group: GroupId) -> Option<GroupPlan> {
         let parent_id = self.shard_map.origin_of(group)?.parent();
         let (_, best) = self.best_replica(parent_id)?;
         if group.0 <= self.shard_map.initial_count + best.snapshot_split_count as u32 {
+            return None;
+        }
+        // An idle parent keeps the child's first state long after the child has moved to other nodes. That state would
+        // bring back all messages that the child has delivered since.
+        if !self.is_split_interrupted(group) {
             return None;
         }
         let parent = self.plan_group(parent_id)?;
@@ -162,6 +167,16 @@ impl RecoveryPlan {
             is_in_parent: true,
             ..parent
         })
+    }
+
+    /// Returns whether a survivor was yet to store a child of which no survivor has a replica.
+    ///
+    /// A node deletes its replica only after its roster has moved the child away, and then it is no founder any more.
+    fn is_split_interrupted(&self, child: GroupId) -> bool {
+        let Some((_, roster)) = self.best_replica(GroupId::ROSTER) else { return false };
+        let is_known_to_roster = child.0 <= self.shard_map.initial_count + roster.splits.len() as u32;
+        let founders = roster.founders.get(&child.0).map_or(&[][..], Vec::as_slice);
+        !is_known_to_roster || self.survivors.values().any(|report| founders.contains(&report.node_id))
     }
 
     fn plan_group(&self, group: GroupId) -> Option<GroupPlan> {
@@ -215,8 +230,14 @@ impl RecoveryPlan {
         if is_same { Ok(()) } else { Err(RecoveryPlanError::Outdated(name.clone())) }
     }
 
-    /// Returns the command by which `proposer` records this recovery in the roster.
-    pub(super) fn roster_command(&self, proposer: NodeId) -> ClusterRecovered {
+    /// Returns the generation that this recovery begins. A shard may know a recovery that the best roster has lost.
+    fn next_generation(&self) -> u64 {
+        let replicas = self.survivors.values().flat_map(|report| report.replicas.values());
+        replicas.map(|replica| replica.generation).max().unwrap_or(0) + 1
+    }
+
+    /// Returns the command that records this recovery in the roster, which continues as `roster` says.
+    pub(super) fn roster_command(&self, roster: &GroupPlan) -> ClusterRecovered {
         let shards = self.groups.iter().filter(|planned| planned.group != GroupId::ROSTER);
         let placement = |planned: &GroupPlan| ShardPlacement {
             shard: planned.group.0,
@@ -228,8 +249,12 @@ impl RecoveryPlan {
             name: report.name.clone(),
             rpc_address: report.rpc_address.clone(),
         };
+        let intact_shards = shards.clone().filter(|planned| planned.surviving == SurvivingReplicas::Majority);
         ClusterRecovered {
-            node: proposer.0,
+            node: self.new_id(&roster.source).0,
+            generation: self.next_generation(),
+            roster_index: roster.index + 1,
+            intact_shards: intact_shards.map(|planned| planned.group.0).collect(),
             shards: shards.clone().map(|planned| planned.group.0).collect(),
             unique_ids: true,
             splits: self.shard_map.splits.clone(),
@@ -260,6 +285,8 @@ mod tests {
             is_complete: true,
             splits: Vec::new(),
             snapshot_split_count: 0,
+            generation: 0,
+            founders: BTreeMap::new(),
         }
     }
 
@@ -298,6 +325,33 @@ mod tests {
         );
         assert_eq!(plan.lost_shards, ["shard-4"]);
         assert_eq!(plan.incomplete_shards(), ["shard-3", "shard-4"]);
+    }
+
+    /// Returns the plan for a survivor whose replica of shard 1 still contains its child, shard 5.
+    fn plan_after_split(roster_splits: &[(u32, u32)], founders: &[u64]) -> RecoveryPlan {
+        let parent = StoredReplica { splits: vec![(1, 100)], ..replica(1, 9, &[1, 2, 3]) };
+        let mut survivor = report(1, &[(1, parent)]);
+        let roster = survivor.replicas.get_mut(&0).unwrap();
+        roster.splits = roster_splits.to_vec();
+        roster.founders = BTreeMap::from([(5, founders.to_vec())]);
+        RecoveryPlan::new(vec![survivor]).unwrap()
+    }
+
+    #[test]
+    fn child_is_created_from_its_parent_only_if_the_split_was_interrupted() {
+        let is_lost = |plan: RecoveryPlan| plan.lost_shards.contains(&"shard-5".to_owned());
+        assert!(!is_lost(plan_after_split(&[], &[])), "the roster has not seen the split");
+        assert!(!is_lost(plan_after_split(&[(1, 100)], &[1, 2, 3])), "the survivor was yet to store the child");
+        assert!(is_lost(plan_after_split(&[(1, 100)], &[2])), "the child has left the survivor");
+        assert!(is_lost(plan_after_split(&[(1, 100)], &[])), "the child has left all founders");
+    }
+
+    #[test]
+    fn generation_exceeds_that_of_every_replica() {
+        let shard = StoredReplica { generation: 2, ..replica(1, 9, &[1]) };
+        let plan = RecoveryPlan::new(vec![report(1, &[(1, shard), (2, replica(1, 9, &[1, 2, 3]))])]).unwrap();
+        let command = plan.roster_command(&plan.groups[0]);
+        assert_eq!((command.generation, command.intact_shards), (3, vec![1]));
     }
 
     #[test]

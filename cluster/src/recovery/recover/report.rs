@@ -37,6 +37,12 @@ pub(super) struct StoredReplica {
     /// How many of those its snapshot knows. The data of a later child is still in this replica.
     #[serde(default)]
     pub snapshot_split_count: usize,
+    /// The generation of the latest recovery that it knows.
+    #[serde(default)]
+    pub generation: u64,
+    /// Only for the roster, by the id of a split's child: its first voters that have been its members ever since.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub founders: BTreeMap<u32, Vec<u64>>,
 }
 
 /// The id of a log's last entry. As in Raft's elections, the greater one belongs to the better log.

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use rollcall_schema::ids::{GroupId, LogIndex};
-use rollcall_schema::shard::WireShardMap;
-use rollcall_state::inbox::{ChildShard, Shard};
+use rollcall_state::inbox::ChildShard;
 use rollcall_storage::{BodyFileSet, SnapshotWriter};
 
 use super::ShardReplica;
@@ -51,9 +50,9 @@ impl PendingChild {
 }
 
 impl ShardReplica {
-    /// Applies the map in the entry at `index` to this replica's locked state.
-    pub(super) fn adopt_map(&self, shard: &mut Shard, map: &WireShardMap, index: LogIndex) {
-        for child in shard.adopt_map(map) {
+    /// Keeps the children that the entry at `index` has split off. The caller holds the write lock of the state.
+    pub(super) fn add_children(&self, children: Vec<ChildShard>, index: LogIndex) {
+        for child in children {
             tracing::info!(shard = self.shard_id.0, child = child.group_id().0, "divided shard replica");
             self.children.lock().insert(child.group_id(), PendingChild::new(child, self.bodies.files(), index));
             self.wake_all_readers();

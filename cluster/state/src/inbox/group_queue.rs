@@ -57,6 +57,7 @@ impl Shard {
     /// Claims a message, or removes it and hands it off to the member's inbox if there is one. The outcome counts 1 if
     /// the message was queued and unclaimed.
     pub(super) fn take_from_group(&mut self, take: &TakeFromGroup, effects: &mut ShardEffects) -> shard_outcome::Kind {
+        let base_number = self.base_number();
         let Some(inbox) = self.inboxes.get_mut(&take.inbox_id) else { return done(0) };
         let Some(entry) = inbox.queue.get(take.position).filter(|_| inbox.note(take.position).is_none()) else {
             return done(0);
@@ -68,12 +69,11 @@ impl Shard {
         let mut body = LazyBody::of_stored(entry.body_id, &mut self.bodies);
         inbox.remove_entry(take.position, &mut self.bodies);
         if let Some(member) = &take.member {
-            inbox.inbound_qos2_count += 1;
             let origin = HandoffOrigin {
                 kind: OriginKind::ExactlyOnce.into(),
                 client_id: take.inbox_id.clone(),
                 incarnation: inbox.incarnation.0,
-                number: inbox.inbound_qos2_count,
+                number: inbox.next_handoff_number(base_number),
             };
             self.enqueue_or_hand_off(&mut body, origin, std::slice::from_ref(member), effects);
         }

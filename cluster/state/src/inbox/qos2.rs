@@ -12,7 +12,6 @@ use rollcall_schema::shard::{
 use super::Shard;
 use super::bodies::LazyBody;
 use super::effects::{ShardEffects, done, stale};
-use super::overflow::MessageOrigin;
 
 impl Shard {
     /// Applies a QoS 2 PUBLISH. The outcome counts 1 if it is new, and 0 if it is a retransmission.
@@ -25,15 +24,15 @@ impl Shard {
         if !self.is_opened_by(&receive_qos2.client_id, receive_qos2.incarnation(), receive_qos2.epoch()) {
             return stale();
         }
+        let base_number = self.base_number();
         let Some(inbox) = self.inboxes.get_mut(&receive_qos2.client_id) else { return stale() };
         let Err(index) = inbox.inbound_qos2_ids().binary_search(&packet_id) else { return done(0) };
         inbox.extras_mut().inbound_qos2_ids.insert(index, packet_id);
-        inbox.inbound_qos2_count += 1;
         let origin = HandoffOrigin {
             kind: OriginKind::ExactlyOnce.into(),
             client_id: receive_qos2.client_id.clone(),
             incarnation: receive_qos2.incarnation,
-            number: inbox.inbound_qos2_count,
+            number: inbox.next_handoff_number(base_number),
         };
         let mut lazy_body = LazyBody::new(&receive_qos2.message, self.expiry_time(receive_qos2.expires_in_ms));
         self.enqueue_or_hand_off(&mut lazy_body, origin, &receive_qos2.targets, effects);
@@ -54,7 +53,7 @@ impl Shard {
         let targets = regrouped.as_deref().unwrap_or(targets);
         let this_shard = self.group_id;
         for targets in targets.iter().filter(|targets| targets.shard() == this_shard) {
-            self.enqueue_for_targets(lazy_body, &targets.targets, MessageOrigin::Accepted, effects);
+            self.enqueue_for_targets(lazy_body, &targets.targets, Some(&origin), effects);
         }
         let others: Vec<_> = targets.iter().filter(|targets| targets.shard() != this_shard).cloned().collect();
         if others.is_empty() {

@@ -153,6 +153,13 @@ impl Inbox {
         bodies.release(id);
     }
 
+    /// Numbers a QoS 2 message that leaves this inbox or its client. The number is above `base_number`, and so above any
+    /// that other shards remember from before a recovery.
+    pub(super) fn next_handoff_number(&mut self, base_number: u64) -> u64 {
+        self.inbound_qos2_count = self.inbound_qos2_count.max(base_number) + 1;
+        self.inbound_qos2_count
+    }
+
     /// Records that messages up to `position` may have been sent. The position is capped at the last message.
     pub(super) fn mark_sent(&mut self, position: u64) {
         self.sent_up_to = self.sent_up_to.max(position.min(self.next_position - 1));
@@ -254,7 +261,7 @@ impl Inbox {
         self.bytes
     }
 
-    /// Returns the number of QoS 2 publishes received from the client. It numbers their handoffs.
+    /// Returns the handoff number of the last QoS 2 publish that was received from the client.
     pub fn inbound_qos2_count(&self) -> u64 {
         self.inbound_qos2_count
     }

@@ -2,8 +2,8 @@
 
 use rollcall_schema::ids::Epoch;
 use rollcall_schema::shard::{
-    Acknowledge, CancelMessage, CloseInbox, DeliveryEnd, DeliveryEndKind, Enqueue, InboxOpened, InboxTarget, OpenInbox,
-    QueueFull, SweepExpired, entry_note, shard_outcome,
+    Acknowledge, CancelMessage, CloseInbox, DeliveryEnd, DeliveryEndKind, Enqueue, HandoffOrigin, InboxOpened,
+    InboxTarget, OpenInbox, QueueFull, SweepExpired, entry_note, shard_outcome,
 };
 
 use super::Shard;
@@ -21,7 +21,11 @@ impl Shard {
     /// Opens an inbox for a connection, which fences all older ones. A new incarnation starts with an empty inbox.
     pub(super) fn open(&mut self, open: &OpenInbox, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let known = self.inboxes.get(&open.client_id).map(|inbox| (inbox.incarnation, inbox.epoch));
-        if known.is_some_and(|(incarnation, epoch)| open.incarnation < incarnation.0 || open.epoch < epoch.0) {
+        // After a recovery, the roster may have returned to an earlier incarnation than the inbox's.
+        let is_superseded = |(incarnation, epoch): (Epoch, Epoch)| {
+            open.epoch() < epoch || (open.incarnation() < incarnation && !self.predates_recovery(epoch))
+        };
+        if known.is_some_and(is_superseded) {
             return stale();
         }
         let existed = known.is_some_and(|(incarnation, _)| incarnation == open.incarnation());
@@ -50,21 +54,21 @@ impl Shard {
             return done(0);
         }
         let mut lazy_body = LazyBody::new(&enqueue.message, self.expiry_time(enqueue.expires_in_ms));
-        let origin = if enqueue.origin.is_none() { MessageOrigin::Refusable } else { MessageOrigin::Accepted };
-        let outcome = self.enqueue_for_targets(&mut lazy_body, &enqueue.targets, origin, effects);
+        let outcome = self.enqueue_for_targets(&mut lazy_body, &enqueue.targets, enqueue.origin.as_ref(), effects);
         lazy_body.release(&mut self.bodies);
         outcome
     }
 
     /// Adds a message to the inbox of each target whose incarnation matches. The outcome counts those that accepted it,
-    /// unless one has rejected it.
+    /// unless one has rejected it. `handoff` is set if the message was accepted elsewhere.
     pub(super) fn enqueue_for_targets(
         &mut self,
         lazy_body: &mut LazyBody<'_>,
         targets: &[InboxTarget],
-        origin: MessageOrigin,
+        handoff: Option<&HandoffOrigin>,
         effects: &mut ShardEffects,
     ) -> shard_outcome::Kind {
+        let origin = if handoff.is_none() { MessageOrigin::Refusable } else { MessageOrigin::Accepted };
         let mut accepted = 0;
         let mut is_rejected = false;
         let mut pool = (targets.len() > 1).then(BlockInterner::default);
@@ -72,7 +76,11 @@ impl Shard {
             let note = target.note.as_ref().and_then(|note| note.kind.as_ref());
             let return_to = if let Some(entry_note::Kind::ReturnTo(targets)) = note { Some(targets) } else { None };
             let origin = if return_to.is_some() { MessageOrigin::GroupQueue } else { origin };
-            match (self.enqueue_for_target(lazy_body, target, origin, pool.as_mut(), effects), return_to) {
+            let mut admission = self.enqueue_for_target(lazy_body, target, origin, pool.as_mut(), effects);
+            if admission.is_none() && self.restore_inbox_of(target, handoff, effects) {
+                admission = self.enqueue_for_target(lazy_body, target, origin, pool.as_mut(), effects);
+            }
+            match (admission, return_to) {
                 (Some(Admission::Accepted), _) => accepted += 1,
                 (_, Some(return_to)) => self.return_to_group(lazy_body, return_to, effects),
                 (Some(Admission::Rejected), None) => is_rejected = true,
@@ -221,7 +229,7 @@ impl Shard {
 
     /// Removes an inbox with its queued messages, and returns those from a group's queue. Handoffs of its client's
     /// publishes are kept.
-    fn remove_inbox(&mut self, client_id: &str, effects: &mut ShardEffects) {
+    pub(super) fn remove_inbox(&mut self, client_id: &str, effects: &mut ShardEffects) {
         let Some(entry) = self.inboxes.remove(client_id) else { return };
         let PageEntry { key, value: inbox } = &*entry;
         let mut discarded = 0;

@@ -100,6 +100,7 @@ impl Shard {
         ShardSnapshotHeader {
             number: self.group_id.0,
             map: self.map.to_wire(),
+            recovery: self.recovery,
             log_time_ms: self.time.0,
             next_body_id: self.bodies.next_id(),
             next_handoff_number: self.next_handoff_number,
@@ -117,10 +118,9 @@ impl Shard {
         }
     }
 
-    /// Reads only the map of a snapshot in either form.
-    pub fn read_map(input: &mut impl Read) -> Result<ShardMap, SnapshotDecodeError> {
-        let header: ShardSnapshotHeader = read_record(input)?;
-        Ok(header.map.as_ref().map(ShardMap::from_wire).unwrap_or_default())
+    /// Reads only the header of a snapshot in either form.
+    pub fn read_header(input: &mut impl Read) -> Result<ShardSnapshotHeader, SnapshotDecodeError> {
+        read_record(input)
     }
 
     /// Reads a self-contained snapshot, keeping all bodies in memory.
@@ -159,6 +159,7 @@ impl Shard {
     ) -> Result<Shard, SnapshotDecodeError> {
         let mut shard = Shard::new(GroupId(header.number));
         shard.map = header.map.as_ref().map(ShardMap::from_wire).unwrap_or_default();
+        shard.recovery = header.recovery;
         shard.time = LogTime(header.log_time_ms);
         shard.next_handoff_number = header.next_handoff_number;
         shard.proposers = header.nodes.iter().map(|node| (node.id, node.clone())).collect();

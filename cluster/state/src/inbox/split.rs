@@ -6,7 +6,7 @@
 //! | Handoffs | With the inbox that numbers them, so that they stay in order |
 //! | Pending receipts of deliveries | In the parent |
 //! | Bodies | In each shard that refers to them, under the same ids. So both can use the same files |
-//! | Marks of origins, and of recently retained messages | In both |
+//! | Marks of origins and of recently retained messages; the latest recovery | In both |
 //! | The last batch of each node, and target tables | In the parent, where a retry arrives |
 
 use rollcall_schema::ids::GroupId;
@@ -42,8 +42,7 @@ impl ChildShard {
 }
 
 impl Shard {
-    /// Takes over a map if it is newer, and returns the children that it splits off. [`Self::apply`] does so with the map of
-    /// its batch, so call this before it to get them.
+    /// Takes over a map if it is newer, and returns the children that it splits off.
     pub fn adopt_map(&mut self, map: &WireShardMap) -> Vec<ChildShard> {
         let mut children = Vec::new();
         self.map.initial_count = map.initial_count;

@@ -11,6 +11,7 @@ mod opens;
 mod overflows;
 mod qos2;
 mod receipts;
+mod recoveries;
 mod reshard;
 mod retained;
 mod round_trip;

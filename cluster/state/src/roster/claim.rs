@@ -42,7 +42,7 @@ impl Roster {
             self.evict_device_session(proposer, &other, claim, effects);
         }
         let old = self.sessions.entry(&claim.client_id).cloned();
-        let epoch = old.as_ref().map_or(self.max_removed_epoch, |old| old.value.epoch).next();
+        let epoch = old.as_ref().map_or(self.max_removed_epoch, |old| old.value.epoch).max(self.base_epoch()).next();
         let before = old.as_ref().map(|old| &old.value);
         let ending =
             before.map_or(ConnectionEnd::new(Reason::Takeovered), |old| reported_ending(claim, &claim.client_id, old));

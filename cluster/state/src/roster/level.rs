@@ -99,8 +99,12 @@ pub const SHARD_SPLITS: u32 = BODY_FILES;
 pub const REGISTRY_TRANSACTIONS: u32 = BODY_FILES;
 /// The feature level from which messages can have receipts, and queued ones can be cancelled.
 pub const RECEIPTS: u32 = BODY_FILES;
+/// The feature level from which a recovery begins a new [generation](crate::generation).
+///
+/// As with [`RECOVERY_PLANS`], the recovery tool cannot wait for this level, and finalizes it instead.
+pub const RECOVERY_GENERATIONS: u32 = 18;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
-pub const MAX_SUPPORTED_LEVEL: u32 = BODY_FILES;
+pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_GENERATIONS;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";

@@ -3,13 +3,11 @@
 
 use rollcall_schema::ids::{NodeEpoch, NodeId};
 use rollcall_schema::roster::{
-    self as log, ClusterRecovered, NodeDown, NodeRecord, NodeState, NodeUp, OrphanedSessions, ReapOrphans, Reason,
-    roster_outcome,
+    self as log, NodeDown, NodeRecord, NodeState, NodeUp, OrphanedSessions, ReapOrphans, Reason, roster_outcome,
 };
 
 use super::Roster;
 use super::effects::{ProposingNode, RosterEffects, conflict, done, stale};
-use super::level::BODY_FILES;
 use super::session::{ConnectionEnd, SessionOwner};
 use crate::page_map::PAGE_COUNT;
 
@@ -117,70 +115,7 @@ impl Roster {
         done()
     }
 
-    /// Marks all former nodes as down and leaving, and resets the placements to the replicas that have survived.
-    ///
-    /// The recovery tool writes this command directly into the log, after a quorum has been lost for good.
-    pub(super) fn apply_cluster_recovered(
-        &mut self,
-        cluster_recovered: &ClusterRecovered,
-        effects: &mut RosterEffects,
-    ) -> roster_outcome::Kind {
-        if cluster_recovered.unique_ids {
-            self.enable_unique_ids();
-        }
-        let others: Vec<(NodeId, NodeEpoch)> = self.nodes.values().map(|node| (node.id(), node.epoch())).collect();
-        for (id, epoch) in others.into_iter().filter(|(id, _)| *id != cluster_recovered.node()) {
-            if self.is_current(id, epoch) {
-                self.end_epoch(id, false);
-                effects.fenced_nodes.push((id, epoch));
-            }
-            self.set_node_state(id, NodeState::Down);
-            if let Some(node) = self.nodes.get_mut(&id) {
-                node.leaving = true;
-            }
-        }
-        self.recover_splits(&cluster_recovered.splits, effects);
-        for placement in &mut self.placements {
-            placement.formed = cluster_recovered.shards.contains(&placement.shard);
-            placement.members = if placement.formed { vec![cluster_recovered.node] } else { Vec::new() };
-        }
-        if !cluster_recovered.survivors.is_empty() {
-            self.add_survivors(cluster_recovered);
-            // Older versions would replay this entry differently, so there is no way back. The level is that of the first
-            // release that writes it, because every later one must apply it in the same way.
-            self.finalize_level(BODY_FILES);
-        }
-        effects.placements_changed = true;
-        done()
-    }
-
-    fn add_survivors(&mut self, cluster_recovered: &ClusterRecovered) {
-        // The cluster of a restored backup may still be running, and nothing here may call it.
-        for former in self.nodes.values_mut() {
-            former.rpc_address.clear();
-            former.http_address.clear();
-        }
-        // As members that are down, they keep their replicas however late they start.
-        for survivor in &cluster_recovered.survivors {
-            let node = NodeRecord {
-                id: survivor.id,
-                name: survivor.name.clone(),
-                rpc_address: survivor.rpc_address.clone(),
-                zone: self.node_named(&survivor.name).map(|former| former.zone.clone()).unwrap_or_default(),
-                state: NodeState::Down.into(),
-                state_since_ms: self.wall_time_ms,
-                ..NodeRecord::default()
-            };
-            self.nodes.insert(node.id(), node);
-        }
-        for placement in &mut self.placements {
-            if let Some(recovered) = cluster_recovered.placements.iter().find(|other| other.shard == placement.shard) {
-                placement.clone_from(recovered);
-            }
-        }
-    }
-
-    fn set_node_state(&mut self, id: NodeId, state: NodeState) {
+    pub(super) fn set_node_state(&mut self, id: NodeId, state: NodeState) {
         let wall_time_ms = self.wall_time_ms;
         if let Some(node) = self.nodes.get_mut(&id) {
             node.set_state(state);
@@ -190,7 +125,7 @@ impl Roster {
 
     /// Turns the connections of a node's current epoch into orphans. `drained` says whether the node stopped
     /// gracefully.
-    fn end_epoch(&mut self, id: NodeId, drained: bool) {
+    pub(super) fn end_epoch(&mut self, id: NodeId, drained: bool) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let remaining = std::mem::take(&mut node.connections);
         if remaining > 0 {

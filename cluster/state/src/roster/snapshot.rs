@@ -57,6 +57,7 @@ impl Roster {
             last_group_incarnation: self.shared_groups.last_incarnation.0,
             suspended_queue_count: self.shared_groups.suspended.records().count() as u64,
             outages: self.presence.outages.to_vec(),
+            recovery: self.recovery.clone(),
         };
         let mut buffer = Vec::new();
         write_record(&header, &mut buffer, out)?;
@@ -139,6 +140,7 @@ impl Roster {
             replicas: header.replicas,
             removed_nodes: header.removed.into_iter().map(NodeId).collect(),
             levels_above_initial: header.levels_above_first,
+            recovery: header.recovery,
             registry: SortedMap::default(),
             presence,
             shared_groups,

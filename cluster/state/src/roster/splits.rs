@@ -92,6 +92,11 @@ impl Roster {
         self.founders.retain(|founders| !founders.remaining.is_empty());
     }
 
+    /// Returns the first voters of each shard that a split has created, as long as one of them has never left it.
+    pub fn founders(&self) -> &[ShardFounders] {
+        &self.founders
+    }
+
     /// Returns the first voters of a shard that a split has created, if `node` is one and has never left it.
     pub fn founders_with(&self, shard: GroupId, node: NodeId) -> Option<&ShardFounders> {
         self.founders.iter().find(|founders| founders.shard == shard.0 && founders.remaining.contains(&node.0))

@@ -1,0 +1,118 @@
+//! Makes a shard agree with the other Raft groups again after a recovery. [`crate::generation`] lists what can differ.
+
+use std::sync::Arc;
+
+use rollcall_schema::ids::{Epoch, LogIndex};
+use rollcall_schema::shard::{HandoffOrigin, InboxTarget, OriginKind, RecoveryNotice};
+
+use super::Shard;
+use super::effects::ShardEffects;
+use super::queue::Inbox;
+use super::retained_order::OutdatedRetainedDetector;
+use crate::generation::base_number;
+use crate::receipts::NO_SESSION;
+use crate::roster::INTERNAL_USERNAME;
+
+impl Shard {
+    /// Returns the generation of the latest recovery that the shard has adopted, or 0.
+    pub fn generation(&self) -> u64 {
+        self.recovery.map_or(0, |recovery| recovery.generation)
+    }
+
+    /// Returns the number above which the epochs and handoffs of the current generation are numbered.
+    pub(super) fn base_number(&self) -> u64 {
+        base_number(self.generation())
+    }
+
+    /// Begins the generation of a recovery, unless the shard has done so already.
+    ///
+    /// Only nodes with ids from after the recovery send the notice, and each does so in its first batch. So all earlier
+    /// entries are from before the recovery, and all later commands from after it.
+    pub(super) fn adopt_recovery(&mut self, notice: &RecoveryNotice) {
+        if notice.generation <= self.generation() {
+            return;
+        }
+        // The notice says nothing about an earlier recovery that this shard has missed.
+        let is_intact = notice.is_intact && notice.generation == self.generation() + 1;
+        self.recovery = Some(*notice);
+        self.next_handoff_number = self.next_handoff_number.max(self.base_number() + 1);
+        // No connection has survived, so no copy of a retained message is on its way.
+        self.retained_order = OutdatedRetainedDetector::default();
+        let client_ids: Vec<Arc<str>> = self.inboxes.iter().map(|entry| entry.key.clone()).collect();
+        for client_id in client_ids {
+            if let Some(inbox) = self.inboxes.get_mut(&client_id) {
+                inbox.adopt_recovery(notice, is_intact);
+            }
+        }
+    }
+
+    /// Returns whether this is the origin of a QoS 2 handoff from before the latest recovery.
+    pub(super) fn is_former_qos2_handoff(&self, origin: Option<&HandoffOrigin>) -> bool {
+        origin.is_some_and(|origin| origin.kind() == OriginKind::ExactlyOnce && origin.number < self.base_number())
+    }
+
+    /// Gives a session from before the latest recovery an empty inbox, if the shard has none for its incarnation. Returns
+    /// whether it did. `origin` is that of the message for which the inbox is needed.
+    ///
+    /// The shard may have lost the entry that opened the inbox. Or the roster has lost a clean start, and has returned to
+    /// the session before it. If the session has ended after all, the periodic cleanup closes the new inbox.
+    pub(super) fn restore_inbox_of(
+        &mut self,
+        target: &InboxTarget,
+        origin: Option<&HandoffOrigin>,
+        effects: &mut ShardEffects,
+    ) -> bool {
+        let Some(recovery) = self.recovery else { return false };
+        if target.incarnation >= self.base_number() || target.client_id == NO_SESSION {
+            return false;
+        }
+        if self.inboxes.get(&target.client_id).is_some_and(|inbox| !self.may_replace(inbox, target, origin)) {
+            return false;
+        }
+        let is_internal = target.client_id.starts_with(INTERNAL_USERNAME);
+        let limits = if is_internal { recovery.internal_session_limits } else { recovery.session_limits };
+        let inbox = Inbox {
+            epoch: target.incarnation(),
+            roster_index: LogIndex(recovery.roster_index),
+            limits: limits.unwrap_or_default(),
+            ..Inbox::new(target.incarnation())
+        };
+        self.remove_inbox(&target.client_id, effects);
+        self.inboxes.insert(&target.client_id, inbox);
+        true
+    }
+
+    /// Returns whether a message for another incarnation shows that the recovered roster does not have this inbox's.
+    fn may_replace(&self, inbox: &Inbox, target: &InboxTarget, origin: Option<&HandoffOrigin>) -> bool {
+        if !self.predates_recovery(inbox.epoch) {
+            return false;
+        }
+        match origin.filter(|origin| origin.number < self.base_number()).map(HandoffOrigin::kind) {
+            // The target comes from the recovered roster, which has only one such incarnation for each client id.
+            None => true,
+            // The target comes from the recovered roster's log, but its session may have been replaced since.
+            Some(OriginKind::Will) => target.incarnation() > inbox.incarnation,
+            // The target may come from the part of the log that the roster has lost.
+            Some(OriginKind::ExactlyOnce) => false,
+        }
+    }
+
+    /// Returns whether a connection with this epoch was granted before the latest recovery.
+    pub(super) fn predates_recovery(&self, epoch: Epoch) -> bool {
+        epoch.0 < self.base_number()
+    }
+}
+
+impl Inbox {
+    fn adopt_recovery(&mut self, notice: &RecoveryNotice, is_intact: bool) {
+        // With a higher index, the inbox would outlive its session. With a higher `seq`, it would skip new events.
+        self.roster_index = self.roster_index.min(LogIndex(notice.roster_index));
+        self.events_acked_up_to = self.events_acked_up_to.map(|seq| seq.min(notice.last_event_seq));
+        self.events_sent_up_to = self.events_sent_up_to.min(notice.last_event_seq);
+        // The client may have completed these exchanges in the lost entries. Its next messages with the same packet ids
+        // would then be acknowledged as duplicates, and dropped. Without the ids, an old message may repeat instead.
+        if !is_intact && let Some(extras) = &mut self.extras {
+            extras.inbound_qos2_ids.clear();
+        }
+    }
+}
