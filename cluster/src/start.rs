@@ -460,7 +460,7 @@ fn build_maintenance_task(
         session_expiry_max: context.session_expiry_max.clone(),
         sessions_ended_by_limit: 0,
         snapshotter: SnapshotScheduler::new(groups.clone(), disk_space.clone(), config.snapshot_after_bytes),
-        planner: PlacementController::new(context.clone(), roster.clone(), proposals.clone()),
+        planner: PlacementController::new(context.clone(), roster.clone(), proposals.clone(), peer_monitor.clone()),
         upgrade: FeatureLevelUpgrader::new(context.clone(), roster.clone(), proposals.clone()),
         time_sync: TimeSync {
             context: context.clone(),

@@ -25,6 +25,7 @@ use crate::node::low_disk::{NoRoom, ReplicaAdmission, SnapshotPermit};
 use crate::replica::RosterReplica;
 use crate::replica::presence_history::PresenceHistory;
 use crate::replica::progress::MAX_REPLICA_LAG;
+use crate::replica::shard::ShardReplica;
 use crate::transport::identity::RecentCallers;
 use crate::transport::peers::PeerConnections;
 use crate::transport::protocol::announced_feature_level;
@@ -82,7 +83,7 @@ impl NodeContext {
     pub(crate) fn admit_entries(&self, group: GroupId, bytes: u64, is_backlog: bool) -> Result<(), NoRoom> {
         let Some(replica) = self.groups.shard(group) else { return Ok(()) };
         let admitted = self.admission.admit_entries(group, bytes, is_backlog);
-        replica.set_paused(admitted.is_err());
+        self.record_admission(&replica, admitted.is_ok());
         admitted
     }
 
@@ -91,7 +92,7 @@ impl NodeContext {
         let Some(replica) = self.groups.shard(header.group()) else { return Ok(SnapshotPermit::default()) };
         let new_bytes = header.size_bytes.saturating_sub(replica.reusable_bytes(&header.body_ranges));
         let admitted = self.admission.admit_snapshot(header.group(), new_bytes);
-        replica.set_paused(admitted.is_err());
+        self.record_admission(&replica, admitted.is_ok());
         match admitted {
             Ok(permit) => Ok(permit),
             Err(refusal) => {
@@ -103,6 +104,13 @@ impl NodeContext {
                 Err(refusal.delayed().await)
             }
         }
+    }
+
+    fn record_admission(&self, replica: &ShardReplica, is_admitted: bool) {
+        if !is_admitted || replica.is_paused() {
+            self.admission.set_refused(replica.shard_id(), !is_admitted);
+        }
+        replica.set_paused(!is_admitted);
     }
 
     fn shard_summary(&self, shard: GroupId) -> Option<ShardSummary> {
@@ -140,6 +148,7 @@ impl NodeContext {
             wall_clock_ms: wall_ms(),
             is_stopping: self.is_stopping.load(Ordering::Acquire),
             low_disk_space: is_low,
+            disk: Some(self.admission.local_disk_report()),
             moved_callers: self.callers.moved(),
             lacks_peers: self.config.lacks_peers(),
         }

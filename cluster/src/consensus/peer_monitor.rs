@@ -4,7 +4,7 @@
 //! A ping is sent on a tick of the heartbeats and on their stream, so both share a wakeup and a write. A change of a
 //! node's disk status causes extra pings, because a flood can use up the reserve within one interval.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -145,6 +145,13 @@ impl PeerMonitor {
         recent.filter_map(|((node, _), _)| Some((*node, results.current_reply(*node)?.clone()))).collect()
     }
 
+    /// Like [`Self::recent_replies`], with this node's own status added.
+    pub(crate) fn replies_of_all_nodes(&self, context: &NodeContext) -> BTreeMap<NodeId, PingReply> {
+        let mut replies = self.recent_replies(context.config.route_lease);
+        replies.insert(context.replica.node_id(), context.ping_reply());
+        replies
+    }
+
     /// Pings the peers that are up and reachable, and returns the responses that arrive within `max_wait`.
     pub(crate) async fn ping_now(&self, context: &NodeContext, max_wait: Duration) -> BTreeMap<NodeId, PingReply> {
         let mut peers = self.refresh_peers(context);
@@ -164,13 +171,15 @@ impl PeerMonitor {
     }
 
     pub(crate) async fn run(self, context: Arc<NodeContext>) {
+        let mut disk_status_changed = false;
         loop {
-            self.ping_all(&context, PingRequest::default());
-            tokio::select! {
+            self.ping_all(&context, PingRequest { disk_status_changed, ..PingRequest::default() });
+            disk_status_changed = tokio::select! {
                 biased;
-                () = context.peer_disk_status_changed.notified() => {}
-                () = next_tick(context.config.route_lease / PINGS_PER_LEASE) => {}
-            }
+                () = context.disk_space.wait_for_drop() => true,
+                () = context.peer_disk_status_changed.notified() => false,
+                () = next_tick(context.config.route_lease / PINGS_PER_LEASE) => false,
+            };
         }
     }
 
@@ -204,7 +213,7 @@ impl PeerMonitor {
             if !is_up {
                 // It will report its disk space again when it is back.
                 context.disk_space.set_low(known.0, false);
-                context.admission.set_dispensable(known.0, BTreeSet::new());
+                context.admission.forget_peer(known.0);
             }
             is_up
         });
@@ -249,6 +258,7 @@ impl PeerMonitor {
                 context.admission.set_dispensable(node, reply.dispensable_in.iter().copied().map(GroupId).collect());
             }
             context.disk_space.set_low(node, reply.low_disk_space);
+            context.admission.set_peer_disk(node, reply.disk);
         }
     }
 }

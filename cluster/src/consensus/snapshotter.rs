@@ -281,7 +281,7 @@ impl SnapshotScheduler {
     fn last_index_that_followers_have(&self, group: &RaftGroup) -> Option<u64> {
         // These entries also keep those of all other groups on the disk.
         let log_bytes = self.groups.log().stats().disk_bytes;
-        let spare_bytes = self.disk_space.usage().free_bytes.saturating_sub(self.disk_space.min_free_bytes());
+        let spare_bytes = self.disk_space.spare_bytes();
         if log_bytes > group.state.estimated_snapshot_bytes().min(spare_bytes)
             || self.groups.log().has_retired_segment()
         {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rollcall_schema::ids::NodeId;
+use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::ShardSummary;
 use rollcall_schema::roster::{ResizeShards, ShardPlacement, roster_command};
 use rollcall_state::roster::level::{SHARD_SPLITS, upgrade_advice};
@@ -10,7 +10,7 @@ use rollcall_state::roster::{AUTOMATIC_SHARD_COUNT, Roster};
 use rollcall_state::shard_map::ShardRange;
 
 use super::{ClusterStatus, Members, OperationError};
-use crate::membership::placement::{SplitObstacle, split_obstacle};
+use crate::membership::placement::{SplitObstacle, disk_capacity, split_obstacle};
 
 /// The shards of the cluster, and what the planner still has to do.
 #[derive(Debug)]
@@ -23,6 +23,8 @@ pub struct ShardLayout {
     pub split_obstacle: Option<SplitObstacle>,
     /// Whether a replica or a leader is yet to move.
     pub has_planned_moves: bool,
+    /// The shards that need another replica for which no node has room, each with its size in bytes.
+    pub shards_without_room: Vec<(GroupId, u64)>,
 }
 
 /// One shard, according to the last pings.
@@ -41,8 +43,8 @@ pub struct ShardStatus {
 impl ClusterStatus {
     pub fn shard_layout(&self) -> ShardLayout {
         let context = &self.context;
-        let mut replies = self.peer_monitor.recent_replies(context.config.route_lease);
-        replies.insert(context.replica.node_id(), context.ping_reply());
+        let replies = self.peer_monitor.replies_of_all_nodes(context);
+        let mut capacity = disk_capacity(context, &replies);
         let roster = context.replica.roster();
         let status = |placement: &ShardPlacement| {
             let summary_on =
@@ -64,13 +66,20 @@ impl ClusterStatus {
             }
         };
         let target_count = roster.target_shard_count(context.config.splits_automatically);
+        // The planner moves nothing to a node that has not reported yet. That is a short delay, and no lack of room.
+        capacity.rooms.retain(|node, _| replies.contains_key(node));
+        let shards_without_room = roster.shards_without_room(&capacity);
         ShardLayout {
             shards: roster.placements().iter().map(status).collect(),
             is_automatic: roster.splits_automatically(context.config.splits_automatically),
             target_count,
             replicas: roster.replicas_per_shard(),
             split_obstacle: split_obstacle(context, &roster).filter(|_| target_count > roster.shard_count()),
-            has_planned_moves: !roster.plan_next_placements(&roster.staying_nodes()).is_empty(),
+            has_planned_moves: !roster.plan_next_placements(&roster.staying_nodes(), &capacity).is_empty(),
+            shards_without_room: shards_without_room
+                .into_iter()
+                .map(|shard| (shard, capacity.size_bytes_of(shard)))
+                .collect(),
         }
     }
 }

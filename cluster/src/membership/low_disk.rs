@@ -29,6 +29,8 @@ const MIN_FREED_DIVISOR: u64 = 8;
 #[derive(Debug, Default, PartialEq)]
 struct QuorumWithRoom {
     voters: BTreeSet<NodeId>,
+    /// All voters that they know, with or without room.
+    known_voters: BTreeSet<NodeId>,
     /// The size of the shard's messages on those voters.
     stored_bytes: u64,
 }
@@ -84,7 +86,8 @@ impl LowDiskTask {
     async fn withdraw_from(&self, quorums: &BTreeMap<GroupId, QuorumWithRoom>) {
         let NodeContext { groups, admission, .. } = &*self.context;
         let mut withdrawn = BTreeSet::new();
-        for (shard_id, quorum) in quorums {
+        // A learner goes on as far as its entries fit. It is the repair of a shard for which no other node has room.
+        for (shard_id, quorum) in quorums.iter().filter(|(_, quorum)| quorum.known_voters.contains(&groups.node_id())) {
             let Some((group, shard)) = groups.get(*shard_id).zip(groups.shard(*shard_id)) else { continue };
             let own_bytes = shard.shard().body_bytes();
             if group.leader_term().is_some() {
@@ -115,6 +118,7 @@ fn quorums_with_room(replies: &BTreeMap<NodeId, PingReply>) -> BTreeMap<GroupId,
             let quorum = quorums.entry(summary.shard()).or_default();
             quorum.voters.insert(*node);
             quorum.stored_bytes = quorum.stored_bytes.max(summary.stored_bytes);
+            quorum.known_voters.extend(summary.voter_sets.iter().flat_map(|voters| voters.ids()));
             let reported = summary.voter_sets.iter().map(|voters| voters.ids().collect());
             voter_sets.entry(summary.shard()).or_default().extend(reported);
         }

@@ -4,6 +4,7 @@
 //! match (`shard_membership`). And the [`ShardManager`] of every node starts the shards that are placed on it and
 //! removes the others. The planner also splits shards, whose `children` begin as parts of the local replicas.
 
+mod capacity;
 mod children;
 mod planner;
 mod roster_membership;
@@ -32,6 +33,7 @@ use crate::shard::handoff::HandoffTask;
 use crate::shard::receipts::ReceiptTask;
 use crate::shard::{ShardReplica, ShardRouter};
 
+pub(crate) use capacity::disk_capacity;
 pub use planner::SplitObstacle;
 pub(crate) use planner::{PlacementController, split_obstacle};
 use rollcall_schema::ids::{GroupId, NodeId};

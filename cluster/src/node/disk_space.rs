@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_schema::ids::NodeId;
+use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::DiskReport;
+use rollcall_state::roster::NodeRoom;
 use rollcall_storage::{DataDir, DiskReserve, DiskSpace, SetAsideDir};
 use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{Notify, watch};
@@ -37,6 +39,8 @@ const MESSAGE_HEADROOM_DIVISOR: u64 = 2;
 const SMALL_SNAPSHOT_DIVISOR: u64 = 8;
 /// A low disk counts as normal again only when its free space is above the minimum by this fraction (1/N) of it.
 const HYSTERESIS_DIVISOR: u64 = 8;
+/// The other nodes are notified when the free space has fallen by this fraction (1/N) since they last were.
+const ANNOUNCED_DROP_DIVISOR: u64 = 8;
 /// Segments of the write-ahead log are sized so that this many fit on the disk.
 const MIN_LOG_SEGMENTS_PER_DISK: u64 = 32;
 
@@ -57,6 +61,9 @@ pub struct DiskSpaceMonitor {
     unwritten_bytes: AtomicU64,
     log_bytes_since_poll: AtomicU64,
     poll_requested: Notify,
+    /// The highest measurement of the free space since `space_dropped` was last notified.
+    peak_free_bytes: AtomicU64,
+    space_dropped: Notify,
     low_nodes: watch::Sender<BTreeSet<NodeId>>,
 }
 
@@ -82,6 +89,8 @@ impl DiskSpaceMonitor {
             unwritten_bytes: AtomicU64::new(0),
             log_bytes_since_poll: AtomicU64::new(0),
             poll_requested: Notify::new(),
+            peak_free_bytes: AtomicU64::new(0),
+            space_dropped: Notify::new(),
             low_nodes: watch::Sender::default(),
         };
         space.record_measurement(usage);
@@ -151,6 +160,7 @@ impl DiskSpaceMonitor {
     /// Stores a measurement, updates whether the disk is low, and deletes or recreates the reserve file.
     pub(super) fn record_measurement(&self, usage: DiskSpace) {
         *self.usage.lock() = usage;
+        self.detect_drop(usage.free_bytes);
         let was_low = self.is_low();
         let min_free_bytes = self.min_free_bytes.max(self.snapshot_room_bytes());
         let needed = min_free_bytes + if was_low { self.min_free_bytes / HYSTERESIS_DIVISOR } else { 0 };
@@ -178,10 +188,40 @@ impl DiskSpaceMonitor {
         }
     }
 
+    fn detect_drop(&self, free_bytes: u64) {
+        let peak_bytes = self.peak_free_bytes.fetch_max(free_bytes, Ordering::Relaxed);
+        if free_bytes < peak_bytes - peak_bytes / ANNOUNCED_DROP_DIVISOR {
+            self.peak_free_bytes.store(free_bytes, Ordering::Relaxed);
+            self.space_dropped.notify_one();
+        }
+    }
+
+    /// Waits until the free space has fallen so far that the other nodes should not wait for their next ping to learn it.
+    pub(crate) async fn wait_for_drop(&self) {
+        self.space_dropped.notified().await;
+    }
+
+    /// Returns the free space, less what accepted messages will still take.
+    pub(crate) fn available_bytes(&self) -> u64 {
+        // What was logged since the last poll is in neither figure, and is written a second time to a file.
+        let unpolled_bytes = 2 * self.log_bytes_since_poll.load(Ordering::Relaxed);
+        self.usage().free_bytes.saturating_sub(self.unwritten_bytes.load(Ordering::Relaxed) + unpolled_bytes)
+    }
+
+    /// Returns the free space above `disk.reserve`.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.usage().free_bytes.saturating_sub(self.min_free_bytes)
+    }
+
     /// Records whether a node is low on disk space.
     pub(crate) fn set_low(&self, node: NodeId, is_low: bool) {
         self.low_nodes
             .send_if_modified(|low_nodes| if is_low { low_nodes.insert(node) } else { low_nodes.remove(&node) });
+    }
+
+    /// Returns the id of the local node.
+    pub(super) fn node_id(&self) -> NodeId {
+        self.me
     }
 
     /// Returns whether the local disk is almost full.
@@ -258,6 +298,21 @@ impl DiskSpaceMonitor {
     /// Returns the free space below which the disk counts as almost full.
     pub fn min_free_bytes(&self) -> u64 {
         self.min_free_bytes
+    }
+}
+
+/// Returns how much a disk can take before only the logs' headroom is left.
+pub(crate) fn room_for_messages(report: &DiskReport) -> u64 {
+    report.available_bytes.saturating_sub(report.reserve_bytes / LOG_HEADROOM_DIVISOR)
+}
+
+/// Returns how large a further replica on a disk may be.
+pub(crate) fn room_for_replicas(report: &DiskReport) -> NodeRoom {
+    NodeRoom {
+        above_reserve_bytes: report.available_bytes.saturating_sub(report.reserve_bytes),
+        // With less, the new replica would refuse the entries that it must catch up on.
+        for_repair_bytes: report.available_bytes.saturating_sub(report.reserve_bytes / MESSAGE_HEADROOM_DIVISOR),
+        refused_shards: report.refused_shards.iter().copied().map(GroupId).collect(),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Decides what a shard replica accepts from its leader while the local disk is almost full, and tracks which shards can do
-//! without which nodes.
+//! Decides what a shard replica accepts from its leader while the local disk is almost full. It also tracks how much room
+//! the other nodes have, and which shards can do without which nodes.
 //!
 //! | the replica is | it accepts |
 //! |---|---|
@@ -15,14 +15,17 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::node::DiskReport;
 use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::disk_space::DiskSpaceMonitor;
+use super::disk_space::{DiskSpaceMonitor, room_for_messages};
 
 /// How long the response to a refused request is held back. A leader retries at once, and sends a whole window each time.
 const REFUSAL_DELAY: Duration = Duration::from_secs(5);
+/// For how long a node reports that it has refused a shard. No replica of that shard moves to it meanwhile.
+const REFUSAL_TTL: Duration = Duration::from_secs(30);
 /// Missed entries may use the logs' headroom if together they are at most the free space divided by this.
 const SMALL_BACKLOG_DIVISOR: u64 = 8;
 /// A replica is replaced only if that leaves this fraction (1/N) of the snapshot free, so that it is not paused again at once.
@@ -40,6 +43,19 @@ pub(crate) struct ReplicaAdmission {
     backlog_bytes: Mutex<BTreeMap<GroupId, u64>>,
     /// The total size of the snapshots that are being received.
     incoming_bytes: Arc<Mutex<u64>>,
+    /// When each shard was last refused, unless it has been admitted since.
+    refused_at: Mutex<BTreeMap<GroupId, Instant>>,
+    /// The last report of each other node that is up. It is `None` for a version that sends none.
+    peer_disks: RwLock<BTreeMap<NodeId, Option<DiskReport>>>,
+}
+
+/// What this node knows about a node's disk.
+pub(crate) enum KnownDisk {
+    Reported(DiskReport),
+    /// The node responds, but its version does not report its free space.
+    OlderVersion,
+    /// The node is not up, or has not answered a ping yet.
+    NotReported,
 }
 
 /// A replica has no room for what its leader has sent.
@@ -76,7 +92,69 @@ impl ReplicaAdmission {
             withdrawn: watch::Sender::default(),
             backlog_bytes: Mutex::default(),
             incoming_bytes: Arc::default(),
+            refused_at: Mutex::default(),
+            peer_disks: RwLock::default(),
         }
+    }
+
+    /// Records whether a shard's replica has refused what its leader has sent.
+    pub(crate) fn set_refused(&self, shard: GroupId, is_refused: bool) {
+        let mut refused_at = self.refused_at.lock();
+        if is_refused {
+            refused_at.insert(shard, Instant::now());
+        } else {
+            refused_at.remove(&shard);
+        }
+    }
+
+    /// Returns what this node tells the others about its disk.
+    pub(crate) fn local_disk_report(&self) -> DiskReport {
+        let mut refused_at = self.refused_at.lock();
+        refused_at.retain(|_, at| at.elapsed() < REFUSAL_TTL);
+        DiskReport {
+            available_bytes: self.disk_space.available_bytes(),
+            reserve_bytes: self.disk_space.min_free_bytes(),
+            refused_shards: refused_at.keys().map(|shard| shard.0).collect(),
+        }
+    }
+
+    /// Records what another node has reported about its disk.
+    pub(crate) fn set_peer_disk(&self, node: NodeId, report: Option<DiskReport>) {
+        self.peer_disks.write().insert(node, report);
+    }
+
+    /// Forgets what a node that is no longer up has reported.
+    pub(crate) fn forget_peer(&self, node: NodeId) {
+        self.peer_disks.write().remove(&node);
+        self.dispensable.write().remove(&node);
+    }
+
+    /// Returns what is known about the disk of any node.
+    pub(crate) fn disk_of(&self, node: NodeId) -> KnownDisk {
+        if node == self.disk_space.node_id() {
+            return KnownDisk::Reported(self.local_disk_report());
+        }
+        match self.peer_disks.read().get(&node) {
+            Some(Some(report)) => KnownDisk::Reported(report.clone()),
+            Some(None) => KnownDisk::OlderVersion,
+            None => KnownDisk::NotReported,
+        }
+    }
+
+    /// Returns whether a node has recently had no room for a shard.
+    pub(crate) fn has_refused(&self, node: NodeId, shard: GroupId) -> bool {
+        matches!(self.disk_of(node), KnownDisk::Reported(report) if report.refused_shards.contains(&shard.0))
+    }
+
+    /// Returns how many bytes fit on the fullest disk among those members that store the shard's new messages.
+    pub(crate) fn room_for_shard(&self, shard: GroupId, members: impl Iterator<Item = NodeId>) -> u64 {
+        let is_withdrawn =
+            |node: NodeId| self.disk_space.is_low_on_any([node]) && self.dispensable_shards(node).contains(&shard);
+        let room_on = |node| match self.disk_of(node) {
+            KnownDisk::Reported(report) => Some(room_for_messages(&report)),
+            KnownDisk::OlderVersion | KnownDisk::NotReported => None,
+        };
+        members.filter(|node| !is_withdrawn(*node)).filter_map(room_on).min().unwrap_or(u64::MAX)
     }
 
     /// Records the shards that can do without a node.

@@ -13,6 +13,7 @@
 //! node. It uses no clock (time comes with the entry), no random numbers and no hash order. Changes to its behavior
 //! need a new feature [`level`].
 
+mod capacity;
 mod claim;
 mod effects;
 mod event;
@@ -53,6 +54,7 @@ use rollcall_schema::roster::{
     RosterBatch, RosterCommand, ShardFounders, ShardPlacement, Stale, roster_command, roster_outcome,
 };
 
+pub use capacity::{DiskCapacity, NodeRoom};
 pub use effects::{LostConnection, QueueChange, RegistryChange, RosterEffects, RouteChange};
 pub use internal::INTERNAL_USERNAME;
 pub use list::{SessionFilter, SessionPage};

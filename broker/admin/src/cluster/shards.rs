@@ -101,6 +101,9 @@ impl ShardView {
 
 fn describe_progress(layout: &ShardLayout, views: &[ShardView]) -> Option<String> {
     let counts = format!("{} of {} shards", views.len(), layout.target_count);
+    if let Some((shard, _)) = layout.shards_without_room.first() {
+        return Some(format!("{counts}; no node has disk space for another replica of shard-{shard}"));
+    }
     if let Some(obstacle) = &layout.split_obstacle {
         return Some(format!("{counts}; the next split waits because {obstacle}"));
     }

@@ -71,6 +71,8 @@ warning_kinds! {
         "runbooks#rollcalldatadamaged", ["DataDamaged"];
     DiskLow: "disk_low", "Serving, but the disk of a node is almost full",
         "runbooks#rollcalldisklow", ["DiskLow"];
+    ShardWithoutRoom: "shard_without_room", "Serving, but no node has disk space for a missing replica",
+        "runbooks#no-room-for-a-replica", ["NeedsAttention"];
     MemoryLow: "memory_low", "Serving, but a node is short of memory",
         "runbooks#rollcallmemorylow", ["MemoryLow"];
     CertificateExpired: "certificate_expired", "Serving, but a certificate has expired",

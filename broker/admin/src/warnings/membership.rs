@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rollcall_cluster::{Cluster, RaftGroupStatus};
 use rollcall_core::node_query::is_responding;
-use rollcall_schema::ids::NodeId;
+use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::roster::{NodeRecord, NodeState, ShardPlacement};
 use rollcall_state::roster::Roster;
 
@@ -35,6 +35,7 @@ pub(super) fn collect_membership_warnings(
     warnings.extend(zone_loss_majority_warnings(cluster, roster));
     warnings.extend(missing_peers_warnings(cluster));
     warnings.extend(too_few_shards_warning(cluster, roster));
+    warnings.extend(shards_without_room_warning(cluster));
     warnings
 }
 
@@ -132,6 +133,18 @@ fn too_few_shards_warning(cluster: &Cluster, roster: &Roster) -> Option<ClusterW
          add no room for stored messages. To change that, run `rollcall ctl shards set --count auto`"
     );
     Some(ClusterWarning::new(WarningKind::TooFewShards, text))
+}
+
+/// Returns a warning if shards lack a replica, or cannot leave a node, because no other node has room for them.
+fn shards_without_room_warning(cluster: &Cluster) -> Option<ClusterWarning> {
+    let shards = cluster.status().shard_layout().shards_without_room;
+    let describe = |(shard, bytes): &(GroupId, u64)| format!("shard-{shard} ({} MiB)", bytes.div_ceil(1 << 20));
+    let text = format!(
+        "no node has enough free disk space for another replica of {}. Until one has, a lost replica is not repaired, and a \
+         node that is being removed keeps its own. Add a node, enlarge a disk, or delete messages",
+        shards.iter().map(describe).collect::<Vec<_>>().join(", ")
+    );
+    (!shards.is_empty()).then(|| ClusterWarning::new(WarningKind::ShardWithoutRoom, text))
 }
 
 /// Returns a warning for each zone whose loss would leave a Raft group without a majority. A cluster in a single zone

@@ -11,10 +11,12 @@ use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::SHARD_SPLITS;
 use tokio::time::Instant;
 
+use super::capacity::disk_capacity;
 use super::roster_membership::RosterMembership;
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_client::LeaderClient;
+use crate::consensus::peer_monitor::PeerMonitor;
 use crate::consensus::propose::RosterClient;
 
 /// How many unsettled shards are asked for their membership per tick.
@@ -23,11 +25,12 @@ const MAX_SHARDS_CHECKED_PER_TICK: usize = 8;
 /// and a split for a passing size cannot be undone.
 const STEADY_TIME: Duration = Duration::from_secs(30);
 
-/// Proposes shard placements that match the current nodes and zones, moving one replica at a time.
+/// Proposes shard placements that match the current nodes, zones and free space, moving one replica at a time.
 pub(crate) struct PlacementController {
     context: Arc<NodeContext>,
     group: Arc<RaftGroup>,
     proposals: RosterClient,
+    peer_monitor: PeerMonitor,
     roster_membership: RosterMembership,
     /// The term that `leader_since` and `unsettled` belong to.
     term: u64,
@@ -43,13 +46,19 @@ pub(crate) struct PlacementController {
 }
 
 impl PlacementController {
-    pub(crate) fn new(context: Arc<NodeContext>, group: Arc<RaftGroup>, proposals: RosterClient) -> Self {
+    pub(crate) fn new(
+        context: Arc<NodeContext>,
+        group: Arc<RaftGroup>,
+        proposals: RosterClient,
+        peer_monitor: PeerMonitor,
+    ) -> Self {
         let roster_membership =
             RosterMembership { context: context.clone(), group: group.clone(), proposals: proposals.clone() };
         PlacementController {
             context,
             group,
             proposals,
+            peer_monitor,
             roster_membership,
             term: 0,
             leader_since: Instant::now(),
@@ -134,7 +143,7 @@ impl PlacementController {
             return;
         }
         // New shards and changes of the preferred leader can all happen together. Changes that move data go one at a
-        // time.
+        // time, and the plan lists the repairs first.
         let (moving, without_data_move) = self.split_by_data_move(changes);
         let step = if without_data_move.is_empty() && self.unsettled.is_empty() {
             moving.into_iter().take(1).collect()
@@ -156,6 +165,7 @@ impl PlacementController {
     fn plan_changes(&self) -> Vec<ShardPlacement> {
         let members = self.group.members();
         let voters = self.group.voters();
+        let capacity = disk_capacity(&self.context, &self.peer_monitor.replies_of_all_nodes(&self.context));
         let roster = self.context.replica.roster();
         let stays = |id: &NodeId| roster.node(*id).is_some_and(|node| !node.leaving);
         let nodes: Vec<NodeId> = members.into_keys().filter(stays).collect();
@@ -168,7 +178,7 @@ impl PlacementController {
         if !all_voters_known && self.leader_since.elapsed() < self.context.config.node_timeout {
             return Vec::new();
         }
-        roster.plan_next_placements(&nodes)
+        roster.plan_next_placements(&nodes, &capacity)
     }
 
     /// Splits the changes into those that alter the members of an existing shard, and the rest.

@@ -118,9 +118,15 @@ impl ShardMembership {
         let is_shrinking = wanted.len() < voters.len() && membership.get_joint_config().len() == 1;
         let would_lose_majority =
             is_shrinking && wanted.iter().filter(|node| is_down(node)).count() * 2 >= wanted.len();
-        if wanted.difference(&voters).any(is_down) || would_lose_majority {
-            // The node may never return, and an unfinished move holds up all other moves and removals.
-            tracing::info!("canceling move of shard to a node that is down");
+        let has_refused = |node: &NodeId| self.context.admission.has_refused(*node, self.group.group_id);
+        let is_refused = wanted.difference(&voters).any(has_refused);
+        if wanted.difference(&voters).any(is_down) || is_refused || would_lose_majority {
+            // The node may never return or have room, and an unfinished move holds up all other moves and removals.
+            if is_refused {
+                tracing::warn!("canceling move of shard to a node that has no disk space for it");
+            } else {
+                tracing::info!("canceling move of shard to a node that is down");
+            }
             let kept = placement.members().filter(|member| voters.contains(member));
             let members = kept.chain(voters.difference(&wanted).copied()).map(|member| member.0).collect();
             self.propose_placement(ShardPlacement { members, ..placement.clone() }).await;

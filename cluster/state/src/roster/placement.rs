@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use rollcall_schema::ids::GroupId;
+use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::roster::{InitCluster, PlaceShards, ShardPlacement, roster_outcome};
 
-use super::Roster;
+use super::capacity::{DiskCapacity, ReplicaFit};
 use super::effects::{RosterEffects, conflict, done, stale};
+use super::{Roster, plan_placements_in_zones};
 use crate::shard_map::ShardMap;
 
 /// The reason why a `PlaceShards` command is rejected. The messages become part of the replicated state: see
@@ -87,6 +88,30 @@ impl Roster {
     pub fn placement(&self, shard: GroupId) -> Option<&ShardPlacement> {
         let index = shard.0.checked_sub(1)? as usize;
         self.placements.get(index).filter(|placement| !placement.members.is_empty())
+    }
+
+    /// Returns the members that are not leaving.
+    pub fn staying_nodes(&self) -> Vec<NodeId> {
+        self.nodes().filter(|node| !node.leaving).map(|node| node.id()).collect()
+    }
+
+    /// Returns the [next step](plan_placements_in_zones) towards an even spread over `nodes`.
+    pub fn plan_next_placements(&self, nodes: &[NodeId], capacity: &DiskCapacity) -> Vec<ShardPlacement> {
+        let down: Vec<NodeId> = self.nodes.keys().copied().filter(|node| self.is_down(*node)).collect();
+        let weights = self.shard_map.weights();
+        plan_placements_in_zones(nodes, &down, &self.zones(), capacity, &weights, self.replicas, &self.placements)
+    }
+
+    /// Returns the shards that need another replica, for which none of the nodes that could take it has room.
+    pub fn shards_without_room(&self, capacity: &DiskCapacity) -> Vec<GroupId> {
+        let staying = self.staying_nodes();
+        let lacks_room = |placement: &&ShardPlacement| {
+            let replicas = staying.iter().filter(|node| placement.is_on(**node)).count();
+            let candidates = staying.iter().filter(|node| !placement.is_on(**node) && !self.is_down(**node));
+            let best_fit = candidates.map(|node| capacity.fit(placement.shard(), *node)).min();
+            placement.formed && replicas < self.replicas as usize && best_fit == Some(ReplicaFit::TooLarge)
+        };
+        self.placements.iter().filter(lacks_room).map(ShardPlacement::shard).collect()
     }
 
     /// Returns the number of replicas that each shard should have.

@@ -5,9 +5,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use rollcall_schema::ids::NodeId;
+use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::roster::ShardPlacement;
 
+use super::capacity::{DiskCapacity, ReplicaFit};
 use super::zones::NodeZones;
 
 /// Returns the next step towards an even spread of replicas and leaders over `nodes`: the new placement of each shard
@@ -22,25 +23,31 @@ pub fn plan_placements(
     replicas: u32,
     current: &[ShardPlacement],
 ) -> Vec<ShardPlacement> {
-    plan_placements_in_zones(nodes, &[], &NodeZones::default(), &vec![1; shards as usize], replicas, current)
+    let weights = vec![1; shards as usize];
+    plan_placements_in_zones(nodes, &[], &NodeZones::default(), &DiskCapacity::default(), &weights, replicas, current)
 }
 
 /// Like [`plan_placements`], but spreading each shard over the zones takes priority over an even load.
 ///
-/// Those of `nodes` that are `down` keep their replicas, but no replica moves to them. `weights` has each shard's relative size.
+/// Those of `nodes` that are `down` keep their replicas, but no replica moves to them. Nor does one move to a node without
+/// room for it. `weights` has each shard's relative size. The changes that restore a shard's number of replicas come first.
 pub fn plan_placements_in_zones(
     nodes: &[NodeId],
     down: &[NodeId],
     zones: &NodeZones,
+    capacity: &DiskCapacity,
     weights: &[usize],
     replicas: u32,
     current: &[ShardPlacement],
 ) -> Vec<ShardPlacement> {
-    let mut planner = PlacementPlanner::new(nodes, down, zones, weights, replicas, current);
+    let mut planner = PlacementPlanner::new(nodes, down, zones, capacity, weights, replicas, current);
     if planner.nodes.is_empty() {
         return Vec::new();
     }
-    for shard_index in 0..planner.shards.len() {
+    // Repairs get the free space first.
+    let mut shard_indexes: Vec<usize> = (0..planner.shards.len()).collect();
+    shard_indexes.sort_by_key(|shard_index| !planner.needs_repair(&planner.shards[*shard_index].before));
+    for shard_index in shard_indexes {
         planner.repair_shard_placement(shard_index);
     }
     while planner.move_one_replica() {}
@@ -68,6 +75,8 @@ struct PlacementPlanner {
     /// The nodes that cannot receive a shard's data now.
     down: Vec<NodeId>,
     zones: NodeZones,
+    /// The room that the replicas of this step leave.
+    capacity: DiskCapacity,
     /// The number of members that each shard should have.
     target_replicas: usize,
     shards: Vec<PlannedShard>,
@@ -80,6 +89,7 @@ impl PlacementPlanner {
         nodes: &[NodeId],
         down: &[NodeId],
         zones: &NodeZones,
+        capacity: &DiskCapacity,
         weights: &[usize],
         replicas: u32,
         current: &[ShardPlacement],
@@ -111,9 +121,15 @@ impl PlacementPlanner {
             nodes,
             down: down.to_vec(),
             zones: zones.clone(),
+            capacity: capacity.clone(),
             shards,
             loads,
         }
+    }
+
+    /// Returns whether a shard has too few replicas on the nodes that may hold them.
+    fn needs_repair(&self, placement: &ShardPlacement) -> bool {
+        placement.members().filter(|member| self.nodes.contains(member)).count() < self.target_replicas
     }
 
     /// Fixes one problem of a shard: an ineligible member, too few or too many members, or too many in one zone.
@@ -128,12 +144,8 @@ impl PlacementPlanner {
         let members = &self.shards[shard_index].members;
         let ineligible = members.iter().position(|member| !self.nodes.contains(member));
         match ineligible {
-            Some(member_index) => match self.best_new_member(shard_index, Some(members[member_index])) {
-                Some(replacement) if members.len() <= self.target_replicas => {
-                    self.replace_member(shard_index, member_index, replacement)
-                }
-                Some(_) | None => self.drop_member(shard_index, member_index),
-            },
+            Some(member_index) if members.len() > self.target_replicas => self.drop_member(shard_index, member_index),
+            Some(member_index) => self.replace_leaving_member(shard_index, member_index),
             None if members.len() < self.target_replicas => {
                 self.add_member(shard_index);
             }
@@ -150,11 +162,23 @@ impl PlacementPlanner {
         }
     }
 
+    fn replace_leaving_member(&mut self, shard_index: usize, member_index: usize) {
+        let leaving = self.shards[shard_index].members[member_index];
+        match self.best_new_member(shard_index, Some(leaving), ReplicaFit::OnlyForRepair) {
+            Some(replacement) => self.replace_member(shard_index, member_index, replacement),
+            // A lack of space is no reason to give up a replica that works.
+            None if !self.down.contains(&leaving) && self.candidates(shard_index).next().is_some() => {
+                self.shards[shard_index].members_fixed = true;
+            }
+            None => self.drop_member(shard_index, member_index),
+        }
+    }
+
     /// Moves one replica out of a zone that has more of them than it must.
     fn spread_over_zones(&mut self, shard_index: usize) {
         let members = &self.shards[shard_index].members;
         let swaps = members.iter().enumerate().filter_map(|(member_index, old)| {
-            let new = self.best_new_member(shard_index, Some(*old))?;
+            let new = self.best_new_member(shard_index, Some(*old), ReplicaFit::WithSpareRoom)?;
             let cost = self.zones.cost_of_swap(members, *old, new);
             (cost < 0).then(|| ((cost, Reverse(self.loads[old])), member_index, new))
         });
@@ -165,7 +189,8 @@ impl PlacementPlanner {
 
     /// Adds the best candidate as a member. Returns false if there is none.
     fn add_member(&mut self, shard_index: usize) -> bool {
-        let Some(node) = self.best_new_member(shard_index, None) else { return false };
+        let Some(node) = self.best_new_member(shard_index, None, ReplicaFit::OnlyForRepair) else { return false };
+        self.capacity.add_replica(self.shard_id(shard_index), node);
         self.loads.entry(node).and_modify(|load| *load += self.shards[shard_index].weight);
         let shard = &mut self.shards[shard_index];
         shard.members.push(node);
@@ -175,6 +200,7 @@ impl PlacementPlanner {
 
     fn replace_member(&mut self, shard_index: usize, member_index: usize, node: NodeId) {
         let old = std::mem::replace(&mut self.shards[shard_index].members[member_index], node);
+        self.capacity.add_replica(self.shard_id(shard_index), node);
         self.loads.entry(old).and_modify(|load| *load -= self.shards[shard_index].weight);
         self.loads.entry(node).and_modify(|load| *load += self.shards[shard_index].weight);
         self.shards[shard_index].members_fixed = true;
@@ -192,17 +218,35 @@ impl PlacementPlanner {
         }
     }
 
-    /// Returns the least loaded non-member in a zone with the fewest of the shard's replicas, not counting the member
-    /// `replaced`.
-    fn best_new_member(&self, shard_index: usize, replaced: Option<NodeId>) -> Option<NodeId> {
-        let members = &self.shards[shard_index].members;
+    fn shard_id(&self, shard_index: usize) -> GroupId {
+        self.shards[shard_index].before.shard()
+    }
+
+    /// Iterates over the nodes that could become members of a shard if they had room.
+    fn candidates(&self, shard_index: usize) -> impl Iterator<Item = NodeId> {
+        let shard = &self.shards[shard_index];
         // A new shard has no data to move, and forms without a member that is down.
-        let is_new = self.shards[shard_index].before.members.is_empty();
-        let free = self.loads.iter().filter(|(node, _)| !members.contains(node));
-        let free = free.filter(|(node, _)| is_new || !self.down.contains(node));
-        let best =
-            free.min_by_key(|(node, load)| (self.zones.count_in_same_zone(**node, members, replaced), **load, **node));
-        best.map(|(node, _)| *node)
+        let is_new = shard.before.members.is_empty();
+        let others = self.nodes.iter().copied().filter(|node| !shard.members.contains(node));
+        others.filter(move |node| is_new || !self.down.contains(node))
+    }
+
+    fn fit(&self, shard_index: usize, node: NodeId) -> ReplicaFit {
+        if self.shards[shard_index].before.members.is_empty() {
+            return ReplicaFit::WithSpareRoom;
+        }
+        self.capacity.fit(self.shard_id(shard_index), node)
+    }
+
+    /// Returns a candidate whose fit is at least `worst_fit`. It prefers one with spare room, then one in a zone with the
+    /// fewest of the shard's replicas (not counting the member `replaced`), and then the least loaded.
+    fn best_new_member(&self, shard_index: usize, replaced: Option<NodeId>, worst_fit: ReplicaFit) -> Option<NodeId> {
+        let members = &self.shards[shard_index].members;
+        let rank = |node: &NodeId| {
+            let neighbors = self.zones.count_in_same_zone(*node, members, replaced);
+            (self.fit(shard_index, *node), neighbors, self.loads[node], *node)
+        };
+        self.candidates(shard_index).filter(|node| self.fit(shard_index, *node) <= worst_fit).min_by_key(rank)
     }
 
     /// Moves one replica from a heavily loaded node to a lightly loaded one, if that makes the load more even. Returns
@@ -231,6 +275,7 @@ impl PlacementPlanner {
         let candidates =
             self.shards.iter().enumerate().filter(|(_, shard)| !shard.members_fixed && !shard.members.contains(&to));
         let candidates = candidates.filter(|(_, shard)| self.loads[&from] > self.loads[&to] + shard.weight);
+        let candidates = candidates.filter(|(shard_index, _)| self.fit(*shard_index, to) == ReplicaFit::WithSpareRoom);
         let candidates = candidates
             .filter_map(|(shard_index, shard)| Some((shard_index, shard.members.iter().position(|id| *id == from)?)));
         let candidates = candidates
@@ -322,9 +367,11 @@ impl PlacementPlanner {
         None
     }
 
-    /// Returns the placements that differ from those before this step.
-    fn into_changed_placements(self) -> Vec<ShardPlacement> {
-        let changed = self.shards.into_iter().filter(|shard| !shard.before.members().eq(shard.members.iter().copied()));
+    /// Returns the placements that differ from those before this step, beginning with the repairs.
+    fn into_changed_placements(mut self) -> Vec<ShardPlacement> {
+        let mut shards = std::mem::take(&mut self.shards);
+        shards.sort_by_key(|shard| !self.needs_repair(&shard.before));
+        let changed = shards.into_iter().filter(|shard| !shard.before.members().eq(shard.members.iter().copied()));
         changed
             .map(|shard| ShardPlacement {
                 members: shard.members.iter().map(|member| member.0).collect(),

@@ -10,7 +10,7 @@ use rollcall_schema::shard::ShardSplit;
 
 use super::effects::{RosterEffects, done, stale, unknown_command};
 use super::level::SHARD_SPLITS;
-use super::{Roster, plan_placements_in_zones};
+use super::{DiskCapacity, Roster, plan_placements_in_zones};
 
 /// The `ResizeShards.count` that lets the number of shards follow the number of nodes.
 pub const AUTOMATIC_SHARD_COUNT: u32 = 0;
@@ -118,28 +118,12 @@ impl Roster {
         }
     }
 
-    /// Returns the members that are not leaving.
-    pub fn staying_nodes(&self) -> Vec<NodeId> {
-        self.nodes().filter(|node| !node.leaving).map(|node| node.id()).collect()
-    }
-
-    /// Returns the [next step](plan_placements_in_zones) towards an even spread over `nodes`.
-    pub fn plan_next_placements(&self, nodes: &[NodeId]) -> Vec<ShardPlacement> {
-        let down: Vec<NodeId> = nodes.iter().copied().filter(|node| self.is_down(*node)).collect();
-        plan_placements_in_zones(
-            nodes,
-            &down,
-            &self.zones(),
-            &self.shard_map.weights(),
-            self.replicas,
-            &self.placements,
-        )
-    }
-
     /// Returns a zone that would hold a majority of a shard with this many replicas, however well they are spread.
     pub fn zone_with_majority_of(&self, replicas: u32) -> Option<String> {
         let zones = self.zones();
-        let best = plan_placements_in_zones(&self.staying_nodes(), &[], &zones, &[1], replicas, &[]).pop()?;
+        let capacity = DiskCapacity::default();
+        let best =
+            plan_placements_in_zones(&self.staying_nodes(), &[], &zones, &capacity, &[1], replicas, &[]).pop()?;
         let members: Vec<NodeId> = best.members().collect();
         zones.names().into_iter().find(|zone| zones.majority_depends_on(&members, zone)).map(str::to_owned)
     }

@@ -2,6 +2,7 @@
 //! random commands.
 
 mod batches;
+mod capacity;
 mod claims;
 mod clients;
 mod connect_order;

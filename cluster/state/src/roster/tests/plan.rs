@@ -173,8 +173,15 @@ proptest! {
 /// Applies one change at a time, as the roster's leader does, until none is left.
 fn converge_in_zones(nodes: &[NodeId], zones: &crate::roster::NodeZones, placements: &mut [ShardPlacement]) {
     for _ in 0..200 {
-        let changes =
-            crate::roster::plan_placements_in_zones(nodes, &[], zones, &vec![1; placements.len()], 3, placements);
+        let changes = crate::roster::plan_placements_in_zones(
+            nodes,
+            &[],
+            zones,
+            &Default::default(),
+            &vec![1; placements.len()],
+            3,
+            placements,
+        );
         let Some(change) = changes.into_iter().next() else { return };
         let place = change.shard as usize - 1;
         placements[place] = ShardPlacement { formed: true, ..change };
@@ -214,8 +221,15 @@ fn replica_of_a_leaving_node_does_not_move_to_a_node_that_is_down() {
     let plan = |down: &[u64]| {
         let down: Vec<NodeId> = down.iter().copied().map(NodeId).collect();
         let staying = [1, 2, 4, 5].map(NodeId);
-        let mut changes =
-            crate::roster::plan_placements_in_zones(&staying, &down, &Default::default(), &[1], 3, &current);
+        let mut changes = crate::roster::plan_placements_in_zones(
+            &staying,
+            &down,
+            &Default::default(),
+            &Default::default(),
+            &[1],
+            3,
+            &current,
+        );
         changes.pop().map(|placement| placement.members)
     };
     assert_eq!(plan(&[4]), Some(vec![1, 2, 5]));

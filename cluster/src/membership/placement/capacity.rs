@@ -1,0 +1,30 @@
+//! Collects the sizes of the shards and the free space of the nodes from their latest reports.
+
+use std::collections::BTreeMap;
+
+use rollcall_schema::ids::NodeId;
+use rollcall_schema::node::PingReply;
+use rollcall_state::roster::{DiskCapacity, NodeRoom};
+
+use crate::consensus::context::NodeContext;
+use crate::node::disk_space::room_for_replicas;
+use crate::node::low_disk::KnownDisk;
+
+/// Returns what limits the placement of replicas. `replies` has the status of each node that responds.
+pub(crate) fn disk_capacity(context: &NodeContext, replies: &BTreeMap<NodeId, PingReply>) -> DiskCapacity {
+    let mut capacity = DiskCapacity::default();
+    for summary in replies.values().flat_map(|reply| &reply.shards) {
+        let size_bytes = summary.stored_bytes + summary.message_count * rollcall_storage::BODY_OVERHEAD_BYTES;
+        let largest_bytes = capacity.shard_bytes.entry(summary.shard()).or_default();
+        *largest_bytes = size_bytes.max(*largest_bytes);
+    }
+    for node in context.replica.roster().staying_nodes() {
+        let room = match context.admission.disk_of(node) {
+            KnownDisk::Reported(report) => room_for_replicas(&report),
+            KnownDisk::NotReported => NodeRoom::default(),
+            KnownDisk::OlderVersion => continue,
+        };
+        capacity.rooms.insert(node, room);
+    }
+    capacity
+}
