@@ -63,8 +63,8 @@ pub use replica::retained_watermarks::RetainedWatermarks;
 pub use replica::ticker::AdaptiveTicker;
 pub use rollcall_storage::{DiskSpace, FileStore, FileStoreError, PendingFile, RaftLogStats, is_sha256};
 pub use shard::{
-    InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, ReadLimit, RetainFuture, RetainedMessagePage,
-    RetainedReadPoint, ShardResponse, ShardResponseFuture,
+    InFlightPermit, InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, ReadLimit, RetainFuture,
+    RetainedMessagePage, RetainedReadPoint, ShardResponse, ShardResponseFuture, StorageBackpressure,
 };
 pub use shared_group::{QueueRoom, Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
 pub use start::{ClusterStartError, OpenedCluster};

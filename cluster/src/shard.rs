@@ -7,6 +7,7 @@ mod catch_up;
 pub(crate) mod cleanup;
 mod client;
 pub(crate) mod handoff;
+mod in_flight;
 pub(crate) mod nonce;
 mod ordering;
 mod queue;
@@ -55,6 +56,8 @@ const WILL_CONNECTION: u64 = u64::MAX;
 
 pub use crate::replica::shard::ShardReplica;
 use client::ShardClient;
+use in_flight::InFlightMessages;
+pub use in_flight::{InFlightPermit, StorageBackpressure};
 pub use ordering::OrderingPermit;
 use queue::ReplySlot;
 pub use read::{InboxDepth, InboxMessage, InboxState, ReadLimit, RetainedMessagePage, RetainedReadPoint};
@@ -78,6 +81,7 @@ pub struct ShardRouter {
     pub(crate) payloads: PayloadPool,
     /// One permit for each of [`MAX_FETCHING_BYTES`].
     fetch_permits: Semaphore,
+    in_flight: Arc<InFlightMessages>,
 }
 
 impl ShardRouter {
@@ -89,6 +93,7 @@ impl ShardRouter {
             clients: RwLock::default(),
             payloads: PayloadPool::default(),
             fetch_permits: Semaphore::new(MAX_FETCHING_BYTES),
+            in_flight: Arc::default(),
         })
     }
 
@@ -146,7 +151,9 @@ impl ShardRouter {
             return ShardResponseFuture(None);
         }
         let (sender, response) = oneshot::channel();
-        self.route(shard, ShardCommand { kind: Some(kind) }, ReplySlot { sender, retained_by, is_publish }, false);
+        let in_flight = kind.message().map(|message| self.in_flight.add(message.len() as u64).0);
+        let reply = ReplySlot { sender, retained_by, is_publish, in_flight };
+        self.route(shard, ShardCommand { kind: Some(kind) }, reply, false);
         ShardResponseFuture(Some(response))
     }
 
@@ -245,12 +252,16 @@ impl ShardRouter {
         self.context.admission.needs_low_disk(placement.shard(), placement.members())
     }
 
-    /// Waits until [`Self::is_low_on_disk`] is false.
+    /// Waits until a message that had no room on the shard's disks should be tried again: [`Self::is_low_on_disk`] is
+    /// false, and some time has passed, because a large message may not fit even then.
     pub async fn wait_for_disk_space(&self, shard: GroupId) {
         let mut low_nodes = self.context.disk_space.watch();
-        while self.is_low_on_disk(shard) {
+        loop {
             // Check periodically too, because the shard may move to other nodes, or stop needing the low one.
             drop(timeout(PLACEMENT_POLL_INTERVAL, low_nodes.changed()).await);
+            if !self.is_low_on_disk(shard) {
+                return;
+            }
         }
     }
 

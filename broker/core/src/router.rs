@@ -27,7 +27,7 @@ use bytestring::ByteString;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rollcall_cluster::forward::{LinkMessage, NodeLink, Qos0Connections};
-use rollcall_cluster::{Cluster, QueueRoom};
+use rollcall_cluster::{Cluster, InFlightPermit, QueueRoom};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_schema::shard::{Overflow, ShardTargets};
@@ -206,7 +206,7 @@ impl Router {
         let counter = match backpressure {
             Backpressure::Lease(_) => &self.meters.held_lease,
             Backpressure::Link { .. } => &self.meters.held_link,
-            Backpressure::Shard(..) => &self.meters.held_shard,
+            Backpressure::Shard(..) | Backpressure::InFlight(..) => &self.meters.held_shard,
             Backpressure::Disk(..) => &self.meters.held_disk,
             Backpressure::UnknownBacklog(..) | Backpressure::QueueFull | Backpressure::Yield => return,
         };
@@ -309,16 +309,7 @@ impl Router {
             return Ok(Vec::new());
         }
         let PublishDestinations { links, inboxes, mailboxes } = destinations;
-        let shards = receipt.iter().map(|receipt| receipt.shard);
-        let shards = shards.chain(inboxes.iter().map(|inbox| inbox.shard()).filter(|_| receipt.is_none()));
-        for shard in shards {
-            if !self.cluster.shards().has_capacity(shard) {
-                return Err(Backpressure::Shard(self.cluster.clone(), shard));
-            }
-        }
-        if let Some(full) = inboxes.iter().find(|inbox| self.cluster.shards().is_low_on_disk(inbox.shard())) {
-            return Err(Backpressure::Disk(self.cluster.clone(), full.shard()));
-        }
+        let _in_flight = self.admit_to_shards(message, &inboxes, receipt.map(|receipt| receipt.shard))?;
         if receipt.is_some() {
             self.reserve_queue_room(message, &inboxes)?;
         }
@@ -344,6 +335,30 @@ impl Router {
             self.deliver_to_mailbox(&mailbox, delivery);
         }
         Ok(confirmations)
+    }
+
+    /// Checks that the shards can take a message for these inboxes. A QoS 2 message of a persistent session is first stored
+    /// only in the `publisher_shard`. Keep the permit until the commands are submitted.
+    fn admit_to_shards(
+        &self,
+        message: &Message,
+        inboxes: &[ShardTargets],
+        publisher_shard: Option<GroupId>,
+    ) -> Result<Option<InFlightPermit>, Backpressure> {
+        let shards = self.cluster.shards();
+        let targets = inboxes.iter().map(|inbox| inbox.shard());
+        let first_shards = publisher_shard.into_iter().chain(targets.clone().filter(|_| publisher_shard.is_none()));
+        if let Some(full) = first_shards.clone().find(|shard| !shards.has_capacity(*shard)) {
+            return Err(Backpressure::Shard(self.cluster.clone(), full));
+        }
+        if inboxes.is_empty() {
+            return Ok(None);
+        }
+        if let Some(low) = targets.chain(publisher_shard).find(|shard| shards.is_low_on_disk(*shard)) {
+            return Err(Backpressure::Disk(self.cluster.clone(), low));
+        }
+        let admitted = shards.admit_message(first_shards, message.content_len());
+        admitted.map(Some).map_err(|cause| Backpressure::from_storage(&self.cluster, cause))
     }
 
     /// Reserves room in the queues that reject publishes, for a message that is acknowledged before it reaches them.

@@ -145,6 +145,31 @@ impl shard::DeliveryEnd {
     }
 }
 
+impl shard::shard_command::Kind {
+    /// Returns the encoded message of a command that carries one.
+    pub fn message(&self) -> Option<&prost::bytes::Bytes> {
+        match self {
+            Self::Enqueue(enqueue) => Some(&enqueue.message),
+            Self::ReceiveQos2(receive) => Some(&receive.message),
+            Self::Retain(retain) => Some(&retain.message),
+            Self::Open(_)
+            | Self::Acknowledge(_)
+            | Self::CompleteQos2(_)
+            | Self::ConfirmHandoffs(_)
+            | Self::Close(_)
+            | Self::Sweep(_)
+            | Self::ForgetOrigins(_)
+            | Self::TakeFromGroup(_)
+            | Self::PurgeGroup(_)
+            | Self::ReleaseClaim(_)
+            | Self::MoveDeadLetter(_)
+            | Self::RetryDeadLetters(_)
+            | Self::Cancel(_)
+            | Self::ConfirmReceipts(_) => None,
+        }
+    }
+}
+
 impl shard::DeadLetterReason {
     /// Returns the name that logs, the API and dead letters show.
     pub fn as_str(self) -> &'static str {

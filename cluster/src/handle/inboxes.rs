@@ -127,12 +127,18 @@ impl Inboxes {
         message: &Message,
         targets: Vec<ShardTargets>,
     ) -> ShardResponseFuture {
+        // Without targets, only the packet id is stored. A flood of such messages must not fill the log.
+        let body = if targets.is_empty() {
+            Bytes::new()
+        } else {
+            self.encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets))
+        };
         let receive_qos2 = ReceiveQos2 {
             client_id: message.publisher.to_string(),
             incarnation: incarnation.0,
             epoch: epoch.0,
             packet_id: packet_id.get().into(),
-            message: self.encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets)),
+            message: body,
             expires_in_ms: remaining_lifetime_ms(message),
             targets,
         };

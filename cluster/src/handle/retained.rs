@@ -20,7 +20,9 @@ use crate::consensus::error::ClusterError;
 use crate::node::payload_pool::PayloadPool;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::replica::shard::children::ANY_APPLIED_INDEX;
-use crate::shard::{ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardRouter};
+use crate::shard::{
+    InFlightPermit, ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardRouter, StorageBackpressure,
+};
 
 /// How long a failed read of retained messages waits before it returns, so that callers can retry in a loop.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -56,13 +58,20 @@ impl RetainedStore {
         self.shards.retain(shard, retain, connection)
     }
 
-    /// Returns whether a message cannot be retained now, because its shard needs a node that is low on disk space. An
-    /// empty payload, which deletes the retained message, is always allowed.
-    pub fn is_disk_too_full_to_retain(&self, message: &Message) -> bool {
-        let space = &self.context.disk_space;
-        space.is_low_anywhere()
-            && !message.payload.is_empty()
-            && self.shards.is_low_on_disk(self.context.replica.shard_of(&message.topic))
+    /// Checks that the disks can take a retained message. Keep the permit until it is submitted. An empty payload, which
+    /// deletes the retained message, is always allowed.
+    ///
+    /// # Errors
+    /// [`StorageBackpressure`] if the message must wait, or be refused.
+    pub fn admit(&self, message: &Message) -> Result<Option<InFlightPermit>, StorageBackpressure> {
+        if message.payload.is_empty() {
+            return Ok(None);
+        }
+        let shard = self.context.replica.shard_of(&message.topic);
+        if self.shards.is_low_on_disk(shard) {
+            return Err(StorageBackpressure::NoRoom(shard));
+        }
+        self.shards.admit_message(std::iter::once(shard), message.content_len()).map(Some)
     }
 
     /// Returns the range that has a topic. It can still be read after its shard has split.

@@ -107,8 +107,13 @@ impl ShardClient {
         &self.queue
     }
 
-    /// Returns the limit on the queue's size. What is queued when a disk becomes low is still stored, so the queues of all
-    /// nodes for all shards on that disk must fit into its reserve.
+    /// Returns this node's share of what may be [in flight](super::in_flight) when a disk becomes low.
+    fn reserved_bytes(&self) -> u64 {
+        self.context.disk_space.max_in_flight_bytes() / self.context.replica.roster().nodes().count().max(1) as u64
+    }
+
+    /// Returns the limit on the queue's size. It divides the node's share of the reserve among the shards of one disk, so
+    /// that a shard without a leader does not take it all.
     fn max_queue_bytes(&self) -> usize {
         let roster = self.context.replica.roster();
         let replicas_per_shard = roster.placement(self.shard_id).map_or(1, |placement| placement.members().count());
@@ -265,6 +270,9 @@ impl ProposalSource for ShardProposalSource {
     }
 
     fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<ShardProposal>> {
+        if let Some(router) = self.router.upgrade() {
+            router.in_flight.set_reserved_bytes(self.client.reserved_bytes());
+        }
         self.client.queue.set_max_bytes(self.client.max_queue_bytes());
         Some(self.client.queue.take_batch(max_commands, max_bytes)).filter(|proposals| !proposals.is_empty())
     }

@@ -94,6 +94,7 @@ impl HandoffTask {
         let by_shard = self.shards.context.replica.roster().shard_map().regroup(&pending.handoff.targets);
         for targets in &by_shard {
             self.shards.wait_for_capacity(targets.shard()).await;
+            self.shards.wait_for_room(targets.shard(), message.len()).await;
             let enqueue = Enqueue {
                 copy_as_of: 0,
                 message: message.clone(),

@@ -7,6 +7,7 @@ use prost::Message as _;
 use rollcall_schema::shard::ShardCommand;
 use tokio::sync::{Notify, oneshot, watch};
 
+use super::in_flight::InFlightPermit;
 use super::response::ShardResponse;
 
 /// The reply channel of a shard command, with what is needed to decide whether the command is still wanted.
@@ -17,12 +18,14 @@ pub(crate) struct ReplySlot {
     pub retained_by: Option<u64>,
     /// Whether the command is a client's publish, which is obsolete if the client has moved to another node.
     pub is_publish: bool,
+    /// Counts the command's message until the command is settled or dropped.
+    pub in_flight: Option<InFlightPermit>,
 }
 
 impl ReplySlot {
     /// Returns the slot of a command whose response nobody waits for.
     pub(crate) fn unused() -> Self {
-        ReplySlot { sender: oneshot::channel().0, retained_by: None, is_publish: false }
+        ReplySlot { sender: oneshot::channel().0, retained_by: None, is_publish: false, in_flight: None }
     }
 }
 
@@ -216,7 +219,7 @@ mod tests {
 
     fn proposal(bytes: usize) -> ShardProposal {
         let enqueue = Enqueue { message: vec![0; bytes].into(), ..Enqueue::default() };
-        let reply = ReplySlot { sender: oneshot::channel().0, retained_by: None, is_publish: false };
+        let reply = ReplySlot::unused();
         ShardProposal::new(ShardCommand { kind: Some(shard_command::Kind::Enqueue(enqueue)) }, reply)
     }
 

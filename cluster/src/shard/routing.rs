@@ -93,7 +93,8 @@ impl ShardRouter {
         for ShardTargets { shard, targets } in map.group_targets(std::mem::take(&mut enqueue.targets)) {
             let (sender, response) = oneshot::channel();
             let kind = Some(shard_command::Kind::Enqueue(Enqueue { targets, ..enqueue.clone() }));
-            self.push(GroupId(shard), ShardCommand { kind }, ReplySlot { sender, ..reply }, false);
+            let part = ReplySlot { sender, in_flight: reply.in_flight.clone(), ..reply };
+            self.push(GroupId(shard), ShardCommand { kind }, part, false);
             responses.push(response);
         }
         spawn_boxed(join_responses(responses, reply.sender));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rollcall_access::AccessRequest;
 use rollcall_access::quota::RateQuota;
-use rollcall_cluster::{ClusterError, OrderingPermit};
+use rollcall_cluster::{ClusterError, OrderingPermit, StorageBackpressure};
 use rollcall_config::LowSpaceAction;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{PacketId, QoS, Version};
@@ -263,7 +263,8 @@ fn try_submit_retained(client: &ClientState, message: &Arc<Message>, bytes_ahead
         CommitState::NotSubmitted(Box::pin(backpressure.wait_until_cleared()))
     };
     let mut retained = message.clone();
-    if cluster.retained().is_disk_too_full_to_retain(message) {
+    let admitted = cluster.retained().admit(message);
+    if let Err(StorageBackpressure::NoRoom(_)) = admitted {
         if message.qos == QoS::AtMostOnce {
             // Deliver the message, but clear the topic's retained message instead of storing it [MQTT-3.3.1-7 of
             // 3.1.1].
@@ -279,8 +280,13 @@ fn try_submit_retained(client: &ClientState, message: &Arc<Message>, bytes_ahead
     if !cluster.leases().may_route() {
         return wait_for(Backpressure::Lease(cluster.clone()));
     }
-    if bytes_ahead + message.memory_bytes() > RETAINED_ALLOWANCE_BYTES && !cluster.shards().has_capacity(shard) {
-        return wait_for(Backpressure::Shard(cluster.clone(), shard));
+    if bytes_ahead + message.memory_bytes() > RETAINED_ALLOWANCE_BYTES {
+        if !cluster.shards().has_capacity(shard) {
+            return wait_for(Backpressure::Shard(cluster.clone(), shard));
+        }
+        if let Err(cause @ StorageBackpressure::TooMuchInFlight { .. }) = admitted {
+            return wait_for(Backpressure::from_storage(cluster, cause));
+        }
     }
     CommitState::Submitted(cluster.retained().retain(&retained, client.connection_number))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
-use rollcall_cluster::{ClusterError, OrderingPermit, RetainFuture};
+use rollcall_cluster::{ClusterError, OrderingPermit, RetainFuture, StorageBackpressure};
 use rollcall_proto::message::Message;
 
 use super::filter::yield_after_steps;
@@ -98,10 +98,16 @@ impl Router {
             return Ok(SubmittedPublish { message, receipt, retaining: None });
         }
         self.cluster.shards().wait_for_capacity(self.cluster.shard_of(&message.topic)).await;
-        self.check_fence(fence).await?;
-        if self.cluster.retained().is_disk_too_full_to_retain(&message) {
-            return Err(ClusterError::DiskFull);
-        }
+        let _in_flight = loop {
+            self.check_fence(fence).await?;
+            match self.cluster.retained().admit(&message) {
+                Ok(permit) => break permit,
+                Err(StorageBackpressure::NoRoom(_)) => return Err(ClusterError::DiskFull),
+                Err(StorageBackpressure::TooMuchInFlight { max_bytes }) => {
+                    self.cluster.shards().wait_for_in_flight_messages(max_bytes).await;
+                }
+            }
+        };
         let retaining = self.cluster.retained().retain(&message, fence.map_or(0, |fence| fence.connection));
         Ok(SubmittedPublish { message, receipt, retaining: Some(retaining) })
     }

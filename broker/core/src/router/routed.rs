@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use rollcall_cluster::forward::NodeLink;
-use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, ShardResponseFuture};
+use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, ShardResponseFuture, StorageBackpressure};
 use rollcall_schema::ids::GroupId;
 use tokio::time::timeout;
 
@@ -100,7 +100,9 @@ pub enum Backpressure {
     Link { link: Arc<NodeLink>, may_be_dropped: bool },
     /// The queue of a shard is full.
     Shard(Cluster, GroupId),
-    /// The shard needs a replica that has an almost full disk.
+    /// The messages that this node has in flight to all shards must first fall to this many bytes.
+    InFlight(Cluster, u64),
+    /// The shard needs a replica whose disk is almost full, or has too little room for this message.
     Disk(Cluster, GroupId),
     /// The backlog of the group's queue with this inbox must be read first.
     UnknownBacklog(Cluster, GroupId, String),
@@ -111,12 +113,20 @@ pub enum Backpressure {
 }
 
 impl Backpressure {
+    pub(crate) fn from_storage(cluster: &Cluster, cause: StorageBackpressure) -> Self {
+        match cause {
+            StorageBackpressure::NoRoom(shard) => Backpressure::Disk(cluster.clone(), shard),
+            StorageBackpressure::TooMuchInFlight { max_bytes } => Backpressure::InFlight(cluster.clone(), max_bytes),
+        }
+    }
+
     /// Waits until the publish should be retried.
     pub async fn wait_until_cleared(self) {
         match self {
             Backpressure::Lease(cluster) => cluster.leases().wait_for_route_lease().await,
             Backpressure::Link { link, may_be_dropped } => link.wait_for_capacity(may_be_dropped).await,
             Backpressure::Shard(cluster, shard) => cluster.shards().wait_for_capacity(shard).await,
+            Backpressure::InFlight(cluster, max_bytes) => cluster.shards().wait_for_in_flight_messages(max_bytes).await,
             Backpressure::Disk(cluster, shard) => cluster.shards().wait_for_disk_space(shard).await,
             Backpressure::UnknownBacklog(cluster, shard, inbox_id) => {
                 Box::pin(cluster.shared_queues().estimate_backlog(shard, inbox_id)).await

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rollcall_cluster::StorageBackpressure;
 use rollcall_cluster::{Cluster, ClusterError, ReadLimit};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{Publish, QoS};
@@ -107,7 +108,7 @@ pub(super) async fn store_retained_if_absent(
             ImportItemOutcome::Conflict
         });
     }
-    if cluster.retained().is_disk_too_full_to_retain(&message) {
+    if let Err(StorageBackpressure::NoRoom(_)) = cluster.retained().admit(&message) {
         return Err(ClusterError::DiskFull.into());
     }
     cluster.retained().retain(&message, 0).await?;
