@@ -16,6 +16,7 @@ pub(crate) mod replicated;
 pub(crate) mod retained_watermarks;
 mod retained_writers;
 pub(crate) mod shard;
+pub(crate) mod shared_files;
 pub(crate) mod snapshot_import;
 pub(crate) mod state_lock;
 pub(crate) mod ticker;

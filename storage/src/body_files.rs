@@ -52,6 +52,10 @@ impl BodyFile {
         Arc::new(BodyFile { id, path, size_bytes: size_bytes.into(), is_damaged: false.into() })
     }
 
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::Counter;
+use parking_lot::Mutex;
 use rollcall_storage::{BodyFileStore, DataFormat, DiskSpace, RaftLog};
 use tokio::sync::Notify;
 
+use super::shared_files::SharedFiles;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::next_tick;
 use crate::node::disk_space::{DiskSpaceMonitor, log_segment_bytes};
@@ -32,6 +34,8 @@ pub(crate) struct BodyStorage {
     pub damage_found: Notify,
     /// The payloads that were read from the files, and are still in use.
     pub payloads: PayloadPool,
+    /// Taken after any other lock.
+    pub shared_files: Mutex<SharedFiles>,
     format: DataFormat,
     log: RaftLog,
     /// `cluster.snapshot_threshold`
@@ -56,6 +60,7 @@ impl BodyStorage {
             files_released,
             damage_found,
             payloads: PayloadPool::default(),
+            shared_files: Mutex::default(),
             format,
             log,
             snapshot_after_bytes,

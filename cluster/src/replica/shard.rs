@@ -256,6 +256,7 @@ impl ShardReplica {
     /// Marks the replica as removed from this node, and wakes its readers so that they switch to another one.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
+        self.set_file_claims(Vec::new());
         self.applied.send_modify(|_| {});
         self.wake_all_readers();
     }
@@ -333,6 +334,7 @@ impl ShardReplica {
     /// Replaces the state by that of a snapshot at `index`, once the rest of `reader` has shown that it is intact.
     fn install(&self, shard: Shard, files: BodyFileSet, reader: &mut dyn Read, index: LogIndex) -> io::Result<()> {
         io::copy(reader, &mut io::sink())?;
+        self.claim_files(&shard, &files);
         {
             let mut current = self.shard.write();
             self.last_batch_index.store(index.0, Ordering::Release);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rollcall_schema::ids::{GroupId, NodeEpoch, NodeId};
 use rollcall_schema::roster::{NodeState, PlaceShards, ShardPlacement, SplitShard, roster_command};
-use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::SHARD_SPLITS;
+use rollcall_state::roster::{DiskCapacity, Roster};
 use tokio::time::Instant;
 
 use super::capacity::disk_capacity;
@@ -165,7 +165,6 @@ impl PlacementController {
     fn plan_changes(&self) -> Vec<ShardPlacement> {
         let members = self.group.members();
         let voters = self.group.voters();
-        let capacity = disk_capacity(&self.context, &self.peer_monitor.replies_of_all_nodes(&self.context));
         let roster = self.context.replica.roster();
         let stays = |id: &NodeId| roster.node(*id).is_some_and(|node| !node.leaving);
         let nodes: Vec<NodeId> = members.into_keys().filter(stays).collect();
@@ -178,7 +177,13 @@ impl PlacementController {
         if !all_voters_known && self.leader_since.elapsed() < self.context.config.node_timeout {
             return Vec::new();
         }
-        roster.plan_next_placements(&nodes, &capacity)
+        // Usually nothing has to move, and collecting the reports would be most of the work of an idle leader.
+        if roster.plan_next_placements(&nodes, &DiskCapacity::default()).is_empty() {
+            return Vec::new();
+        }
+        drop(roster);
+        let capacity = disk_capacity(&self.context, &self.peer_monitor.replies_of_all_nodes(&self.context));
+        self.context.replica.roster().plan_next_placements(&nodes, &capacity)
     }
 
     /// Splits the changes into those that alter the members of an existing shard, and the rest.

@@ -4,7 +4,7 @@
 //! [file lock](crate::consensus::raft::machine::RaftGroupStateMachine), so they never change between the moment at which a
 //! state is frozen for a snapshot and the moment at which its bodies are saved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::node::BodyRange;
 use rollcall_state::inbox::{BodyRef, BodyStore, BodyTotals, Shard};
-use rollcall_storage::{BODY_OVERHEAD_BYTES, BodyFileSet};
+use rollcall_storage::{BODY_OVERHEAD_BYTES, BodyFile, BodyFileSet};
 use rollcall_util::clock::boottime;
 
 use super::ShardReplica;
@@ -25,6 +25,7 @@ use super::repair::PartialRepairs;
 use crate::node::payload_pool::PayloadPool;
 use crate::replica::body_storage::BodyStorage;
 use crate::replica::replicated::SnapshotCost;
+use crate::replica::shared_files::FileClaim;
 use crate::replica::snapshot_import::BodyImport;
 
 /// A spill writes at most this much more than it must. The shard applies nothing meanwhile.
@@ -103,7 +104,12 @@ impl ReplicaBodies {
     }
 
     pub fn compaction_policy(&self, bodies: &BodyStore) -> CompactionPolicy {
-        CompactionPolicy { file_bytes: self.file_bytes(bodies), is_disk_low: self.storage.disk.is_low() }
+        let disk = &self.storage.disk;
+        CompactionPolicy {
+            file_bytes: self.file_bytes(bodies),
+            is_disk_low: disk.is_low(),
+            spare_bytes: disk.spare_bytes(),
+        }
     }
 
     pub fn file_bytes(&self, bodies: &BodyStore) -> u64 {
@@ -136,10 +142,10 @@ pub(super) fn disk_bytes(bodies: BodyTotals) -> u64 {
     bodies.bytes + bodies.count * BODY_OVERHEAD_BYTES
 }
 
-/// Returns the space of the saved bodies, and that of the others in `files`, which nothing needs any more.
-pub(super) fn live_and_garbage_bytes(bodies: &BodyStore, files: &BodyFileSet) -> (u64, u64) {
-    let live_bytes = disk_bytes(bodies.totals()) - disk_bytes(bodies.unsaved_totals());
-    (live_bytes, files.content_bytes().saturating_sub(live_bytes))
+/// Returns how much of a file is needed, if it covers the body ids `ids`.
+pub(super) fn claim_on(file: &BodyFile, ids: Range<u64>, bodies: &BodyStore) -> FileClaim {
+    let live_bytes = disk_bytes(bodies.sizes_in(ids).map(|(_, len)| len).collect());
+    FileClaim { file_id: file.id(), content_bytes: file.content_bytes(), live_bytes }
 }
 
 impl ShardReplica {
@@ -256,9 +262,52 @@ impl ShardReplica {
         storage.detaches_snapshots().then(|| BodyImport::new(self.bodies.files(), storage.file_bytes(size_bytes)))
     }
 
-    /// Returns the size of this replica's files.
+    /// Returns the size of this replica's files, without the shares of other shards.
     pub(crate) fn file_bytes(&self) -> u64 {
-        self.bodies.files().content_bytes()
+        self.own_bytes_of(&self.bodies.files())
+    }
+
+    fn own_bytes_of(&self, files: &BodyFileSet) -> u64 {
+        files.content_bytes().saturating_sub(self.bodies.storage.shared_files.lock().foreign_bytes(self.shard_id))
+    }
+
+    /// Returns the space of the saved bodies, and this shard's share of the space in `files` that nothing needs any more.
+    pub(super) fn live_and_garbage_bytes(&self, bodies: &BodyStore, files: &BodyFileSet) -> (u64, u64) {
+        let live_bytes = disk_bytes(bodies.totals()) - disk_bytes(bodies.unsaved_totals());
+        (live_bytes, self.own_bytes_of(files).saturating_sub(live_bytes))
+    }
+
+    /// Tells the other local shards how much this one needs of each of its files.
+    pub(super) fn set_file_claims(&self, claims: Vec<FileClaim>) {
+        let mut shared_files = self.bodies.storage.shared_files.lock();
+        // A snapshot can still be running when its replica is closed.
+        shared_files.set_claims(self.shard_id, if self.is_closed() { Vec::new() } else { claims });
+    }
+
+    /// Claims the live bodies in the files of a shard that may share them. This scans all bodies.
+    pub(super) fn claim_files(&self, shard: &Shard, files: &BodyFileSet) {
+        if shard.map().version() > 0 {
+            let ranges = files.ranges(shard.bodies().first_unsaved_id());
+            self.set_file_claims(ranges.map(|(ids, file)| claim_on(file, ids, shard.bodies())).collect());
+        }
+    }
+
+    /// Gives up the claims on the files that have been rewritten.
+    pub(super) fn release_claims_except(&self, files: &BodyFileSet) {
+        let file_ids: BTreeSet<u64> = files.ranges(u64::MAX).map(|(_, file)| file.id()).collect();
+        let mut claims = self.bodies.storage.shared_files.lock().claims_of(self.shard_id).to_vec();
+        claims.retain(|claim| file_ids.contains(&claim.file_id));
+        self.set_file_claims(claims);
+    }
+
+    /// Claims all of the current files, without a scan.
+    pub(super) fn claim_whole_files(&self) {
+        let claim = |(_, file): (_, &BodyFile)| FileClaim {
+            file_id: file.id(),
+            content_bytes: file.content_bytes(),
+            live_bytes: file.content_bytes(),
+        };
+        self.set_file_claims(self.bodies.files().ranges(u64::MAX).map(claim).collect());
     }
 
     /// Returns the disk space that the bodies which are in no file yet will take.
@@ -277,7 +326,7 @@ impl ShardReplica {
     pub(super) fn estimate_snapshot_cost(&self) -> SnapshotCost {
         let shard = self.shard();
         let bodies = shard.bodies();
-        let (live_bytes, garbage_bytes) = live_and_garbage_bytes(bodies, &self.bodies.files());
+        let (live_bytes, garbage_bytes) = self.live_and_garbage_bytes(bodies, &self.bodies.files());
         let max_garbage_bytes = self.bodies.compaction_policy(bodies).max_garbage_bytes(live_bytes);
         // What has died since the last compaction may well fill whole files, which cost nothing to delete.
         let kept_garbage_bytes = self.bodies.kept_garbage_bytes.load(Ordering::Relaxed).min(max_garbage_bytes);

@@ -55,6 +55,8 @@ impl ShardReplica {
         for child in children {
             tracing::info!(shard = self.shard_id.0, child = child.group_id().0, "divided shard replica");
             self.children.lock().insert(child.group_id(), PendingChild::new(child, self.bodies.files(), index));
+            // Otherwise the child could take this shard's bodies for garbage.
+            self.claim_whole_files();
             self.wake_all_readers();
         }
     }

@@ -12,6 +12,9 @@ const SMALL_FILE_DIVISOR: u64 = 16;
 const MERGED_FILE_COUNT: usize = 8;
 /// One plan copies about as much as this many files hold, so that the snapshot that follows it comes soon.
 const MAX_COPIED_FILES: u64 = 4;
+/// It copies only one file's worth if more would exceed this fraction (1/N) of the disk's spare space. A copy frees nothing
+/// until every shard that shares the file has made its own.
+const SPARE_SPACE_DIVISOR: u64 = 8;
 
 /// How much of one file is needed. Sizes include the overhead of each body.
 #[derive(Debug, Clone)]
@@ -28,6 +31,8 @@ pub(super) struct CompactionPolicy {
     /// The size of a new file.
     pub file_bytes: u64,
     pub is_disk_low: bool,
+    /// The free space above `disk.reserve`.
+    pub spare_bytes: u64,
 }
 
 impl CompactionPolicy {
@@ -56,9 +61,11 @@ impl CompactionPolicy {
         });
         let merges: Vec<_> = merges.collect();
         plan.extend(merges);
+        let max_copied_bytes =
+            (self.spare_bytes / SPARE_SPACE_DIVISOR).clamp(self.file_bytes, MAX_COPIED_FILES * self.file_bytes);
         let mut copied_bytes = 0;
         plan.retain(|(_, bytes)| {
-            let is_within_limit = copied_bytes < MAX_COPIED_FILES * self.file_bytes;
+            let is_within_limit = copied_bytes == 0 || copied_bytes + bytes <= max_copied_bytes;
             copied_bytes += bytes;
             is_within_limit
         });
@@ -89,7 +96,8 @@ mod tests {
     fn planned_files(sizes: &[(u64, u64)], is_disk_low: bool) -> Vec<(u64, u64)> {
         let usage = |(id, &(live_bytes, garbage_bytes))| FileUsage { ids: id..id + 1, live_bytes, garbage_bytes };
         let files: Vec<_> = (0..).zip(sizes).map(usage).collect();
-        let plan = CompactionPolicy { file_bytes: 1_600, is_disk_low }.plan(&files);
+        let spare_bytes = if is_disk_low { 0 } else { u64::MAX };
+        let plan = CompactionPolicy { file_bytes: 1_600, is_disk_low, spare_bytes }.plan(&files);
         plan.into_iter().map(|(ids, _)| (ids.start, ids.end - 1)).collect()
     }
 
@@ -108,6 +116,7 @@ mod tests {
     #[test]
     fn one_plan_copies_a_bounded_amount() {
         assert_eq!(planned_files(&[(800, 800); 100], false).len(), 8);
+        assert_eq!(planned_files(&[(800, 800); 100], true).len(), 2);
     }
 
     #[test]

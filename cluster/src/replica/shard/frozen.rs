@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -11,10 +12,11 @@ use rollcall_state::inbox::Shard;
 use rollcall_storage::{BodyFileSet, SnapshotWriter};
 
 use super::ShardReplica;
-use super::bodies::{disk_bytes, live_and_garbage_bytes};
+use super::bodies::claim_on;
 use super::compaction::FileUsage;
 use crate::replica::body_storage::is_damaged_body;
 use crate::replica::replicated::FrozenState;
+use crate::replica::shared_files::FileClaim;
 
 /// A shard at one log index, with the files that have its saved bodies.
 pub(super) struct FrozenShard {
@@ -47,24 +49,27 @@ impl FrozenShard {
     /// Stops using the files without live bodies, and returns the usage of the others, except for damaged ones.
     fn drop_dead_files(&mut self) -> Vec<FileUsage> {
         let bodies = self.shard.bodies();
-        let mut usage: Vec<FileUsage> = Vec::new();
+        let mut live_files: Vec<(Range<u64>, FileClaim, bool)> = Vec::new();
         for (ids, file) in self.files.clone().ranges(bodies.first_unsaved_id()) {
-            let live_bytes = disk_bytes(bodies.sizes_in(ids.clone()).map(|(_, len)| len).collect());
-            if live_bytes == 0 {
+            let claim = claim_on(file, ids.clone(), bodies);
+            if claim.live_bytes == 0 {
                 self.files.remove(ids.start..=ids.start);
                 // The previous file covers these ids now.
-                if let Some(previous) = usage.last_mut().filter(|previous| previous.ids.end == ids.start) {
-                    previous.ids.end = ids.end;
+                if let Some((previous_ids, ..)) = live_files.last_mut() {
+                    previous_ids.end = ids.end;
                 }
-            } else if !file.is_damaged() {
-                usage.push(FileUsage {
-                    ids,
-                    live_bytes,
-                    garbage_bytes: file.content_bytes().saturating_sub(live_bytes),
-                });
+            } else {
+                live_files.push((ids, claim, file.is_damaged()));
             }
         }
-        usage
+        self.replica.set_file_claims(live_files.iter().map(|(_, claim, _)| *claim).collect());
+        let shared_files = self.replica.bodies.storage.shared_files.lock();
+        let usage = |(ids, claim, _): (Range<u64>, FileClaim, bool)| FileUsage {
+            ids,
+            live_bytes: claim.live_bytes,
+            garbage_bytes: shared_files.share_bytes(claim).saturating_sub(claim.live_bytes),
+        };
+        live_files.into_iter().filter(|(.., is_damaged)| !is_damaged).map(usage).collect()
     }
 
     /// Drops the dead files, and rewrites sparse ones as far as the disk has room for that.
@@ -84,7 +89,8 @@ impl FrozenShard {
                 Err(error) => return Err(error),
             }
         }
-        let (_, garbage_bytes) = live_and_garbage_bytes(bodies, &self.files);
+        self.replica.release_claims_except(&self.files);
+        let (_, garbage_bytes) = self.replica.live_and_garbage_bytes(bodies, &self.files);
         replica_bodies.kept_garbage_bytes.store(garbage_bytes, Ordering::Relaxed);
         self.publish_files();
         Ok(())
