@@ -592,7 +592,7 @@ fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>) {
     supervisor.spawn("disk watchdog", DiskWatchdog(context.clone()).run());
     supervisor.spawn("scrubber", DiskScrubber::run(context.clone()));
     supervisor.spawn("body scrubber", scrub_body_files(context.clone()));
-    supervisor.spawn("body repair", BodyRepairTask(context.clone()).run());
+    supervisor.spawn("body repair", BodyRepairTask::new(context.clone(), shards.clone()).run());
     supervisor.spawn("body deletion", context.groups.bodies().clone().delete_unused_files());
     supervisor.spawn("other clusters", watch_for_other_clusters(context.clone()));
     supervisor.spawn("state check", StateChecker(context.clone()).run());

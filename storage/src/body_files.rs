@@ -6,6 +6,7 @@
 
 mod file;
 mod index;
+mod salvage;
 mod set;
 #[cfg(test)]
 mod tests;
@@ -127,21 +128,51 @@ struct BodyFileStoreInner {
 }
 
 impl BodyFileStore {
-    /// Checks that each file that a snapshot refers to exists with the right size. It reads no bodies, and changes
-    /// nothing.
+    /// Checks that each file that a snapshot refers to exists. It reads no bodies, and changes nothing.
+    ///
+    /// A truncated file is repaired like any other damage. A missing one may only be misplaced, and an operator can bring
+    /// it back.
     ///
     /// # Errors
-    /// If one does not, or the disk fails.
+    /// If one does not exist, or the disk fails.
     pub fn check(data_dir: &DataDir) -> Result<(), SnapshotStoreError> {
-        for listed in SnapshotStore::listed_body_files(&data_dir.snapshots_dir())? {
-            let path = file_path(&data_dir.bodies_dir(), listed.id);
+        let listed = SnapshotStore::listed_body_files(&data_dir.snapshots_dir())?;
+        match Self::find_missing(data_dir, &listed)?.into_iter().next() {
+            Some(path) => Err(SnapshotStoreError::BodyFileMissing { path }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the paths of those of the `listed` files that do not exist.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn find_missing(data_dir: &DataDir, listed: &[BodyFileRef]) -> Result<Vec<PathBuf>, SnapshotStoreError> {
+        let mut missing = Vec::new();
+        for path in listed.iter().map(|file| file_path(&data_dir.bodies_dir(), file.id)) {
             match std::fs::metadata(&path) {
-                Ok(found) if found.len() == listed.size_bytes => {}
-                Err(source) if !is_unreadable_content(&source) => return Err(SnapshotStoreError::Io { path, source }),
-                Ok(_) | Err(_) => return Err(SnapshotStoreError::BodyFileMissing { path }),
+                Ok(_) => {}
+                Err(source) if is_unreadable_content(&source) => missing.push(path),
+                Err(source) => return Err(SnapshotStoreError::Io { path, source }),
             }
         }
-        Ok(())
+        Ok(missing)
+    }
+
+    /// Replaces each missing file by an empty one. The node then starts, and fetches or gives up the bodies.
+    ///
+    /// # Errors
+    /// If the disk fails, or a snapshot is damaged.
+    pub fn replace_missing(data_dir: &DataDir) -> Result<(), SnapshotStoreError> {
+        let listed = SnapshotStore::listed_body_files(&data_dir.snapshots_dir())?;
+        let missing = Self::find_missing(data_dir, &listed)?;
+        let dir = data_dir.bodies_dir();
+        let create = || {
+            create_dir(&dir)?;
+            missing.iter().try_for_each(|path| File::create(path)?.sync_all())?;
+            sync_dir(&dir)
+        };
+        create().map_err(|source| SnapshotStoreError::Io { path: data_dir.bodies_dir(), source })
     }
 
     /// Opens the store, and deletes whatever is in its directory that no snapshot refers to.
@@ -162,6 +193,10 @@ impl BodyFileStore {
         let listed = SnapshotStore::listed_body_files(&snapshots_dir)?;
         let files: BTreeMap<_, _> =
             listed.iter().map(|file| (file.id, BodyFile::new(&dir, file.id, file.size_bytes))).collect();
+        for file in files.values() {
+            let is_truncated = std::fs::metadata(file.path()).is_ok_and(|found| found.len() < file.size_bytes());
+            file.is_damaged.store(is_truncated, Ordering::Relaxed);
+        }
         let kept: BTreeSet<&Path> = files.values().map(|file| file.path()).collect();
         // The process that wrote the newest snapshot may have ended before its name was durable.
         let cleaned = sync_dir(&snapshots_dir).and_then(|()| remove_all_except(&dir, &kept));

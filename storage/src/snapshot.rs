@@ -46,8 +46,8 @@ pub enum SnapshotStoreError {
     )]
     Damaged { path: PathBuf },
     #[error(
-        "the file of messages {path} is missing or truncated; bring it back, restore this node from a backup, or let it rejoin \
-         with an empty data directory",
+        "the file of messages {path} is missing; bring it back, restore this node from a backup, let it rejoin with an \
+         empty data directory, or give up its messages with `rollcall recover`",
         path = .path.display()
     )]
     BodyFileMissing { path: PathBuf },

@@ -158,6 +158,7 @@ pub fn cluster_meters(has_certificate: bool) -> rollcall_cluster::meters::Cluste
         inbox_expired: table::MESSAGES_DROPPED.counter(&["expired"]),
         inbox_discarded: table::MESSAGES_DROPPED.counter(&["session_ended"]),
         inbox_cancelled: table::MESSAGES_DROPPED.counter(&["cancelled"]),
+        inbox_damaged: table::MESSAGES_DROPPED.counter(&["damaged"]),
         receipts_dropped: table::RECEIPTS_DROPPED.counter(&[]),
         group_deleted: table::MESSAGES_DROPPED.counter(&["no_member"]),
         group_dead_letters: table::SHARED_DEAD_LETTERS.counter(&[]),

@@ -47,6 +47,7 @@ const DROP_REASON_LABEL: LabelSpec = label(
         "session_ended",
         "cancelled",
         "refused",
+        "damaged",
     ]),
 );
 const HANDSHAKE_REASON_LABEL: LabelSpec = label(
@@ -206,7 +207,7 @@ table! {
         `disk.low_space_action`. `retained_full`: refused by `retained.max_messages`. \
         `publisher_closed`: unacknowledged, and still held back when the publisher's connection ended. \
         `session_ended`: queued at a clean start, expiry or purge. `cancelled`: by an operator. `refused`: a \
-        persistent session answered with an error code.";
+        persistent session answered with an error code. `damaged`: no replica could read it from its disk any more.";
     RECEIPTS_PUBLISHED: "rollcall_receipts_published_total", Counter, "receipts", [], "Receipts that this node has published.";
     RECEIPTS_DROPPED: "rollcall_receipts_dropped_total", Counter, "receipts", [],
         "Receipts that were dropped, because their own queue, a group's queue or a disk was full.";

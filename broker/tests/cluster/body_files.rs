@@ -226,7 +226,7 @@ async fn single_node_names_its_missing_body_file_and_changes_nothing() {
     fs::rename(bodies_dir(node), &moved).expect("failed to move directory");
     node.spawn();
     assert!(!node.wait_for_exit(HANG_TIMEOUT).await.success());
-    assert!(node.log_tail(10).contains(".bodies is missing or truncated"), "{}", node.log_tail(10));
+    assert!(node.log_tail(10).contains(".bodies is missing"), "{}", node.log_tail(10));
     fs::rename(&moved, bodies_dir(node)).expect("failed to move directory");
     node.spawn();
     node.wait_until_ready().await;

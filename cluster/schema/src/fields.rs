@@ -165,7 +165,8 @@ impl shard::shard_command::Kind {
             | Self::MoveDeadLetter(_)
             | Self::RetryDeadLetters(_)
             | Self::Cancel(_)
-            | Self::ConfirmReceipts(_) => None,
+            | Self::ConfirmReceipts(_)
+            | Self::DiscardBodies(_) => None,
         }
     }
 }
@@ -177,6 +178,7 @@ impl shard::DeadLetterReason {
             shard::DeadLetterReason::MaxDeliveries => "max_deliveries",
             shard::DeadLetterReason::Rejected => "rejected",
             shard::DeadLetterReason::SessionEnded => "session_ended",
+            shard::DeadLetterReason::Damaged => "damaged",
         }
     }
 }

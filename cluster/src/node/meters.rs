@@ -19,6 +19,8 @@ pub struct ClusterMetrics {
     pub inbox_discarded: Counter,
     /// The messages that operators have cancelled in those shards.
     pub inbox_cancelled: Counter,
+    /// The deliveries and retained messages that those shards have given up, because no replica could read them.
+    pub inbox_damaged: Counter,
     pub receipts_dropped: Counter,
     /// The messages that were deleted with the queue of an ended group.
     pub group_deleted: Counter,
@@ -58,6 +60,7 @@ impl Default for ClusterMetrics {
             inbox_expired: Counter::noop(),
             inbox_discarded: Counter::noop(),
             inbox_cancelled: Counter::noop(),
+            inbox_damaged: Counter::noop(),
             receipts_dropped: Counter::noop(),
             group_deleted: Counter::noop(),
             group_dead_letters: Counter::noop(),

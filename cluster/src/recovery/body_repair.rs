@@ -1,7 +1,10 @@
-//! Verifies the files of message bodies in the background, and repairs damaged ones with the bodies of other replicas.
+//! Verifies the files of message bodies in the background, and repairs damaged ones.
 //!
-//! A body has the same id on every replica, so a repair fetches only what is lost and still needed. Nothing is ever given
-//! up: if no replica has a body, its file stays damaged until the message leaves its queues.
+//! A body has the same id on every replica, so a repair needs only what is unreadable and still in use. It searches the
+//! damaged file itself, asks the other replicas, and replays the local log. What none of these has is given up.
+
+mod discard;
+mod replay;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,14 +18,18 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::node::{ReadBodiesReply, ReadBodiesRequest};
+use rollcall_state::roster::level::{DISCARD_LOST_BODIES, upgrade_advice};
 use rollcall_util::retry::Backoff;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::scrub::PASS_INTERVAL;
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::{RaftGroup, group_name};
 use crate::node::blocking::run_blocking;
 use crate::replica::shard::ShardReplica;
+use crate::shard::ShardRouter;
+use discard::{LossEvidence, LossTracker, discard_bodies};
+use replay::rebuild_bodies;
 
 /// The name under which damage to body files is reported.
 const BODY_FILES_LABEL: &str = "the message store";
@@ -37,9 +44,11 @@ const READ_BODIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers another replica's request for bodies.
 pub(crate) async fn serve_bodies(replica: Arc<ShardReplica>, ids: Vec<u64>) -> io::Result<ReadBodiesReply> {
+    // This comes first, so that the reply cannot claim to be past a body which arrives during the read.
+    let next_body_id = replica.shard().bodies().next_id();
     let found = run_blocking(move || replica.read_bodies(&ids, MAX_REPLY_BYTES)).await??;
     let (ids, bodies) = found.into_iter().unzip();
-    Ok(ReadBodiesReply { ids, bodies })
+    Ok(ReadBodiesReply { ids, bodies, next_body_id })
 }
 
 /// Verifies one file after the other at `disk.scrub_rate`, for ever.
@@ -62,14 +71,39 @@ pub(crate) async fn scrub_body_files(context: Arc<NodeContext>) {
     }
 }
 
+/// The state of the search for the live bodies that one file has lost.
+struct BodySearch {
+    /// The size of each body that has not been found yet, by id.
+    missing: BTreeMap<u64, usize>,
+    found: BTreeMap<u64, Bytes>,
+}
+
+impl BodySearch {
+    fn add(&mut self, bodies: impl IntoIterator<Item = (u64, Bytes)>) {
+        for (id, body) in bodies {
+            if self.missing.get(&id) == Some(&body.len()) {
+                self.missing.remove(&id);
+                self.found.insert(id, body);
+            }
+        }
+    }
+}
+
 /// The task that replaces each damaged file once a read has found it.
-pub(crate) struct BodyRepairTask(pub Arc<NodeContext>);
+pub(crate) struct BodyRepairTask {
+    context: Arc<NodeContext>,
+    shards: Arc<ShardRouter>,
+    losses: LossTracker,
+}
 
 impl BodyRepairTask {
-    pub(crate) async fn run(self) {
-        let groups = &self.0.groups;
+    pub(crate) fn new(context: Arc<NodeContext>, shards: Arc<ShardRouter>) -> Self {
+        BodyRepairTask { context, shards, losses: LossTracker::default() }
+    }
+
+    pub(crate) async fn run(mut self) {
+        let groups = self.context.groups.clone();
         loop {
-            groups.bodies().damage_found.notified().await;
             let mut backoff = Backoff::new(FIRST_RETRY_INTERVAL, MAX_RETRY_INTERVAL);
             while let Some(path) = groups.bodies().store.find_damaged() {
                 groups.damage().record_damage(BODY_FILES_LABEL, format_args!("{} is damaged", path.display()));
@@ -85,13 +119,16 @@ impl BodyRepairTask {
             for replica in groups.all().iter().filter_map(|group| groups.shard(group.group_id)) {
                 replica.clear_partial_repairs();
             }
+            self.losses = LossTracker::default();
             groups.damage().record_repair(BODY_FILES_LABEL);
+            // The first round comes without a notification, because the start has marked the truncated files.
+            groups.bodies().damage_found.notified().await;
         }
     }
 
     /// Replaces the damaged files that a group uses. Returns whether it has replaced any.
-    async fn repair_group(&self, group: &RaftGroup) -> bool {
-        let Some(replica) = self.0.groups.shard(group.group_id) else { return false };
+    async fn repair_group(&mut self, group: &RaftGroup) -> bool {
+        let Some(replica) = self.context.groups.shard(group.group_id) else { return false };
         let mut has_replaced = false;
         let mut from = 0;
         while let Some(ids) = replica.next_damaged_range(from) {
@@ -114,57 +151,103 @@ impl BodyRepairTask {
 
     fn snapshot_has_damaged_file(&self, group: &RaftGroup) -> bool {
         let listed = group.snapshots.latest().and_then(|snapshot| snapshot.body_files);
-        let files = listed.and_then(|listed| self.0.groups.bodies().store.set_of(&listed).ok());
+        let files = listed.and_then(|listed| self.context.groups.bodies().store.set_of(&listed).ok());
         files.is_some_and(|files| files.ranges(u64::MAX).any(|(_, file)| file.is_damaged()))
     }
 
-    async fn repair_file(&self, group: &RaftGroup, replica: &Arc<ShardReplica>, ids: Range<u64>) -> io::Result<()> {
+    async fn repair_file(&mut self, group: &RaftGroup, replica: &Arc<ShardReplica>, ids: Range<u64>) -> io::Result<()> {
         let first_id = ids.start;
         let reader = replica.clone();
-        let lost = run_blocking(move || reader.unreadable_bodies(ids)).await?;
-        let (fetched, have_all_replied) = self.fetch(group, &lost).await;
-        let missing: BTreeSet<u64> = lost.into_keys().filter(|id| !fetched.contains_key(id)).collect();
-        if !missing.is_empty() {
-            replica.keep_fetched(&fetched);
-            if have_all_replied {
-                replica.mark_lost(&missing);
-            }
-            let count = missing.len();
-            let shard = replica.shard().clone();
-            let is_missing = move |id| missing.contains(&id);
-            let (topics, inboxes) = run_blocking(move || shard.holders_of(is_missing, MAX_NAMED_HOLDERS)).await?;
-            return Err(io::Error::other(format!(
-                "no other replica has sent {count} of its messages, so this shard can be neither copied nor backed up. \
-                 To give them up, replace the retained messages on {topics:?} and purge the queues {inboxes:?}"
-            )));
+        let mut search = run_blocking(move || {
+            let mut search = BodySearch { missing: reader.unreadable_bodies(ids), found: BTreeMap::new() };
+            search.add(reader.salvage_bodies(&search.missing)?);
+            io::Result::Ok(search)
+        })
+        .await??;
+        let next_body_ids = self.fetch(group, &mut search).await;
+        if !search.missing.is_empty() {
+            search.add(rebuild_bodies(group, search.missing.clone()).await?);
+        }
+        if !search.missing.is_empty() {
+            replica.keep_fetched(&search.found);
+            self.give_up_if_lost(replica, first_id, search.missing.into_keys().collect(), next_body_ids).await?;
         }
         let _file_guard = group.file_lock.lock().await;
         let replica = replica.clone();
-        run_blocking(move || replica.repair_file(first_id, &fetched)).await?
+        run_blocking(move || replica.repair_file(first_id, &search.found)).await?
     }
 
-    /// Asks all other members for the bodies with these ids and sizes, until it has all or none sends more. Also
-    /// returns whether every request was answered.
-    async fn fetch(&self, group: &RaftGroup, wanted: &BTreeMap<u64, usize>) -> (BTreeMap<u64, Bytes>, bool) {
-        let mut fetched = BTreeMap::new();
-        let mut have_all_replied = true;
-        while fetched.len() < wanted.len() {
-            let count_before = fetched.len();
-            let missing: Vec<u64> = wanted.keys().copied().filter(|id| !fetched.contains_key(id)).collect();
-            let others = group.members().into_keys().filter(|node| *node != self.0.replica.node_id());
-            let mut replies: FuturesUnordered<_> = others.map(|node| self.request(group, node, &missing)).collect();
-            while fetched.len() == count_before {
-                let Some(reply) = replies.next().await else { return (fetched, have_all_replied) };
-                have_all_replied &= reply.is_some();
-                let bodies = reply.into_iter().flat_map(|reply| reply.ids.into_iter().zip(reply.bodies));
-                fetched.extend(bodies.filter(|(id, body)| wanted.get(id) == Some(&body.len())));
-            }
+    /// Gives up the missing bodies of the file that begins at `first_id`, or fails with the reason to wait. `next_body_ids`
+    /// is the result of [`Self::fetch`].
+    async fn give_up_if_lost(
+        &mut self,
+        replica: &Arc<ShardReplica>,
+        first_id: u64,
+        missing_ids: BTreeSet<u64>,
+        next_body_ids: Option<BTreeMap<NodeId, u64>>,
+    ) -> io::Result<()> {
+        let count = missing_ids.len();
+        let Some(mut lagging_replicas) = next_body_ids else {
+            return Err(io::Error::other(format!(
+                "{count} of its messages may be on a replica that does not respond: start that node, or remove it"
+            )));
+        };
+        if self.context.replica.roster().level() < DISCARD_LOST_BODIES {
+            replica.mark_lost(&missing_ids);
+            let shard = replica.shard().clone();
+            let is_missing = move |id| missing_ids.contains(&id);
+            let (topics, inboxes) = run_blocking(move || shard.holders_of(is_missing, MAX_NAMED_HOLDERS)).await?;
+            return Err(io::Error::other(format!(
+                "no other replica has sent {count} of its messages, which hold up backups, the retained messages on \
+                 {topics:?} and the queues {inboxes:?}. To give them up, {}",
+                upgrade_advice(DISCARD_LOST_BODIES)
+            )));
         }
-        (fetched, have_all_replied)
+        lagging_replicas.retain(|_, next_body_id| missing_ids.last() >= Some(next_body_id));
+        let evidence = LossEvidence { missing_ids: missing_ids.clone(), lagging_replicas };
+        if !self.losses.confirms((replica.shard_id(), first_id), evidence, Instant::now()) {
+            return Err(io::Error::other(format!(
+                "no other replica has sent {count} of its messages, which are given up unless one does so soon"
+            )));
+        }
+        discard_bodies(&self.context, &self.shards, replica, missing_ids).await
+    }
+
+    /// Asks all other members for the missing bodies, until it has all or none sends more. If they have all answered the last
+    /// request without a body, returns the next body id of each.
+    async fn fetch(&self, group: &RaftGroup, search: &mut BodySearch) -> Option<BTreeMap<NodeId, u64>> {
+        'request: while !search.missing.is_empty() {
+            let ids: Vec<u64> = search.missing.keys().copied().collect();
+            let others = self.other_members(group);
+            let mut replies: FuturesUnordered<_> =
+                others.iter().map(async |node| (*node, self.request(group, *node, &ids).await)).collect();
+            let mut next_body_ids = BTreeMap::new();
+            while let Some((node, reply)) = replies.next().await {
+                let Some(reply) = reply else { continue };
+                search.add(reply.ids.into_iter().zip(reply.bodies));
+                if search.missing.len() < ids.len() {
+                    continue 'request;
+                }
+                next_body_ids.insert(node, reply.next_body_id);
+            }
+            return (next_body_ids.len() == others.len()).then_some(next_body_ids);
+        }
+        None
+    }
+
+    /// Returns the members that may have a body. One that was removed while it is down will never answer, and the shard
+    /// cannot replace it until the damage is repaired.
+    fn other_members(&self, group: &RaftGroup) -> Vec<NodeId> {
+        let members = group.members();
+        let roster = self.context.replica.roster();
+        let is_gone = |node: NodeId| {
+            roster.was_removed(node) || (roster.is_down(node) && roster.node(node).is_some_and(|record| record.leaving))
+        };
+        members.into_keys().filter(|node| *node != self.context.replica.node_id() && !is_gone(*node)).collect()
     }
 
     async fn request(&self, group: &RaftGroup, node: NodeId, ids: &[u64]) -> Option<ReadBodiesReply> {
-        let mut client = self.0.peers.dedicated_client(node, &group.address_of(node)?).ok()?;
+        let mut client = self.context.peers.dedicated_client(node, &group.address_of(node)?).ok()?;
         let request = ReadBodiesRequest { to: node.0, shard: group.group_id.0, ids: ids.to_vec() };
         Some(timeout(READ_BODIES_TIMEOUT, client.read_bodies(request)).await.ok()?.ok()?.into_inner())
     }

@@ -23,7 +23,8 @@ use prost::Message as _;
 use rollcall_schema::ids::{GroupId, LogTime, NodeId};
 use rollcall_schema::roster::{RosterBatch, RosterCommand, roster_command};
 use rollcall_storage::{
-    DataDir, DataDirError, DataDirIdentity, FormerCluster, RaftLog, RaftLogError, RaftLogOptions, SnapshotStoreError,
+    BodyFileStore, DataDir, DataDirError, DataDirIdentity, FormerCluster, RaftLog, RaftLogError, RaftLogOptions,
+    SnapshotStoreError,
 };
 use rollcall_util::clock::wall_ms;
 use tokio::sync::oneshot;
@@ -124,6 +125,7 @@ impl OfflineStorage {
 
     async fn apply_plan(mut self, plan: &RecoveryPlan, target: &RecoveryTarget) -> Result<(), RecoverError> {
         let me = plan.new_id(&target.node_name);
+        BodyFileStore::replace_missing(&self.dir)?;
         for planned in plan.groups.iter().filter(|planned| planned.source == target.node_name) {
             if planned.is_in_parent && self.last_log_id(planned.group).await?.is_none() {
                 self.create_child(planned.group, &plan.shard_map, me).await?;

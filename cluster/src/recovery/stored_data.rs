@@ -142,6 +142,7 @@ impl ReplicatedStores {
         let had_end_mark = RaftLog::has_end_mark(&data_dir.raft_log_dir());
         let log = RaftLog::open(&data_dir.raft_log_dir(), raft_log_options(data_dir))?;
         let snapshot_indexes = verify_snapshots(data_dir, &log)?;
+        BodyFileStore::check(data_dir)?;
         let events = EventLog::open(&data_dir.events_dir(), event_log_options(data_dir, config.max_stored_events))?;
         events.expect_last(config.max_stored_events).map_err(|source| io_error_in(config, source))?;
         let roster_snapshot = SnapshotStore::open(&data_dir.snapshots_dir(), GroupId::ROSTER.0)?.latest();
@@ -159,10 +160,9 @@ impl ReplicatedStores {
     }
 }
 
-/// Verifies each group's snapshot, that its body files are there, and that the log continues it. Returns the snapshots' indexes by group id.
+/// Verifies each group's snapshot, and that the log continues it. Returns the snapshots' indexes by group id.
 pub(crate) fn verify_snapshots(data_dir: &DataDir, log: &RaftLog) -> Result<BTreeMap<u32, u64>, DiskError> {
     let indexes = SnapshotStore::verify_all(&data_dir.snapshots_dir())?;
-    BodyFileStore::check(data_dir)?;
     for group in log.groups() {
         let first_needed = indexes.get(&group).map_or(0, |index| index + 1);
         if let Some(first) = log.first_index(group).filter(|first| *first > first_needed) {

@@ -37,6 +37,7 @@ impl RemovalReporter {
         meters.inbox_expired.increment(effects.expired_messages);
         meters.inbox_discarded.increment(effects.ended_inboxes.iter().map(|(_, messages)| messages).sum());
         meters.inbox_cancelled.increment(effects.cancellations.len() as u64);
+        meters.inbox_damaged.increment(effects.damaged_messages);
         meters.receipts_dropped.increment(effects.dropped_receipts);
         if effects.dropped_receipts > 0 && self.receipt_warnings.allows(OVERFLOW_WARNING_INTERVAL) {
             tracing::warn!(receipts = effects.dropped_receipts, "dropped receipts: their queue is full");

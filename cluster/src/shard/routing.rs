@@ -127,7 +127,11 @@ fn shard_of_command(map: &ShardMap, command: &ShardCommand) -> Option<GroupId> {
             let message = WireMessage::decode(retain.message.clone()).ok()?;
             return Some(map.shard_of(std::str::from_utf8(&message.topic).ok()?));
         }
-        Kind::ConfirmHandoffs(_) | Kind::ConfirmReceipts(_) | Kind::Sweep(_) | Kind::ForgetOrigins(_) => return None,
+        Kind::ConfirmHandoffs(_)
+        | Kind::ConfirmReceipts(_)
+        | Kind::Sweep(_)
+        | Kind::ForgetOrigins(_)
+        | Kind::DiscardBodies(_) => return None,
     };
     Some(map.shard_of_inbox(inbox_id))
 }

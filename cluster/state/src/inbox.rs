@@ -26,6 +26,7 @@ mod entries;
 mod extras;
 mod group_queue;
 mod invariants;
+mod lost_bodies;
 mod origins;
 mod overflow;
 mod qos2;
@@ -236,6 +237,7 @@ impl Shard {
             Some(Kind::RetryDeadLetters(retry)) => self.retry_dead_letters(retry, effects),
             Some(Kind::Cancel(cancel)) => self.cancel(cancel, effects),
             Some(Kind::ConfirmReceipts(confirm)) => self.confirm_receipts(confirm),
+            Some(Kind::DiscardBodies(discard)) => self.discard_bodies(discard, effects),
             // A command that is unknown to this version changes nothing.
             None => stale(),
         }

@@ -12,7 +12,11 @@ use rollcall_proto::message::{Message, Recipient};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::time::BootTime;
+use rollcall_proto::topic::validate_name;
 use rollcall_schema::message as wire;
+
+/// The topic in the receipt or dead letter of a lost message whose own topic cannot be read.
+pub const UNKNOWN_TOPIC: &str = "$damaged";
 
 /// Converts a message to its protobuf form, without copying the topic or payload.
 pub fn to_wire(message: &Message) -> wire::WireMessage {
@@ -128,6 +132,21 @@ pub fn with_nonce(body: &Bytes, nonce: u64) -> Bytes {
 /// Returns the body with its [`QueueStamp::queued_at_ms`] set.
 pub fn with_queued_at(body: &Bytes, queued_at_ms: u64) -> Bytes {
     append_fields(body, &wire::WireMessage { queued_at_ms, ..wire::WireMessage::default() })
+}
+
+/// Returns the body that stands for a lost message in receipts and dead letters. It has no payload. The other fields come from
+/// `damaged`, the bytes that have failed their checksum, if those still decode.
+pub fn placeholder_for(damaged: Option<Bytes>) -> Bytes {
+    let decoded = damaged.and_then(|damaged| from_stamped_body(damaged, None));
+    let (message, stamp) = decoded.filter(|(message, _)| validate_name(&message.topic).is_ok()).unwrap_or_else(|| {
+        (Message::from_server(UNKNOWN_TOPIC.to_owned(), Vec::new(), QoS::AtLeastOnce), QueueStamp::default())
+    });
+    to_stamped_body(&Message { payload: Bytes::new(), retain: false, retained_index: 0, ..message }, stamp)
+}
+
+/// Returns whether these bytes can be the body of a stored message.
+pub fn is_valid_body(body: Bytes) -> bool {
+    from_body(body, None).is_some_and(|message| !message.topic.is_empty())
 }
 
 /// Overrides fields of a body without decoding it: in protobuf, an appended field replaces an earlier value.

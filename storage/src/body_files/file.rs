@@ -20,7 +20,7 @@ use bytes::Bytes;
 use crate::disk::{DiskFile, FieldReader, SYNC_INTERVAL_BYTES};
 use crate::failure::invalid_input;
 
-const CRC_BYTES: usize = 4;
+pub(super) const CRC_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 12;
 pub(super) const TRAILER_BYTES: usize = 8;
 /// The disk space that a body takes in addition to its own bytes.
@@ -131,17 +131,28 @@ fn record_end(entry: &[u8; ENTRY_BYTES]) -> u32 {
     entry.last_chunk().copied().map_or(0, u32::from_le_bytes)
 }
 
-/// Reads the record at `place`, and returns its body if the checksum is right.
-pub(super) fn read_body(file: &File, file_id: u64, body: u64, place: BodyPlace) -> io::Result<Bytes> {
+fn read_record(file: &File, place: BodyPlace) -> io::Result<Vec<u8>> {
     let mut record = vec![0; place.end.saturating_sub(place.start) as usize];
     file.read_exact_at(&mut record, place.start.into())?;
+    Ok(record)
+}
+
+/// Reads the body at `place` without verifying it.
+pub(super) fn read_unverified_body(file: &File, place: BodyPlace) -> Option<Bytes> {
+    let record = Bytes::from(read_record(file, place).ok()?);
+    (record.len() >= CRC_BYTES).then(|| record.slice(CRC_BYTES..))
+}
+
+/// Reads the record at `place`, and returns its body if the checksum is right.
+pub(super) fn read_body(file: &File, file_id: u64, body: u64, place: BodyPlace) -> io::Result<Bytes> {
+    let record = read_record(file, place)?;
     if record.split_first_chunk().is_none_or(|(crc, bytes)| *crc != checksum(file_id, body, bytes)) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("message {body} has a wrong checksum")));
     }
     Ok(Bytes::from(record).slice(CRC_BYTES..))
 }
 
-fn checksum(file_id: u64, number: u64, bytes: &[u8]) -> [u8; CRC_BYTES] {
+pub(super) fn checksum(file_id: u64, number: u64, bytes: &[u8]) -> [u8; CRC_BYTES] {
     let mut crc = crc32fast::Hasher::new_with_initial((file_id ^ file_id >> 32) as u32);
     crc.update(&number.to_le_bytes());
     crc.update(bytes);

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::file::{BodyTable, TRAILER_BYTES, UnfinishedFile};
+use super::file::{BodyTable, TRAILER_BYTES, UnfinishedFile, read_unverified_body};
+use super::salvage::find_bodies;
 use super::{BodyFile, BodyFileStore};
-use crate::disk::sync_dir;
+use crate::disk::{is_unreadable_content, sync_dir};
 
 /// How a snapshot refers to a body file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +76,42 @@ impl BodyFileSet {
         self.store.read(self.file_of(body)?, body)
     }
 
+    /// Returns those of the bodies `wanted` that are intact in a file whose table is unreadable. They are given by id and
+    /// size, and must all be in the range of one file. `is_valid` must reject bytes that cannot be a body.
+    ///
+    /// # Errors
+    /// If the file cannot be read for another reason than damage.
+    pub fn salvage(
+        &self,
+        wanted: &BTreeMap<u64, usize>,
+        is_valid: impl Fn(Bytes) -> bool,
+    ) -> io::Result<Vec<(u64, Bytes)>> {
+        let Some((first, _)) = wanted.first_key_value() else { return Ok(Vec::new()) };
+        let file = self.file_of(*first)?;
+        match file.open_with_table() {
+            Ok(_) => return Ok(Vec::new()),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
+            Err(error) => return Err(error),
+        }
+        let mut content = Vec::new();
+        // What comes before a bad sector is still worth searching.
+        match File::open(&file.path).and_then(|opened| opened.take(file.size_bytes()).read_to_end(&mut content)) {
+            Err(error) if !is_unreadable_content(&error) => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+        Ok(find_bodies(&content.into(), file.id, wanted.iter().map(|(id, len)| (*id, *len)), is_valid))
+    }
+
+    /// Reads all files from the disk, and verifies every checksum.
+    ///
+    /// # Errors
+    /// `InvalidData` if one is damaged, which marks that file.
+    pub fn verify(&self) -> io::Result<()> {
+        // A file that is known to be damaged comes first, so that a retry fails quickly.
+        let known = self.files.values().filter(|file| file.is_damaged());
+        known.chain(self.files.values()).try_for_each(|file| file.verify().map(drop))
+    }
+
     /// Returns a reader for many bodies in ascending order.
     pub fn reader(&self) -> BodyFileReader {
         BodyFileReader { set: self.clone(), current: None }
@@ -114,6 +151,12 @@ impl BodyFileReader {
     pub fn read(&mut self, body: u64) -> io::Result<Bytes> {
         let (file, opened, table) = self.open_file_of(body)?;
         file.read_listed(opened, table, body)
+    }
+
+    /// Returns what the file has in the place of a body, even if that fails its checksum.
+    pub fn read_unverified(&mut self, body: u64) -> Option<Bytes> {
+        let (_, opened, table) = self.open_file_of(body).ok()?;
+        read_unverified_body(opened, table.find(body)?)
     }
 
     /// Returns whether the set has a body with this id and content, in a file that is not known to be damaged.

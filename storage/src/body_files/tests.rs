@@ -168,15 +168,38 @@ fn restart_keeps_only_the_files_of_snapshots() {
 }
 
 #[test]
-fn missing_or_truncated_file_of_a_snapshot_is_damage() {
+fn truncated_file_is_repaired_later_and_a_missing_one_stops_the_start() {
     let fixture = StoreFixture::new();
     fixture.write_snapshot(1, 9, &fixture.write(1..5, MAX_FILE_BYTES));
     BodyFileStore::check(&fixture.data_dir).unwrap();
     let file = fixture.store.next_file(None).unwrap();
     std::fs::write(file.path(), b"short").unwrap();
-    assert!(BodyFileStore::check(&fixture.data_dir).unwrap_err().is_damage());
+    BodyFileStore::check(&fixture.data_dir).unwrap();
+    assert_eq!(BodyFileStore::open(&fixture.data_dir).unwrap().find_damaged().as_deref(), Some(file.path()));
     std::fs::remove_file(file.path()).unwrap();
     assert!(BodyFileStore::check(&fixture.data_dir).unwrap_err().is_damage());
+    BodyFileStore::replace_missing(&fixture.data_dir).unwrap();
+    BodyFileStore::check(&fixture.data_dir).unwrap();
+}
+
+#[test]
+fn file_without_its_table_loses_only_the_damaged_bodies() {
+    let fixture = StoreFixture::new();
+    let set = fixture.write(1..100, 1 << 20);
+    let file = fixture.store.next_file(None).unwrap();
+    let mut content = std::fs::read(file.path()).unwrap();
+    let record_start = |id: u64| (1..id).map(|earlier| 4 + body(earlier).len()).sum::<usize>();
+    content[record_start(40) + 9] ^= 1;
+    content.truncate(record_start(90) + 9);
+    std::fs::write(file.path(), content).unwrap();
+
+    // The others are no longer needed, so their sizes are unknown.
+    let is_live = |id: &u64| id % 3 == 1 || (60..70).contains(id);
+    let wanted = (1..100).filter(is_live).map(|id| (id, body(id).len())).collect();
+    let expected: Vec<(u64, Bytes)> =
+        (1..90).filter(|id| is_live(id) && *id != 40).map(|id| (id, body(id).into())).collect();
+    assert_eq!(set.salvage(&wanted, |_| true).unwrap(), expected);
+    assert_eq!(set.salvage(&wanted, |_| false).unwrap(), []);
 }
 
 #[test]

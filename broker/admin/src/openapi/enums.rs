@@ -36,7 +36,7 @@ string_enum_schemas! {
     QueueOverflowName = ("What a full queue does.", ["drop_oldest", "drop_newest", "reject"]);
     ErrorAckActionName = ("What a PUBACK with an error code does to its message.", ["remove", "retry", "dead_letter"]);
     NoQueueReasonName = ("Why a group with a persistent member has no queue.", ["limit", "sink"]);
-    DeadLetterReasonName = ("Why a group gave up on a message.", ["max_deliveries", "rejected", "session_ended"]);
+    DeadLetterReasonName = ("Why a group gave up on a message.", ["max_deliveries", "rejected", "session_ended", "damaged"]);
     ShareStrategyName = (
         "How a shared subscription assigns messages: in turn, or keeping those of one publisher or topic in order.",
         ["round_robin", "client", "topic"]

@@ -64,7 +64,8 @@ pub struct GroupMessageView {
 pub struct GroupDeadLetterView {
     #[serde(flatten)]
     stored: GroupMessageView,
-    /// `max_deliveries`; `rejected` by a PUBACK with an error code; or `session_ended` during a delivery at QoS 2.
+    /// `max_deliveries`; `rejected` by a PUBACK with an error code; `session_ended` during a delivery at QoS 2; or
+    /// `damaged` on the disks of all replicas, which leaves no payload.
     #[schema(value_type = DeadLetterReasonName)]
     reason: &'static str,
     /// How often it was sent to a member.

@@ -49,6 +49,7 @@ pub enum DropCause {
     SessionEnded,
     Cancelled,
     Refused,
+    Damaged,
     // Charged to the publisher.
     TooLargeToPublish,
     PublishForbidden,
@@ -73,6 +74,7 @@ impl DropCause {
             DropCause::SessionEnded => "session_ended",
             DropCause::Cancelled => "cancelled",
             DropCause::Refused => "refused",
+            DropCause::Damaged => "damaged",
             DropCause::TooLargeToReceive | DropCause::TooLargeToPublish => "too_large",
             DropCause::ReceiveForbidden | DropCause::PublishForbidden | DropCause::AuthorizerUnavailable => "forbidden",
             DropCause::DiskLow => "disk_low",
@@ -99,6 +101,7 @@ impl DropCause {
             }
             DropCause::Cancelled => "An operator cancelled queued messages.",
             DropCause::Refused => "The client answered queued messages with an error code.",
+            DropCause::Damaged => "Queued messages were damaged on the disks of all their replicas.",
             DropCause::TooLargeToReceive => "Messages exceeded the Maximum Packet Size that the client has set.",
             DropCause::ReceiveForbidden => "The client's permissions did not allow it to receive queued messages.",
             DropCause::TooLargeToPublish => "The client published messages above the listener's maximum packet size.",
@@ -129,6 +132,7 @@ impl DropCause {
             | DropCause::SessionEnded
             | DropCause::Cancelled
             | DropCause::Refused
+            | DropCause::Damaged
             | DropCause::TooLargeToReceive
             | DropCause::ReceiveForbidden
             | DropCause::PublishForbidden
@@ -154,6 +158,7 @@ impl DropCause {
             | DropCause::SessionEnded
             | DropCause::Cancelled
             | DropCause::Refused
+            | DropCause::Damaged
             | DropCause::ReceiveForbidden
             | DropCause::PublishForbidden
             | DropCause::DiskLow
@@ -170,7 +175,7 @@ impl DropCause {
             DropCause::ClientSlow => Some(&counters.client_slow),
             DropCause::MailboxFull(_) => Some(&counters.mailbox_full),
             DropCause::QueueFull(_) => Some(&counters.queue_full),
-            DropCause::InboxFull(_) | DropCause::SessionEnded | DropCause::Cancelled => None,
+            DropCause::InboxFull(_) | DropCause::SessionEnded | DropCause::Cancelled | DropCause::Damaged => None,
             DropCause::Refused => Some(&counters.refused),
             DropCause::Offline => Some(&counters.offline),
             DropCause::Expired => Some(&counters.expired),

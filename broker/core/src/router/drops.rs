@@ -35,9 +35,11 @@ impl Router {
                 drops.rank(client_of_inbox(inbox_id), DropCause::InboxFull(QueueLimit::Messages), *count);
             }
         }
-        for (inboxes, cause) in
-            [(&effects.expired_inboxes, DropCause::Expired), (&effects.ended_inboxes, DropCause::SessionEnded)]
-        {
+        for (inboxes, cause) in [
+            (&effects.expired_inboxes, DropCause::Expired),
+            (&effects.ended_inboxes, DropCause::SessionEnded),
+            (&effects.damaged_inboxes, DropCause::Damaged),
+        ] {
             for (index, (inbox_id, count)) in inboxes.iter().enumerate() {
                 if index < MAX_RECORDED_INBOXES_PER_BATCH {
                     drops.charge(client_of_inbox(inbox_id), cause, *count);

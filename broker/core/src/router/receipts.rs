@@ -54,6 +54,7 @@ fn outcome_and_cause(kind: DeliveryEndKind) -> (&'static str, Option<&'static st
         DeliveryEndKind::TooLarge => ("dropped", Some("too_large")),
         DeliveryEndKind::Forbidden => ("dropped", Some("forbidden")),
         DeliveryEndKind::Outdated => ("dropped", Some("outdated")),
+        DeliveryEndKind::Damaged => ("dropped", Some("damaged")),
     }
 }
 

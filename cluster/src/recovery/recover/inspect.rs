@@ -7,7 +7,7 @@ use openraft::storage::RaftLogStorage as _;
 use openraft::{EntryPayload, Membership, RaftLogReader as _};
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_state::roster::SLOT_COUNT;
-use rollcall_storage::SnapshotStore;
+use rollcall_storage::{BodyFileStore, SnapshotStore};
 
 use super::report::{LastEntry, StoredReplica, SurvivorReport};
 use super::{OfflineStorage, RecoverError, RecoveryTarget};
@@ -44,6 +44,7 @@ impl OfflineStorage {
         let catch_up_target = Arc::new(CatchUpTarget::default());
         let store = LogStore::new(self.log.clone(), group).with_catch_up_target(catch_up_target.clone())?;
         let membership = self.latest_membership(group).await?.unwrap_or_default();
+        let has_caught_up = catch_up_target.get() <= Some(last) && !self.dir.repair_marker().is_set();
         let voter_sets = membership.get_joint_config().iter();
         let history = self.read_history(group).await?;
         Ok(Some(StoredReplica {
@@ -55,8 +56,14 @@ impl OfflineStorage {
             snapshot_split_count: history.snapshot_map_version as usize,
             generation: history.generation,
             founders: history.founders,
-            is_complete: catch_up_target.get() <= Some(last) && !self.dir.repair_marker().is_set(),
+            is_complete: has_caught_up && self.has_all_body_files(group)?,
         }))
+    }
+
+    fn has_all_body_files(&self, group: GroupId) -> Result<bool, RecoverError> {
+        let snapshot = SnapshotStore::open(&self.dir.snapshots_dir(), group.0)?.latest();
+        let listed = snapshot.and_then(|snapshot| snapshot.body_files).unwrap_or_default();
+        Ok(BodyFileStore::find_missing(&self.dir, &listed)?.is_empty())
     }
 
     pub(super) fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotFile>, RecoverError> {

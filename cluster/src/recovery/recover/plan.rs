@@ -40,7 +40,7 @@ pub enum SurvivingReplicas {
     Majority,
     /// Its last entries may have reached only the lost replicas.
     Minority,
-    /// Only a replica that was still being copied or repaired.
+    /// Only a replica that was still being copied or repaired, or that lacks files of messages.
     PartialCopy,
 }
 

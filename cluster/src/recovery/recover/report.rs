@@ -29,7 +29,7 @@ pub(super) struct StoredReplica {
     pub members: BTreeMap<u64, String>,
     /// There are two sets during a membership change.
     pub voter_sets: Vec<BTreeSet<u64>>,
-    /// False if it was still being copied or repaired.
+    /// False if it was still being copied or repaired, or files of its messages are missing.
     pub is_complete: bool,
     /// The parent and the first slot of each split that it knows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

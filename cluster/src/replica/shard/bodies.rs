@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,6 +51,8 @@ pub(super) struct ReplicaBodies {
     pub kept_garbage_bytes: AtomicU64,
     /// The size of the bodies that the latest snapshot contains itself.
     pub inline_bytes: AtomicU64,
+    /// Whether files were only a cache, so that no snapshot has relied on them yet.
+    pub has_cache_files: AtomicBool,
     /// When the last spill has failed, unless one has succeeded since.
     spill_failed_at: Mutex<Option<BootTime>>,
     pub partial_repairs: Mutex<PartialRepairs>,
@@ -60,6 +62,7 @@ impl ReplicaBodies {
     pub fn new(storage: Arc<BodyStorage>, budget_bytes: u64) -> ReplicaBodies {
         ReplicaBodies {
             files: Mutex::new(storage.store.empty_set()),
+            has_cache_files: AtomicBool::new(!storage.detaches_snapshots()),
             storage,
             budget_bytes: AtomicU64::new(budget_bytes),
             kept_garbage_bytes: AtomicU64::new(0),

@@ -96,6 +96,22 @@ impl FrozenShard {
         Ok(())
     }
 
+    /// Verifies the files before the first snapshot that refers to them. That one replaces the snapshot and the log from
+    /// which a damaged body can still be repaired.
+    fn verify_cache_files(&self) -> io::Result<()> {
+        let replica_bodies = &self.replica.bodies;
+        if !replica_bodies.has_cache_files.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        match self.files.verify() {
+            Err(error) if is_damaged_body(&error) => {
+                replica_bodies.storage.report_read_error(&error);
+                Err(io::Error::new(io::ErrorKind::ResourceBusy, "a file of messages must be repaired first"))
+            }
+            verified => verified.map(|()| replica_bodies.has_cache_files.store(false, Ordering::Relaxed)),
+        }
+    }
+
     /// Makes the replica use these files. A body that is live there and older than this copy is live here too.
     fn publish_files(&self) {
         let end_of_saved = self.shard.bodies().first_unsaved_id();
@@ -129,6 +145,7 @@ impl FrozenState for FrozenShard {
 
     fn write_snapshot(&self, writer: &mut SnapshotWriter) -> io::Result<()> {
         let inline_bytes = if self.is_detached {
+            self.verify_cache_files()?;
             self.shard.write_detached_to(writer)?;
             writer.refer_to(self.files.clone());
             0

@@ -5,7 +5,9 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use rollcall_schema::shard::LostBody;
 use rollcall_state::inbox::{BodyRef, BodyTotals};
+use rollcall_state::message::{is_valid_body, placeholder_for};
 
 use super::ShardReplica;
 use super::bodies::disk_bytes;
@@ -13,6 +15,8 @@ use crate::replica::body_storage::is_damaged_body;
 
 /// No further fetched body is kept in memory once they take this much. Readers then wait for it.
 const MAX_FETCHED_BYTES: usize = 16 << 20;
+/// Once the placeholders of one file take this much, the further ones leave out the topic and the properties.
+const MAX_PLACEHOLDER_BYTES: usize = 1 << 20;
 
 /// What is known about the unreadable bodies of files that cannot be replaced, because some of their bodies are missing.
 #[derive(Default)]
@@ -43,6 +47,27 @@ impl ShardReplica {
         let (shard, files) = self.clone_with_files();
         let mut reader = files.reader();
         shard.bodies().sizes_in(ids).filter(|(id, _)| reader.read(*id).is_err_and(|e| is_damaged_body(&e))).collect()
+    }
+
+    /// Returns those of the bodies `wanted` that are intact in a file which has lost its table. It does blocking I/O.
+    ///
+    /// # Errors
+    /// If the file cannot be read for another reason than damage.
+    pub(crate) fn salvage_bodies(&self, wanted: &BTreeMap<u64, usize>) -> io::Result<Vec<(u64, Bytes)>> {
+        self.bodies.files().salvage(wanted, is_valid_body)
+    }
+
+    /// Returns the placeholders of bodies that are given up. It does blocking I/O.
+    pub(crate) fn describe_lost_bodies(&self, ids: &BTreeSet<u64>) -> Vec<LostBody> {
+        let mut reader = self.bodies.files().reader();
+        let mut total_bytes = 0;
+        let describe = |id: &u64| {
+            let damaged = (total_bytes < MAX_PLACEHOLDER_BYTES).then(|| reader.read_unverified(*id)).flatten();
+            let placeholder = placeholder_for(damaged);
+            total_bytes += placeholder.len();
+            LostBody { id: *id, placeholder }
+        };
+        ids.iter().map(describe).collect()
     }
 
     /// Records that every replica has failed to read these bodies.

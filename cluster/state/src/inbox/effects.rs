@@ -35,6 +35,10 @@ pub struct ShardEffects {
     pub ended_inboxes: Vec<(Arc<str>, u64)>,
     /// The client id for each message that an operator has cancelled.
     pub cancellations: Vec<Arc<str>>,
+    /// The number of deliveries and retained messages that were given up, because no replica could read them.
+    pub damaged_messages: u64,
+    /// The client ids of the inboxes that have lost those deliveries, each with its share.
+    pub damaged_inboxes: Vec<(Arc<str>, u64)>,
     pub has_new_receipts: bool,
     /// The number of receipts that did not fit into their queue.
     pub dropped_receipts: u64,
@@ -48,6 +52,7 @@ impl ShardEffects {
     pub fn has_undelivered(&self) -> bool {
         self.dropped_messages + self.expired_messages + self.stored_dead_letters + self.dropped_receipts > 0
             || self.deleted_queues.len() + self.ended_inboxes.len() + self.cancellations.len() > 0
+            || self.damaged_messages > 0
     }
 
     /// Records that the client's inbox has a new message.
@@ -55,6 +60,15 @@ impl ShardEffects {
         // A burst of messages for one client needs only one wake-up.
         if self.woken_inboxes.last() != Some(client_id) {
             self.woken_inboxes.push(client_id.clone());
+        }
+    }
+
+    /// Records that a message for the client's inbox was given up.
+    pub(super) fn add_damaged(&mut self, client_id: &Arc<str>) {
+        self.damaged_messages += 1;
+        match self.damaged_inboxes.last_mut() {
+            Some((last, count)) if *last == *client_id => *count += 1,
+            Some(_) | None => self.damaged_inboxes.push((client_id.clone(), 1)),
         }
     }
 

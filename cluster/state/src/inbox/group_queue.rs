@@ -2,8 +2,8 @@
 //! inboxes, which stay at epoch 0.
 
 use rollcall_schema::shard::{
-    Acknowledge, Claimed, HandoffOrigin, InboxLimits, InboxTarget, MoveDeadLetter, OriginKind, Overflow, PurgeGroup,
-    ReleaseClaim, RetryDeadLetters, ShardTargets, TakeFromGroup, entry_note, shard_outcome,
+    Acknowledge, Claimed, DeadLetterReason, HandoffOrigin, InboxLimits, InboxTarget, MoveDeadLetter, OriginKind,
+    Overflow, PurgeGroup, ReleaseClaim, RetryDeadLetters, ShardTargets, TakeFromGroup, entry_note, shard_outcome,
 };
 
 use super::Shard;
@@ -126,11 +126,15 @@ impl Shard {
         let Some(queue) = &retry.queue else { return stale() };
         let group_limits = queue.group_limits.map(|limits| InboxLimits { overflow: Overflow::Reject.into(), ..limits });
         let target = InboxTarget { group_limits, ..queue.clone() };
-        let positions: Vec<u64> = match (retry.position, self.inboxes.get(&retry.inbox_id)) {
-            (_, None) => Vec::new(),
-            (Some(position), Some(_)) => vec![position],
-            (None, Some(inbox)) => inbox.queue.iter().map(|(position, _)| position).collect(),
+        let Some(inbox) = self.inboxes.get(&retry.inbox_id) else { return done(0) };
+        let mut positions: Vec<u64> = match retry.position {
+            Some(position) => vec![position],
+            None => inbox.queue.iter().map(|(position, _)| position).collect(),
         };
+        // A member would take the placeholder of a damaged message for the message itself.
+        positions.retain(|position| {
+            !matches!(inbox.note(*position), Some(entry_note::Kind::DeadLetter(note)) if note.reason() == DeadLetterReason::Damaged)
+        });
         let moved = positions.into_iter().take_while(|at| self.move_entry(&retry.inbox_id, *at, &target, effects));
         done(moved.count() as u64)
     }

@@ -62,6 +62,21 @@ impl ReceiptQueue {
         self.pending.insert(self.next_number(), receipt);
     }
 
+    /// Gives each receipt the body that `replacement` returns for its present one, if it returns any.
+    pub fn replace_bodies(
+        &mut self,
+        bodies: &mut BodyStore,
+        mut replacement: impl FnMut(u64, &mut BodyStore) -> Option<u64>,
+    ) {
+        let empty = ReceiptQueue { confirmed_count: self.confirmed_count, ..ReceiptQueue::default() };
+        for receipt in std::mem::replace(self, empty).iter() {
+            let body_id = replacement(receipt.body_id, bodies).unwrap_or(receipt.body_id);
+            bodies.add_ref(body_id);
+            bodies.release(receipt.body_id);
+            self.push(PendingReceipt { body_id, ..receipt.clone() }, bodies);
+        }
+    }
+
     /// Removes the receipts up to this number, and releases their bodies.
     pub fn remove_up_to(&mut self, number: u64, bodies: &mut BodyStore) {
         while self.confirmed_count < number

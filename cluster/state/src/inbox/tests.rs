@@ -6,6 +6,7 @@ mod batches;
 mod bodies;
 mod enqueues;
 mod group_queues;
+mod lost_bodies;
 mod model;
 mod opens;
 mod overflows;

@@ -103,6 +103,8 @@ pub const RECEIPTS: u32 = BODY_FILES;
 ///
 /// As with [`RECOVERY_PLANS`], the recovery tool cannot wait for this level, and finalizes it instead.
 pub const RECOVERY_GENERATIONS: u32 = 18;
+/// The feature level from which a shard gives up the messages that no replica can read.
+pub const DISCARD_LOST_BODIES: u32 = RECOVERY_GENERATIONS;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_GENERATIONS;
 
