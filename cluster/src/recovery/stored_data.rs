@@ -199,7 +199,6 @@ impl NodeStorage {
         let bodies = BodyStorage::new(
             body_files,
             data_dir.format().clone(),
-            replicated.log.clone(),
             disk_space.clone(),
             config.snapshot_after_bytes,
             config.meters.spilled.clone(),

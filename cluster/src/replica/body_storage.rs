@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use metrics::Counter;
 use parking_lot::Mutex;
-use rollcall_storage::{BodyFileStore, DataFormat, DiskSpace, RaftLog};
+use rollcall_storage::{BodyFileStore, DataFormat, DiskSpace};
 use tokio::sync::Notify;
 
 use super::shared_files::SharedFiles;
@@ -37,7 +37,6 @@ pub(crate) struct BodyStorage {
     /// Taken after any other lock.
     pub shared_files: Mutex<SharedFiles>,
     format: DataFormat,
-    log: RaftLog,
     /// `cluster.snapshot_threshold`
     snapshot_after_bytes: u64,
 }
@@ -46,7 +45,6 @@ impl BodyStorage {
     pub(crate) fn new(
         store: BodyFileStore,
         format: DataFormat,
-        log: RaftLog,
         disk: Arc<DiskSpaceMonitor>,
         snapshot_after_bytes: u64,
         evicted: Counter,
@@ -62,7 +60,6 @@ impl BodyStorage {
             payloads: PayloadPool::default(),
             shared_files: Mutex::default(),
             format,
-            log,
             snapshot_after_bytes,
         })
     }
@@ -92,14 +89,8 @@ impl BodyStorage {
 
     /// Starts the repair of a file whose read has failed with `error`, if that shows damage.
     pub(crate) fn report_read_error(&self, error: &io::Error) {
-        if !is_damaged_body(error) {
-            return;
-        }
-        if self.detaches_snapshots() {
+        if is_damaged_body(error) {
             self.damage_found.notify_one();
-        } else {
-            // The snapshot and the log have the body, so a restart rebuilds the file.
-            self.log.mark_failed("reading a spilled message", error);
         }
     }
 

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use metrics::Counter;
-use rollcall_storage::{BodyFileStore, DataDir, RaftLog, RaftLogOptions};
+use rollcall_storage::{BodyFileStore, DataDir};
 
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::replica::body_storage::BodyStorage;
 
-/// Opens the body files of `data_dir`, with its log and disk monitor.
+/// Opens the body files of `data_dir`, with its disk monitor.
 pub(crate) fn open_body_storage(data_dir: &DataDir, snapshot_after_bytes: u64) -> Arc<BodyStorage> {
-    let log = RaftLog::open(&data_dir.raft_log_dir(), RaftLogOptions::default()).expect("failed to open the log");
     let store = BodyFileStore::open(data_dir).expect("failed to open the store");
     let disk = DiskSpaceMonitor::open(data_dir, 0).expect("failed to read the free space");
-    BodyStorage::new(store, data_dir.format().clone(), log, Arc::new(disk), snapshot_after_bytes, Counter::noop())
+    BodyStorage::new(store, data_dir.format().clone(), Arc::new(disk), snapshot_after_bytes, Counter::noop())
 }

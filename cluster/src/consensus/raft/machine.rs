@@ -23,7 +23,7 @@ use super::types::{LogId, MemberInfo, SnapshotMeta, StampedBatch, StoredMembersh
 use super::wire::{decode_log_id, decode_snapshot_meta, encode_snapshot_meta};
 use crate::consensus::groups::group_name;
 use crate::node::blocking::run_blocking;
-use crate::replica::body_storage::BodyStorage;
+use crate::replica::body_storage::{BodyStorage, is_damaged_body};
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 use crate::replica::shard::children::PendingChild;
 
@@ -258,6 +258,8 @@ impl RaftSnapshotBuilder<TypeConfig> for RaftGroupSnapshotBuilder {
             Ok(stored) => Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(stored) }),
             // These are not fatal, because the log still has everything.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(ignored_snapshot()),
+            // The read has started the repair of that file.
+            Err(error) if is_damaged_body(&error) => Ok(ignored_snapshot()),
             Err(error) if is_lack_of_resources(&error) => {
                 let group = group_name(self.group);
                 tracing::warn!(group, %error, "not enough disk space or open files for a snapshot; will retry later");

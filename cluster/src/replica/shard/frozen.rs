@@ -100,16 +100,11 @@ impl FrozenShard {
     /// which a damaged body can still be repaired.
     fn verify_cache_files(&self) -> io::Result<()> {
         let replica_bodies = &self.replica.bodies;
-        if !replica_bodies.has_cache_files.load(Ordering::Relaxed) {
-            return Ok(());
+        if replica_bodies.has_cache_files.load(Ordering::Relaxed) {
+            self.files.verify().inspect_err(|error| replica_bodies.storage.report_read_error(error))?;
+            replica_bodies.has_cache_files.store(false, Ordering::Relaxed);
         }
-        match self.files.verify() {
-            Err(error) if is_damaged_body(&error) => {
-                replica_bodies.storage.report_read_error(&error);
-                Err(io::Error::new(io::ErrorKind::ResourceBusy, "a file of messages must be repaired first"))
-            }
-            verified => verified.map(|()| replica_bodies.has_cache_files.store(false, Ordering::Relaxed)),
-        }
+        Ok(())
     }
 
     /// Makes the replica use these files. A body that is live there and older than this copy is live here too.
