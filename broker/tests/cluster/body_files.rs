@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::Method;
 use rollcall_chaos::disk::damage::BODIES_DIR;
 use rollcall_proto::packet::QoS;
 use rollcall_testkit::binary::read_source;
@@ -22,20 +21,21 @@ use crate::damage::wait_for_repair;
 
 const PAYLOAD_BYTES: usize = 16 << 10;
 /// With these, a backlog of 100 messages is mostly in files.
-const SMALL_LIMITS: [&str; 3] = ["inbox.max_memory=1MiB", "cluster.snapshot_threshold=256KiB", "inbox.max_bytes=1GiB"];
+pub const SMALL_LIMITS: [&str; 3] =
+    ["inbox.max_memory=1MiB", "cluster.snapshot_threshold=256KiB", "inbox.max_bytes=1GiB"];
 const MIB: u64 = 1 << 20;
 
-fn session_options(session: u32) -> ClientOptions {
+pub fn session_options(session: u32) -> ClientOptions {
     ClientOptions::v5(format!("asleep-{session}")).persistent()
 }
 
-fn numbered_payload(number: u32) -> Bytes {
+pub fn numbered_payload(number: u32) -> Bytes {
     let mut bytes = vec![number as u8; PAYLOAD_BYTES];
     bytes[..4].copy_from_slice(&number.to_be_bytes());
     bytes.into()
 }
 
-async fn create_offline_sessions(node: &TestNode, count: u32) {
+pub async fn create_offline_sessions(node: &TestNode, count: u32) {
     for session in 0..count {
         let mut client = RawClient::connect(node.mqtt(), &session_options(session)).await;
         client.subscribe(&format!("to/{session}"), QoS::AtLeastOnce).await;
@@ -44,14 +44,14 @@ async fn create_offline_sessions(node: &TestNode, count: u32) {
 }
 
 /// Publishes the numbers to the first `sessions` sessions in turn.
-async fn publish(node: &TestNode, sessions: u32, numbers: Range<u32>) {
+pub async fn publish(node: &TestNode, sessions: u32, numbers: Range<u32>) {
     let mut publisher = RawClient::connect(node.mqtt(), &ClientOptions::v5("publisher")).await;
     let message = |number| new_publish(format!("to/{}", number % sessions), numbered_payload(number), QoS::AtLeastOnce);
     publisher.publish_all(numbers.map(message)).await;
     publisher.disconnect().await;
 }
 
-async fn assert_receives(node: &TestNode, session: u32, numbers: impl Iterator<Item = u32>) {
+pub async fn assert_receives(node: &TestNode, session: u32, numbers: impl Iterator<Item = u32>) {
     let mut client = RawClient::connect(node.mqtt(), &session_options(session)).await;
     for number in numbers {
         assert!(client.next_message(HANG_TIMEOUT).await.payload == numbered_payload(number), "{number}");
@@ -59,7 +59,7 @@ async fn assert_receives(node: &TestNode, session: u32, numbers: impl Iterator<I
     client.disconnect().await;
 }
 
-fn bodies_dir(node: &TestNode) -> PathBuf {
+pub fn bodies_dir(node: &TestNode) -> PathBuf {
     node.spec.data_dir.join(BODIES_DIR)
 }
 
@@ -70,7 +70,7 @@ fn body_file_bytes(node: &TestNode) -> u64 {
 }
 
 /// Waits until the shard has a snapshot, and most of its messages are in files.
-async fn wait_for_snapshot(node: &TestNode) {
+pub async fn wait_for_snapshot(node: &TestNode) {
     until("the messages are in files", HANG_TIMEOUT, || async {
         let snapshot = node.api().metric(r#"rollcall_raft_snapshot_index{group="shard-1"}"#).await;
         let files_bytes = body_file_bytes(node) as f64;
@@ -121,7 +121,7 @@ async fn damaged_body_files_on_all_nodes_are_repaired_from_each_other() {
 }
 
 /// Flips a bit in the stored copy of one message.
-fn damage_message(node: &TestNode, number: u32) {
+pub fn damage_message(node: &TestNode, number: u32) {
     let start = numbered_payload(number).slice(..16);
     let mut count = 0;
     for entry in fs::read_dir(bodies_dir(node)).expect("failed to list directory") {
@@ -134,84 +134,6 @@ fn damage_message(node: &TestNode, number: u32) {
         }
     }
     assert!(count > 0, "message {number} is in no file");
-}
-
-#[apply(simulated!)]
-async fn message_that_no_replica_can_read_holds_up_only_its_own_queue() {
-    let cluster = PROFILE.start_with(1, &SMALL_LIMITS).await;
-    let node = &cluster.nodes[0];
-    create_offline_sessions(node, 2).await;
-    publish(node, 2, 0..100).await;
-    wait_for_snapshot(node).await;
-    damage_message(node, 4);
-    let mut client = RawClient::connect(node.mqtt(), &session_options(0)).await;
-    for number in [0, 2] {
-        assert!(client.next_message(HANG_TIMEOUT).await.payload == numbered_payload(number));
-    }
-    assert!(client.try_next_message(Duration::from_secs(2)).await.is_none(), "a message was skipped");
-    assert_eq!(node.api().metric("rollcall_damaged_parts").await, 1.0);
-    let advice = node.log_lines("purge the queues").pop().expect("the log does not say what to do");
-    assert!(advice.contains("asleep-0") && !advice.contains("asleep-1"), "{advice}");
-    assert_receives(node, 1, (1..100).step_by(2)).await;
-    // A clean start discards the queue.
-    RawClient::connect(node.mqtt(), &ClientOptions::v5("asleep-0")).await;
-    tokio::time::sleep(Duration::from_secs(45)).await;
-    wait_for_repair(node).await;
-}
-
-/// Retains 100 messages, and damages number 4 on this node. Their topics sort like their numbers.
-async fn retain_and_damage_one(node: &TestNode) {
-    let mut publisher = RawClient::connect(node.mqtt(), &ClientOptions::v5("publisher")).await;
-    for number in 0..100 {
-        publisher.retain(&format!("state/{number:03}"), &numbered_payload(number)).await;
-    }
-    wait_for_snapshot(node).await;
-    damage_message(node, 4);
-}
-
-async fn assert_retained(node: &TestNode, numbers: impl Iterator<Item = u32>) {
-    let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5("dashboard")).await;
-    client.subscribe("state/#", QoS::AtLeastOnce).await;
-    for number in numbers {
-        assert!(client.next_message(HANG_TIMEOUT).await.payload == numbered_payload(number), "{number}");
-    }
-}
-
-#[apply(simulated!)]
-async fn retained_message_that_no_replica_can_read_holds_up_no_other_topic() {
-    let cluster = PROFILE.start_with(1, &SMALL_LIMITS).await;
-    let node = &cluster.nodes[0];
-    retain_and_damage_one(node).await;
-    assert_retained(node, (0..100).filter(|number| *number != 4)).await;
-    assert_eq!(node.api().metric("rollcall_damaged_parts").await, 1.0);
-    let advice = node.log_lines("replace the retained messages").pop().expect("the log does not say what to do");
-    assert!(advice.contains("state/004"), "{advice}");
-    let response = node.api().request(Method::DELETE, "/api/v1/retained?filter=state/004", None).await;
-    let result: serde_json::Value = response.expect("request failed").json().await.expect("invalid JSON");
-    assert_eq!(result["cleared"], 1);
-    wait_for_repair(node).await;
-}
-
-#[apply(simulated!)]
-async fn lost_message_does_not_hold_up_the_repairable_ones_in_its_file() {
-    let cluster = PROFILE.start_with(3, &SMALL_LIMITS).await;
-    retain_and_damage_one(&cluster.nodes[0]).await;
-    for node in &cluster.nodes[1..] {
-        wait_for_snapshot(node).await;
-        damage_message(node, 4);
-    }
-    // At least one of its neighbours is in the same file.
-    damage_message(&cluster.nodes[0], 3);
-    damage_message(&cluster.nodes[0], 5);
-    assert_retained(&cluster.nodes[0], (0..100).filter(|number| *number != 4)).await;
-}
-
-#[apply(simulated!)]
-async fn damaged_retained_message_is_not_skipped_if_another_replica_has_it() {
-    let cluster = PROFILE.start_with(3, &SMALL_LIMITS).await;
-    retain_and_damage_one(&cluster.nodes[0]).await;
-    assert_retained(&cluster.nodes[0], 0..100).await;
-    wait_for_repair(&cluster.nodes[0]).await;
 }
 
 #[apply(simulated!)]

@@ -75,6 +75,7 @@ mod joining;
 mod large_messages;
 mod listener_access;
 mod logins;
+mod lost_messages;
 mod membership;
 mod memory_budget;
 mod memory_limits;

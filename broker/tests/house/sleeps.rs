@@ -16,8 +16,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("browser/page_incident.rs", 1),
     // The offset that makes a SUBSCRIBE race with a policy change.
     ("cluster/access.rs", 1),
-    // Two intervals of the scrubber, the pace of a publisher, a quiet period, and the downtime of a follower.
-    ("cluster/body_files.rs", 5),
+    // An interval of the scrubber, the pace of a publisher, a quiet period, and the downtime of a follower.
+    ("cluster/body_files.rs", 4),
     // The latency of the simulated network.
     ("cluster/connect_attempts.rs", 1),
     // The pace of a publisher, the window in which sessions would end, and how long two clients are offline.

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use crate::PROFILE;
 
 const DISK_SIZE_MIB: u32 = 128;
-const PAYLOAD: &[u8] = &[b'z'; 100_000];
+pub const PAYLOAD: &[u8] = &[b'z'; 100_000];
 /// The limit on messages published to fill the disks: more than any of them holds.
 const MAX_MESSAGES: usize = 2_000;
 /// At least this many messages must fit on a disk.
@@ -110,7 +110,7 @@ async fn status_of(cluster: &TestCluster, node: usize) -> Value {
 }
 
 /// Waits until health has a warning of this kind that contains `text`.
-async fn wait_for_warning(cluster: &TestCluster, about: &str, text: &str) {
+pub async fn wait_for_warning(cluster: &TestCluster, about: &str, text: &str) {
     until(about, HANG_TIMEOUT, || async {
         let warnings = status_of(cluster, 0).await["warnings"].take();
         let matches = |warning: &Value| warning["about"] == about && warning["text"].to_string().contains(text);
@@ -147,7 +147,7 @@ async fn start_with_one_small_disk_and(settings: &[&str]) -> (TestCluster, Small
 }
 
 /// The disks come last, so that they are unmounted before the cluster's directory is removed.
-async fn start_with_small_disks(node_count: u16, settings: &[&str]) -> (TestCluster, Vec<SmallDisk>) {
+pub async fn start_with_small_disks(node_count: u16, settings: &[&str]) -> (TestCluster, Vec<SmallDisk>) {
     let disks = Mutex::new(Vec::new());
     let mount = |spec: &mut NodeSpec| {
         let disk = SmallDisk::mount(&spec.data_dir, DISK_SIZE_MIB).expect("mounting a small disk needs root");
@@ -157,7 +157,7 @@ async fn start_with_small_disks(node_count: u16, settings: &[&str]) -> (TestClus
     (cluster, disks.into_inner().expect("mutex poisoned"))
 }
 
-async fn retain_all(client: &mut RawClient, numbers: Range<usize>, payload: &[u8]) {
+pub async fn retain_all(client: &mut RawClient, numbers: Range<usize>, payload: &[u8]) {
     for number in numbers {
         let reason = client.publish_with(retained_message(number, payload)).await;
         assert!(ACCEPTED_CODES.contains(&reason), "{number}: {reason:?}");

@@ -6,6 +6,7 @@ mod access_files;
 mod access_hashes;
 mod certificates;
 mod chains;
+mod crowded_disks;
 mod full_disk;
 mod import;
 mod tour;

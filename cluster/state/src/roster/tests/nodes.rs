@@ -302,6 +302,22 @@ fn removed_node_cannot_return_and_its_name_is_reusable() {
 }
 
 #[test]
+fn recovery_with_a_generation_numbers_new_connections_above_all_earlier_ones() {
+    let mut harness = RosterHarness::new();
+    connect_clients(&mut harness, A, 1);
+    let recovered = ClusterRecovered { node: B.0, generation: 2, ..ClusterRecovered::default() };
+    harness.apply(&batch(B, Epoch(0), 1, [roster_command::Kind::Recovered(recovered)]));
+    let mut bytes = Vec::new();
+    harness.roster.write_to(&mut bytes).unwrap();
+    harness.roster = Roster::read_from(&mut &bytes[..]).unwrap();
+    assert_eq!(harness.roster.recovery().map(|recovery| recovery.last_event_seq), Some(harness.roster.seq().0));
+    assert_eq!(harness.roster.min_member_level(), crate::roster::level::RECOVERY_GENERATIONS);
+    connect_clients(&mut harness, B, 2);
+    let epochs: Vec<u64> = harness.roster.sessions().map(|session| session.epoch.0).collect();
+    assert_eq!(epochs, [crate::generation::base_number(2) + 1; 2]);
+}
+
+#[test]
 fn recovery_keeps_one_node_and_its_shards() {
     let mut harness = RosterHarness::new();
     connect_clients(&mut harness, A, 3);

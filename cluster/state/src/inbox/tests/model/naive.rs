@@ -282,7 +282,8 @@ impl NaiveShard {
             | Kind::MoveDeadLetter(_)
             | Kind::RetryDeadLetters(_)
             | Kind::Cancel(_)
-            | Kind::ConfirmReceipts(_) => unreachable!("the model has no groups or receipts"),
+            | Kind::ConfirmReceipts(_)
+            | Kind::DiscardBodies(_) => unreachable!("the model has no groups or receipts"),
         }
     }
 
