@@ -30,6 +30,8 @@ const HANG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BODY_INDEX_DIR: &str = "body-index";
 /// A file whose size depends on the real CPU time.
 const ACTIVITY_FILE: &str = "activity";
+/// The directories that hold what shards have saved.
+const SHARD_DIRS: [&str; 2] = ["bodies", "snapshots"];
 
 static DISKS: Mutex<BTreeMap<usize, NodeDisk>> = Mutex::new(BTreeMap::new());
 static CRASH_POINT: Mutex<Option<CrashPoint>> = Mutex::new(None);
@@ -49,6 +51,8 @@ struct NodeDisk {
     sync_count: u64,
     /// The size of a disk that may fill up.
     size_bytes: Option<u64>,
+    /// Replaces the size with one that only [`shard_bytes`] count against.
+    shard_capacity_bytes: Option<u64>,
     /// The free space that other programs have left, if they have filled the disk.
     free_bytes_limit: Option<u64>,
     cache: PageCache,
@@ -89,6 +93,18 @@ pub fn set_condition(node: usize, condition: DiskCondition) {
 /// Sets the size of a disk that may fill up. With `None`, nothing fills it.
 pub fn set_size(node: usize, bytes: Option<u64>) {
     disk_of(node).size_bytes = bytes;
+}
+
+/// Makes a disk so small that a few messages fill it. Only snapshots and body files take space on it, because a single
+/// segment of the log would not fit. With `None`, the disk has its former size.
+pub fn set_shard_capacity(node: usize, bytes: Option<u64>) {
+    disk_of(node).shard_capacity_bytes = bytes;
+}
+
+/// Returns the size of the snapshots and body files in a data directory.
+pub fn shard_bytes(data_dir: &Path) -> io::Result<u64> {
+    let dirs = SHARD_DIRS.iter().map(|name| data_dir.join(name));
+    dirs.filter(|dir| dir.exists()).map(|dir| used_bytes(&dir)).sum()
 }
 
 pub fn limit_free_bytes(node: usize, limit: Option<u64>) {
@@ -185,8 +201,12 @@ pub fn copy_volume(from: &Path, to: &Path) -> io::Result<()> {
 /// Returns the space on a node's disk. Measuring takes time, so a disk that nothing fills counts as empty.
 pub(crate) fn space(node: usize, data_dir: &Path) -> io::Result<DiskSpace> {
     let size_bytes = disk_of(node).size_bytes;
-    let used = if size_bytes.is_some() { used_bytes(data_dir)? } else { 0 };
-    let total_bytes = size_bytes.unwrap_or(DEFAULT_DISK_BYTES);
+    let shard_capacity_bytes = disk_of(node).shard_capacity_bytes;
+    let (used, total_bytes) = match (shard_capacity_bytes, size_bytes) {
+        (Some(capacity_bytes), _) => (shard_bytes(data_dir)?, capacity_bytes),
+        (None, Some(size_bytes)) => (used_bytes(data_dir)?, size_bytes),
+        (None, None) => (0, DEFAULT_DISK_BYTES),
+    };
     assert!(used <= total_bytes, "P13: {} holds {used} bytes, more than its disk", data_dir.display());
     Ok(DiskSpace { free_bytes: disk_of(node).free_bytes_limit.unwrap_or(total_bytes - used), total_bytes })
 }
