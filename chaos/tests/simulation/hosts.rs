@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rollcall::server::ServerOptions;
@@ -23,10 +24,16 @@ const POWER_CUT_PROBABILITY: f64 = 0.7;
 static CHANGED_SETTINGS: Mutex<BTreeMap<usize, Vec<String>>> = Mutex::new(BTreeMap::new());
 /// What the next start of a node runs instead of the node.
 static SELECTED_TOOLS: Mutex<BTreeMap<usize, OfflineTool>> = Mutex::new(BTreeMap::new());
+static MAX_SNAPSHOT_THRESHOLD_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
 /// Changes a key in a node's configuration, from its next start.
 pub fn configure(node: usize, key: &str, value: impl fmt::Display) {
     CHANGED_SETTINGS.lock().entry(node).or_default().push(format!("{key}={value}"));
+}
+
+/// Lowers the plan's `cluster.snapshot_threshold` to at most `bytes`, from each node's next start.
+pub fn limit_snapshot_threshold(bytes: u64) {
+    MAX_SNAPSHOT_THRESHOLD_BYTES.store(bytes, Ordering::Relaxed);
 }
 
 /// Makes a node's next process run `tool` on its data directory.
@@ -54,6 +61,8 @@ impl NodeHosts for SimulatedHosts {
                 return tool.run(&effective.config).await;
             }
             plan.shrink_limits(&mut effective.config);
+            let threshold = &mut effective.config.cluster.snapshot_threshold;
+            *threshold = MAX_SNAPSHOT_THRESHOLD_BYTES.load(Ordering::Relaxed).min(*threshold);
             let access = crate::access::plugins(plan.has_slow_authorizer());
             process.serve(effective, ServerOptions { sources, access, ..ServerOptions::default() }).await
         })

@@ -2,15 +2,20 @@
 //! stored and nodes are starved, paused or lose power.
 //!
 //! After each procedure, the nodes must form one cluster with all its replicas, and no node with intact data may have
-//! called itself diverged or set data aside. At the end, every acknowledged message must have arrived.
+//! called itself diverged or set data aside. Then a round of [load] must keep all guarantees. At the end, every
+//! acknowledged message must have arrived, unless its loss was announced.
 
 mod certificates;
 mod disturbance;
+mod full_disks;
+mod load;
+mod lost_history;
 mod low_disk;
 mod low_memory;
 mod messages;
 mod nodes;
 mod recovery;
+mod scripts;
 mod shards;
 mod slow_copies;
 mod steps;
@@ -28,23 +33,27 @@ use rollcall_simulator::clock;
 use rollcall_simulator::machines::{self, CpuShare};
 use tokio::task::JoinSet;
 
-use crate::hosts::SimulatedHosts;
+use crate::hosts::{self, SimulatedHosts};
 use crate::logs;
 use certificates::NodeCertificates;
 use disturbance::{Disturbance, INTERRUPTED_MOVES};
+use full_disks::{FULL_DISK_PROCEDURES, FullDisks, MAX_LOG_BYTES};
+use load::LoadRounds;
 use messages::MessageLedger;
 pub use nodes::MAX_NODES;
 use nodes::ManagedNodes;
 use steps::PROCEDURE_WEIGHTS;
 pub use steps::Procedure;
 
-pub const DISK_RESERVE_BYTES: u64 = 1 << 20;
+pub const DISK_RESERVE_BYTES: u64 = 256 << 10;
 const PROCEDURES_PER_SEED: usize = 4;
-/// How often the cluster begins as a single node without `cluster.peers`, and not as three nodes.
-const SINGLE_NODE_PROBABILITY: f64 = 0.7;
+/// The numbers of nodes with which a cluster begins, and their weights.
+const INITIAL_SIZES: [(usize, u32); 3] = [(1, 3), (3, 1), (MAX_NODES, 1)];
 /// How often the nodes use TLS, and how often they begin with an older version.
 const TLS_PROBABILITY: f64 = 0.15;
 const OLD_VERSION_PROBABILITY: f64 = 0.25;
+/// How often the logs are kept short. Some seeds must take no snapshots, and those cannot have nearly full disks.
+const SHORT_LOGS_PROBABILITY: f64 = 0.6;
 /// How many messages are stored first. The long backlog gives logs that take more than one append to replicate.
 const SHORT_BACKLOG: u32 = 10;
 const LONG_BACKLOG: u32 = 300;
@@ -53,16 +62,19 @@ const LONG_BACKLOG: u32 = 300;
 pub struct ProcedureRun<'a> {
     nodes: ManagedNodes<'a>,
     messages: MessageLedger,
+    load: LoadRounds,
     hosts: SimulatedHosts,
     disturbance: Option<Disturbance>,
     disturbance_tasks: JoinSet<()>,
     /// The nodes whose data the current procedure has damaged or deleted.
     damaged: BTreeSet<usize>,
+    /// Set while the current procedure keeps the disks nearly full.
+    full_disks: Option<FullDisks>,
     certificates: Option<NodeCertificates>,
     /// The feature level of the nodes' version, until they are upgraded.
     old_level: Option<u32>,
-    /// Whether the cluster was recovered or restored, which finalizes an upgrade.
-    was_recovered: bool,
+    /// Whether the logs are short enough for [nearly full disks](full_disks).
+    has_short_logs: bool,
 }
 
 impl<'a> ProcedureRun<'a> {
@@ -73,7 +85,8 @@ impl<'a> ProcedureRun<'a> {
         script: &[Procedure],
     ) -> anyhow::Result<Vec<(String, u64)>> {
         let hosts = cluster.hosts().clone();
-        let size = if !script.is_empty() || rand::random_bool(SINGLE_NODE_PROBABILITY) { 1 } else { 3 };
+        let size =
+            if script.is_empty() { INITIAL_SIZES.choose_weighted(&mut rand::rng(), |size| size.1)?.0 } else { 1 };
         let is_wanted = |procedures: &[Procedure], probability| {
             procedures.iter().any(|wanted| script.contains(wanted))
                 || script.is_empty() && rand::random_bool(probability)
@@ -83,20 +96,28 @@ impl<'a> ProcedureRun<'a> {
         let certificates = uses_tls.then(|| NodeCertificates::install(tls_dir)).transpose()?;
         let is_old = is_wanted(&[Procedure::Upgrade, Procedure::RollBack], OLD_VERSION_PROBABILITY);
         let old_level = is_old.then(versions::install_old_version);
+        let has_short_logs = is_wanted(&FULL_DISK_PROCEDURES, SHORT_LOGS_PROBABILITY);
+        if has_short_logs {
+            hosts::limit_snapshot_threshold(MAX_LOG_BYTES);
+        }
         let nodes = ManagedNodes::start(cluster, size).await?;
         let backlog = if script.is_empty() && rand::random() { SHORT_BACKLOG } else { LONG_BACKLOG };
         let messages = MessageLedger::start(nodes.mqtt_port(0), backlog).await?;
+        let load = LoadRounds::new(&nodes.cluster.api, 0).await?;
         let mut run = ProcedureRun {
             nodes,
             messages,
+            load,
             hosts,
             disturbance: None,
             disturbance_tasks: JoinSet::new(),
             damaged: BTreeSet::new(),
+            full_disks: None,
             certificates,
             old_level,
-            was_recovered: false,
+            has_short_logs,
         };
+        run.check_new_load().await.context("before the first procedure")?;
         run.publish_on_members();
 
         let mut done: BTreeMap<Procedure, u64> =
@@ -119,6 +140,7 @@ impl<'a> ProcedureRun<'a> {
         let mut counts = vec![
             ("states compared".to_owned(), run.nodes.compared_states),
             ("messages checked".to_owned(), checked_messages),
+            ("deliveries of new load checked".to_owned(), run.load.checked_deliveries),
             ("healthy nodes checked".to_owned(), healthy_nodes),
             ("moves interrupted".to_owned(), INTERRUPTED_MOVES.load(Ordering::Relaxed)),
         ];
@@ -133,16 +155,25 @@ impl<'a> ProcedureRun<'a> {
         self.disturbance_tasks.shutdown().await;
         (0..MAX_NODES).for_each(|node| machines::set_cpu_share(node, CpuShare::Full));
         self.excuse_reported_second_cluster(procedure, started_at)?;
+        self.check_new_load().await?;
+        self.enlarge_filled_disks().await?;
         self.publish_on_members();
         Ok(())
     }
 
+    /// Runs a round of load on all members. The ledger's publisher stops, because it would only cost time.
+    async fn check_new_load(&mut self) -> anyhow::Result<()> {
+        self.messages.publish_on(Vec::new());
+        self.load.enable_receipts_if_supported(&self.nodes.cluster.api, self.nodes.any_member()).await?;
+        self.load.run_round(&self.nodes.mqtt_ports_without(&[])).await
+    }
+
     fn publish_on_members(&self) {
-        self.messages.publish_on(self.nodes.members.iter().map(|node| self.nodes.mqtt_port(*node)).collect());
+        self.messages.publish_on(self.nodes.mqtt_ports_without(&[]));
     }
 
     fn pick_disturbance(&self, procedure: Procedure) -> Option<Disturbance> {
-        if procedure == Procedure::Split && rand::random() {
+        if matches!(procedure, Procedure::Split | Procedure::SplitWithFullDisks) && rand::random() {
             return Some(Disturbance::PowerCutDuringSplit);
         }
         if procedure.moves_shards() && rand::random() {

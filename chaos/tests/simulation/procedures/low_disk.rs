@@ -19,7 +19,7 @@ const REACTION_TIME: Duration = Duration::from_secs(5);
 const MAX_DELAY: Duration = Duration::from_secs(10);
 /// How long publishes may still be accepted after a majority has found its disks almost full: a few round trips.
 const MAX_REFUSAL_DELAY: Duration = Duration::from_millis(100);
-const LOW_DISK_WARNING: &str = "the disk is almost full";
+pub(super) const LOW_DISK_WARNING: &str = "the disk is almost full";
 
 impl ProcedureRun<'_> {
     /// Fails unless stored messages reach a client of the low node without being stored there, and unless that node takes

@@ -1,6 +1,7 @@
 //! Stores numbered messages for offline sessions, and keeps track of which must arrive.
+//!
+//! The sessions subscribe once, and stay away until the end of the run.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,15 +31,13 @@ struct PublisherState {
 
 pub struct MessageLedger {
     publisher: Arc<Mutex<PublisherState>>,
-    /// What each session has received so far.
-    received: [BTreeSet<u32>; SESSION_COUNT],
 }
 
 impl MessageLedger {
     /// Creates the sessions, stores `backlog` messages, and starts a publisher that has no ports yet.
     pub async fn start(port: u16, backlog: u32) -> anyhow::Result<Self> {
-        let ledger = MessageLedger { publisher: Arc::default(), received: Default::default() };
-        subscribe_sessions(port).await?;
+        let ledger = MessageLedger { publisher: Arc::default() };
+        try_join_all((0..SESSION_COUNT).map(|session| clients::create_offline_session(port, session))).await?;
         clients::publish(port, 0..backlog).await?;
         let message = |number| AcknowledgedMessage { number, port, acknowledged_at: clock::now() };
         ledger.publisher.lock().acknowledged.extend((0..backlog).map(message));
@@ -61,35 +60,17 @@ impl MessageLedger {
         self.publisher.lock().acknowledged.retain(|message| !is_excused(message));
     }
 
-    /// Lets the sessions fetch their messages and subscribe again, as clients do after a recovery.
-    pub async fn reconnect_sessions(&mut self, port: u16) -> anyhow::Result<()> {
-        self.collect(port).await?;
-        subscribe_sessions(port).await
-    }
-
-    async fn collect(&mut self, port: u16) -> anyhow::Result<()> {
-        let collected = try_join_all((0..SESSION_COUNT).map(|session| clients::collect(port, session))).await?;
-        for (received, numbers) in self.received.iter_mut().zip(collected) {
-            received.extend(numbers);
-        }
-        Ok(())
-    }
-
     /// Fails if a session does not get an acknowledged message. Returns the number of deliveries that were checked.
-    pub async fn check_all_arrive(&mut self, port: u16) -> anyhow::Result<u64> {
+    pub async fn check_all_arrive(&self, port: u16) -> anyhow::Result<u64> {
         self.pause().await;
-        self.collect(port).await?;
+        let collected = try_join_all((0..SESSION_COUNT).map(|session| clients::collect(port, session))).await?;
         let publisher = self.publisher.lock();
         let numbers = publisher.acknowledged.iter().map(|message| message.number);
-        let is_lost = |number: &u32| self.received.iter().any(|received| !received.contains(number));
+        let is_lost = |number: &u32| collected.iter().any(|received| !received.contains(number));
         let lost: Vec<u32> = numbers.filter(is_lost).collect();
         ensure!(lost.is_empty(), "P4: {} of {} messages are lost: {lost:?}", lost.len(), publisher.acknowledged.len());
         Ok((publisher.acknowledged.len() * SESSION_COUNT) as u64)
     }
-}
-
-async fn subscribe_sessions(port: u16) -> anyhow::Result<()> {
-    try_join_all((0..SESSION_COUNT).map(|session| clients::create_offline_session(port, session))).await.map(drop)
 }
 
 async fn keep_publishing(publisher: Arc<Mutex<PublisherState>>, first_number: u32) {

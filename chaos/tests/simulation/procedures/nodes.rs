@@ -32,6 +32,15 @@ struct NodeAddress {
     advertised_port: u16,
 }
 
+/// A shard, as `rollcall ctl shards` lists it.
+pub struct ShardStatus {
+    pub name: String,
+    /// The nodes that should store it.
+    pub nodes: BTreeSet<usize>,
+    /// The size of its messages.
+    pub bytes: u64,
+}
+
 pub struct ManagedNodes<'a> {
     pub cluster: &'a mut ChaosCluster,
     /// The nodes that should be in the cluster.
@@ -67,6 +76,11 @@ impl<'a> ManagedNodes<'a> {
 
     pub fn mqtt_port(&self, node: usize) -> u16 {
         self.cluster.mqtt_ports()[node]
+    }
+
+    /// Returns the MQTT ports of all members but the `excluded` ones.
+    pub fn mqtt_ports_without(&self, excluded: &[usize]) -> Vec<u16> {
+        self.members.iter().filter(|node| !excluded.contains(node)).map(|node| self.mqtt_port(*node)).collect()
     }
 
     pub fn any_member(&self) -> usize {
@@ -182,13 +196,36 @@ impl<'a> ManagedNodes<'a> {
             let is_settled = |member: &Value| member["state"] == "up" && member["leaving"] == false;
             let mut listed_names: Vec<_> = listed.iter().filter_map(|member| member["name"].as_str()).collect();
             listed_names.sort_unstable();
-            ensure!(listed_names == names && listed.iter().all(is_settled), "node-{node} lists {listed:?}");
+            let describe =
+                |member: &Value| format!("{} {} leaving={}", member["name"], member["state"], member["leaving"]);
+            ensure!(
+                listed_names == names && listed.iter().all(is_settled),
+                "node-{node} lists {}",
+                listed.iter().map(describe).collect::<Vec<_>>().join(", ")
+            );
             let view = api.get(node, "cluster?hash=false").await?;
             cluster_ids.insert(view["cluster_id"].to_string());
             items(&view["groups"])?.iter().try_for_each(|group| check_replicas(group, names.len()))?;
         }
         ensure!(cluster_ids.len() == 1, "the nodes are in different clusters: {cluster_ids:?}");
         Ok(())
+    }
+
+    pub async fn shards(&self) -> anyhow::Result<Vec<ShardStatus>> {
+        let index_of = |name: &Value| name.as_str()?.strip_prefix("node-")?.parse().ok();
+        let parse = |shard: &Value| {
+            Some(ShardStatus {
+                name: shard["name"].as_str()?.to_owned(),
+                nodes: shard["nodes"].as_array()?.iter().map(index_of).collect::<Option<_>>()?,
+                bytes: shard["bytes"].as_u64().unwrap_or(0),
+            })
+        };
+        let list = self.cluster.api.get(self.any_member(), "shards").await?;
+        items(&list["items"])?
+            .iter()
+            .map(parse)
+            .collect::<Option<_>>()
+            .with_context(|| format!("invalid shards: {list}"))
     }
 
     /// Returns the status of each Raft group, as a node reports it.

@@ -30,13 +30,16 @@ impl ProcedureRun<'_> {
         if !self.recover_disks(&[survivor]).await?.lost_shards.is_empty() || !has_all_groups {
             self.messages.excuse(|_| true);
         }
+        if !has_all_groups {
+            self.load.excuse_repeats();
+        }
         self.rebuild_from(&[survivor]).await
     }
 
     pub(super) async fn restore(&mut self, has_new_addresses: bool) -> anyhow::Result<()> {
         let requested_at = clock::now();
         let backup = self.nodes.download_backup().await?;
-        sleep_up_to(MAX_DOWNTIME_MS).await;
+        self.load.run_lost_round(&self.nodes.mqtt_ports_without(&[])).await;
         self.kill_all().await?;
         self.messages.pause().await;
         // In the first procedure, the whole backlog was acknowledged at the instant of the request.
@@ -124,7 +127,8 @@ impl ProcedureRun<'_> {
 
     /// Starts the recovered or restored nodes one by one, and lets the other members join with empty disks.
     pub(super) async fn rebuild_from(&mut self, survivors: &[usize]) -> anyhow::Result<()> {
-        self.was_recovered = true;
+        // The tool was that of the current version, and has finalized the upgrade.
+        self.install_current_version();
         let first = survivors[0];
         let members = std::mem::replace(&mut self.nodes.members, survivors.iter().copied().collect());
         for node in survivors {
@@ -132,7 +136,8 @@ impl ProcedureRun<'_> {
             sleep_up_to(MAX_DOWNTIME_MS).await;
         }
         self.nodes.wait_until_settled().await?;
-        self.messages.reconnect_sessions(self.nodes.mqtt_port(first)).await?;
+        // This comes first, before further entries bring the numbers of a group back to where they were.
+        self.check_new_load().await.context("on the survivors")?;
         self.publish_on_members();
         self.disturb();
         members.into_iter().filter(|node| !survivors.contains(node)).try_for_each(|node| self.join_empty(node, first))

@@ -55,7 +55,15 @@ impl ProcedureRun<'_> {
         self.wait_for_all_splits().await
     }
 
-    async fn wait_for_all_splits(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn split_to(&self, count: usize) -> anyhow::Result<()> {
+        self.change_shards(&json!({ "count": count })).await
+    }
+
+    pub(super) async fn request_shard_count(&self, count: usize) -> anyhow::Result<()> {
+        self.request_change(&json!({ "count": count })).await.map(drop)
+    }
+
+    pub(super) async fn wait_for_all_splits(&mut self) -> anyhow::Result<()> {
         self.nodes.wait_until_settled().await?;
         wait_until_complete(&self.nodes.cluster.api, self.nodes.any_member(), self.nodes.members.len()).await
     }

@@ -12,6 +12,7 @@ use rollcall_chaos::net::LinkCondition;
 use rollcall_simulator::{clock, disk};
 use tokio::time::sleep;
 
+use super::full_disks::FULL_DISK_PROCEDURES;
 use super::nodes::{MAX_NODES, REPLICAS, SETTLE_TIMEOUT};
 use super::{DISK_RESERVE_BYTES, Disturbance, ProcedureRun, sleep_up_to};
 use crate::{hosts, logs};
@@ -63,17 +64,34 @@ pub enum Procedure {
     ChangeReplicas,
     RecoverDuringSplit,
     BackUpDuringSplit,
+    GrowToSix,
+    RecoverWithOutdatedShard,
+    RecoverWithOutdatedRoster,
+    LoseShard,
+    LoseChildShard,
+    ReplaceNodeWithFullDisks,
+    GrowWithFullDisks,
+    SplitWithFullDisks,
 }
 
 impl Procedure {
     /// Returns whether it moves shards while the operator stops no node.
     pub(super) fn moves_shards(self) -> bool {
-        matches!(self, Self::Grow | Self::GrowToFive | Self::Shrink | Self::ReplaceDisk | Self::ChangeReplicas)
+        matches!(
+            self,
+            Self::Grow
+                | Self::GrowToFive
+                | Self::GrowToSix
+                | Self::GrowWithFullDisks
+                | Self::Shrink
+                | Self::ReplaceDisk
+                | Self::ChangeReplicas
+        )
     }
 }
 
 /// Each procedure with its weight.
-pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 31] = [
+pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 39] = [
     (Procedure::Grow, 5),
     (Procedure::Shrink, 5),
     (Procedure::GrowToFive, 3),
@@ -105,6 +123,14 @@ pub const PROCEDURE_WEIGHTS: [(Procedure, u32); 31] = [
     (Procedure::ChangeReplicas, 4),
     (Procedure::RecoverDuringSplit, 3),
     (Procedure::BackUpDuringSplit, 2),
+    (Procedure::GrowToSix, 3),
+    (Procedure::RecoverWithOutdatedShard, 5),
+    (Procedure::RecoverWithOutdatedRoster, 4),
+    (Procedure::LoseShard, 5),
+    (Procedure::LoseChildShard, 3),
+    (Procedure::ReplaceNodeWithFullDisks, 9),
+    (Procedure::GrowWithFullDisks, 4),
+    (Procedure::SplitWithFullDisks, 3),
 ];
 
 impl ProcedureRun<'_> {
@@ -116,8 +142,13 @@ impl ProcedureRun<'_> {
 
     fn allows(&self, procedure: Procedure) -> bool {
         let size = self.nodes.members.len();
+        if FULL_DISK_PROCEDURES.contains(&procedure) && !self.has_short_logs {
+            return false;
+        }
         match procedure {
-            Procedure::Grow | Procedure::GrowWithSlowCopies | Procedure::TestBackup => size < MAX_NODES,
+            Procedure::Grow | Procedure::GrowToSix | Procedure::GrowWithSlowCopies | Procedure::TestBackup => {
+                size < MAX_NODES
+            }
             Procedure::LoseTwoDisks => size >= 5,
             Procedure::GrowToFive => size < 5,
             Procedure::ShrinkWithStarvedFirstNode => size > REPLICAS,
@@ -133,8 +164,16 @@ impl ProcedureRun<'_> {
             | Procedure::RestartWithSlowCopies => size >= 3,
             Procedure::Upgrade => self.old_level.is_some(),
             Procedure::RollBack => self.old_level.is_some() && size > 1,
-            Procedure::Split | Procedure::RecoverDuringSplit | Procedure::BackUpDuringSplit => self.old_level.is_none(),
-            Procedure::FillOneDisk | Procedure::ChangeReplicas => self.old_level.is_none() && size >= 3,
+            Procedure::Split
+            | Procedure::RecoverDuringSplit
+            | Procedure::BackUpDuringSplit
+            | Procedure::SplitWithFullDisks => self.old_level.is_none(),
+            Procedure::LoseChildShard | Procedure::GrowWithFullDisks => self.old_level.is_none() && size < MAX_NODES,
+            Procedure::LoseShard | Procedure::ReplaceNodeWithFullDisks => self.old_level.is_none() && size > REPLICAS,
+            Procedure::FillOneDisk
+            | Procedure::ChangeReplicas
+            | Procedure::RecoverWithOutdatedShard
+            | Procedure::RecoverWithOutdatedRoster => self.old_level.is_none() && size >= 3,
             Procedure::ReplaceCertificates => self.certificates.is_some() && size > 1,
             Procedure::RollingRestart
             | Procedure::ReloadConfiguration
@@ -192,11 +231,24 @@ impl ProcedureRun<'_> {
             Procedure::ChangeReplicas => self.change_replicas().await,
             Procedure::RecoverDuringSplit => self.recover_during_split().await,
             Procedure::BackUpDuringSplit => self.back_up_during_split().await,
+            Procedure::GrowToSix => self.grow_to(6),
+            Procedure::RecoverWithOutdatedShard => self.recover_with_outdated_shard().await,
+            Procedure::RecoverWithOutdatedRoster => self.recover_with_outdated_roster().await,
+            Procedure::LoseShard => self.lose_shard().await,
+            Procedure::LoseChildShard => self.lose_child_shard().await,
+            Procedure::ReplaceNodeWithFullDisks => self.replace_node_with_full_disks().await,
+            Procedure::GrowWithFullDisks => self.grow_with_full_disks().await,
+            Procedure::SplitWithFullDisks => self.split_with_full_disks().await,
         }
     }
 
     fn grow_to(&mut self, size: usize) -> anyhow::Result<()> {
         self.disturb();
+        self.join_empty_nodes(size)
+    }
+
+    /// Starts empty nodes until there are `size` members.
+    pub(super) fn join_empty_nodes(&mut self, size: usize) -> anyhow::Result<()> {
         let existing = self.nodes.any_member();
         let unused: Vec<usize> = (0..MAX_NODES).filter(|node| !self.nodes.members.contains(node)).collect();
         let count = size - self.nodes.members.len();

@@ -33,12 +33,11 @@ impl ProcedureRun<'_> {
         (0..MAX_NODES).for_each(|node| hosts::configure(node, "cluster.finalize_after", wait.unwrap_or(&"never")));
         self.disturb();
         self.restart_with_version(&self.some_members(self.nodes.members.len()), None).await?;
-        (0..MAX_NODES).for_each(|node| machines::limit_feature_level(node, None));
-        self.old_level = None;
+        self.install_current_version();
         if wait.is_none() {
             sleep(MIXED_VERSIONS_TIME).await;
             let level = self.feature_level().await?;
-            ensure!(level <= MAX_AUTOMATIC_LEVEL || self.was_recovered, "level {level} has begun without finalization");
+            ensure!(level <= MAX_AUTOMATIC_LEVEL, "level {level} has begun without finalization");
             self.nodes.request(Method::POST, "upgrade/finalize", |_| false).await?;
         }
         let deadline = Instant::now() + SETTLE_TIMEOUT;
@@ -51,7 +50,7 @@ impl ProcedureRun<'_> {
 
     pub(super) async fn upgrade_and_roll_back(&mut self) -> anyhow::Result<()> {
         self.disturb();
-        let can_roll_back_all = self.old_level >= Some(MAX_AUTOMATIC_LEVEL) && !self.was_recovered;
+        let can_roll_back_all = self.old_level >= Some(MAX_AUTOMATIC_LEVEL);
         let mut upgraded = self.some_members(if can_roll_back_all { self.nodes.members.len() } else { 2 });
         if !can_roll_back_all {
             upgraded.pop();
@@ -61,6 +60,11 @@ impl ProcedureRun<'_> {
         let level = self.feature_level().await?;
         ensure!(Some(level) <= self.old_level, "the feature level has risen to {level}, which prevents the rollback");
         self.restart_with_version(&upgraded, self.old_level).await
+    }
+
+    pub(super) fn install_current_version(&mut self) {
+        (0..MAX_NODES).for_each(|node| machines::limit_feature_level(node, None));
+        self.old_level = None;
     }
 
     async fn restart_with_version(&mut self, nodes: &[usize], level: Option<u32>) -> anyhow::Result<()> {
