@@ -347,17 +347,19 @@ impl Router {
     ) -> Result<Option<InFlightPermit>, Backpressure> {
         let shards = self.cluster.shards();
         let targets = inboxes.iter().map(|inbox| inbox.shard());
-        let first_shards = publisher_shard.into_iter().chain(targets.clone().filter(|_| publisher_shard.is_none()));
-        if let Some(full) = first_shards.clone().find(|shard| !shards.has_capacity(*shard)) {
+        let mut first_shards = publisher_shard.into_iter().chain(targets.clone().filter(|_| publisher_shard.is_none()));
+        if let Some(full) = first_shards.find(|shard| !shards.has_capacity(*shard)) {
             return Err(Backpressure::Shard(self.cluster.clone(), full));
         }
         if inboxes.is_empty() {
             return Ok(None);
         }
-        if let Some(low) = targets.chain(publisher_shard).find(|shard| shards.is_low_on_disk(*shard)) {
+        // The handoff cannot be refused later, so its copies must fit too.
+        let all_shards = targets.filter(|shard| Some(*shard) != publisher_shard).chain(publisher_shard);
+        if let Some(low) = all_shards.clone().find(|shard| shards.is_low_on_disk(*shard)) {
             return Err(Backpressure::Disk(self.cluster.clone(), low));
         }
-        let admitted = shards.admit_message(first_shards, message.content_len());
+        let admitted = shards.admit_message(all_shards, message.content_len());
         admitted.map(Some).map_err(|cause| Backpressure::from_storage(&self.cluster, cause))
     }
 

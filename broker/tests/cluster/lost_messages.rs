@@ -160,6 +160,28 @@ async fn truncated_file_costs_a_single_server_only_the_message_that_was_cut() {
     wait_for_repair(node).await;
 }
 
+#[apply(simulated!)]
+async fn file_that_was_moved_away_for_a_while_loses_nothing() {
+    let mut cluster = PROFILE.start_with(1, &SMALL_LIMITS).await;
+    create_offline_sessions(&cluster.nodes[0], 1).await;
+    publish(&cluster.nodes[0], 1, 0..100).await;
+    wait_for_snapshot(&cluster.nodes[0]).await;
+    let elsewhere = cluster.scratch_path("elsewhere");
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    node.spawn();
+    node.wait_until_ready().await;
+    let has_first_message = |content: Vec<u8>| content.windows(16).any(|part| part == numbered_payload(1).slice(..16));
+    let mut paths = fs::read_dir(bodies_dir(node)).unwrap().flatten().map(|entry| entry.path());
+    let path = paths.find(|path| fs::read(path).is_ok_and(has_first_message)).unwrap();
+    fs::rename(&path, &elsewhere).unwrap();
+    let bring_back = async {
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        fs::rename(&elsewhere, &path).unwrap();
+    };
+    tokio::join!(assert_receives(node, 0, 0..100), bring_back);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recover_gives_up_a_missing_file_and_a_backup_works_again() {
     let mut cluster = PROFILE.start_with(1, &SMALL_LIMITS).await;

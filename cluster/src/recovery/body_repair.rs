@@ -168,8 +168,9 @@ impl BodyRepairTask {
         if !search.missing.is_empty() {
             search.add(rebuild_bodies(group, search.missing.clone()).await?);
         }
+        // The rewrite may have to wait for lost bodies or for disk space. Deliveries need not.
+        replica.keep_fetched(&search.found);
         if !search.missing.is_empty() {
-            replica.keep_fetched(&search.found);
             self.give_up_if_lost(replica, first_id, search.missing.into_keys().collect(), next_body_ids).await?;
         }
         let _file_guard = group.file_lock.lock().await;
@@ -201,6 +202,14 @@ impl BodyRepairTask {
                 "no other replica has sent {count} of its messages, which hold up backups, the retained messages on \
                  {topics:?} and the queues {inboxes:?}. To give them up, {}",
                 upgrade_advice(DISCARD_LOST_BODIES)
+            )));
+        }
+        // A file that someone has moved may come back intact.
+        if let Some(path) = replica.path_of_missing_file(first_id) {
+            return Err(io::Error::other(format!(
+                "no other replica has sent {count} of its messages, and {} does not exist: bring it back, or create it \
+                 empty to give them up",
+                path.display()
             )));
         }
         lagging_replicas.retain(|_, next_body_id| missing_ids.last() >= Some(next_body_id));

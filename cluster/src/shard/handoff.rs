@@ -1,17 +1,18 @@
 //! Hands off the QoS 2 messages of persistent publishers from their own shard to the shards of their subscribers.
 //!
 //! The leader of the publisher's shard sends them in order, and repeats that until all target shards have applied them.
-//! The targets skip duplicates.
+//! The targets skip duplicates. A target without disk space falls behind, and does not hold up the others.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_schema::ids::LogTime;
+use rollcall_schema::ids::{GroupId, LogTime};
 use rollcall_schema::shard::{ConfirmHandoffs, Enqueue, shard_command};
 use rollcall_state::inbox::PendingHandoff;
+use rollcall_util::throttle::LogThrottle;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{ShardReplica, ShardResponseFuture, ShardRouter};
 use crate::consensus::error::ClusterError;
@@ -20,6 +21,9 @@ use crate::consensus::error::ClusterError;
 const MAX_IN_FLIGHT_HANDOFFS: usize = 256;
 /// The delay before all unconfirmed handoffs are sent again after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How often the task checks whether a target has room again.
+const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const NO_ROOM_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The task that sends one shard's pending handoffs while this node leads it.
 pub(crate) struct HandoffTask {
@@ -29,8 +33,28 @@ pub(crate) struct HandoffTask {
     pub leader_term: watch::Receiver<u64>,
 }
 
-/// The unconfirmed handoffs in order, each with its number and the pending responses of its target shards.
-type InFlightHandoffs = VecDeque<(u64, Vec<ShardResponseFuture>)>;
+/// How far each target shard has come. It holds only for one version of the shard map.
+#[derive(Default)]
+struct TargetProgress {
+    map_version: u32,
+    /// The number of the last handoff that was submitted to each shard.
+    submitted: BTreeMap<GroupId, u64>,
+    /// The shards without room, each with the number and the size of the first handoff that it has not got.
+    waiting: BTreeMap<GroupId, (u64, usize)>,
+    no_room_warnings: LogThrottle,
+}
+
+impl TargetProgress {
+    /// Returns whether this handoff is the next one for a shard. A later one would make it take earlier ones for duplicates.
+    fn is_due(&self, shard: GroupId, number: u64) -> bool {
+        !self.waiting.contains_key(&shard) && self.submitted.get(&shard).is_none_or(|submitted| *submitted < number)
+    }
+
+    /// Returns the highest number up to `number` that no waiting shard lacks.
+    fn complete_up_to(&self, number: u64) -> u64 {
+        self.waiting.values().map(|(first, _)| first - 1).fold(number, u64::min)
+    }
+}
 
 impl HandoffTask {
     /// Runs until the group stops.
@@ -55,29 +79,65 @@ impl HandoffTask {
 
     /// Sends all pending handoffs and waits for new ones. It returns only on an error.
     async fn forward_handoffs(&self) -> Result<(), ClusterError> {
+        let map_version = self.shards.context.replica.roster().shard_map().version();
+        let mut progress = TargetProgress { map_version, ..TargetProgress::default() };
         let mut after = 0;
-        let mut in_flight = InFlightHandoffs::new();
+        let mut confirmed = 0;
         loop {
             let changed = self.replica.handoffs_changed();
-            let fresh = self.replica.shard().pending_handoffs(after, MAX_IN_FLIGHT_HANDOFFS - in_flight.len());
-            for pending in fresh {
-                after = pending.handoff.number;
-                in_flight.push_back((after, self.send(pending).await?));
+            let has_room =
+                |shard: &GroupId, (_, bytes): &mut (u64, usize)| self.shards.has_room_for_handoff(*shard, *bytes);
+            for (_, (first, _)) in progress.waiting.extract_if(.., has_room) {
+                after = after.min(first - 1);
             }
-            if in_flight.is_empty() {
+            let fresh = self.replica.shard().pending_handoffs(after, MAX_IN_FLIGHT_HANDOFFS);
+            if fresh.is_empty() && progress.waiting.is_empty() {
                 changed.await;
                 continue;
             }
-            self.confirm_in_flight(&mut in_flight).await?;
+            if fresh.is_empty() {
+                self.check_map_version(&progress)?;
+                if timeout(ROOM_POLL_INTERVAL, changed).await.is_err() {
+                    self.warn_of_waiting_targets(&progress);
+                }
+                continue;
+            }
+            let mut responses = Vec::new();
+            for pending in fresh {
+                after = pending.handoff.number;
+                responses.extend(self.send(pending, &mut progress).await?);
+            }
+            for response in responses {
+                response.await?;
+            }
+            // Each handoff up to `after` has been applied by each target, unless that target is waiting.
+            let up_to = progress.complete_up_to(after);
+            if up_to > confirmed {
+                let command = shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to });
+                self.shards.submit(self.replica.shard_id(), command).await?;
+                confirmed = up_to;
+            }
         }
     }
 
-    /// Submits one handoff to each of its target shards.
-    async fn send(&self, pending: PendingHandoff) -> Result<Vec<ShardResponseFuture>, ClusterError> {
+    /// Submits one handoff to each of its target shards that needs it and has room for it.
+    async fn send(
+        &self,
+        pending: PendingHandoff,
+        progress: &mut TargetProgress,
+    ) -> Result<Vec<ShardResponseFuture>, ClusterError> {
         // The router drops a command for a shard that the roster does not know yet, and later handoffs would overtake it.
         let shard_count = self.shards.context.replica.roster().shard_count();
         if pending.handoff.targets.iter().any(|targets| targets.shard > shard_count) {
             return Err(ClusterError::ShardMoving);
+        }
+        let number = pending.handoff.number;
+        // Two lists must not reach the same shard, which would take the second for a duplicate.
+        let mut by_shard = self.shards.context.replica.roster().shard_map().regroup(&pending.handoff.targets);
+        self.check_map_version(progress)?;
+        by_shard.retain(|targets| progress.is_due(targets.shard(), number));
+        if by_shard.is_empty() {
+            return Ok(Vec::new());
         }
         let now = self.replica.log_time_now();
         let message = self.replica.load_body(pending.body).map_err(|error| {
@@ -89,35 +149,38 @@ impl HandoffTask {
         })?;
         // Expired messages are sent too, because they have a sequence number. The target shards drop them.
         let expires_in_ms = (pending.expires_at != LogTime::NEVER).then(|| pending.expires_at.since(now));
-        let mut responses = Vec::with_capacity(pending.handoff.targets.len());
-        // Two lists must not reach the same shard, which would take the second for a duplicate.
-        let by_shard = self.shards.context.replica.roster().shard_map().regroup(&pending.handoff.targets);
-        for targets in &by_shard {
-            self.shards.wait_for_capacity(targets.shard()).await;
-            self.shards.wait_for_room(targets.shard(), message.len()).await;
+        let mut responses = Vec::with_capacity(by_shard.len());
+        for targets in by_shard {
+            let shard = targets.shard();
+            self.shards.wait_for_capacity(shard).await;
+            if !self.shards.has_room_for_handoff(shard, message.len()) {
+                progress.waiting.insert(shard, (number, message.len()));
+                continue;
+            }
             let enqueue = Enqueue {
                 copy_as_of: 0,
                 message: message.clone(),
-                targets: targets.targets.clone(),
+                targets: targets.targets,
                 expires_in_ms,
                 origin: pending.handoff.origin.clone(),
             };
-            responses.push(self.shards.submit(targets.shard(), shard_command::Kind::Enqueue(enqueue)));
+            responses.push(self.shards.submit(shard, shard_command::Kind::Enqueue(enqueue)));
+            progress.submitted.insert(shard, number);
         }
         Ok(responses)
     }
 
-    /// Waits for all handoffs in flight, and records in the publisher's shard that they are done.
-    async fn confirm_in_flight(&self, in_flight: &mut InFlightHandoffs) -> Result<(), ClusterError> {
-        let mut up_to = 0;
-        while let Some((number, responses)) = in_flight.pop_front() {
-            for response in responses {
-                response.await?;
-            }
-            up_to = number;
+    /// Fails after a split, because the child of a waiting shard would otherwise get later handoffs first.
+    fn check_map_version(&self, progress: &TargetProgress) -> Result<(), ClusterError> {
+        let is_current = self.shards.context.replica.roster().shard_map().version() == progress.map_version;
+        if is_current { Ok(()) } else { Err(ClusterError::ShardMoving) }
+    }
+
+    fn warn_of_waiting_targets(&self, progress: &TargetProgress) {
+        if progress.no_room_warnings.allows(NO_ROOM_WARNING_INTERVAL) {
+            let targets: Vec<u32> = progress.waiting.keys().map(|shard| shard.0).collect();
+            let shard = self.replica.shard_id().0;
+            tracing::warn!(shard, ?targets, "acknowledged QoS 2 messages wait for disk space in other shards");
         }
-        let command = shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to });
-        self.shards.submit(self.replica.shard_id(), command).await?;
-        Ok(())
     }
 }

@@ -10,15 +10,14 @@ use std::time::Duration;
 use rollcall_schema::ids::GroupId;
 use rollcall_util::throttle::LogThrottle;
 use tokio::sync::Notify;
-use tokio::time::sleep;
 
 use super::ShardRouter;
 
 /// A message in flight takes this many times its size: it is written to the log and then to a file, and the reports of the
 /// free space lag behind.
 const DISK_BYTES_PER_MESSAGE_BYTE: u64 = 3;
-/// How often a handoff checks whether its target has room again.
-const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A message that is too large to share the disks with others needs room only for the log and the file.
+const DISK_BYTES_PER_LARGE_MESSAGE_BYTE: u64 = 2;
 const TOO_LARGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The total size of the messages in this node's queues and batches, for all shards.
@@ -124,8 +123,13 @@ impl ShardRouter {
         let Some((room_bytes, fullest)) = shards.map(|shard| (self.room_bytes(shard), shard)).min() else {
             return Ok(permit);
         };
-        let share_bytes = (room_bytes / DISK_BYTES_PER_MESSAGE_BYTE).max(self.context.disk_space.max_in_flight_bytes());
-        let max_bytes = share_bytes / self.node_count();
+        let limit_at = |disk_bytes_per_byte: u64| {
+            (room_bytes / disk_bytes_per_byte).max(self.context.disk_space.max_in_flight_bytes()) / self.node_count()
+        };
+        let mut max_bytes = limit_at(DISK_BYTES_PER_MESSAGE_BYTE);
+        if bytes > max_bytes {
+            max_bytes = limit_at(DISK_BYTES_PER_LARGE_MESSAGE_BYTE);
+        }
         if total_bytes <= max_bytes {
             return Ok(permit);
         }
@@ -148,25 +152,23 @@ impl ShardRouter {
         self.in_flight.wait_until_at_most(max_bytes).await;
     }
 
-    /// Waits until a shard has room for a message that was acknowledged already, and so can be delayed but not refused.
+    /// Returns whether a shard has room now for a message that was acknowledged already, and so cannot be refused.
     ///
     /// Unlike a new message, it may go to a disk that is low. Otherwise the copy in its publisher's shard could keep
     /// that disk low for ever.
-    pub(super) async fn wait_for_room(&self, shard: GroupId, message_bytes: usize) {
-        let bytes = message_bytes as u64;
-        loop {
-            let in_flight_bytes = self.in_flight.bytes.load(Ordering::SeqCst);
-            let is_within_reserve = in_flight_bytes + bytes <= self.in_flight.reserved_bytes.load(Ordering::Relaxed);
-            if is_within_reserve && !self.context.disk_space.is_low_anywhere() {
-                return;
-            }
-            // One message at a time may use this node's share and that of the others.
-            let sharers = if in_flight_bytes == 0 { 1 } else { self.node_count() };
-            if in_flight_bytes + bytes <= self.room_bytes(shard) / DISK_BYTES_PER_MESSAGE_BYTE / sharers {
-                return;
-            }
-            sleep(ROOM_POLL_INTERVAL).await;
+    pub(super) fn has_room_for_handoff(&self, shard: GroupId, message_bytes: usize) -> bool {
+        let in_flight_bytes = self.in_flight.bytes.load(Ordering::SeqCst);
+        let total_bytes = in_flight_bytes + message_bytes as u64;
+        let is_within_reserve = total_bytes <= self.in_flight.reserved_bytes.load(Ordering::Relaxed);
+        if is_within_reserve && !self.context.disk_space.is_low_anywhere() {
+            return true;
         }
+        // One message at a time may use this node's share and that of the others.
+        let divisor = match in_flight_bytes {
+            0 => DISK_BYTES_PER_LARGE_MESSAGE_BYTE,
+            _ => DISK_BYTES_PER_MESSAGE_BYTE * self.node_count(),
+        };
+        total_bytes <= self.room_bytes(shard) / divisor
     }
 
     /// Returns how many bytes fit on the fullest disk that stores the shard's new messages.

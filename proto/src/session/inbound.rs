@@ -31,6 +31,8 @@ enum InboundStage {
     PubRecPending,
     /// The PUBREC has been sent.
     AwaitPubRel,
+    /// The PUBREC was sent on an earlier connection, and the record of the PUBREL may have been lost.
+    PossiblyCompleted,
     /// In a persistent session: the PUBREL has arrived and is being committed.
     PubCompPending,
 }
@@ -117,8 +119,21 @@ impl InboundState {
         self.in_flight = awaiting_pubrel.into_iter().map(|id| (id, InboundStage::AwaitPubRel)).collect();
     }
 
+    /// Marks the publishes from earlier connections as possibly completed. Call it right after [`Self::resume`].
+    pub(super) fn mark_possibly_completed(&mut self) {
+        for (_, stage) in &mut self.in_flight {
+            *stage = InboundStage::PossiblyCompleted;
+        }
+    }
+
+    /// Returns whether at least `count` QoS 2 publishes are certain to be unfinished.
+    fn has_unfinished(&self, count: usize) -> bool {
+        let is_certain = |(_, stage): &&(PacketId, InboundStage)| *stage != InboundStage::PossiblyCompleted;
+        self.in_flight.len() >= count && self.in_flight.iter().filter(is_certain).count() >= count
+    }
+
     pub(super) fn awaits_pubrel(&self, id: PacketId) -> bool {
-        self.stage(id) == Some(InboundStage::AwaitPubRel)
+        matches!(self.stage(id), Some(InboundStage::AwaitPubRel | InboundStage::PossiblyCompleted))
     }
 
     fn stage(&self, id: PacketId) -> Option<InboundStage> {

@@ -137,6 +137,20 @@ fn resumed_qos_2_duplicate_is_acknowledged_but_not_republished() {
 }
 
 #[test]
+fn possibly_completed_packet_id_is_reused_only_by_a_publish_without_dup() {
+    let config = SessionConfig { receive_maximum: 2.try_into().unwrap(), ..test_config() };
+    let mut harness = resumed_session(config, &[4, 8, 9]);
+    harness.session.mark_resumed_publishes_possibly_completed();
+    let Packet::Publish(mut repeated) = publish_packet("t", QoS::ExactlyOnce, 8) else { unreachable!() };
+    repeated.dup = true;
+    assert_eq!(harness.handle(Packet::Publish(repeated)), [SessionAction::Send(Packet::PubRec(success_ack(8)))]);
+    let actions = harness.handle(publish_packet("t", QoS::ExactlyOnce, 4));
+    assert!(matches!(actions[..], [SessionAction::CommitPubRel(_), SessionAction::Publish { .. }]), "{actions:?}");
+    harness.session.send_pubcomp(id(4));
+    assert_eq!(harness.actions(), []);
+}
+
+#[test]
 fn pubcomp_is_sent_only_after_pubrel_is_committed() {
     let mut harness = resumed_session(test_config(), &[4]);
     assert_eq!(harness.handle(Packet::PubRel(success_ack(4))), [SessionAction::CommitPubRel(id(4))]);

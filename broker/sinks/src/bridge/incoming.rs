@@ -86,6 +86,12 @@ impl InboundForwarder {
                 let qos2_id = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
                 let response = if qos2_id.is_some() { Packet::PubRec } else { Packet::PubAck };
                 responses.extend(publish.packet_id.map(|id| response(Ack::new(id, ReasonCode::Success))));
+                // A retransmission has DUP, so the remote broker reuses an id whose release a recovery has lost.
+                if let Some(id) = qos2_id.filter(|id| !publish.dup && self.unreleased.contains(id))
+                    && self.receipts.spans_recovery()
+                {
+                    self.release_packet_ids(vec![id]).await?;
+                }
                 if qos2_id.is_none_or(|id| !self.unreleased.contains(&id) && unreleased.insert(id)) {
                     let receipt = qos2_id.map(|id| self.receipts.receipt(id));
                     messages.extend(self.to_local_message(publish, remote_hop).map(|message| (message, receipt)));

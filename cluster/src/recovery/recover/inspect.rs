@@ -56,7 +56,8 @@ impl OfflineStorage {
             snapshot_split_count: history.snapshot_map_version as usize,
             generation: history.generation,
             founders: history.founders,
-            is_complete: has_caught_up && self.has_all_body_files(group)?,
+            is_complete: has_caught_up,
+            lacks_body_files: !self.has_all_body_files(group)?,
         }))
     }
 

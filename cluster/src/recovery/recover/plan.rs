@@ -40,7 +40,7 @@ pub enum SurvivingReplicas {
     Majority,
     /// Its last entries may have reached only the lost replicas.
     Minority,
-    /// Only a replica that was still being copied or repaired, or that lacks files of messages.
+    /// Only a replica that was still being copied or repaired.
     PartialCopy,
 }
 
@@ -101,7 +101,12 @@ impl RecoveryPlan {
     /// Returns the names of the shards of which no survivor has a complete replica.
     pub fn incomplete_shards(&self) -> Vec<String> {
         let shards = self.groups.iter().filter(|planned| planned.group != GroupId::ROSTER);
-        let partial = shards.filter(|planned| planned.surviving == SurvivingReplicas::PartialCopy);
+        // A child that is still in its parent has no replica of its own, and the parent is listed.
+        let lacks_body_files = |planned: &GroupPlan| {
+            !planned.is_in_parent && self.replicas(planned.group).all(|(_, replica)| replica.lacks_body_files)
+        };
+        let partial =
+            shards.filter(|planned| planned.surviving == SurvivingReplicas::PartialCopy || lacks_body_files(planned));
         partial.map(GroupPlan::name).chain(self.lost_shards.clone()).collect()
     }
 
@@ -129,7 +134,7 @@ impl RecoveryPlan {
     }
 
     fn best_replica(&self, group: GroupId) -> Option<(&SurvivorReport, &StoredReplica)> {
-        self.replicas(group).max_by_key(|(_, replica)| (replica.last, replica.is_complete))
+        self.replicas(group).max_by_key(|(_, replica)| (replica.last, replica.is_complete, !replica.lacks_body_files))
     }
 
     /// Returns the map of the best roster, or a newer one that a shard has seen. Other rosters may end in a split that was
@@ -283,6 +288,7 @@ mod tests {
             members: voters.iter().map(|id| (*id, format!("n{id}"))).collect(),
             voter_sets: vec![voters.iter().copied().collect()],
             is_complete: true,
+            lacks_body_files: false,
             splits: Vec::new(),
             snapshot_split_count: 0,
             generation: 0,
@@ -344,6 +350,19 @@ mod tests {
         assert!(!is_lost(plan_after_split(&[(1, 100)], &[1, 2, 3])), "the survivor was yet to store the child");
         assert!(is_lost(plan_after_split(&[(1, 100)], &[2])), "the child has left the survivor");
         assert!(is_lost(plan_after_split(&[(1, 100)], &[])), "the child has left all founders");
+    }
+
+    #[test]
+    fn replicas_that_lack_files_stay_voters_so_that_they_repair_each_other() {
+        let lacking = || [(1, StoredReplica { lacks_body_files: true, ..replica(1, 9, &[1, 2, 3]) })];
+        let is_incomplete = |plan: &RecoveryPlan| plan.incomplete_shards().contains(&"shard-1".to_owned());
+        let plan = RecoveryPlan::new(vec![report(1, &lacking()), report(2, &lacking())]).unwrap();
+        assert_eq!(plan.groups[1].voters.len(), 2);
+        assert!(is_incomplete(&plan));
+        let plan =
+            RecoveryPlan::new(vec![report(1, &[(1, replica(1, 9, &[1, 2, 3]))]), report(2, &lacking())]).unwrap();
+        assert_eq!(plan.groups[1].source, "n1");
+        assert!(!is_incomplete(&plan));
     }
 
     #[test]

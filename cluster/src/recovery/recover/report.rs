@@ -29,8 +29,11 @@ pub(super) struct StoredReplica {
     pub members: BTreeMap<u64, String>,
     /// There are two sets during a membership change.
     pub voter_sets: Vec<BTreeSet<u64>>,
-    /// False if it was still being copied or repaired, or files of its messages are missing.
+    /// False if it was still being copied or repaired.
     pub is_complete: bool,
+    /// Whether files of its messages are missing. Its log still counts, and it may have the files that others lack.
+    #[serde(default)]
+    pub lacks_body_files: bool,
     /// The parent and the first slot of each split that it knows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub splits: Vec<(u32, u32)>,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use rollcall_schema::shard::LostBody;
@@ -40,6 +41,13 @@ impl ShardReplica {
         let files = self.bodies.files();
         let mut ranges = files.ranges(shard.bodies().first_unsaved_id());
         ranges.find(|(ids, file)| ids.start >= from && file.is_damaged()).map(|(ids, _)| ids)
+    }
+
+    /// Returns the path of the file that begins at `first_id`, if there is no such file on the disk.
+    pub(crate) fn path_of_missing_file(&self, first_id: u64) -> Option<PathBuf> {
+        let files = self.bodies.files();
+        let (_, file) = files.ranges(u64::MAX).find(|(ids, _)| ids.start == first_id)?;
+        matches!(file.path().try_exists(), Ok(false)).then(|| file.path().to_owned())
     }
 
     /// Returns the id and size of each live body among `ids` that its file has lost. It does blocking I/O.

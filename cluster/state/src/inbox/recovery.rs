@@ -9,9 +9,10 @@ use super::Shard;
 use super::effects::ShardEffects;
 use super::queue::Inbox;
 use super::retained_order::OutdatedRetainedDetector;
-use crate::generation::base_number;
+use crate::generation::{SKIPPED_POSITIONS, base_number};
 use crate::receipts::NO_SESSION;
 use crate::roster::INTERNAL_USERNAME;
+use crate::shared_group::subscription_of_inbox;
 
 impl Shard {
     /// Returns the generation of the latest recovery that the shard has adopted, or 0.
@@ -32,8 +33,6 @@ impl Shard {
         if notice.generation <= self.generation() {
             return;
         }
-        // The notice says nothing about an earlier recovery that this shard has missed.
-        let is_intact = notice.is_intact && notice.generation == self.generation() + 1;
         self.recovery = Some(*notice);
         self.next_handoff_number = self.next_handoff_number.max(self.base_number() + 1);
         // No connection has survived, so no copy of a retained message is on its way.
@@ -41,7 +40,11 @@ impl Shard {
         let client_ids: Vec<Arc<str>> = self.inboxes.iter().map(|entry| entry.key.clone()).collect();
         for client_id in client_ids {
             if let Some(inbox) = self.inboxes.get_mut(&client_id) {
-                inbox.adopt_recovery(notice, is_intact);
+                inbox.adopt_recovery(notice);
+                // The members of a group assign their own packet ids.
+                if subscription_of_inbox(&client_id).is_none() {
+                    inbox.next_position += SKIPPED_POSITIONS;
+                }
             }
         }
     }
@@ -75,11 +78,17 @@ impl Shard {
             epoch: target.incarnation(),
             roster_index: LogIndex(recovery.roster_index),
             limits: limits.unwrap_or_default(),
-            ..Inbox::new(target.incarnation())
+            ..self.new_session_inbox(target.incarnation())
         };
         self.remove_inbox(&target.client_id, effects);
         self.inboxes.insert(&target.client_id, inbox);
         true
+    }
+
+    /// Returns an empty inbox. That of a session from before a recovery avoids the packet ids that a lost one began with.
+    pub(super) fn new_session_inbox(&self, incarnation: Epoch) -> Inbox {
+        let skipped = if self.predates_recovery(incarnation) { self.generation() * SKIPPED_POSITIONS } else { 0 };
+        Inbox { next_position: 1 + skipped, ..Inbox::new(incarnation) }
     }
 
     /// Returns whether a message for another incarnation shows that the recovered roster does not have this inbox's.
@@ -104,14 +113,16 @@ impl Shard {
 }
 
 impl Inbox {
-    fn adopt_recovery(&mut self, notice: &RecoveryNotice, is_intact: bool) {
+    fn adopt_recovery(&mut self, notice: &RecoveryNotice) {
         // With a higher index, the inbox would outlive its session. With a higher `seq`, it would skip new events.
         self.roster_index = self.roster_index.min(LogIndex(notice.roster_index));
         self.events_acked_up_to = self.events_acked_up_to.map(|seq| seq.min(notice.last_event_seq));
         self.events_sent_up_to = self.events_sent_up_to.min(notice.last_event_seq);
         // The client may have completed these exchanges in the lost entries. Its next messages with the same packet ids
         // would then be acknowledged as duplicates, and dropped. Without the ids, an old message may repeat instead.
-        if !is_intact && let Some(extras) = &mut self.extras {
+        if !notice.is_intact
+            && let Some(extras) = &mut self.extras
+        {
             extras.inbound_qos2_ids.clear();
         }
     }

@@ -12,7 +12,7 @@ use super::effects::{ShardEffects, done, stale};
 use super::entries::BlockInterner;
 use super::origins::HandoffCommandKind;
 use super::overflow::{Admission, MessageOrigin};
-use super::queue::{Inbox, InboxEntry};
+use super::queue::InboxEntry;
 use crate::page_map::PageEntry;
 use crate::receipts::NO_SESSION;
 use crate::shared_group::subscription_of_inbox;
@@ -31,7 +31,8 @@ impl Shard {
         let existed = known.is_some_and(|(incarnation, _)| incarnation == open.incarnation());
         if !existed {
             self.remove_inbox(&open.client_id, effects);
-            self.inboxes.insert(&open.client_id, Inbox::new(open.incarnation()));
+            let inbox = self.new_session_inbox(open.incarnation());
+            self.inboxes.insert(&open.client_id, inbox);
         }
         if let Some(inbox) = self.inboxes.get_mut(&open.client_id) {
             // If the previous connection never recorded its end, it may have sent any queued message.

@@ -27,6 +27,14 @@ impl Session {
             // Without an error code, closing is the only way to signal the refusal [MQTT-3.3.5-2 of 3.1.1].
             return self.disconnect_with_reason(DisconnectReason::NotAuthorized);
         }
+        if let Some(id) = packet_id.filter(|_| publish.qos == QoS::ExactlyOnce && !publish.dup)
+            && self.inbound.stage(id) == Some(InboundStage::PossiblyCompleted)
+        {
+            // A retransmission has DUP [MQTT-3.3.1-1], so the client has completed the exchange and reuses its id. The
+            // caller commits the release before the new message. No PUBCOMP follows, because none is pending.
+            self.inbound.remove(id);
+            self.actions.push_back(SessionAction::CommitPubRel(id));
+        }
         let token = match packet_id {
             None => None,
             Some(id) => match self.track_publish(id, publish.qos, denied.then_some(ReasonCode::NotAuthorized)) {
@@ -69,7 +77,7 @@ impl Session {
 
     /// MQTT 3 has no Receive Maximum. Those clients, and QoS 1, are throttled by `accepts_packets` instead.
     fn is_receive_quota_used_up(&self) -> bool {
-        self.is_v5() && self.inbound.in_flight.len() >= usize::from(self.config.receive_maximum.get())
+        self.is_v5() && self.inbound.has_unfinished(usize::from(self.config.receive_maximum.get()))
     }
 
     /// Acknowledges an oversized PUBLISH that the caller is skipping. MQTT 5 clients get an error code. MQTT 3 has

@@ -48,12 +48,12 @@ fn new_handoffs_pass_the_marks_of_lost_ones_and_repeated_ones_do_not() {
     for (origin, payload) in [(pending, "repeated"), (new.clone(), "new"), (new, "new")] {
         subscriber.run(Kind::Enqueue(Enqueue { origin, ..enqueue(&["x"], payload) }));
     }
-    assert_eq!(subscriber.describe_inbox("x"), ["1:lost", "2:new"]);
+    assert_eq!(subscriber.describe_inbox("x"), ["1:lost", "12290:new"]);
 }
 
 #[test]
 fn open_packet_ids_stay_only_in_a_shard_that_has_lost_nothing() {
-    for (generation, is_intact, expected) in [(1, true, &[7][..]), (1, false, &[]), (2, true, &[])] {
+    for (generation, is_intact, expected) in [(1, true, &[7][..]), (1, false, &[]), (2, true, &[7])] {
         let mut harness = ShardHarness::with_inboxes(&["p"]);
         hand_off(&mut harness, Epoch(1), 7);
         announce(&mut harness, notice(generation, is_intact));
@@ -69,7 +69,7 @@ fn session_whose_inbox_is_lost_gets_one_with_its_next_message() {
     assert_eq!(harness.enqueue(&["x"], "after").0, done(1));
     assert_eq!(harness.shard.inbox("x").unwrap().limits(), SESSION_LIMITS);
     assert_eq!(harness.run(open("x", Epoch(1), first_epoch_of(1))).0, opened_outcome(true));
-    assert_eq!(harness.describe_inbox("x"), ["1:after"]);
+    assert_eq!(harness.describe_inbox("x"), ["12289:after"]);
 }
 
 #[test]
@@ -129,7 +129,17 @@ fn copy_of_a_retained_message_is_not_outdated_by_a_lost_one() {
     let handoff = Enqueue { message: lost, origin: Some(origin("p", Epoch(1), 1)), ..enqueue(&["x"], "") };
     apply(&mut harness.shard, Some(notice(1, true)), handoff);
     apply(&mut harness.shard, None, Enqueue { copy_as_of: 5, ..enqueue(&["x"], "copy") });
-    assert_eq!(harness.describe_inbox("x"), ["1:lost", "2:lost", "3:copy"]);
+    assert_eq!(harness.describe_inbox("x"), ["1:lost", "12290:lost", "12291:copy"]);
+}
+
+#[test]
+fn only_sessions_from_before_a_recovery_skip_packet_ids() {
+    let mut harness = ShardHarness::with_inboxes(&["kept"]);
+    announce(&mut harness, notice(1, false));
+    harness.run(open("lost", Epoch(1), first_epoch_of(1)));
+    harness.run(open("new", first_epoch_of(1), first_epoch_of(1)));
+    let next_positions = ["kept", "lost", "new"].map(|id| harness.shard.inbox(id).unwrap().next_position());
+    assert_eq!(next_positions, [12_289, 12_289, 1]);
 }
 
 #[test]
