@@ -58,6 +58,7 @@ impl ReceiptTask {
             return Err(ClusterError::NodeNotUp);
         }
         let (receipts, up_to) = self.load_messages(pending)?;
+        tracing::debug!(shard = self.replica.shard_id().0, up_to, "publishing receipts");
         let publishing = self.shards.context.replica.observer().publish_receipts(receipts);
         if !publishing.await {
             return Err(ClusterError::NodeNotUp);

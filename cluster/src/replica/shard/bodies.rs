@@ -128,6 +128,7 @@ impl ReplicaBodies {
         ids: Range<u64>,
         supplied: &BTreeMap<u64, Bytes>,
     ) -> io::Result<BodyFileSet> {
+        tracing::debug!(?ids, "rewriting body files");
         let mut reader = files.reader();
         let mut others = files.clone();
         others.remove(ids.clone());

@@ -53,7 +53,12 @@ impl ShardReplica {
     /// Keeps the children that the entry at `index` has split off. The caller holds the write lock of the state.
     pub(super) fn add_children(&self, children: Vec<ChildShard>, index: LogIndex) {
         for child in children {
-            tracing::info!(shard = self.shard_id.0, child = child.group_id().0, "divided shard replica");
+            tracing::info!(
+                shard = self.shard_id.0,
+                child = child.group_id().0,
+                index = index.0,
+                "divided shard replica"
+            );
             self.children.lock().insert(child.group_id(), PendingChild::new(child, self.bodies.files(), index));
             // Otherwise the child could take this shard's bodies for garbage.
             self.claim_whole_files();
