@@ -1,9 +1,11 @@
-//! Combines [power cuts](power_cuts) and up to three accidents with the files of any nodes, while messages are stored.
+//! Combines [power cuts](power_cuts) and up to three accidents with the files of any nodes, while messages are stored
+//! and [others are consumed](churn).
 //!
 //! Nodes in service must never differ. While every group has an intact majority, the cluster must repair itself and lose
 //! nothing. Otherwise it must stop and say why, or report what it has lost, unless a majority cannot know of its loss.
 
 pub mod check;
+mod churn;
 pub mod clients;
 mod files;
 mod power_cuts;
@@ -21,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::logs;
 use check::NodeComparison;
+use churn::Churn;
 use clients::{AcknowledgedNumbers, SESSION_COUNT};
 use files::{DataCondition, FileAccident};
 use presence::WatchedSockets;
@@ -105,11 +108,19 @@ impl<'a> AccidentRun<'a> {
             compared_states: 0,
         };
         let publisher = tokio::spawn(clients::keep_publishing(ports.clone(), run.acknowledged.clone()));
+        let churn = Churn::start(&ports).await?;
         let power_cuts = power_cuts::cause(run.cluster, &run.acknowledged).await?;
+        // The accidents may excuse any loss, so whatever compaction or a power cut has lost must be found now.
+        let mut consumed = churn.check_all_arrive().await?;
+        check::read_all_bodies(&run.cluster.api, size).await?;
+        logs::check_that_only_damaged_nodes_repair(&BTreeSet::new(), size)?;
+        // A repair rewrites files too.
+        let compactions = logs::count(power_cuts::REWRITE_MESSAGE);
         let sockets = WatchedSockets::connect(&ports).await?;
         run.take_volume_snapshots().await?;
         let voters = check::fetch_voters(&run.cluster.api).await?;
         let acknowledged_before = run.cause_accidents().await?;
+        churn.stop_publishing();
 
         let affects_majority = |is_affected: &dyn Fn(usize) -> bool| {
             voters.iter().any(|group| group.iter().filter(|node| is_affected(**node)).count() * 2 > group.len())
@@ -125,6 +136,10 @@ impl<'a> AccidentRun<'a> {
         let lost = run.find_lost_messages().await?;
         let is_reported = logs::count(DIVERGENCE_REPORT) + logs::count(LOST_BODIES_REPORT) > 0;
         run.check_loss(lost.as_deref(), has_intact_majority, is_reported || may_lose_silently, acknowledged_before)?;
+        if has_intact_majority {
+            consumed = churn.check_all_arrive().await?;
+        }
+        churn.finish()?;
         let compared_events = run.compare_idle_nodes(has_intact_majority).await?;
         let ready_nodes = run.poll().await?.ready_nodes;
         let compared_sockets = sockets.compare_with_history(&run.cluster.api, &ready_nodes).await?;
@@ -138,6 +153,8 @@ impl<'a> AccidentRun<'a> {
             ("events compared", compared_events),
             ("sockets compared", compared_sockets),
             ("messages checked", if lost.is_some() { acknowledged as u64 } else { 0 }),
+            ("consumed messages checked", consumed),
+            ("compactions checked", compactions),
             ("healthy nodes checked", healthy_nodes),
             ("intact majority: repaired", has_intact_majority.into()),
             ("no intact majority: lost nothing", (!has_intact_majority && lost.is_some() && !has_lost).into()),

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use rollcall_chaos::api::{AdminApi, Method};
+use rollcall_cluster::backup::BackupRecords;
+use rollcall_cluster::restore;
 use serde_json::Value;
 
 /// The result of comparing the nodes once.
@@ -61,6 +63,12 @@ pub async fn compare_events(api: &AdminApi, nodes: &[usize]) -> anyhow::Result<O
         }
     }
     Ok(Some(compared_count))
+}
+
+/// Makes the leaders read every stored message, by taking a backup. Fails if one is missing or damaged.
+pub async fn read_all_bodies(api: &AdminApi, node_count: usize) -> anyhow::Result<()> {
+    let backup = api.download(rand::random_range(0..node_count), "backup").await?;
+    restore::verify(BackupRecords::open(&backup[..])?).context("P4: not all stored messages can be read")
 }
 
 /// Returns the voters of each Raft group, by node index.

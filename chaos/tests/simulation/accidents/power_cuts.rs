@@ -1,18 +1,24 @@
 //! Cuts the power at the moments at which a missing or late sync shows. None of these cuts may damage or lose anything.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs;
 use std::time::Duration;
 
+use anyhow::ensure;
 use rand::seq::IndexedRandom as _;
 use rollcall_chaos::cluster::{ChaosCluster, DiskCondition};
 use rollcall_simulator::disk::{self, CrashPoint};
+use rollcall_simulator::machines;
 use rollcall_util::retry::wait_until;
 use tokio::time::timeout;
 
 use super::clients::AcknowledgedNumbers;
-use crate::logs;
+use crate::logs::{self, LineTrigger};
 
-const CUTS_PER_SEED: usize = 4;
+/// What a node logs before it copies the live bodies of some files to new ones.
+pub const REWRITE_MESSAGE: &str = "rewriting body files";
+const CUTS_PER_SEED: usize = 5;
 /// How long to wait for the chosen moment.
 const MOMENT_TIMEOUT: Duration = Duration::from_secs(4);
 const MOMENT_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -32,12 +38,22 @@ pub enum PowerCutMoment {
     Snapshot,
     /// The same for a file of message bodies.
     BodyFile,
-    /// The same for its log, its events or its presence history.
+    /// The same for a compaction, up to the end of the snapshot that lists the new files.
+    Compaction,
+    /// A node has just deleted a file of message bodies.
+    Deletion,
+    /// A node is between two steps of writing its log, its events or its presence history.
     OtherWrite,
 }
 
-pub const POWER_CUT_MOMENTS: [PowerCutMoment; 4] =
-    [PowerCutMoment::Acknowledgement, PowerCutMoment::Snapshot, PowerCutMoment::BodyFile, PowerCutMoment::OtherWrite];
+pub const POWER_CUT_MOMENTS: [PowerCutMoment; 6] = [
+    PowerCutMoment::Acknowledgement,
+    PowerCutMoment::Snapshot,
+    PowerCutMoment::BodyFile,
+    PowerCutMoment::Compaction,
+    PowerCutMoment::Deletion,
+    PowerCutMoment::OtherWrite,
+];
 
 /// Cuts the power several times, and checks that the nodes return without a repair. Returns the moments that were hit.
 pub async fn cause(
@@ -52,6 +68,8 @@ pub async fn cause(
             PowerCutMoment::Acknowledgement => wait_for_acknowledgement(cluster, acknowledged).await?,
             PowerCutMoment::Snapshot => crash_in(cluster, SNAPSHOT_FOLDER).await,
             PowerCutMoment::BodyFile => crash_in(cluster, BODIES_FOLDER).await,
+            PowerCutMoment::Compaction => crash_in_compaction(cluster).await,
+            PowerCutMoment::Deletion => crash_after_deletion(cluster).await?,
             PowerCutMoment::OtherWrite => crash_in(cluster, OTHER_FOLDERS.choose(&mut rand::rng()).unwrap()).await,
         };
         if !is_hit {
@@ -86,7 +104,48 @@ async fn wait_for_acknowledgement(cluster: &ChaosCluster, acknowledged: &Acknowl
 
 /// Makes some node lose power at one of the next operations in `folder`. Returns whether that has happened.
 async fn crash_in(cluster: &mut ChaosCluster, folder: &'static str) -> bool {
+    set_crash_point_in(folder);
+    wait_for_crash(cluster).await
+}
+
+fn set_crash_point_in(folder: &'static str) {
     disk::set_crash_point(Some(CrashPoint { folder, operations_left: rand::random_range(0..CRASH_POINT_RANGE) }));
+}
+
+/// Makes the next node that rewrites body files lose power within that snapshot. Returns whether that has happened.
+async fn crash_in_compaction(cluster: &mut ChaosCluster) -> bool {
+    let action = || set_crash_point_in(if rand::random() { BODIES_FOLDER } else { SNAPSHOT_FOLDER });
+    logs::set_trigger(Some(LineTrigger { text: REWRITE_MESSAGE, action }));
+    let _ = timeout(MOMENT_TIMEOUT, logs::wait_for_line(REWRITE_MESSAGE)).await;
+    logs::set_trigger(None).is_none() && wait_for_crash(cluster).await
+}
+
+/// Cuts the power of the next node that deletes a body file. Returns whether that has happened.
+async fn crash_after_deletion(cluster: &mut ChaosCluster) -> anyhow::Result<bool> {
+    let list = |node| -> BTreeSet<OsString> {
+        let entries = fs::read_dir(cluster.data_dir(node).join(BODIES_FOLDER)).into_iter().flatten().flatten();
+        entries.map(|entry| entry.file_name()).collect()
+    };
+    let mut listed: Vec<_> = (0..cluster.size()).map(list).collect();
+    let mut deleter = None;
+    let mut has_deleted = || {
+        deleter = (0..listed.len()).find(|&node| {
+            let before = std::mem::replace(&mut listed[node], list(node));
+            !before.is_subset(&listed[node])
+        });
+        deleter.is_some()
+    };
+    let rewrites_before = logs::count(REWRITE_MESSAGE);
+    if !holds_in_time(&mut has_deleted).await && logs::count(REWRITE_MESSAGE) > rewrites_before {
+        ensure!(holds_in_time(has_deleted).await, "P13: the files that a compaction has replaced are not deleted");
+    }
+    let Some(node) = deleter else { return Ok(false) };
+    machines::cut_power(node)?;
+    Ok(true)
+}
+
+/// Returns whether a node reaches the crash point in time, and removes that otherwise.
+async fn wait_for_crash(cluster: &mut ChaosCluster) -> bool {
     let nodes = 0..cluster.size();
     let mut has_ended = || nodes.clone().any(|node| cluster.poll_exit(node).is_ok_and(|exit| exit.is_some()));
     holds_in_time(&mut has_ended).await;
