@@ -21,12 +21,10 @@ pub fn check(history: &RunHistory) -> Verdict {
     let mut ids = BTreeSet::new();
     let mut outcomes: BTreeMap<&str, u64> = BTreeMap::new();
     for (topic, command) in &history.commands {
-        let Some(receipt) = command.receipts.first() else {
-            verdict.add_violations((command.lacks_receipt() && !had_full_disk).into(), || {
-                format!("{topic} has no receipt: {command:?}")
-            });
-            continue;
-        };
+        verdict.add_violations((command.lacks_receipt() && !had_full_disk).into(), || {
+            format!("a subscriber has no receipt for {topic}: {command:?}")
+        });
+        let Some(receipt) = command.receipts.first() else { continue };
         *outcomes.entry(receipt["outcome"].as_str().unwrap_or_default()).or_default() += 1;
         let violation = if ids.insert(receipt["id"].as_str()) {
             find_violation(history, command, receipt)
@@ -78,24 +76,28 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::history::command::RECEIPT_READER_COUNT;
 
     #[test]
     fn receipts_must_agree_with_the_socket_and_with_each_other() {
         let receipt =
             |id, outcome| json!({ "id": id, "outcome": outcome, "clientid": "d", "may_have_been_sent": false });
-        let violations = |receipts| {
+        let violations_with_readers = |receipts: Vec<Value>, reader_count| {
             let command = CommandRecord {
                 device: "d".into(),
                 is_received: true,
                 answers: vec![0],
                 receipts,
+                receipt_readers: (0..reader_count).collect(),
                 ..CommandRecord::default()
             };
             check(&RunHistory { commands: [("t".into(), command)].into(), ..RunHistory::default() }).violations
         };
+        let violations = |receipts| violations_with_readers(receipts, RECEIPT_READER_COUNT);
         assert_eq!(violations(vec![receipt("1", "acknowledged"); 2]), 0);
         assert_eq!(violations(vec![receipt("1", "acknowledged"), receipt("2", "acknowledged")]), 1);
-        assert_eq!(violations(Vec::new()), 1);
+        assert_eq!(violations_with_readers(Vec::new(), 0), 1);
+        assert_eq!(violations_with_readers(vec![receipt("1", "acknowledged")], 1), 1);
         for outcome in ["refused", "expired", "dropped", "cancelled", "session_ended", "not_queued"] {
             assert_eq!(violations(vec![receipt("1", outcome)]), 1, "{outcome}");
         }

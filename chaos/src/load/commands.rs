@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng;
 use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::api::Method;
 use crate::history::RunRecorder;
-use crate::history::command::CommandRecord;
+use crate::history::command::{CommandRecord, RECEIPT_READER_COUNT};
 use crate::load::LoadContext;
 use crate::load::listener::PersistentSubscriber;
 use crate::load::recorded::{RESPONSE_TIMEOUT, RecordedConnection, clean_connect};
@@ -32,19 +33,28 @@ fn device_id(number: usize) -> String {
     format!("{number}-pump")
 }
 
-/// Turns receipts on. The returned future records them until `stop` becomes `true`.
+/// Turns receipts on, and records them. The returned future ends once `stop` is `true`.
 pub async fn enable_receipts(
     context: &LoadContext,
     stop: watch::Receiver<bool>,
-    rng: SmallRng,
+    mut rng: SmallRng,
 ) -> anyhow::Result<impl Future<Output = ()> + use<>> {
     context.api.put(0, "receipts", &json!({ "topics": ["commands/#"] })).await?;
-    let subscriber = PersistentSubscriber::start(context, "receipts", "$receipts/#", 1, rng).await?;
-    let recorder = Arc::clone(&context.recorder);
-    Ok(subscriber.run(stop, move |message| {
-        let receipt: Value = serde_json::from_slice(&message.payload).unwrap_or_default();
-        record(&recorder, message.topic.trim_start_matches("$receipts/"), |command| command.receipts.push(receipt));
-    }))
+    let mut readers = JoinSet::new();
+    for reader in 0..RECEIPT_READER_COUNT {
+        let name = format!("{reader}-receipts");
+        let subscriber =
+            PersistentSubscriber::start(context, &name, "$receipts/#", 1, SmallRng::from_rng(&mut rng)).await?;
+        let recorder = Arc::clone(&context.recorder);
+        readers.spawn(subscriber.run(stop.clone(), move |message| {
+            let receipt: Value = serde_json::from_slice(&message.payload).unwrap_or_default();
+            record(&recorder, message.topic.trim_start_matches("$receipts/"), |command| {
+                command.receipts.push(receipt);
+                command.receipt_readers.insert(reader);
+            });
+        }));
+    }
+    Ok(async move { drop(readers.join_all().await) })
 }
 
 /// Runs one device until the workload stops, and then ends its session.
