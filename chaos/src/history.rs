@@ -289,9 +289,12 @@ impl RunHistory {
         let mut spans: Vec<&FaultSpan> =
             self.spans.iter().filter(|span| span.fault != FaultKind::ClockJump && is_excuse(span)).collect();
         spans.sort_by_key(|span| span.started_at);
+        // Spans may overlap, and their common time counts once.
+        let mut counted_until = from;
         for span in spans {
-            if span.recovered_at > from && span.started_at < deadline {
-                deadline += span.recovered_at - span.started_at.max(from);
+            if span.recovered_at > counted_until && span.started_at < deadline {
+                deadline += span.recovered_at - span.started_at.max(counted_until);
+                counted_until = span.recovered_at;
             }
         }
         deadline
@@ -315,11 +318,17 @@ pub struct RunRecorder {
     started: Instant,
     history: Mutex<RunHistory>,
     moments: broadcast::Sender<(CriticalMoment, usize)>,
+    last_awaited_moment: Mutex<Option<CriticalMoment>>,
 }
 
 impl Default for RunRecorder {
     fn default() -> Self {
-        Self { started: Instant::now(), history: Mutex::default(), moments: broadcast::Sender::new(MOMENT_BACKLOG) }
+        Self {
+            started: Instant::now(),
+            history: Mutex::default(),
+            moments: broadcast::Sender::new(MOMENT_BACKLOG),
+            last_awaited_moment: Mutex::default(),
+        }
     }
 }
 
@@ -357,13 +366,14 @@ impl RunRecorder {
         let _ = self.moments.send((moment, node));
     }
 
-    /// Returns whether a fault waits for its moment.
-    pub fn is_moment_awaited(&self) -> bool {
-        self.moments.receiver_count() > 0
+    /// Returns the moment for which a fault is waiting.
+    pub fn awaited_moment(&self) -> Option<CriticalMoment> {
+        self.last_awaited_moment.lock().filter(|_| self.moments.receiver_count() > 0)
     }
 
     /// Waits until a client announces `wanted`, and returns the node.
     pub async fn wait_for_moment(&self, wanted: CriticalMoment) -> usize {
+        *self.last_awaited_moment.lock() = Some(wanted);
         let mut moments = self.moments.subscribe();
         loop {
             if let Ok((moment, node)) = moments.recv().await

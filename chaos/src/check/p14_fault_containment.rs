@@ -19,7 +19,12 @@ pub fn check(history: &RunHistory) -> Verdict {
         verdict.add_violations(1, || finding.clone());
     }
     let nodes: BTreeSet<usize> = history.probes.iter().map(|probe| probe.node).collect();
-    for span in history.spans.iter().filter(|span| span.fault.must_be_contained()) {
+    // A slow disk and a fault of another node may together leave no healthy majority.
+    let is_only_fault = |span: &FaultSpan| {
+        let overlaps = |other: &&FaultSpan| other.started_at < span.healed_at && other.healed_at > span.started_at;
+        history.spans.iter().filter(overlaps).count() <= 1
+    };
+    for span in history.spans.iter().filter(|span| span.fault.must_be_contained() && is_only_fault(span)) {
         for node in nodes.iter().filter(|node| !span.nodes.contains(node)) {
             let outage = max_outage(history, span, *node);
             verdict.expect(outage <= MAX_OUTAGE, || {

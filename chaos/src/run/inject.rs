@@ -1,4 +1,5 @@
-//! Executes a fault schedule. It injects one fault at a time, and waits for the cluster to recover before the next.
+//! Executes a fault schedule. It injects one fault at a time, which a slowdown may accompany, and waits for the cluster
+//! to recover before the next.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +9,12 @@ use parking_lot::Mutex;
 use rollcall_harness::node::Signal;
 use tokio::sync::watch;
 
-use crate::cluster::{ChaosCluster, ZONE_COUNT};
+use crate::cluster::{ChaosCluster, DiskCondition, ZONE_COUNT};
 use crate::history::{DrainRecord, FaultSpan, RunRecorder, RunTime};
 use crate::load::LoadContext;
 use crate::net::LinkCondition;
 use crate::run::disk_faults;
-use crate::run::schedule::{CriticalMoment, FaultKind, FaultSchedule, PlannedFault};
+use crate::run::schedule::{CriticalMoment, FaultKind, FaultSchedule, PlannedFault, SlowResource, Slowdown};
 
 /// How long it may take until probes succeed on every node again: longer than any rejoin on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -78,11 +79,19 @@ impl ChaosInjector {
             for node in 0..cluster.size() {
                 cluster.ensure_running(node)?;
             }
+            let slowed_at = self.recorder.now();
+            if let Some(slowdown) = &planned.slowdown {
+                self.set_status(format!("{slowdown:?}"));
+                begin_slowdown(cluster, slowdown)?;
+            }
             self.aim(&mut planned).await;
             let started_at = self.recorder.now();
             let nodes = select_targets(cluster, &planned).await?;
             self.set_status(format!("{} {nodes:?} for {:.1} s", planned.fault.name(), planned.duration.as_secs_f32()));
             self.apply_fault(cluster, &planned, &nodes).await?;
+            if let Some(slowdown) = &planned.slowdown {
+                end_slowdown(cluster, slowdown)?;
+            }
             let healed_at = self.recorder.now();
             self.set_status(format!("recovering from {}", planned.fault.name()));
             self.wait_for_recovery(cluster, healed_at)
@@ -90,7 +99,13 @@ impl ChaosInjector {
                 .with_context(|| format!("no recovery from {}", planned.fault.name()))?;
             let span =
                 FaultSpan { fault: planned.fault, nodes, started_at, healed_at, recovered_at: self.recorder.now() };
-            self.recorder.update(|history| history.spans.push(span));
+            let slow_span = planned.slowdown.map(|Slowdown { resource, nodes, .. }| FaultSpan {
+                fault: resource.fault_kind(),
+                nodes,
+                started_at: slowed_at,
+                ..span
+            });
+            self.recorder.update(|history| history.spans.extend(slow_span.into_iter().chain([span])));
             "no fault".clone_into(&mut self.status.lock());
         }
         Err(anyhow!("no selected fault fits into a run this short"))
@@ -99,7 +114,12 @@ impl ChaosInjector {
     /// Waits for the fault's moment, and makes the node of that moment its first target.
     async fn aim(&self, planned: &mut PlannedFault) {
         let Some(moment) = planned.moment else { return };
-        let max_wait = if moment == CriticalMoment::ShardChange { SHARD_CHANGE_TIMEOUT } else { MOMENT_TIMEOUT };
+        let max_wait = match moment {
+            CriticalMoment::ShardChange | CriticalMoment::BeforeSplit | CriticalMoment::Receipts => {
+                SHARD_CHANGE_TIMEOUT
+            }
+            CriticalMoment::Acknowledgement | CriticalMoment::Takeover => MOMENT_TIMEOUT,
+        };
         let Ok(node) = tokio::time::timeout(max_wait, self.recorder.wait_for_moment(moment)).await else {
             return;
         };
@@ -215,6 +235,21 @@ impl ChaosInjector {
         }
         Ok(())
     }
+}
+
+fn begin_slowdown(cluster: &ChaosCluster, slowdown: &Slowdown) -> anyhow::Result<()> {
+    let delay = slowdown.delay;
+    slowdown.nodes.iter().try_for_each(|&node| match slowdown.resource {
+        SlowResource::Disk => cluster.set_disk(node, DiskCondition::Slow(delay)),
+        SlowResource::Links => cluster.set_all_links_of(node, LinkCondition { delay, ..LinkCondition::GOOD }),
+    })
+}
+
+fn end_slowdown(cluster: &ChaosCluster, slowdown: &Slowdown) -> anyhow::Result<()> {
+    slowdown.nodes.iter().try_for_each(|&node| match slowdown.resource {
+        SlowResource::Disk => cluster.set_disk(node, DiskCondition::Healthy),
+        SlowResource::Links => cluster.set_all_links_of(node, LinkCondition::GOOD),
+    })
 }
 
 /// Returns the nodes into which a fault is injected.

@@ -15,6 +15,20 @@ use rand::seq::SliceRandom;
 const PAUSE_BETWEEN_FAULTS_MS: std::ops::Range<u64> = 500..2_500;
 /// How often a fault targets several nodes, in clusters whose minority is larger than one node.
 const MULTI_NODE_PROBABILITY: f64 = 0.3;
+/// Faults that are aimed at the shards wait for their moment anyway, so the pauses before them are this much shorter.
+const SHARD_FAULT_PAUSE_DIVISOR: u32 = 3;
+/// How often one of those faults comes during a [`Slowdown`].
+const SLOWDOWN_PROBABILITY: f64 = 0.6;
+/// How often a kill among them hits a leader that publishes receipts.
+const RECEIPTS_PROBABILITY: f64 = 0.4;
+/// How often another kill or partition makes a node miss a whole split.
+const MISSED_SPLIT_PROBABILITY: f64 = 0.4;
+/// Long enough for the parent to purge the split from its log, and too short for the node to be declared down.
+const MISSED_SPLIT_DURATION_MS: std::ops::Range<u64> = 5_000..7_500;
+/// The range of the delay of one node's syncs or packets.
+const ONE_NODE_DELAY_MS: std::ops::Range<u64> = 50..400;
+/// The same if all nodes are slow. A split takes many syncs and round trips, and must still fit into the wait for it.
+const ALL_NODES_DELAY_MS: std::ops::Range<u64> = 20..100;
 
 /// A kind of fault that can be injected, as selected with `--faults`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -232,6 +246,38 @@ pub enum CriticalMoment {
     Takeover,
     /// The node has just taken a step of splitting or moving a shard.
     ShardChange,
+    /// Another node has just decided to split a shard.
+    BeforeSplit,
+    /// The node leads a shard, and has begun to publish receipts.
+    Receipts,
+}
+
+/// Slow disks or links that begin before a fault waits for its moment, and end with that fault.
+///
+/// They stretch the steps of the nodes and change their order, so the fault meets states that otherwise last milliseconds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Slowdown {
+    pub resource: SlowResource,
+    pub nodes: Vec<usize>,
+    /// How much longer each sync or packet takes.
+    pub delay: Duration,
+}
+
+/// What a [`Slowdown`] delays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SlowResource {
+    Disk,
+    Links,
+}
+
+impl SlowResource {
+    /// Returns the kind under which the history records it.
+    pub fn fault_kind(self) -> FaultKind {
+        match self {
+            Self::Disk => FaultKind::SlowDisk,
+            Self::Links => FaultKind::Slow,
+        }
+    }
 }
 
 /// One fault with all its random parameters.
@@ -242,6 +288,7 @@ pub struct PlannedFault {
     pub pause_before: Duration,
     /// What the fault then waits for. It hits the node of that moment, if there is one soon.
     pub moment: Option<CriticalMoment>,
+    pub slowdown: Option<Slowdown>,
     pub duration: Duration,
     /// A permutation of all nodes. The first `target_count` are the targets.
     pub node_order: Vec<usize>,
@@ -266,8 +313,7 @@ pub struct FaultSchedule {
     max_duration: Duration,
     /// The times at which all nodes are still to be killed, in addition to the faults of `kinds`.
     kill_all_times: VecDeque<Duration>,
-    /// The moment for which all faults wait, instead of a random one.
-    moment: Option<CriticalMoment>,
+    is_aimed_at_shards: bool,
 }
 
 impl FaultSchedule {
@@ -282,13 +328,14 @@ impl FaultSchedule {
             nodes,
             max_duration,
             kill_all_times: VecDeque::new(),
-            moment: None,
+            is_aimed_at_shards: false,
         }
     }
 
-    /// Makes every fault wait for this moment.
-    pub fn aimed_at(self, moment: CriticalMoment) -> Self {
-        Self { moment: Some(moment), ..self }
+    /// Makes every fault wait for a change of the shards or for receipts, often during a [`Slowdown`]. Those that make a
+    /// node miss a split last longer than the maximum duration.
+    pub fn aimed_at_shards(self) -> Self {
+        Self { is_aimed_at_shards: true, ..self }
     }
 
     /// Adds `count` kills of all nodes, spread evenly over `run_time`.
@@ -322,8 +369,49 @@ impl FaultSchedule {
             if self.rng.random_bool(0.5) { seconds } else { -seconds }
         });
         let moments = [None, Some(CriticalMoment::Acknowledgement), Some(CriticalMoment::Takeover)];
-        let moment = self.moment.or(moments[self.rng.random_range(0..moments.len())]);
-        PlannedFault { fault, pause_before, moment, duration, node_order, target_count, alternate, clock_offsets_secs }
+        let moment = moments[self.rng.random_range(0..moments.len())];
+        let mut planned = PlannedFault {
+            fault,
+            pause_before,
+            moment,
+            slowdown: None,
+            duration,
+            node_order,
+            target_count,
+            alternate,
+            clock_offsets_secs,
+        };
+        if self.is_aimed_at_shards {
+            self.aim_at_shards(&mut planned);
+        }
+        planned
+    }
+
+    fn aim_at_shards(&mut self, planned: &mut PlannedFault) {
+        planned.pause_before /= SHARD_FAULT_PAUSE_DIVISOR;
+        // A paused node would find the entries that it has missed in its sockets.
+        let can_miss_split = self.nodes > 1 && matches!(planned.fault, FaultKind::Kill | FaultKind::Partition);
+        if planned.fault.ends_processes() && self.rng.random_bool(RECEIPTS_PROBABILITY) {
+            planned.moment = Some(CriticalMoment::Receipts);
+            // On a fast cluster, receipts are stored and confirmed within a few milliseconds.
+            planned.slowdown = Some(self.plan_slowdown());
+        } else if can_miss_split && self.rng.random_bool(MISSED_SPLIT_PROBABILITY) {
+            planned.moment = Some(CriticalMoment::BeforeSplit);
+            planned.duration = Duration::from_millis(self.rng.random_range(MISSED_SPLIT_DURATION_MS));
+        } else {
+            planned.moment = Some(CriticalMoment::ShardChange);
+            planned.slowdown = self.rng.random_bool(SLOWDOWN_PROBABILITY).then(|| self.plan_slowdown());
+        }
+    }
+
+    fn plan_slowdown(&mut self) -> Slowdown {
+        let resource = if self.nodes > 1 && self.rng.random() { SlowResource::Links } else { SlowResource::Disk };
+        let (nodes, delay_range_ms) = if self.nodes > 1 && self.rng.random() {
+            (vec![self.rng.random_range(0..self.nodes)], ONE_NODE_DELAY_MS)
+        } else {
+            ((0..self.nodes).collect(), ALL_NODES_DELAY_MS)
+        };
+        Slowdown { resource, nodes, delay: Duration::from_millis(self.rng.random_range(delay_range_ms)) }
     }
 }
 
@@ -372,6 +460,19 @@ mod tests {
         assert_eq!((first.fault, first.node_order.len()), (FaultKind::KillAll, 3));
         assert_eq!(schedule.due_kill_of_all(at(19)), None);
         assert_eq!(std::iter::from_fn(|| schedule.due_kill_of_all(at(40))).count(), 2);
+    }
+
+    #[test]
+    fn faults_at_shards_use_each_moment_and_slowdown() {
+        let schedule = FaultSchedule::new(1, &[FaultKind::Kill, FaultKind::Pause], 3, MAX_DURATION).aimed_at_shards();
+        let planned: Vec<_> = schedule.take(100).collect();
+        for moment in [CriticalMoment::ShardChange, CriticalMoment::BeforeSplit, CriticalMoment::Receipts] {
+            assert!(planned.iter().any(|planned| planned.moment == Some(moment)), "{moment:?}");
+        }
+        let slowdowns: Vec<_> = planned.iter().filter_map(|planned| planned.slowdown.as_ref()).collect();
+        for resource in [SlowResource::Disk, SlowResource::Links] {
+            assert!(slowdowns.iter().any(|slowdown| slowdown.resource == resource), "{resource:?}");
+        }
     }
 
     #[test]

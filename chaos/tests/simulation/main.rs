@@ -27,8 +27,10 @@ const DEFAULT_SEED_COUNT: u64 = 2;
 const SEEDS_FOR_ALL_COMPARISONS: usize = 10;
 /// A range of at least this many seeds must follow every procedure.
 const SEEDS_FOR_ALL_PROCEDURES: usize = 200;
-/// Seeds with splits are the slowest, so more of them need an optimized build, as in `cargo xtask chaos/simulation --long`.
-const MAX_UNOPTIMIZED_SPLIT_SEEDS: usize = 8;
+/// A range of at least this many seeds must aim a fault at every step of a split, and make a replica skip one.
+const SEEDS_FOR_ALL_SPLIT_STEPS: usize = 32;
+/// Each interrupts its splits at random steps, and only the early ones leave a child that no disk has.
+const RECOVERED_SPLIT_SEEDS: u64 = 4;
 
 /// Returns `ROLLCALL_SEEDS` seeds, starting at `ROLLCALL_FIRST_SEED`.
 fn selected_seeds() -> Vec<u64> {
@@ -69,20 +71,32 @@ fn every_seed_survives_its_procedures() {
 
 #[test]
 fn every_seed_keeps_every_promise_while_shards_change() {
-    let mut seeds = selected_seeds();
-    if cfg!(debug_assertions) {
-        seeds.truncate(MAX_UNOPTIMIZED_SPLIT_SEEDS);
-    }
+    let seeds = selected_seeds();
     let totals = run_seeds(RunKind::Splits, &seeds);
     let steps = totals.iter().filter(|(name, _)| name.starts_with("at "));
     let (hit, never): (Vec<_>, Vec<_>) = steps.partition(|(_, count)| *count > 0);
     assert!(!hit.is_empty(), "no fault has hit a change of the shards");
+    let is_of_splits = |name: &str| {
+        let is_step = |step: &&str| name.strip_prefix("at ") == Some(step);
+        splits::SPLIT_STEPS.iter().chain(&[splits::RECEIPTS_STEP]).any(is_step)
+            || name.ends_with("checked")
+            || name == splits::SKIPPED_SPLITS
+    };
+    let left_out: Vec<_> = totals.iter().filter(|(name, count)| is_of_splits(name) && *count == 0).collect();
+    assert!(seeds.len() < SEEDS_FOR_ALL_SPLIT_STEPS || left_out.is_empty(), "these seeds leave out {left_out:?}");
     assert!(seeds.len() < SEEDS_FOR_ALL_PROCEDURES || never.is_empty(), "these seeds leave out {never:?}");
 }
 
 #[test]
 fn splits_survive_a_recovery_and_a_restore() {
     run_procedures("recover-during-split,grow-to-five,split,change-replicas,back-up-during-split", 0).unwrap();
+}
+
+#[test]
+fn recovery_completes_a_split_from_any_step() {
+    for seed in 0..RECOVERED_SPLIT_SEEDS {
+        run_procedures("recover-during-split,recover-during-split", seed).unwrap();
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom as _;
 use rollcall_chaos::cluster::{ClusterLayout, DiskMode};
 use rollcall_chaos::durable::plan::StreamPlan;
 use rollcall_chaos::run::clients::ClientKind;
-use rollcall_chaos::run::schedule::{CriticalMoment, FaultKind, FaultSchedule};
+use rollcall_chaos::run::schedule::{FaultKind, FaultSchedule};
 use rollcall_chaos::run::{Scenario, StreamLoad};
 use rollcall_config::Config;
 use rollcall_harness::node::{NodePorts, NodeSpec};
@@ -57,6 +57,10 @@ const EXTRA_SPLIT_CLIENTS: [ClientKind; 4] =
     [ClientKind::Appliances, ClientKind::Rivals, ClientKind::Meters, ClientKind::Firmware];
 const SPLIT_FAULTS: [FaultKind; 5] =
     [FaultKind::Kill, FaultKind::Kill, FaultKind::KillAll, FaultKind::Pause, FaultKind::Partition];
+/// Shards store no presence, so only one in this many of those seeds spends time on it.
+const SPLIT_SEEDS_PER_PRESENCE: u64 = 4;
+/// Enough for three or four faults. The clients take as long to finish after one.
+const SPLIT_FAULT_PHASE: Duration = Duration::from_secs(13);
 const MAX_SPLIT_FAULT_DURATION: Duration = Duration::from_secs(3);
 /// Each seed picks one value for each of these keys. The last one is usually the default.
 const LIMIT_CHOICES: [(&str, &[&str]); 10] = [
@@ -138,12 +142,14 @@ impl SeedPlan {
         let rng = &mut SmallRng::seed_from_u64(!seed);
         let mut plan = SeedPlan { changes_shards: true, ..SeedPlan::new(seed) };
         let scenario = &mut plan.scenario;
+        scenario.duration = SPLIT_FAULT_PHASE;
         scenario.nodes = pick(&SPLIT_CLUSTER_SIZES, rng);
         scenario.clients = [&SPLIT_CLIENTS[..], &[pick(&EXTRA_SPLIT_CLIENTS, rng)]].concat();
         scenario.faults = SPLIT_FAULTS.into_iter().filter(|fault| can_inject(*fault, scenario.nodes)).collect();
         scenario.streams.plan.publishers = 4;
         scenario.streams.plan.subscribers = 4;
         scenario.declares_shared_group = true;
+        scenario.checks_presence = seed.is_multiple_of(SPLIT_SEEDS_PER_PRESENCE);
         plan.limits.push(format!("cluster.shards={}", pick(&[1, 1, 2], rng)));
         plan.limits.push(format!("cluster.replicas={}", pick(&[3, 5], rng)));
         plan.layout = plan.scenario.layout();
@@ -155,7 +161,7 @@ impl SeedPlan {
         if self.changes_shards {
             let schedule =
                 FaultSchedule::new(self.seed, &self.scenario.faults, self.scenario.nodes, MAX_SPLIT_FAULT_DURATION);
-            return schedule.aimed_at(CriticalMoment::ShardChange);
+            return schedule.aimed_at_shards();
         }
         FaultSchedule::new(self.seed, &self.scenario.faults, self.scenario.nodes, MAX_FAULT_DURATION)
     }

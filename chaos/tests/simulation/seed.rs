@@ -129,7 +129,7 @@ async fn run_clients(plan: Arc<SeedPlan>, mut cluster: SimulatedCluster) -> anyh
     let recorder = Arc::new(RunRecorder::default());
     eprintln!("the times of the history count from {:.3?} in the nodes' logs", clock::now());
     if plan.changes_shards {
-        tokio::spawn(splits::change_before_each_fault(cluster.api.clone(), cluster.size(), recorder.clone()));
+        splits::start(&cluster, &recorder);
     }
     let history = run::execute(&mut cluster, &plan.scenario, plan.schedule(), plan.seed, &recorder).await?;
     if plan.changes_shards {
