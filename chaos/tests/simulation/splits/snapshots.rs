@@ -1,4 +1,5 @@
-//! Checks on the nodes' disks that no snapshot of a parent passes a split before a majority has stored the child.
+//! Checks on the nodes' disks that no snapshot of a parent passes a split before a majority has stored the child, and a
+//! node has seen it commit an entry.
 //!
 //! A crash would show such a snapshot only if it hit all replicas within milliseconds. This check sees it at every split.
 
@@ -17,6 +18,8 @@ use crate::logs;
 
 /// Its fields are the parent, the child and the index of the split.
 const DIVISION_MESSAGE: &str = "divided shard replica";
+/// Its fields are the parent and the child.
+const COMPLETION_MESSAGE: &str = "completed split of shard replica";
 /// Its fields begin with the shard and the index.
 const INSTALLATION_MESSAGE: &str = "installed snapshot from leader \"shard-";
 /// One step of the simulation.
@@ -62,10 +65,12 @@ pub async fn check_each_split(data_dirs: Vec<PathBuf>, recorder: Arc<RunRecorder
     }
 }
 
-/// Waits until a majority has stored the child. Returns a node whose snapshot of the parent has passed the split before that.
+/// Waits until the child is durable. Returns a node whose snapshot of the parent has passed the split before that.
 async fn find_early_snapshot(data_dirs: &[PathBuf], split: AppliedSplit) -> Option<usize> {
     let majority = data_dirs.len().min(MIN_REPLICAS) / 2 + 1;
-    while data_dirs.iter().filter(|dir| snapshot_index(dir, split.child).is_some()).count() < majority {
+    let stored_count = || data_dirs.iter().filter(|dir| snapshot_index(dir, split.child).is_some()).count();
+    let is_completed = || logs::numbers_in_lines(COMPLETION_MESSAGE).iter().any(|(_, shards)| shards[1] == split.child);
+    while !is_completed() || stored_count() < majority {
         let early = data_dirs.iter().position(|dir| snapshot_index(dir, split.parent) >= Some(split.index));
         if early.is_some() {
             return early;
