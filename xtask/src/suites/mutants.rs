@@ -88,8 +88,8 @@ fn build_simulation(context: &StepContext<'_>, copy: &Path, profile: BuildProfil
 /// Returns the first seed that fails with the fault and passes without it, and why it fails.
 fn find_first_seed(simulation: &Path, mutant: &Mutant) -> Result<Option<(u64, String)>> {
     for seed in 0..mutant.seeds {
-        if let Some(reason) = run_seed(simulation, &mutant.kind, seed, &mutant.name)?
-            && run_seed(simulation, &mutant.kind, seed, "")?.is_none()
+        if let Some(reason) = run_seed(simulation, mutant, seed, &mutant.name)?
+            && run_seed(simulation, mutant, seed, "")?.is_none()
         {
             return Ok(Some((seed, reason)));
         }
@@ -97,10 +97,11 @@ fn find_first_seed(simulation: &Path, mutant: &Mutant) -> Result<Option<(u64, St
     Ok(None)
 }
 
-/// Runs one seed with the fault of that name. Returns the message of its first panic if it fails.
-fn run_seed(simulation: &Path, kind: &str, seed: u64, mutant: &str) -> Result<Option<String>> {
+/// Runs one seed of the mutant's kind with the fault named `active`. Returns the message of its first panic if it fails.
+fn run_seed(simulation: &Path, mutant: &Mutant, seed: u64, active: &str) -> Result<Option<String>> {
     let mut command = Command::new(simulation);
-    command.env("ROLLCALL_KIND", kind).env("ROLLCALL_SEED", seed.to_string()).env(MUTANT_VARIABLE, mutant);
+    command.env("ROLLCALL_KIND", &mutant.kind).env("ROLLCALL_PROCEDURES", &mutant.procedures);
+    command.env("ROLLCALL_SEED", seed.to_string()).env(MUTANT_VARIABLE, active);
     let output = command.env("RUST_BACKTRACE", "0").args(["one_seed", "--nocapture"]).output().with_path(simulation)?;
     let errors = String::from_utf8_lossy(&output.stderr);
     let message = errors.lines().skip_while(|line| !line.contains("panicked at")).skip(1);

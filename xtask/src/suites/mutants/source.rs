@@ -20,6 +20,8 @@ pub struct Mutant {
     pub promise: String,
     #[serde(default = "default_kind")]
     pub kind: String,
+    #[serde(default)]
+    pub procedures: String,
     #[serde(default = "default_seeds")]
     pub seeds: u64,
     file: String,
