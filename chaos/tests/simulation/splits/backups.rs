@@ -56,7 +56,7 @@ fn check_shard_maps(states: &[Vec<u8>]) -> anyhow::Result<()> {
     let map = roster.shard_map();
     ensure!(shards.len() == map.shard_count() as usize, "it has {} shards for {map:?}", shards.len());
     for (shard, state) in (1..).zip(shards) {
-        let known = Shard::read_map(&mut &state[..])?.splits;
+        let known = Shard::read_header(&mut &state[..])?.map.unwrap_or_default().splits;
         let unknown =
             map.splits.strip_prefix(&known[..]).with_context(|| format!("shard {shard} is ahead of {map:?}"))?;
         ensure!(unknown.iter().all(|split| split.parent != shard), "shard {shard} has not applied {unknown:?}");
