@@ -89,14 +89,9 @@ pub struct AccidentRun<'a> {
 }
 
 impl<'a> AccidentRun<'a> {
-    /// Runs the accidents on a cluster that is ready. Returns what was compared, and how the run has ended.
-    pub async fn execute(cluster: &'a mut ChaosCluster) -> anyhow::Result<Vec<(String, u64)>> {
+    fn new(cluster: &'a mut ChaosCluster) -> Self {
         let size = cluster.size();
-        let ports = cluster.mqtt_ports()[..size].to_vec();
-        for session in 0..SESSION_COUNT {
-            clients::create_offline_session(ports[0], session).await?;
-        }
-        let mut run = AccidentRun {
+        AccidentRun {
             cluster,
             conditions: vec![DataCondition::Intact; size],
             was_emptied: vec![false; size],
@@ -106,7 +101,17 @@ impl<'a> AccidentRun<'a> {
             exit_errors: Vec::new(),
             acknowledged: AcknowledgedNumbers::default(),
             compared_states: 0,
-        };
+        }
+    }
+
+    /// Runs the accidents on a cluster that is ready. Returns what was compared, and how the run has ended.
+    pub async fn execute(cluster: &'a mut ChaosCluster) -> anyhow::Result<Vec<(String, u64)>> {
+        let size = cluster.size();
+        let ports = cluster.mqtt_ports()[..size].to_vec();
+        for session in 0..SESSION_COUNT {
+            clients::create_offline_session(ports[0], session).await?;
+        }
+        let mut run = AccidentRun::new(cluster);
         let publisher = tokio::spawn(clients::keep_publishing(ports.clone(), run.acknowledged.clone()));
         let churn = Churn::start(&ports).await?;
         let power_cuts = power_cuts::cause(run.cluster, &run.acknowledged).await?;
