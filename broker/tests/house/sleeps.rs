@@ -24,6 +24,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/forgotten_sessions.rs", 4),
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
+    // How long a file is away.
+    ("cluster/lost_messages.rs", 1),
     // The lengths of partitions.
     ("cluster/partitions.rs", 6),
     // A window of measurement and a slow handshake, both only in the `timing` target.
