@@ -5015,7 +5015,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, from the most severe to the least.
          * @enum {string}
          */
-        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "settings_differ" | "drift" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
+        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "shard_without_room" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "settings_differ" | "drift" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -5709,7 +5709,7 @@ export interface components {
          * @description Why a group gave up on a message.
          * @enum {string}
          */
-        DeadLetterReasonName: "max_deliveries" | "rejected" | "session_ended";
+        DeadLetterReasonName: "max_deliveries" | "rejected" | "session_ended" | "damaged";
         /** @description A publish or a subscription that was denied. */
         DenialView: {
             action: components["schemas"]["Action"];
@@ -5960,7 +5960,10 @@ export interface components {
              * @description When delivery was abandoned, in milliseconds since the Unix epoch.
              */
             given_up_at: number;
-            /** @description `max_deliveries`; `rejected` by a PUBACK with an error code; or `session_ended` during a delivery at QoS 2. */
+            /**
+             * @description `max_deliveries`; `rejected` by a PUBACK with an error code; `session_ended` during a delivery at QoS 2; or
+             *     `damaged` on the disks of all replicas, which leaves no payload.
+             */
             reason: components["schemas"]["DeadLetterReasonName"];
             message?: null | components["schemas"]["MessageView"];
             /**
@@ -7562,7 +7565,7 @@ export interface components {
              * @description The `reason` label of `rollcall_messages_dropped_total`.
              * @enum {string}
              */
-            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full" | "publisher_closed" | "session_ended" | "cancelled" | "refused";
+            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full" | "publisher_closed" | "session_ended" | "cancelled" | "refused" | "damaged";
             /** @description The configuration key to change. Null if none would help. */
             setting?: string | null;
         };
