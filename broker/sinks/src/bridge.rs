@@ -88,6 +88,7 @@ impl BridgeDestination {
         let retained = Arc::<RetainedSync>::default();
         let receipts = BridgeQos2Store::new(local.cluster, local.session, local.reader);
         ingress.lock().must_resend_retained = local.position.must_resend_retained;
+        let to_packet_ids = |ids: &[u16]| ids.iter().copied().filter_map(PacketId::new).collect();
         let incoming = InboundForwarder {
             remote: remote.clone(),
             router: local.router.clone(),
@@ -96,7 +97,8 @@ impl BridgeDestination {
             ingress: ingress.clone(),
             retained: retained.clone(),
             max_payload_bytes: local.max_payload_bytes,
-            unreleased: local.reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect(),
+            unreleased: to_packet_ids(&local.reader.state().inbound_qos2_ids),
+            possibly_released: to_packet_ids(&local.reader.state().possibly_completed_qos2_ids),
         };
         let connector = BridgeConnector {
             cluster: local.cluster.clone(),

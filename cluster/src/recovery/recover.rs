@@ -197,7 +197,7 @@ fn recovery_entries(plan: &RecoveryPlan, planned: &GroupPlan) -> io::Result<Vec<
     for (name, report) in plan.survivors.iter().filter(|(name, _)| is_roster || planned.voters.contains(*name)) {
         members.insert(plan.new_id(name), MemberInfo { rpc_address: report.rpc_address.clone(), name: name.clone() });
     }
-    let voters = planned.voters.iter().map(|name| plan.new_id(name)).collect();
+    let voters = planned.voters.difference(&planned.learners).map(|name| plan.new_id(name)).collect();
     payloads.push(EntryPayload::Membership(Membership::new(vec![voters], members).map_err(io::Error::other)?));
     Ok(payloads)
 }

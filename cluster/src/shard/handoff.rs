@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_schema::ids::{GroupId, LogTime};
+use rollcall_schema::ids::{GroupId, LogTime, NodeEpoch};
 use rollcall_schema::shard::{ConfirmHandoffs, Enqueue, shard_command};
 use rollcall_state::inbox::PendingHandoff;
 use rollcall_util::throttle::LogThrottle;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -33,10 +34,11 @@ pub(crate) struct HandoffTask {
     pub leader_term: watch::Receiver<u64>,
 }
 
-/// How far each target shard has come. It holds only for one version of the shard map.
+/// How far each target shard has come. It holds only for one version of the shard map, and one epoch of this node.
 #[derive(Default)]
 struct TargetProgress {
     map_version: u32,
+    node_epoch: NodeEpoch,
     /// The number of the last handoff that was submitted to each shard.
     submitted: BTreeMap<GroupId, u64>,
     /// The shards without room, each with the number and the size of the first handoff that it has not got.
@@ -80,7 +82,8 @@ impl HandoffTask {
     /// Sends all pending handoffs and waits for new ones. It returns only on an error.
     async fn forward_handoffs(&self) -> Result<(), ClusterError> {
         let map_version = self.shards.context.replica.roster().shard_map().version();
-        let mut progress = TargetProgress { map_version, ..TargetProgress::default() };
+        let node_epoch = self.shards.context.replica.epoch().get();
+        let mut progress = TargetProgress { map_version, node_epoch, ..TargetProgress::default() };
         let mut after = 0;
         let mut confirmed = 0;
         loop {
@@ -153,6 +156,7 @@ impl HandoffTask {
         for targets in by_shard {
             let shard = targets.shard();
             self.shards.wait_for_capacity(shard).await;
+            self.check_node_epoch(progress)?;
             if !self.shards.has_room_for_handoff(shard, message.len()) {
                 progress.waiting.insert(shard, (number, message.len()));
                 continue;
@@ -170,6 +174,13 @@ impl HandoffTask {
         Ok(responses)
     }
 
+    /// Fails unless the node has been up in one epoch since the first handoff. The router drops commands while it is not up, and
+    /// when an epoch ends. A later handoff that gets through would make its target take the dropped ones for duplicates.
+    fn check_node_epoch(&self, progress: &TargetProgress) -> Result<(), ClusterError> {
+        let is_current = self.shards.context.replica.epoch().get() == progress.node_epoch;
+        if is_current && progress.node_epoch != NodeEpoch(0) { Ok(()) } else { Err(ClusterError::NodeNotUp) }
+    }
+
     /// Fails after a split, because the child of a waiting shard would otherwise get later handoffs first.
     fn check_map_version(&self, progress: &TargetProgress) -> Result<(), ClusterError> {
         let is_current = self.shards.context.replica.roster().shard_map().version() == progress.map_version;
@@ -182,5 +193,23 @@ impl HandoffTask {
             let shard = self.replica.shard_id().0;
             tracing::warn!(shard, ?targets, "acknowledged QoS 2 messages wait for disk space in other shards");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_target_gets_nothing_later_and_holds_up_only_the_confirmation() {
+        let (full, healthy) = (GroupId(1), GroupId(2));
+        let progress = TargetProgress {
+            submitted: BTreeMap::from([(full, 4), (healthy, 9)]),
+            waiting: BTreeMap::from([(full, (5, 100))]),
+            ..TargetProgress::default()
+        };
+        assert!(!progress.is_due(full, 10));
+        assert!(!progress.is_due(healthy, 9) && progress.is_due(healthy, 10));
+        assert_eq!((progress.complete_up_to(3), progress.complete_up_to(9)), (3, 4));
     }
 }

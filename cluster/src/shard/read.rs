@@ -83,6 +83,8 @@ pub struct InboxState {
     pub sent_up_to: u64,
     /// The sorted packet ids of the client's QoS 2 publishes whose PUBREL has not arrived.
     pub inbound_qos2_ids: Vec<u16>,
+    /// Those of them whose PUBREL a recovery may have lost.
+    pub possibly_completed_qos2_ids: Vec<u16>,
     /// The sequence number of the last lifecycle event that the client has acknowledged.
     pub events_acked_up_to: Option<u64>,
     /// Events up to this one may have been sent before.
@@ -148,6 +150,7 @@ impl ShardReplica {
         Some(InboxState {
             sent_up_to: inbox.sent_up_to(),
             inbound_qos2_ids: inbox.inbound_qos2_ids().to_vec(),
+            possibly_completed_qos2_ids: inbox.possibly_completed_qos2_ids().to_vec(),
             events_acked_up_to: inbox.events_acked_up_to(),
             events_sent_up_to: inbox.events_sent_up_to(),
             unclean: inbox.is_unclean(),

@@ -232,11 +232,12 @@ impl RemoteInboxTask {
     /// Passes a chunk to the reader. Returns whether the stream must pause.
     fn handle_chunk(&mut self, chunk: wire::InboxChunk) -> bool {
         if let (Some(state), Some(opened)) = (chunk.state, self.opened.take()) {
-            let inbound_qos2_ids = state.inbound_qos2_ids.iter().filter_map(|id| u16::try_from(*id).ok()).collect();
+            let to_packet_ids = |ids: &[u32]| ids.iter().filter_map(|id| u16::try_from(*id).ok()).collect();
             // If the reader is gone, this task is about to be aborted.
             let _ = opened.send(InboxState {
                 sent_up_to: state.sent_up_to,
-                inbound_qos2_ids,
+                inbound_qos2_ids: to_packet_ids(&state.inbound_qos2_ids),
+                possibly_completed_qos2_ids: to_packet_ids(&state.possibly_completed_qos2_ids),
                 events_acked_up_to: state.events_acked_up_to,
                 events_sent_up_to: state.events_sent_up_to,
                 unclean: state.unclean,

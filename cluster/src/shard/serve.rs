@@ -108,6 +108,7 @@ fn encode_inbox_state(state: &InboxState) -> wire::WireInboxState {
     wire::WireInboxState {
         sent_up_to: state.sent_up_to,
         inbound_qos2_ids: state.inbound_qos2_ids.iter().map(|id| u32::from(*id)).collect(),
+        possibly_completed_qos2_ids: state.possibly_completed_qos2_ids.iter().map(|id| u32::from(*id)).collect(),
         events_acked_up_to: state.events_acked_up_to,
         events_sent_up_to: state.events_sent_up_to,
         unclean: state.unclean,

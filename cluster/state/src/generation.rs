@@ -16,8 +16,6 @@
 //! | Number of a batch, target tables | a node | all groups | Unused, because all nodes get new ids |
 //! | Number of a receipt | its shard | consumers | Repeats, but the id of a receipt also has its log time |
 
-use rollcall_schema::ids::Epoch;
-
 /// How many positions a session's inbox skips in each generation. Its client may still await the PUBREL for messages that the
 /// shard has lost, and would take new ones with their packet ids for duplicates. This is 3/8 of the ids, so that the first
 /// eight generations begin far from each other.
@@ -29,9 +27,4 @@ const NUMBER_BITS: u32 = 40;
 /// Returns the number above which a generation counts. All numbers of earlier generations are lower.
 pub fn base_number(generation: u64) -> u64 {
     generation << NUMBER_BITS
-}
-
-/// Returns whether a recovery lies between the beginning of a session and this connection of it.
-pub fn spans_recovery(incarnation: Epoch, connection: Epoch) -> bool {
-    incarnation.0 >> NUMBER_BITS < connection.0 >> NUMBER_BITS
 }

@@ -220,10 +220,10 @@ impl Session {
         self.send_connack(session_present, now);
     }
 
-    /// Declares that the client may have completed the publishes that [`Session::accept_connection_with_inbox`] has just
-    /// restored, because stored data was lost. A PUBLISH without DUP is then a new message, even with one of their ids.
-    pub fn mark_resumed_publishes_possibly_completed(&mut self) {
-        self.inbound.mark_possibly_completed();
+    /// Declares that the client may have completed a publish that [`Session::accept_connection_with_inbox`] has just
+    /// restored, because stored data was lost. A PUBLISH with its id but without DUP is then a new message.
+    pub fn mark_publish_possibly_completed(&mut self, id: PacketId) {
+        self.inbound.mark_possibly_completed(id);
     }
 
     /// Adds a user property to the CONNACK, unless it would then exceed the client's maximum packet size.

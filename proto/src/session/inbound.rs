@@ -119,10 +119,10 @@ impl InboundState {
         self.in_flight = awaiting_pubrel.into_iter().map(|id| (id, InboundStage::AwaitPubRel)).collect();
     }
 
-    /// Marks the publishes from earlier connections as possibly completed. Call it right after [`Self::resume`].
-    pub(super) fn mark_possibly_completed(&mut self) {
-        for (_, stage) in &mut self.in_flight {
-            *stage = InboundStage::PossiblyCompleted;
+    /// Marks a publish that [`Self::resume`] has restored as possibly completed.
+    pub(super) fn mark_possibly_completed(&mut self, id: PacketId) {
+        if self.awaits_pubrel(id) {
+            self.set_stage(id, InboundStage::PossiblyCompleted);
         }
     }
 

@@ -140,7 +140,11 @@ fn resumed_qos_2_duplicate_is_acknowledged_but_not_republished() {
 fn possibly_completed_packet_id_is_reused_only_by_a_publish_without_dup() {
     let config = SessionConfig { receive_maximum: 2.try_into().unwrap(), ..test_config() };
     let mut harness = resumed_session(config, &[4, 8, 9]);
-    harness.session.mark_resumed_publishes_possibly_completed();
+    for packet_id in [4, 8] {
+        harness.session.mark_publish_possibly_completed(id(packet_id));
+    }
+    let actions = harness.handle(publish_packet("t", QoS::ExactlyOnce, 9));
+    assert_eq!(actions, [SessionAction::Send(Packet::PubRec(success_ack(9)))]);
     let Packet::Publish(mut repeated) = publish_packet("t", QoS::ExactlyOnce, 8) else { unreachable!() };
     repeated.dup = true;
     assert_eq!(harness.handle(Packet::Publish(repeated)), [SessionAction::Send(Packet::PubRec(success_ack(8)))]);

@@ -340,9 +340,8 @@ impl Connection {
         let awaiting_pubrel: Vec<PacketId> =
             reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect();
         self.client.session.accept_connection_with_inbox(session_present, awaiting_pubrel, boottime());
-        // Even a majority can have lost a PUBREL, if its volumes were restored from snapshots.
-        if rollcall_state::generation::spans_recovery(reader.incarnation(), self.client.epoch) {
-            self.client.session.mark_resumed_publishes_possibly_completed();
+        for id in reader.state().possibly_completed_qos2_ids.iter().copied().filter_map(PacketId::new) {
+            self.client.session.mark_publish_possibly_completed(id);
         }
         self.deliveries.inbox =
             Some(Box::new(InboxCursor::new(reader, &self.client.listener.cluster.config().inbox_limits)));

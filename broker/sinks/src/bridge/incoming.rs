@@ -58,6 +58,8 @@ pub struct InboundForwarder {
     /// The packet ids of QoS 2 messages that are published but whose PUBREL has not arrived. They are also stored in
     /// the bridge's inbox.
     pub unreleased: BTreeSet<PacketId>,
+    /// Those of them whose PUBREL a recovery may have lost.
+    pub possibly_released: BTreeSet<PacketId>,
 }
 
 impl InboundForwarder {
@@ -87,9 +89,7 @@ impl InboundForwarder {
                 let response = if qos2_id.is_some() { Packet::PubRec } else { Packet::PubAck };
                 responses.extend(publish.packet_id.map(|id| response(Ack::new(id, ReasonCode::Success))));
                 // A retransmission has DUP, so the remote broker reuses an id whose release a recovery has lost.
-                if let Some(id) = qos2_id.filter(|id| !publish.dup && self.unreleased.contains(id))
-                    && self.receipts.spans_recovery()
-                {
+                if let Some(id) = qos2_id.filter(|id| !publish.dup && self.possibly_released.contains(id)) {
                     self.release_packet_ids(vec![id]).await?;
                 }
                 if qos2_id.is_none_or(|id| !self.unreleased.contains(&id) && unreleased.insert(id)) {
@@ -125,6 +125,7 @@ impl InboundForwarder {
         self.receipts.complete_inbound(&ids).await?;
         for id in ids {
             self.unreleased.remove(&id);
+            self.possibly_released.remove(&id);
         }
         Ok(())
     }

@@ -36,11 +36,6 @@ impl BridgeQos2Store {
         &self.client_id
     }
 
-    /// Returns whether the inbox has gone through a recovery, and so may have lost that a packet id was released.
-    pub fn spans_recovery(&self) -> bool {
-        rollcall_state::generation::spans_recovery(self.incarnation, self.epoch)
-    }
-
     /// Returns whether the previous node may already have sent the message at `position`.
     pub fn may_have_been_sent(&self, position: u64) -> bool {
         position <= self.sent_up_to_at_takeover

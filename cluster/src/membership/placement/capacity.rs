@@ -18,12 +18,20 @@ pub(crate) fn disk_capacity(context: &NodeContext, replies: &BTreeMap<NodeId, Pi
         let largest_bytes = capacity.shard_bytes.entry(summary.shard()).or_default();
         *largest_bytes = size_bytes.max(*largest_bytes);
     }
-    for node in context.replica.roster().staying_nodes() {
-        let room = match context.admission.disk_of(node) {
+    let roster = context.replica.roster();
+    let nodes = roster.staying_nodes();
+    // A node that uses its reserve pauses its other replicas. That is worth a repair only if each node needs each shard.
+    let may_use_reserve = nodes.len() <= roster.replicas_per_shard() as usize;
+    drop(roster);
+    for node in nodes {
+        let mut room = match context.admission.disk_of(node) {
             KnownDisk::Reported(report) => room_for_replicas(&report),
             KnownDisk::NotReported => NodeRoom::default(),
             KnownDisk::OlderVersion => continue,
         };
+        if !may_use_reserve {
+            room.for_repair_bytes = room.above_reserve_bytes;
+        }
         capacity.rooms.insert(node, room);
     }
     capacity

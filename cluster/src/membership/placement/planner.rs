@@ -183,7 +183,18 @@ impl PlacementController {
         }
         drop(roster);
         let capacity = disk_capacity(&self.context, &self.peer_monitor.replies_of_all_nodes(&self.context));
-        self.context.replica.roster().plan_next_placements(&nodes, &capacity)
+        let roster = self.context.replica.roster();
+        let mut changes = roster.plan_next_placements(&nodes, &capacity);
+        // Only a replica that is up to date reports its size, and a shard of unknown size would seem to fit anywhere. Older
+        // versions may never report one.
+        if nodes.iter().all(|node| capacity.rooms.contains_key(node)) {
+            changes.retain(|change| {
+                let current = roster.placement(change.shard()).filter(|current| current.formed);
+                let adds_replica = current.is_some_and(|current| change.members().any(|node| !current.is_on(node)));
+                !adds_replica || capacity.shard_bytes.contains_key(&change.shard())
+            });
+        }
+        changes
     }
 
     /// Splits the changes into those that alter the members of an existing shard, and the rest.

@@ -57,8 +57,13 @@ impl OfflineStorage {
             generation: history.generation,
             founders: history.founders,
             is_complete: has_caught_up,
+            snapshot_index: self.snapshot_index(group)?,
             lacks_body_files: !self.has_all_body_files(group)?,
         }))
+    }
+
+    fn snapshot_index(&self, group: GroupId) -> Result<u64, RecoverError> {
+        Ok(SnapshotStore::open(&self.dir.snapshots_dir(), group.0)?.latest().map_or(0, |snapshot| snapshot.index))
     }
 
     fn has_all_body_files(&self, group: GroupId) -> Result<bool, RecoverError> {

@@ -57,6 +57,8 @@ pub struct GroupPlan {
     pub former_voters: BTreeSet<String>,
     /// The source, and the other surviving voters with complete replicas.
     pub(super) voters: BTreeSet<String>,
+    /// Those of `voters` that begin as learners, and vote again once they have caught up.
+    pub(super) learners: BTreeSet<String>,
     /// Higher than any term that a survivor has seen.
     pub(super) new_term: u64,
     /// Whether the source has it only as a part of its parent, because a split was interrupted.
@@ -103,7 +105,9 @@ impl RecoveryPlan {
         let shards = self.groups.iter().filter(|planned| planned.group != GroupId::ROSTER);
         // A child that is still in its parent has no replica of its own, and the parent is listed.
         let lacks_body_files = |planned: &GroupPlan| {
-            !planned.is_in_parent && self.replicas(planned.group).all(|(_, replica)| replica.lacks_body_files)
+            let mut current =
+                self.replicas(planned.group).filter(|(report, _)| !planned.learners.contains(&report.name));
+            !planned.is_in_parent && current.all(|(_, replica)| replica.lacks_body_files)
         };
         let partial =
             shards.filter(|planned| planned.surviving == SurvivingReplicas::PartialCopy || lacks_body_files(planned));
@@ -169,6 +173,7 @@ impl RecoveryPlan {
             group,
             surviving,
             voters: BTreeSet::from([parent.source.clone()]),
+            learners: BTreeSet::new(),
             is_in_parent: true,
             ..parent
         })
@@ -199,9 +204,15 @@ impl RecoveryPlan {
         };
         let former_voters = best.members.iter().filter(|(id, _)| best.has_voter(**id));
         let voted_terms = self.replicas(group).map(|(_, replica)| replica.voted_term);
+        // A source that lacks files cannot send its snapshot until it has given up their messages. It needs a quorum for that,
+        // which therefore must not depend on a replica that needs the snapshot.
+        let needs_snapshot =
+            |replica: &StoredReplica| best.lacks_body_files && replica.last.index < best.snapshot_index;
+        let learners = self.replicas(group).filter(|(_, replica)| needs_snapshot(replica));
         Some(GroupPlan {
             group,
             surviving,
+            learners: learners.map(|(report, _)| report.name.clone()).collect(),
             source: source.name.clone(),
             term: best.last.term,
             index: best.last.index,
@@ -289,6 +300,7 @@ mod tests {
             voter_sets: vec![voters.iter().copied().collect()],
             is_complete: true,
             lacks_body_files: false,
+            snapshot_index: 0,
             splits: Vec::new(),
             snapshot_split_count: 0,
             generation: 0,
@@ -363,6 +375,15 @@ mod tests {
             RecoveryPlan::new(vec![report(1, &[(1, replica(1, 9, &[1, 2, 3]))]), report(2, &lacking())]).unwrap();
         assert_eq!(plan.groups[1].source, "n1");
         assert!(!is_incomplete(&plan));
+    }
+
+    #[test]
+    fn replica_that_needs_a_snapshot_with_missing_files_begins_as_a_learner() {
+        let source = StoredReplica { lacks_body_files: true, snapshot_index: 7, ..replica(1, 9, &[1, 2, 3]) };
+        let behind = replica(1, 6, &[1, 2, 3]);
+        let plan = RecoveryPlan::new(vec![report(1, &[(1, source)]), report(2, &[(1, behind)])]).unwrap();
+        assert_eq!(plan.groups[1].learners, BTreeSet::from(["n2".to_owned()]));
+        assert!(plan.incomplete_shards().contains(&"shard-1".to_owned()));
     }
 
     #[test]

@@ -34,6 +34,9 @@ pub(super) struct StoredReplica {
     /// Whether files of its messages are missing. Its log still counts, and it may have the files that others lack.
     #[serde(default)]
     pub lacks_body_files: bool,
+    /// The index of its snapshot. A replica that is behind that can catch up only by getting the snapshot.
+    #[serde(default)]
+    pub snapshot_index: u64,
     /// The parent and the first slot of each split that it knows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub splits: Vec<(u32, u32)>,

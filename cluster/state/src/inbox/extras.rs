@@ -10,6 +10,8 @@ use crate::sorted_map::SortedMap;
 pub(super) struct InboxExtras {
     /// The packet ids of the client's QoS 2 publishes that await PUBREL. Sorted, for binary search.
     pub inbound_qos2_ids: Vec<u16>,
+    /// Those of them that were listed at the latest recovery, which may have lost their PUBREL.
+    pub possibly_completed_qos2_ids: Vec<u16>,
     /// What shared subscriptions have recorded about entries, by position. A note ends with the entry's body.
     pub notes: SortedMap<u64, entry_note::Kind>,
     /// Only in the inbox of a shared subscription, once a batch that accounts for groups has changed it.
@@ -24,6 +26,11 @@ impl Inbox {
     /// Returns the sorted packet ids of the client's QoS 2 publishes whose PUBREL has not arrived.
     pub fn inbound_qos2_ids(&self) -> &[u16] {
         self.extras.as_ref().map_or(&[], |extras| &extras.inbound_qos2_ids)
+    }
+
+    /// Returns those of [`Self::inbound_qos2_ids`] whose PUBREL a recovery may have lost.
+    pub fn possibly_completed_qos2_ids(&self) -> &[u16] {
+        self.extras.as_ref().map_or(&[], |extras| &extras.possibly_completed_qos2_ids)
     }
 
     /// Returns what a shared subscription has recorded about the entry at `position`.

@@ -75,7 +75,9 @@ impl Shard {
         let Ok(packet_id) = u16::try_from(complete_qos2.packet_id) else { return stale() };
         let Some(inbox) = self.inboxes.get_mut(&complete_qos2.client_id) else { return stale() };
         if let Ok(index) = inbox.inbound_qos2_ids().binary_search(&packet_id) {
-            inbox.extras_mut().inbound_qos2_ids.remove(index);
+            let extras = inbox.extras_mut();
+            extras.inbound_qos2_ids.remove(index);
+            extras.possibly_completed_qos2_ids.retain(|id| *id != packet_id);
         }
         done(0)
     }

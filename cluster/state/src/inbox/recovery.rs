@@ -41,8 +41,7 @@ impl Shard {
         for client_id in client_ids {
             if let Some(inbox) = self.inboxes.get_mut(&client_id) {
                 inbox.adopt_recovery(notice);
-                // The members of a group assign their own packet ids.
-                if subscription_of_inbox(&client_id).is_none() {
+                if has_client_packet_ids(&client_id) {
                     inbox.next_position += SKIPPED_POSITIONS;
                 }
             }
@@ -78,7 +77,7 @@ impl Shard {
             epoch: target.incarnation(),
             roster_index: LogIndex(recovery.roster_index),
             limits: limits.unwrap_or_default(),
-            ..self.new_session_inbox(target.incarnation())
+            ..self.new_session_inbox(&target.client_id, target.incarnation())
         };
         self.remove_inbox(&target.client_id, effects);
         self.inboxes.insert(&target.client_id, inbox);
@@ -86,8 +85,9 @@ impl Shard {
     }
 
     /// Returns an empty inbox. That of a session from before a recovery avoids the packet ids that a lost one began with.
-    pub(super) fn new_session_inbox(&self, incarnation: Epoch) -> Inbox {
-        let skipped = if self.predates_recovery(incarnation) { self.generation() * SKIPPED_POSITIONS } else { 0 };
+    pub(super) fn new_session_inbox(&self, client_id: &str, incarnation: Epoch) -> Inbox {
+        let skips = self.predates_recovery(incarnation) && has_client_packet_ids(client_id);
+        let skipped = if skips { self.generation() * SKIPPED_POSITIONS } else { 0 };
         Inbox { next_position: 1 + skipped, ..Inbox::new(incarnation) }
     }
 
@@ -112,18 +112,25 @@ impl Shard {
     }
 }
 
+/// Returns whether the positions of an inbox are the packet ids of a client. The members of a group assign their own. A sink's
+/// lag and replay need consecutive positions.
+fn has_client_packet_ids(inbox_id: &str) -> bool {
+    subscription_of_inbox(inbox_id).is_none() && !inbox_id.starts_with(INTERNAL_USERNAME)
+}
+
 impl Inbox {
     fn adopt_recovery(&mut self, notice: &RecoveryNotice) {
         // With a higher index, the inbox would outlive its session. With a higher `seq`, it would skip new events.
         self.roster_index = self.roster_index.min(LogIndex(notice.roster_index));
         self.events_acked_up_to = self.events_acked_up_to.map(|seq| seq.min(notice.last_event_seq));
         self.events_sent_up_to = self.events_sent_up_to.min(notice.last_event_seq);
+        let Some(extras) = &mut self.extras else { return };
         // The client may have completed these exchanges in the lost entries. Its next messages with the same packet ids
         // would then be acknowledged as duplicates, and dropped. Without the ids, an old message may repeat instead.
-        if !notice.is_intact
-            && let Some(extras) = &mut self.extras
-        {
+        if !notice.is_intact {
             extras.inbound_qos2_ids.clear();
         }
+        // Even a majority has lost entries, if its volumes were restored from snapshots.
+        extras.possibly_completed_qos2_ids.clone_from(&extras.inbound_qos2_ids);
     }
 }

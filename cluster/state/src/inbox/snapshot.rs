@@ -323,6 +323,7 @@ impl Inbox {
             sent_up_to: self.sent_up_to,
             queue,
             inbound_qos2_ids: self.inbound_qos2_ids().iter().copied().map(u32::from).collect(),
+            possibly_completed_qos2_ids: self.possibly_completed_qos2_ids().iter().copied().map(u32::from).collect(),
             inbound_qos2_count: self.inbound_qos2_count,
             events_acked_up_to: self.events_acked_up_to,
             dropped: self.dropped,
@@ -339,6 +340,7 @@ impl Inbox {
         let has_extras = !record.inbound_qos2_ids.is_empty() || record.removal_counts.is_some();
         let extras = InboxExtras {
             inbound_qos2_ids: record.inbound_qos2_ids.iter().map(|packet_id| *packet_id as u16).collect(),
+            possibly_completed_qos2_ids: record.possibly_completed_qos2_ids.iter().map(|id| *id as u16).collect(),
             removal_counts: record.removal_counts,
             ..InboxExtras::default()
         };

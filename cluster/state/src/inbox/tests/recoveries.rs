@@ -58,6 +58,8 @@ fn open_packet_ids_stay_only_in_a_shard_that_has_lost_nothing() {
         hand_off(&mut harness, Epoch(1), 7);
         announce(&mut harness, notice(generation, is_intact));
         assert_eq!(harness.shard.inbox("p").unwrap().inbound_qos2_ids(), expected);
+        hand_off(&mut harness, Epoch(1), 8);
+        assert_eq!(harness.shard.inbox("p").unwrap().possibly_completed_qos2_ids(), expected);
     }
 }
 
@@ -134,12 +136,12 @@ fn copy_of_a_retained_message_is_not_outdated_by_a_lost_one() {
 
 #[test]
 fn only_sessions_from_before_a_recovery_skip_packet_ids() {
-    let mut harness = ShardHarness::with_inboxes(&["kept"]);
+    let mut harness = ShardHarness::with_inboxes(&["kept", "$sink/a"]);
     announce(&mut harness, notice(1, false));
     harness.run(open("lost", Epoch(1), first_epoch_of(1)));
     harness.run(open("new", first_epoch_of(1), first_epoch_of(1)));
-    let next_positions = ["kept", "lost", "new"].map(|id| harness.shard.inbox(id).unwrap().next_position());
-    assert_eq!(next_positions, [12_289, 12_289, 1]);
+    let next_positions = ["kept", "lost", "new", "$sink/a"].map(|id| harness.shard.inbox(id).unwrap().next_position());
+    assert_eq!(next_positions, [12_289, 12_289, 1, 1]);
 }
 
 #[test]
