@@ -153,8 +153,12 @@ pub(crate) fn recovery_target_from_config(config: &Config) -> RecoveryTarget {
 
 fn print_plan(plan: &RecoveryPlan) {
     let mut table = TextTable::new(&["group", "term", "index", "voters", "best replica", "loses"]);
+    let incomplete_shards = plan.incomplete_shards();
     for group in &plan.groups {
         let loss = match group.surviving {
+            SurvivingReplicas::Majority if incomplete_shards.contains(&group.name()) => {
+                "the messages in missing files, unless another survivor has them"
+            }
             SurvivingReplicas::Majority => "nothing: a majority is left",
             SurvivingReplicas::Minority => "what only the other voters had",
             SurvivingReplicas::PartialCopy => "possibly much: the copy is incomplete",

@@ -162,7 +162,9 @@ impl ShardReplica {
         let (incarnation, messages, bytes, dropped) = {
             let shard = self.shard();
             let inbox = shard.inbox(client_id)?;
-            let later = (inbox.next_position() - 1).saturating_sub(after);
+            // A recovery leaves a gap in the positions, so the count begins at the first message that exists.
+            let first = shard.read_inbox(client_id, inbox.incarnation(), after, 1).pop();
+            let later = first.map_or(0, |first| inbox.next_position() - first.position);
             (inbox.incarnation(), later.min(inbox.len() as u64), inbox.bytes(), inbox.dropped_count())
         };
         let (oldest, _) = self.read_inbox(client_id, incarnation, after, ReadLimit { messages: 1, bytes: 0 }).ok()?;

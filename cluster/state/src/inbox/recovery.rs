@@ -41,7 +41,8 @@ impl Shard {
         for client_id in client_ids {
             if let Some(inbox) = self.inboxes.get_mut(&client_id) {
                 inbox.adopt_recovery(notice);
-                if has_client_packet_ids(&client_id) {
+                // The members of a group assign their own packet ids. A bridge derives them from positions, like a client.
+                if subscription_of_inbox(&client_id).is_none() {
                     inbox.next_position += SKIPPED_POSITIONS;
                 }
             }
@@ -77,7 +78,7 @@ impl Shard {
             epoch: target.incarnation(),
             roster_index: LogIndex(recovery.roster_index),
             limits: limits.unwrap_or_default(),
-            ..self.new_session_inbox(&target.client_id, target.incarnation())
+            ..self.new_session_inbox(target.incarnation())
         };
         self.remove_inbox(&target.client_id, effects);
         self.inboxes.insert(&target.client_id, inbox);
@@ -85,9 +86,8 @@ impl Shard {
     }
 
     /// Returns an empty inbox. That of a session from before a recovery avoids the packet ids that a lost one began with.
-    pub(super) fn new_session_inbox(&self, client_id: &str, incarnation: Epoch) -> Inbox {
-        let skips = self.predates_recovery(incarnation) && has_client_packet_ids(client_id);
-        let skipped = if skips { self.generation() * SKIPPED_POSITIONS } else { 0 };
+    pub(super) fn new_session_inbox(&self, incarnation: Epoch) -> Inbox {
+        let skipped = if self.predates_recovery(incarnation) { self.generation() * SKIPPED_POSITIONS } else { 0 };
         Inbox { next_position: 1 + skipped, ..Inbox::new(incarnation) }
     }
 
@@ -110,12 +110,6 @@ impl Shard {
     pub(super) fn predates_recovery(&self, epoch: Epoch) -> bool {
         epoch.0 < self.base_number()
     }
-}
-
-/// Returns whether the positions of an inbox are the packet ids of a client. The members of a group assign their own. A sink's
-/// lag and replay need consecutive positions.
-fn has_client_packet_ids(inbox_id: &str) -> bool {
-    subscription_of_inbox(inbox_id).is_none() && !inbox_id.starts_with(INTERNAL_USERNAME)
 }
 
 impl Inbox {

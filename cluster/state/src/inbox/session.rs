@@ -31,7 +31,7 @@ impl Shard {
         let existed = known.is_some_and(|(incarnation, _)| incarnation == open.incarnation());
         if !existed {
             self.remove_inbox(&open.client_id, effects);
-            let inbox = self.new_session_inbox(&open.client_id, open.incarnation());
+            let inbox = self.new_session_inbox(open.incarnation());
             self.inboxes.insert(&open.client_id, inbox);
         }
         if let Some(inbox) = self.inboxes.get_mut(&open.client_id) {

@@ -141,7 +141,7 @@ fn only_sessions_from_before_a_recovery_skip_packet_ids() {
     harness.run(open("lost", Epoch(1), first_epoch_of(1)));
     harness.run(open("new", first_epoch_of(1), first_epoch_of(1)));
     let next_positions = ["kept", "lost", "new", "$sink/a"].map(|id| harness.shard.inbox(id).unwrap().next_position());
-    assert_eq!(next_positions, [12_289, 12_289, 1, 1]);
+    assert_eq!(next_positions, [12_289, 12_289, 1, 12_289]);
 }
 
 #[test]
