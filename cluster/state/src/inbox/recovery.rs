@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rollcall_proto::packet::QoS;
 use rollcall_schema::ids::{Epoch, LogIndex};
 use rollcall_schema::shard::{HandoffOrigin, InboxTarget, OriginKind, RecoveryNotice};
 
@@ -41,8 +42,7 @@ impl Shard {
         for client_id in client_ids {
             if let Some(inbox) = self.inboxes.get_mut(&client_id) {
                 inbox.adopt_recovery(notice);
-                // The members of a group assign their own packet ids. A bridge derives them from positions, like a client.
-                if subscription_of_inbox(&client_id).is_none() {
+                if inbox.must_skip_positions(&client_id, notice) {
                     inbox.next_position += SKIPPED_POSITIONS;
                 }
             }
@@ -113,6 +113,18 @@ impl Shard {
 }
 
 impl Inbox {
+    /// Returns whether the receiver of this inbox may hold the packet ids of its next positions.
+    fn must_skip_positions(&self, inbox_id: &str, notice: &RecoveryNotice) -> bool {
+        // The members of a group assign their own packet ids.
+        if subscription_of_inbox(inbox_id).is_some() {
+            return false;
+        }
+        // A bridge derives its packet ids from positions, like a client. But a gap between a sink's messages makes its lag
+        // and its replay range inexact, so a sink gets none without a sign that it needs one.
+        let has_only_qos1 = || !self.is_empty() && self.queue.iter().all(|(_, entry)| entry.qos != QoS::ExactlyOnce);
+        !(inbox_id.starts_with(INTERNAL_USERNAME) && notice.is_intact && has_only_qos1())
+    }
+
     fn adopt_recovery(&mut self, notice: &RecoveryNotice) {
         // With a higher index, the inbox would outlive its session. With a higher `seq`, it would skip new events.
         self.roster_index = self.roster_index.min(LogIndex(notice.roster_index));

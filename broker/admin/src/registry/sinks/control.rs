@@ -10,7 +10,6 @@ use rollcall_proto::topic;
 use rollcall_sinks::definition::{Sink, SinkKind};
 use rollcall_sinks::journal::{POSITIONS_SECTION, SinkPosition};
 use rollcall_sinks::{SINKS_SECTION, SinkEntry};
-use rollcall_state::generation::SKIPPED_POSITIONS;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -120,11 +119,8 @@ impl SinkReplayRequest {
             }
             (Some(after), true, false) => {
                 let inbox = position.inbox.as_mut().filter(|_| sink.keep > 0).ok_or(ReplayError::NoMessagesKept)?;
-                // Each recovery skips positions, so the kept messages can lie on both sides of such gaps.
-                let skipped = cluster.replica().roster().generation() * SKIPPED_POSITIONS;
-                let earliest = inbox.after.saturating_sub(inbox.kept + skipped);
-                check_replay_position_range("after", after, earliest, inbox.after)?;
-                inbox.kept = inbox.kept.saturating_sub(inbox.after - after);
+                check_replay_position_range("after", after, inbox.after.saturating_sub(inbox.kept), inbox.after)?;
+                inbox.kept -= inbox.after - after;
                 inbox.after = after;
             }
             (None, false, true) => {

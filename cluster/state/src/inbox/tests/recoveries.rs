@@ -145,6 +145,18 @@ fn only_sessions_from_before_a_recovery_skip_packet_ids() {
 }
 
 #[test]
+fn qos1_messages_of_a_sink_stay_consecutive_if_its_shard_has_lost_nothing() {
+    for (is_intact, qos, expected) in [(true, 1, 2), (false, 1, 12_290), (true, 2, 12_290)] {
+        let mut harness = ShardHarness::with_inboxes(&["$sink/a"]);
+        let mut kept = enqueue(&["$sink/a"], "kept");
+        kept.targets[0].qos = qos;
+        harness.run(Kind::Enqueue(kept));
+        announce(&mut harness, notice(1, is_intact));
+        assert_eq!(harness.shard.inbox("$sink/a").unwrap().next_position(), expected);
+    }
+}
+
+#[test]
 fn recovery_survives_a_snapshot() {
     let mut harness = ShardHarness::new();
     announce(&mut harness, notice(2, false));
