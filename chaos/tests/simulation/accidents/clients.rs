@@ -19,6 +19,8 @@ pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(150);
 pub const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A session has received everything once nothing has arrived for this long.
 const QUIET_TIME: Duration = Duration::from_secs(1);
+/// The same once a message is unreadable on all replicas. Its queue waits until it is given up, after about 6 s.
+const QUIET_TIME_AFTER_DAMAGE: Duration = Duration::from_secs(15);
 /// The events of a client with such an id are large, so that a few fill a file of the event log.
 const LONG_CLIENT_ID_BYTES: usize = 128;
 
@@ -91,7 +93,15 @@ pub async fn publish_and_wait(connection: &mut MqttConnection, message: &Publish
 pub async fn collect(port: u16, session: usize) -> anyhow::Result<BTreeSet<u32>> {
     let mut connection = resume_session(port, session).await?;
     let mut numbers = BTreeSet::new();
-    while let Ok(packet) = timeout(QUIET_TIME, connection.receive()).await {
+    let mut quiet_time = QUIET_TIME;
+    loop {
+        let Ok(packet) = timeout(quiet_time, connection.receive()).await else {
+            if quiet_time == QUIET_TIME_AFTER_DAMAGE || crate::logs::count(super::LOST_BODIES_REPORT) == 0 {
+                break;
+            }
+            quiet_time = QUIET_TIME_AFTER_DAMAGE;
+            continue;
+        };
         let InboundPacket::Publish(message) = packet? else { anyhow::bail!("the session was disconnected") };
         numbers.insert(u32::from_be_bytes(message.payload[..].try_into()?));
         wire::reply(connection.output(), AckReply::PubAck(message.packet_id));
