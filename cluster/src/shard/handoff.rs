@@ -202,7 +202,8 @@ mod tests {
 
     #[test]
     fn waiting_target_gets_nothing_later_and_holds_up_only_the_confirmation() {
-        let (full, healthy) = (GroupId(1), GroupId(2));
+        let full = GroupId(1);
+        let healthy = GroupId(2);
         let progress = TargetProgress {
             submitted: BTreeMap::from([(full, 4), (healthy, 9)]),
             waiting: BTreeMap::from([(full, (5, 100))]),
