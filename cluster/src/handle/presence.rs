@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use rollcall_schema::ids::GroupId;
+use rollcall_schema::roster::{ExpireSessions, roster_command};
 use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;
+use crate::consensus::error::ClusterError;
 use crate::consensus::leader_client::LeaderClient;
 use crate::replica::presence_history::{HistoryError, PresenceHistory};
 
@@ -30,21 +32,30 @@ impl Cluster {
         let catching_up = async {
             let index =
                 LeaderClient::new(self.inner.leader_access.clone(), GroupId::ROSTER).read_index_with_retries().await;
-            let is_settled = || {
-                let is_up = replica.is_up();
-                let gap_ms = replica.clock().since_last_entry_ms();
-                let roster = replica.roster();
-                // After a pause of all nodes, a majority can confirm the index before the entry that records the outage
-                // is committed.
-                is_up && !roster.has_unrecorded_outage(gap_ms) && !roster.has_node_unheard_since_outage()
-            };
-            applied.wait_for(|applied| *applied >= index && is_settled()).await.is_ok()
+            applied.wait_for(|applied| *applied >= index && replica.is_up()).await.ok()?;
+            self.record_pending_outage().await.ok()?;
+            applied.wait_for(|_| replica.is_up() && !replica.roster().has_node_unheard_since_outage()).await.ok()?;
+            Some(())
         };
-        if timeout_at(deadline, catching_up).await != Ok(true) {
+        if timeout_at(deadline, catching_up).await != Ok(Some(())) {
             return Err(HistoryError::Outdated);
         }
         // The clients of a dead node count as online until they are reaped, which usually takes a moment.
         drop(timeout_at(deadline, applied.wait_for(|_| replica.roster().nodes().orphans().next().is_none())).await);
+        Ok(())
+    }
+
+    /// Commits an empty command if the last entry is so old that the next one will record an outage.
+    ///
+    /// After a pause of all nodes, a majority can confirm a read index before any new entry is committed. Waiting for the
+    /// next entry is not enough, because that may have been written before the pause.
+    async fn record_pending_outage(&self) -> Result<(), ClusterError> {
+        let replica = &self.inner.replica;
+        let gap_ms = replica.clock().now().since(replica.roster().time());
+        if replica.roster().has_unrecorded_outage(gap_ms) {
+            let empty = roster_command::Kind::Expire(ExpireSessions::default());
+            self.inner.registry.commands.proposals.propose(empty).await?;
+        }
         Ok(())
     }
 }

@@ -28,8 +28,6 @@ pub struct LogClock {
     /// How far log time is ahead of the boot time, or 0 before the first entry.
     offset_ms: AtomicU64,
     max_offset: Mutex<WindowedMaxOffset>,
-    /// The boot time at which the last entry was applied.
-    observed_at_ms: AtomicU64,
 }
 
 /// The length of one window of [`WindowedMaxOffset`].
@@ -66,14 +64,6 @@ impl LogClock {
         let uptime_ms = boot_ms();
         let offset_ms = self.max_offset.lock().record(time.0.wrapping_sub(uptime_ms) as i64, uptime_ms);
         self.offset_ms.store(offset_ms as u64, Ordering::Release);
-        self.observed_at_ms.store(uptime_ms, Ordering::Release);
-    }
-
-    /// Returns how long ago the last entry was applied.
-    ///
-    /// [`Self::now`] cannot tell that: if log time has missed a downtime, it stays ahead of new entries for up to a minute.
-    pub fn since_last_entry_ms(&self) -> u64 {
-        boot_ms().saturating_sub(self.observed_at_ms.load(Ordering::Acquire))
     }
 
     /// Returns the current log time, or 0 before the first entry.
@@ -92,16 +82,6 @@ fn boot_ms() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn entry_that_lags_behind_the_clock_counts_as_just_applied() {
-        const HOUR_MS: u64 = 3_600_000;
-        let clock = LogClock::default();
-        clock.observe(LogTime(2 * HOUR_MS));
-        clock.observe(LogTime(HOUR_MS));
-        assert!(clock.now() >= LogTime(2 * HOUR_MS));
-        assert!(clock.since_last_entry_ms() < HOUR_MS);
-    }
 
     #[test]
     fn late_applied_entry_does_not_move_log_clock_back() {

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rollcall_proto::packet::{Disconnect, Packet, QoS};
 use rollcall_proto::properties::DisconnectProperties;
+use tokio::task::JoinSet;
 
 use super::outages::wall_ms;
 use super::*;
@@ -104,6 +106,30 @@ async fn pause_of_all_nodes_is_no_uptime_even_in_the_first_answer_after_it() {
     let online = until("a node answers", HANG_TIMEOUT, || api.get(&path)).await;
     assert_eq!(client_ids(&online), Vec::<&str>::new());
     assert_ended_at(&cluster, &CLIENT_IDS, paused_at_ms).await;
+}
+
+#[apply(simulated!)]
+async fn entries_from_before_a_pause_of_all_nodes_do_not_hide_it_from_the_first_answer() {
+    let mut cluster = PROFILE.start_with(3, &[LEASE_SETTING, "presence.precision=1s"]).await;
+    let mut load = JoinSet::new();
+    for (number, address) in cluster.nodes.iter().map(|node| node.mqtt()).enumerate() {
+        // Each takeover is an entry of the roster's log, so some are on their way whenever the pause begins.
+        let options = ClientOptions::v5(format!("busy-{number}"));
+        load.spawn(async move {
+            while RawClient::try_connect(address, &options).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        });
+    }
+    let (paused_at_ms, _clients) = pause_with_clients(&mut cluster, &[0, 1, 2]).await;
+    let path = format!("presence?online=true&at={}", paused_at_ms + TOLERANCE_MS);
+    let first_answer = async |node: usize| {
+        let api = cluster.nodes[node].api();
+        until("a node answers", HANG_TIMEOUT, || api.get(&path)).await
+    };
+    for online in join_all([0, 1, 2].map(first_answer)).await {
+        assert_eq!(client_ids(&online), Vec::<&str>::new());
+    }
 }
 
 #[apply(simulated!)]
