@@ -137,6 +137,7 @@ impl RaftLog {
             size_mark: WalMark::open(dir, SIZE_MARK).map_err(io_error)?,
             capacity: tail.capacity,
             allocated_bytes: tail.allocated_bytes,
+            filled_end: tail.end,
             sealed_sizes: replay.sealed_sizes,
             buf: Vec::new(),
             reclaimer: BackgroundReclaimer::default(),

@@ -7,6 +7,7 @@ mod failing;
 mod failure_callbacks;
 mod freeing;
 mod model;
+mod zero_fill;
 
 use std::fs;
 use std::path::PathBuf;

@@ -22,6 +22,14 @@ use crate::reclaim::BackgroundReclaimer;
 /// The capacity to which the write buffer shrinks back after a large batch.
 const MAX_RETAINED_BUFFER_BYTES: usize = 4 << 20;
 
+/// A write that reaches new blocks is followed by zeros for this many more writes of its size.
+const ZERO_FILLED_WRITES: u64 = 32;
+const MIN_ZERO_FILL_BYTES: u64 = 64 << 10;
+/// The zeros delay the sync that they are part of.
+const MAX_ZERO_FILL_BYTES: u64 = 1 << 20;
+/// For a larger write, writing its blocks twice costs more than the journal does.
+const MAX_WRITE_BYTES_FOR_ZERO_FILL: u64 = 64 << 10;
+
 /// Where an entry was written: its group, index, operation number, segment and offset.
 type WrittenEntry = (u32, u64, u64, u64, u32);
 
@@ -41,6 +49,8 @@ pub(crate) struct WalWriter {
     pub(crate) capacity: u64,
     /// The current file size of the active segment.
     pub(crate) allocated_bytes: u64,
+    /// The offset up to which this writer has written the active segment, with records or zeros.
+    pub(crate) filled_end: u64,
     /// The sizes of all other segments, by number.
     pub(crate) sealed_sizes: BTreeMap<u64, u64>,
     /// Encoded records that will be written at `end`.
@@ -154,18 +164,24 @@ impl WalWriter {
         if self.buf.is_empty() {
             return Ok(());
         }
-        let end = self.end + self.buf.len() as u64;
+        let record_bytes = self.buf.len() as u64;
+        let end = self.end + record_bytes;
         if end > self.allocated_bytes {
             self.allocated_bytes = self.active.grow(end, self.capacity)?;
+        }
+        if end > self.filled_end {
+            // A replay takes zeros for the end of the log, so it does not matter how many of them survive a crash.
+            self.filled_end = self.allocated_bytes.min(end + zero_fill_bytes(record_bytes));
+            self.buf.resize((self.filled_end - self.end) as usize, 0);
         }
         self.active.file.write_all_at(&self.buf, self.end)?;
         let start = Instant::now();
         self.active.file.sync_data()?;
         if let Some(callback) = self.shared.sync_callback.get() {
-            callback(start.elapsed(), self.buf.len() as u64);
+            callback(start.elapsed(), record_bytes);
         }
         self.syncs += 1;
-        self.written_bytes += self.buf.len() as u64;
+        self.written_bytes += record_bytes;
         self.end = end;
         // The marks follow the sync. One that was ahead of the log would make a torn write look like lost records.
         self.end_mark.write(WalPosition { segment: self.active.number, offset: end });
@@ -185,6 +201,7 @@ impl WalWriter {
         self.shared.lock().segments.insert(next.number, next.clone());
         self.active = next;
         self.end = SEGMENT_HEADER_BYTES as u64;
+        self.filled_end = self.end;
         self.capacity = capacity;
         self.allocated_bytes = self.active.file.len()?;
         Ok(())
@@ -240,4 +257,15 @@ impl WalWriter {
         state.stats.queued_bytes = state.stats.queued_bytes.saturating_sub(batch_bytes);
         state.evict(self.options.cache_bytes);
     }
+}
+
+/// Returns how many zeros to write after `record_bytes` that reach new blocks.
+///
+/// The first write into a reserved block changes the file's metadata, so its sync also waits for up to two writes of the file
+/// system's journal. With the zeros, one sync pays that for many later ones.
+fn zero_fill_bytes(record_bytes: u64) -> u64 {
+    if record_bytes > MAX_WRITE_BYTES_FOR_ZERO_FILL {
+        return 0;
+    }
+    (record_bytes * ZERO_FILLED_WRITES).clamp(MIN_ZERO_FILL_BYTES, MAX_ZERO_FILL_BYTES)
 }
