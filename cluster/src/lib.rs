@@ -67,7 +67,7 @@ pub use rollcall_storage::{
 };
 pub use shard::{
     InFlightPermit, InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, ReadLimit, RetainFuture,
-    RetainedMessagePage, RetainedReadPoint, ShardResponse, ShardResponseFuture, StorageBackpressure,
+    RetainedMessagePage, RetainedReadPoint, ShardResponse, ShardResponseFuture, SpillAllowance, StorageBackpressure,
 };
 pub use shared_group::{QueueRoom, Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
 pub use start::{ClusterStartError, OpenedCluster};

@@ -18,6 +18,7 @@ mod retained_writers;
 pub(crate) mod shard;
 pub(crate) mod shared_files;
 pub(crate) mod snapshot_import;
+pub(crate) mod spills;
 pub(crate) mod state_lock;
 pub(crate) mod ticker;
 

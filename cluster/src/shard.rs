@@ -57,6 +57,7 @@ const MAX_FETCHING_BYTES: usize = 4 << 20;
 const WILL_CONNECTION: u64 = u64::MAX;
 
 pub use crate::replica::shard::ShardReplica;
+pub use crate::replica::spills::SpillAllowance;
 use client::ShardClient;
 use in_flight::InFlightMessages;
 pub use in_flight::{InFlightPermit, StorageBackpressure};
@@ -226,6 +227,30 @@ impl ShardRouter {
             Some(shard) => self.client(shard).queue().wait_for_capacity().await,
             None => sleep(UNKNOWN_SHARD_DELAY).await,
         }
+    }
+
+    /// Returns whether the local replica of the shard is short of memory until it has written messages to files. One that is
+    /// catching up does not count, because no commit waits for it.
+    pub fn is_spilling(&self, shard: GroupId) -> bool {
+        self.groups().bodies().spills.is_spilling(shard)
+            && self.groups().shard(shard).is_some_and(|replica| replica.has_caught_up())
+    }
+
+    /// Charges a message to its publisher if one of `shards` [is spilling](Self::is_spilling). Returns that shard if the
+    /// publisher must be held back with [`Self::wait_for_spill`].
+    pub fn spill_to_wait_for(
+        &self,
+        mut shards: impl Iterator<Item = GroupId>,
+        allowance: &mut SpillAllowance,
+        message_bytes: usize,
+    ) -> Option<GroupId> {
+        let spilling = shards.find(|shard| self.is_spilling(*shard))?;
+        (!self.groups().bodies().spills.try_charge(allowance, message_bytes)).then_some(spilling)
+    }
+
+    /// Waits until a publisher that [`Self::spill_to_wait_for`] has held back should try again.
+    pub async fn wait_for_spill(&self, shard: GroupId) {
+        self.groups().bodies().spills.wait_for_end(shard).await;
     }
 
     /// Returns whether an inbox is so long that a shared subscription should prefer its other members. An inbox without

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use parking_lot::Mutex;
 
-pub use file::BODY_OVERHEAD_BYTES;
+pub use file::{BODY_OVERHEAD_BYTES, WritePace};
 pub use index::BodyIndex;
 pub use set::{BodyFileReader, BodyFileRef, BodyFileSet, BodyFileWriter};
 

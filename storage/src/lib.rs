@@ -30,6 +30,7 @@ mod worker_signal;
 pub use backup::{BackupError, BackupReader, BackupWriter};
 pub use body_files::{
     BODY_OVERHEAD_BYTES, BodyFile, BodyFileReader, BodyFileRef, BodyFileSet, BodyFileStore, BodyFileWriter, BodyIndex,
+    WritePace,
 };
 pub use data_dir::{
     DataDir, DataDirError, DataDirIdentity, DataFormat, FormerCluster, RepairMarker, data_dir_bytes,

@@ -177,6 +177,7 @@ impl Router {
         if routes.has_receipts && can_have_receipts(message) {
             self.request_receipts(&mut destinations.inboxes);
         }
+        self.hold_back_flood(batch, message, &destinations.inboxes, receipt)?;
         let confirmations = self.dispatch(message, destinations, receipt)?;
         if let Some(results) = filter_results {
             batch.filter_steps += results.steps;
@@ -212,7 +213,7 @@ impl Router {
         let counter = match backpressure {
             Backpressure::Lease(_) => &self.meters.held_lease,
             Backpressure::Link { .. } => &self.meters.held_link,
-            Backpressure::Shard(..) | Backpressure::InFlight(..) => &self.meters.held_shard,
+            Backpressure::Shard(..) | Backpressure::Spill(..) | Backpressure::InFlight(..) => &self.meters.held_shard,
             Backpressure::Disk(..) => &self.meters.held_disk,
             Backpressure::UnknownBacklog(..) | Backpressure::QueueFull | Backpressure::Yield => return,
         };
@@ -301,6 +302,24 @@ impl Router {
             return Ok(false);
         }
         Err(Backpressure::Link { link: link.clone(), may_be_dropped })
+    }
+
+    /// Holds back a publisher that has added much to a shard which is short of memory, so that the shard keeps serving others.
+    fn hold_back_flood(
+        &self,
+        batch: &mut PublishBatch,
+        message: &Message,
+        inboxes: &[ShardTargets],
+        receipt: Option<Qos2Receipt>,
+    ) -> Result<(), Backpressure> {
+        if inboxes.is_empty() {
+            return Ok(());
+        }
+        let shards = inboxes.iter().map(|inbox| inbox.shard()).chain(receipt.map(|receipt| receipt.shard));
+        match self.cluster.shards().spill_to_wait_for(shards, &mut batch.spill_allowance, message.content_len()) {
+            Some(shard) => Err(Backpressure::Spill(self.cluster.clone(), shard)),
+            None => Ok(()),
+        }
     }
 
     /// Sends a message to its destinations, and returns the confirmations to wait for.

@@ -101,10 +101,16 @@ impl LeaderService {
         let shard = self.groups.shard(group_id).ok_or(NotLeader(None))?;
         let decoded = shard::ShardBatch::decode(batch.clone()).map_err(|error| reject_undecodable(&error))?;
         group.liveness.mark_active();
+        let is_large = batch.len() > MAX_UNPACED_BATCH_BYTES;
         let index = group.commit(term, batch).await?;
         // `commit` returns once the entry is applied here, so the shard has its outcomes, also if it was a duplicate.
         let outcomes = shard.outcomes_of(&decoded);
         let predecessors = shard.predecessors(&decoded);
+        if is_large {
+            // A node without a replica does not see spills, and sends its next batch after this response. Other nodes do not
+            // wait for the response.
+            self.groups.bodies().spills.wait_for_end(group_id).await;
+        }
         Ok(CommittedBatch { index: LogIndex(index), outcomes, time: shard.log_time_now(), predecessors })
     }
 
@@ -319,6 +325,8 @@ impl LeaderService {
     }
 }
 
+/// While a shard spills, its leader delays the response to a larger batch.
+const MAX_UNPACED_BATCH_BYTES: usize = 64 << 10;
 /// How often the barrier is recomputed when no lease is about to expire.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 

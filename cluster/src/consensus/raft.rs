@@ -5,6 +5,7 @@ mod heartbeat_client;
 pub(crate) mod log;
 pub(crate) mod machine;
 pub(crate) mod network;
+mod spiller;
 pub(crate) mod state_capture;
 pub(crate) mod types;
 pub(crate) mod wire;

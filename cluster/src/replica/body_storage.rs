@@ -10,6 +10,7 @@ use rollcall_storage::{BodyFileStore, DataFormat, DiskSpace};
 use tokio::sync::Notify;
 
 use super::shared_files::SharedFiles;
+use super::spills::SpillTracker;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::next_tick;
 use crate::node::disk_space::{DiskSpaceMonitor, log_segment_bytes};
@@ -36,6 +37,7 @@ pub(crate) struct BodyStorage {
     pub payloads: PayloadPool,
     /// Taken after any other lock.
     pub shared_files: Mutex<SharedFiles>,
+    pub spills: SpillTracker,
     format: DataFormat,
     /// `cluster.snapshot_threshold`
     snapshot_after_bytes: u64,
@@ -59,6 +61,7 @@ impl BodyStorage {
             damage_found,
             payloads: PayloadPool::default(),
             shared_files: Mutex::default(),
+            spills: SpillTracker::default(),
             format,
             snapshot_after_bytes,
         })

@@ -24,6 +24,16 @@ pub(crate) struct SnapshotCost {
     pub is_urgent: bool,
 }
 
+/// How much of its memory budget a state uses for data that is in no file yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemoryPressure {
+    Low,
+    /// A spill must begin.
+    High,
+    /// No entry may be applied until a spill has ended.
+    Exceeded,
+}
+
 /// The local copy of the state that one Raft group replicates: the roster or a shard.
 pub(crate) trait ReplicatedState: Send + Sync + 'static {
     /// Applies one encoded batch. The entry counts as applied only after [`Self::mark_applied`].
@@ -50,13 +60,16 @@ pub(crate) trait ReplicatedState: Send + Sync + 'static {
         SnapshotCost { write_bytes: self.estimated_snapshot_bytes(), ..SnapshotCost::default() }
     }
 
-    /// Returns whether [`Self::spill`] must be called before the next entry is applied.
-    fn needs_spill(&self) -> bool {
-        false
+    fn memory_pressure(&self) -> MemoryPressure {
+        MemoryPressure::Low
     }
 
-    /// Moves what exceeds the memory budget to files. It is called under the file lock, where blocking is allowed.
+    /// Moves message bodies to files until the memory pressure is low, not counting entries that are applied meanwhile. It is
+    /// called under the file lock, where blocking is allowed.
     fn spill(&self) {}
+
+    /// Records whether a [spill](super::spills) is running or waiting for the file lock.
+    fn set_spilling(&self, _is_spilling: bool) {}
 
     /// Panics if an invariant of the state is violated. It scans the whole state.
     fn check_invariants(&self);

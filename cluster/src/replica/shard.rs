@@ -29,7 +29,7 @@ use super::body_storage::BodyStorage;
 use super::retained_writers::RetainedWriters;
 use crate::node::clock::LogClock;
 use crate::replica::progress::ReplicaProgress;
-use crate::replica::replicated::{FrozenState, ReplicatedState, SnapshotCost};
+use crate::replica::replicated::{FrozenState, MemoryPressure, ReplicatedState, SnapshotCost};
 use crate::replica::state_lock::{StateLock, StateReadGuard};
 use bodies::ReplicaBodies;
 use children::PendingChildren;
@@ -413,12 +413,16 @@ impl ReplicatedState for ShardReplica {
         SnapshotCost { extra_log_bytes, ..self.estimate_snapshot_cost() }
     }
 
-    fn needs_spill(&self) -> bool {
-        self.excess_memory_bytes().is_some()
+    fn memory_pressure(&self) -> MemoryPressure {
+        self.memory_excess().0
     }
 
     fn spill(&self) {
         self.spill_excess();
+    }
+
+    fn set_spilling(&self, is_spilling: bool) {
+        self.bodies.storage.spills.set_spilling(self.shard_id, is_spilling);
     }
 
     fn check_invariants(&self) {

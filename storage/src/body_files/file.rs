@@ -28,6 +28,25 @@ pub const BODY_OVERHEAD_BYTES: u64 = (CRC_BYTES + ENTRY_BYTES) as u64;
 /// The most bodies in one file. It bounds the time that reading its table takes.
 const MAX_BODIES_PER_FILE: usize = 65_536;
 
+/// How much of a body file is written between two syncs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WritePace {
+    /// Small steps, which hardly delay the syncs of the write-ahead log.
+    #[default]
+    Background,
+    /// Larger steps, for when publishers wait for the file. A disk whose syncs are slow then takes several times as much.
+    Urgent,
+}
+
+impl WritePace {
+    fn sync_interval_bytes(self) -> usize {
+        match self {
+            WritePace::Background => SYNC_INTERVAL_BYTES,
+            WritePace::Urgent => 8 * SYNC_INTERVAL_BYTES,
+        }
+    }
+}
+
 /// Where a record is in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BodyPlace {
@@ -165,6 +184,8 @@ pub(super) struct UnfinishedFile {
     id: u64,
     file: DiskFile,
     written_bytes: u64,
+    /// How many of `written_bytes` are not synced yet.
+    unsynced_bytes: usize,
     /// The records that follow `written_bytes`.
     buffer: Vec<u8>,
     table: BodyTable,
@@ -173,7 +194,14 @@ pub(super) struct UnfinishedFile {
 impl UnfinishedFile {
     pub fn create(path: &Path, id: u64) -> io::Result<UnfinishedFile> {
         let file = DiskFile::create(path)?;
-        Ok(UnfinishedFile { id, file, written_bytes: 0, buffer: Vec::new(), table: BodyTable::default() })
+        Ok(UnfinishedFile {
+            id,
+            file,
+            written_bytes: 0,
+            unsynced_bytes: 0,
+            buffer: Vec::new(),
+            table: BodyTable::default(),
+        })
     }
 
     /// Returns whether the file stays within `max_bytes` and its maximum count with another body of `len` bytes.
@@ -183,28 +211,38 @@ impl UnfinishedFile {
     }
 
     /// Appends a body, whose id must be higher than all earlier ones.
-    pub fn append(&mut self, body: u64, bytes: &[u8]) -> io::Result<()> {
+    pub fn append(&mut self, body: u64, bytes: &[u8], pace: WritePace) -> io::Result<()> {
         let end = self.written_bytes + (self.buffer.len() + CRC_BYTES + bytes.len()) as u64;
         let end = u32::try_from(end).map_err(|_| invalid_input(format!("message {body} is too large for a file")))?;
         self.buffer.extend_from_slice(&checksum(self.id, body, bytes));
         self.buffer.extend_from_slice(bytes);
         self.table.0.extend_from_slice(&body.to_le_bytes());
         self.table.0.extend_from_slice(&end.to_le_bytes());
-        if self.buffer.len() >= SYNC_INTERVAL_BYTES { self.write_durably() } else { Ok(()) }
+        if self.buffer.len() >= SYNC_INTERVAL_BYTES {
+            self.write_buffer()?;
+        }
+        if self.unsynced_bytes >= pace.sync_interval_bytes() { self.sync() } else { Ok(()) }
     }
 
     /// Writes the table, and makes the content durable. Returns the size of the file.
     pub fn finish(mut self) -> io::Result<u64> {
         self.buffer.extend_from_slice(&self.table.0);
         self.buffer.extend_from_slice(&self.table.trailer(self.id));
-        self.write_durably()?;
+        self.write_buffer()?;
+        self.sync()?;
         Ok(self.written_bytes)
     }
 
-    fn write_durably(&mut self) -> io::Result<()> {
+    fn write_buffer(&mut self) -> io::Result<()> {
         self.file.write_all_at(&self.buffer, self.written_bytes)?;
         self.written_bytes += self.buffer.len() as u64;
+        self.unsynced_bytes += self.buffer.len();
         self.buffer.clear();
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.unsynced_bytes = 0;
         self.file.sync_data()
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::file::{BodyTable, TRAILER_BYTES, UnfinishedFile, read_unverified_body};
+use super::file::{BodyTable, TRAILER_BYTES, UnfinishedFile, WritePace, read_unverified_body};
 use super::salvage::find_bodies;
 use super::{BodyFile, BodyFileStore};
 use crate::disk::{is_unreadable_content, sync_dir};
@@ -119,7 +119,13 @@ impl BodyFileSet {
 
     /// Returns a writer that adds files of at most `max_file_bytes` to a copy of this set. A larger body gets its own.
     pub fn writer(&self, max_file_bytes: u64) -> BodyFileWriter {
-        BodyFileWriter { set: self.clone(), max_file_bytes, current: None, has_written: false }
+        BodyFileWriter {
+            set: self.clone(),
+            max_file_bytes,
+            pace: WritePace::default(),
+            current: None,
+            has_written: false,
+        }
     }
 
     fn file_of(&self, body: u64) -> io::Result<&Arc<BodyFile>> {
@@ -187,12 +193,18 @@ impl BodyFileReader {
 pub struct BodyFileWriter {
     set: BodyFileSet,
     max_file_bytes: u64,
+    pace: WritePace,
     /// The file that is being written, with the id of its first body.
     current: Option<(u64, Arc<BodyFile>, UnfinishedFile)>,
     has_written: bool,
 }
 
 impl BodyFileWriter {
+    /// Changes the pace for the bodies that follow.
+    pub fn set_pace(&mut self, pace: WritePace) {
+        self.pace = pace;
+    }
+
     /// Appends a body. Ids must ascend, and no file of the set may begin between the first and the last.
     ///
     /// # Errors
@@ -201,12 +213,12 @@ impl BodyFileWriter {
         if let Some((_, _, unfinished)) = &mut self.current
             && unfinished.has_room_for(bytes.len(), self.max_file_bytes)
         {
-            return unfinished.append(body, bytes);
+            return unfinished.append(body, bytes, self.pace);
         }
         self.finish_file()?;
         let file = self.set.store.new_file();
         let mut unfinished = UnfinishedFile::create(&file.path, file.id)?;
-        unfinished.append(body, bytes)?;
+        unfinished.append(body, bytes, self.pace)?;
         self.current = Some((body, file, unfinished));
         self.has_written = true;
         Ok(())

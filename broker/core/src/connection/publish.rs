@@ -286,6 +286,10 @@ fn try_submit_retained(client: &ClientState, message: &Arc<Message>, bytes_ahead
         if !cluster.shards().has_capacity(shard) {
             return wait_for(Backpressure::Shard(cluster.clone(), shard));
         }
+        // A connection's first message passes, so that one spill after another cannot hold it back for ever.
+        if bytes_ahead > RETAINED_ALLOWANCE_BYTES && cluster.shards().is_spilling(shard) {
+            return wait_for(Backpressure::Spill(cluster.clone(), shard));
+        }
         if let Err(cause @ StorageBackpressure::TooMuchInFlight { .. }) = admitted {
             return wait_for(Backpressure::from_storage(cluster, cause));
         }

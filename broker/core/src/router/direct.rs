@@ -66,6 +66,7 @@ impl Router {
             addressed.unwrap_or_else(|| (message.clone(), PublishDestinations::default()));
         let matched = !destinations.is_empty();
         self.request_direct_receipt(&message, &mut destinations);
+        self.hold_back_flood(&mut batch.spill_allowance, &message, &destinations.inboxes, receipt)?;
         let confirmations = self.dispatch(&message, destinations, receipt)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
         Ok(RoutedPublish::new(matched, confirmations))

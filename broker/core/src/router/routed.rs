@@ -100,6 +100,8 @@ pub enum Backpressure {
     Link { link: Arc<NodeLink>, may_be_dropped: bool },
     /// The queue of a shard is full.
     Shard(Cluster, GroupId),
+    /// The shard is short of memory until it has written messages to files, and this publisher has added much to them.
+    Spill(Cluster, GroupId),
     /// The messages that this node has in flight to all shards must first fall to this many bytes.
     InFlight(Cluster, u64),
     /// The shard needs a replica whose disk is almost full, or has too little room for this message.
@@ -126,6 +128,7 @@ impl Backpressure {
             Backpressure::Lease(cluster) => cluster.leases().wait_for_route_lease().await,
             Backpressure::Link { link, may_be_dropped } => link.wait_for_capacity(may_be_dropped).await,
             Backpressure::Shard(cluster, shard) => cluster.shards().wait_for_capacity(shard).await,
+            Backpressure::Spill(cluster, shard) => cluster.shards().wait_for_spill(shard).await,
             Backpressure::InFlight(cluster, max_bytes) => cluster.shards().wait_for_in_flight_messages(max_bytes).await,
             Backpressure::Disk(cluster, shard) => cluster.shards().wait_for_disk_space(shard).await,
             Backpressure::UnknownBacklog(cluster, shard, inbox_id) => {

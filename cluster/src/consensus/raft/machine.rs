@@ -18,6 +18,7 @@ use rollcall_storage::{SnapshotStore, StoredSnapshot};
 use rollcall_util::open_files;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
+use super::spiller::Spiller;
 use super::state_capture::StateCapture;
 use super::types::{LogId, MemberInfo, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig};
 use super::wire::{decode_log_id, decode_snapshot_meta, encode_snapshot_meta};
@@ -85,6 +86,7 @@ pub struct RaftGroupStateMachine {
     pub(crate) capture: Arc<StateCapture>,
     /// Held while the body files of the state are changed: by a spill, a snapshot or a repair.
     pub(crate) file_lock: Arc<Mutex<()>>,
+    spiller: Spiller,
     snapshots: SnapshotStore,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -104,11 +106,14 @@ impl RaftGroupStateMachine {
     pub(crate) fn open(group: GroupId, state: Arc<dyn ReplicatedState>, snapshots: SnapshotStore) -> io::Result<Self> {
         let membership = StoredMembership::default();
         let capture = Arc::new(StateCapture::new(state.clone()));
+        let file_lock = Arc::<Mutex<()>>::default();
+        let spiller = Spiller::new(state.clone(), file_lock.clone());
         let mut machine = RaftGroupStateMachine {
             group,
             state,
             capture,
-            file_lock: Arc::default(),
+            file_lock,
+            spiller,
             snapshots,
             applied: None,
             membership,
@@ -191,11 +196,7 @@ impl RaftStateMachine<TypeConfig> for RaftGroupStateMachine {
             if let Some(responder) = responder {
                 responder.send(());
             }
-            if self.state.needs_spill() {
-                let _file_guard = self.file_lock.lock().await;
-                let state = self.state.clone();
-                run_blocking(move || state.spill()).await?;
-            }
+            self.spiller.make_room().await?;
         }
         // openraft's apply task outlives its shutdown, so it can read the log of a shard that has just been removed.
         // Success would claim that the entries were applied, which openraft asserts in debug builds.

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::node::BodyRange;
 use rollcall_state::inbox::{BodyRef, BodyStore, BodyTotals, Shard};
-use rollcall_storage::{BODY_OVERHEAD_BYTES, BodyFile, BodyFileSet};
+use rollcall_storage::{BODY_OVERHEAD_BYTES, BodyFile, BodyFileSet, WritePace};
 use rollcall_util::clock::boottime;
 
 use super::ShardReplica;
@@ -24,11 +24,11 @@ use super::compaction::CompactionPolicy;
 use super::repair::PartialRepairs;
 use crate::node::payload_pool::PayloadPool;
 use crate::replica::body_storage::BodyStorage;
-use crate::replica::replicated::SnapshotCost;
+use crate::replica::replicated::{MemoryPressure, SnapshotCost};
 use crate::replica::shared_files::FileClaim;
 use crate::replica::snapshot_import::BodyImport;
 
-/// A spill writes at most this much more than it must. The shard applies nothing meanwhile.
+/// A spill writes at most this much more than it must. Publishers are held back meanwhile.
 const MAX_EXTRA_SPILL_BYTES: u64 = 4 << 20;
 /// The pause after a spill has failed.
 const SPILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -207,23 +207,38 @@ impl ShardReplica {
         (shard, files)
     }
 
-    /// Returns by how much the unsaved bodies exceed the budget, unless a spill has just failed.
-    pub(super) fn excess_memory_bytes(&self) -> Option<u64> {
+    /// Returns the memory pressure, and by how much the unsaved bodies exceed the size at which a spill begins. The pressure
+    /// counts as low just after a spill has failed.
+    pub(super) fn memory_excess(&self) -> (MemoryPressure, u64) {
         let shard = self.shard();
-        let bodies = shard.bodies();
-        let excess = bodies.unsaved_totals().memory_bytes().saturating_sub(self.bodies.max_memory_bytes(bodies));
+        let unsaved_bytes = shard.bodies().unsaved_totals().memory_bytes();
+        let max_bytes = self.bodies.max_memory_bytes(shard.bodies());
+        // The last quarter is for what is in flight already, and for the publishers that are not held back.
+        let excess_bytes = unsaved_bytes.saturating_sub(max_bytes - max_bytes / 4);
         let may_retry = || self.bodies.spill_failed_at.lock().is_none_or(|at| boottime() >= at + SPILL_RETRY_INTERVAL);
-        (excess > 0 && may_retry()).then_some(excess)
+        if excess_bytes == 0 || !may_retry() {
+            (MemoryPressure::Low, 0)
+        } else if unsaved_bytes <= max_bytes {
+            (MemoryPressure::High, excess_bytes)
+        } else {
+            (MemoryPressure::Exceeded, excess_bytes)
+        }
     }
 
-    /// Saves and evicts the oldest bodies if the shard is over its budget.
+    /// Returns how fast new bodies should be written to files now.
+    pub(super) fn write_pace(&self) -> WritePace {
+        if self.bodies.storage.spills.is_spilling(self.shard_id) { WritePace::Urgent } else { WritePace::Background }
+    }
+
+    /// Saves and evicts the oldest bodies, unless the memory pressure is low.
     pub(super) fn spill_excess(&self) {
-        let Some(excess_bytes) = self.excess_memory_bytes() else { return };
+        let (_, excess_bytes @ 1..) = self.memory_excess() else { return };
         let extra_bytes = MAX_EXTRA_SPILL_BYTES.min(self.bodies.budget_bytes() / 8);
         let oldest = self.shard().bodies().oldest_unsaved(excess_bytes + extra_bytes);
         if let Some((last_id, _)) = oldest.last()
             && let Some(files) = self.try_spill(&self.bodies.files(), &oldest)
         {
+            // Entries that were applied meanwhile have only added bodies with higher ids, or freed some.
             self.bodies.replace_files(&mut self.shard.write(), files, last_id + 1);
         }
     }
@@ -236,6 +251,7 @@ impl ShardReplica {
                 return Err(io::Error::from(io::ErrorKind::StorageFull));
             }
             let mut writer = files.writer(self.bodies.storage.file_bytes(files.content_bytes()));
+            writer.set_pace(self.write_pace());
             bodies.iter().try_for_each(|(id, body)| writer.append(*id, body))?;
             writer.finish()
         };

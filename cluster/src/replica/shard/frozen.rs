@@ -38,7 +38,11 @@ impl FrozenShard {
     fn save_bodies(&mut self) -> io::Result<()> {
         let bodies = self.shard.bodies_mut();
         let mut writer = self.files.writer(self.replica.bodies.file_bytes(bodies));
-        bodies.unsaved().try_for_each(|(id, body)| writer.append(id, body))?;
+        for (id, body) in bodies.unsaved() {
+            // A spill may have begun to wait for this snapshot.
+            writer.set_pace(self.replica.write_pace());
+            writer.append(id, body)?;
+        }
         self.files = writer.finish()?;
         bodies.mark_saved(bodies.next_id());
         bodies.evict_all_saved();

@@ -87,7 +87,7 @@ impl ReplicaFixture {
         let commands = topics.into_iter().map(command).collect();
         let batch = ShardBatch { node: 2, node_epoch: 1, number: self.last_batch, commands, ..ShardBatch::default() };
         self.replica.apply(LogIndex(self.last_batch), LogTime(1), &batch.encode_to_vec().into()).unwrap();
-        if self.replica.needs_spill() {
+        if self.replica.memory_pressure() != MemoryPressure::Low {
             self.replica.spill();
         }
     }
