@@ -21,6 +21,7 @@ pub(crate) mod snapshot_import;
 pub(crate) mod spills;
 pub(crate) mod state_lock;
 pub(crate) mod ticker;
+pub(crate) mod topology;
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,6 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
+use rollcall_platform::environment::simulator;
 use rollcall_proto::message::Message;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
@@ -38,7 +40,7 @@ use rollcall_state::message::{self, from_body};
 use rollcall_state::receipts::{RECEIPT_TOPICS_ENTRY, RECEIPTS_SECTION, parse_receipt_filters};
 use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS};
 use rollcall_state::roster::{PendingWill, Roster, RosterEffects, RouteChange};
-use rollcall_state::routes::RouteTable;
+use rollcall_state::routes::{MIN_LOGGED_SESSIONS, RouteTable};
 use rollcall_state::shared_group::SharedGroup;
 use rollcall_state::will_recipients::WillRecipients;
 use rollcall_util::clock::boottime;
@@ -53,6 +55,7 @@ use crate::replica::qos0_connections::Qos0Connections;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
 use crate::replica::state_lock::{StateLock, StateReadGuard};
 use crate::replica::ticker::AdaptiveTicker;
+use crate::replica::topology::Topology;
 
 /// The local copy of the roster, with the routing table and the event log that are derived from it.
 ///
@@ -61,6 +64,8 @@ use crate::replica::ticker::AdaptiveTicker;
 pub struct RosterReplica {
     me: NodeId,
     roster: StateLock<Roster>,
+    /// Written under the write lock of `roster`, so it is never behind what a reader of that has seen.
+    topology: StateLock<Topology>,
     clock: Arc<LogClock>,
     /// The index of the last batch that was applied to `roster`. It is written under that lock.
     last_batch_index: AtomicU64,
@@ -90,12 +95,15 @@ pub struct RosterReplica {
 
 impl RosterReplica {
     pub(crate) fn new(me: NodeId, feed: EventFeed) -> Self {
+        // A simulation has few clients, and must reach the code for large routes too.
+        let min_logged_sessions = if simulator().is_some() { 2 } else { MIN_LOGGED_SESSIONS };
         RosterReplica {
             me,
             roster: StateLock::default(),
+            topology: StateLock::new(Topology::of(&Roster::default())),
             clock: Arc::default(),
             last_batch_index: AtomicU64::new(0),
-            routes: StateLock::new(RouteTable::new(me)),
+            routes: StateLock::new(RouteTable::with_min_logged_sessions(me, min_logged_sessions)),
             routes_generation: AtomicU64::new(1),
             feed,
             applied: watch::Sender::new(LogIndex(0)),
@@ -113,7 +121,18 @@ impl RosterReplica {
 
     /// Returns the shard that stores a client id's inbox or a topic's retained message.
     pub(crate) fn shard_of(&self, key: &str) -> GroupId {
-        self.roster().shards().shard_of(key)
+        self.topology().shard_map.shard_of(key)
+    }
+
+    /// Read-locks the topology. The caller must not lock the roster meanwhile.
+    pub(crate) fn topology(&self) -> StateReadGuard<'_, Topology> {
+        self.topology.read()
+    }
+
+    fn update_topology(&self, roster: &Roster) {
+        if !self.topology().matches(roster) {
+            *self.topology.write() = Topology::of(roster);
+        }
     }
 
     pub fn node_id(&self) -> NodeId {
@@ -218,6 +237,7 @@ impl RosterReplica {
             self.last_batch_index.store(index.0, Ordering::Release);
             let effects = roster.apply(time, batch);
             check_feature_level_supported(&roster)?;
+            self.update_topology(&roster);
             self.clock.observe(roster.time());
             (effects, roster.wills().delivered_up_to())
         };
@@ -358,6 +378,7 @@ impl RosterReplica {
             self.last_batch_index.store(index.0, Ordering::Release);
             // Cloning is cheap, and the observer below reads the roster, so it must not stay locked.
             *current = roster.clone();
+            self.update_topology(&current);
             self.clock.observe(current.time());
         }
         let mut routes = self.routes.write();

@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rollcall_cluster::forward::{LinkMessage, NodeLink, Qos0Connections};
-use rollcall_cluster::{Cluster, InFlightPermit, QueueRoom};
+use rollcall_cluster::{Cluster, InFlightPermit, QueueRoom, SpillAllowance};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
@@ -177,7 +177,7 @@ impl Router {
         if routes.has_receipts && can_have_receipts(message) {
             self.request_receipts(&mut destinations.inboxes);
         }
-        self.hold_back_flood(batch, message, &destinations.inboxes, receipt)?;
+        self.hold_back_flood(&mut batch.spill_allowance, message, &destinations.inboxes, receipt)?;
         let confirmations = self.dispatch(message, destinations, receipt)?;
         if let Some(results) = filter_results {
             batch.filter_steps += results.steps;
@@ -198,7 +198,7 @@ impl Router {
             self.flush_to_internal_sessions(&routes, batch);
         }
         let chosen = batch.qos0_connections.as_ref();
-        for subscriber in routes.local_subscribers.iter().filter(|subscriber| !subscriber.is_internal()) {
+        for subscriber in routes.local_subscribers.values().filter(|subscriber| !subscriber.is_internal()) {
             let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message, chosen));
             let dropped = subscriber.mailbox.deliver_all(deliveries);
             if dropped > 0 {
@@ -307,7 +307,7 @@ impl Router {
     /// Holds back a publisher that has added much to a shard which is short of memory, so that the shard keeps serving others.
     fn hold_back_flood(
         &self,
-        batch: &mut PublishBatch,
+        allowance: &mut SpillAllowance,
         message: &Message,
         inboxes: &[ShardTargets],
         receipt: Option<Qos2Receipt>,
@@ -316,7 +316,7 @@ impl Router {
             return Ok(());
         }
         let shards = inboxes.iter().map(|inbox| inbox.shard()).chain(receipt.map(|receipt| receipt.shard));
-        match self.cluster.shards().spill_to_wait_for(shards, &mut batch.spill_allowance, message.content_len()) {
+        match self.cluster.shards().spill_to_wait_for(shards, allowance, message.content_len()) {
             Some(shard) => Err(Backpressure::Spill(self.cluster.clone(), shard)),
             None => Ok(()),
         }
@@ -443,7 +443,7 @@ impl Router {
         let Some(routes) = &batch.routes else { return };
         let chosen = batch.qos0_connections.as_ref();
         if self.try_advance_watermark(message)
-            && routes.local_subscribers.iter().any(|subscriber| subscriber.receives_live(message, chosen))
+            && routes.local_subscribers.values().any(|subscriber| subscriber.receives_live(message, chosen))
         {
             self.meters.delivery_latency.on_arrival(message, source);
             batch.messages.push(message.clone());

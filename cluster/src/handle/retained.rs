@@ -56,7 +56,7 @@ impl RetainedStore {
             message: to_body(message),
             expires_in_ms: remaining_lifetime_ms(message),
             origin: None,
-            limits: self.config.retained_limits_of(shard, &self.replica.roster()),
+            limits: self.replica.topology().retained_limits_of(shard, &self.config),
         };
         self.shards.retain(shard, retain, connection)
     }

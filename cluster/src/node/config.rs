@@ -8,8 +8,8 @@ use std::time::Duration;
 use rollcall_schema::ids::GroupId;
 use rollcall_schema::roster::{ConnectionLimits, NodePresenceConfig, PresenceSettings};
 use rollcall_schema::shard::{InboxLimits, RetainedLimits};
-use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
+use rollcall_state::shard_map::ShardMap;
 use rollcall_state::shared_group::SharedGroupDefaults;
 
 use crate::node::memory::MemoryBudget;
@@ -153,11 +153,11 @@ impl ClusterNodeConfig {
     ///
     /// Returns `None` below the feature level that has these limits, because older replicas would keep what newer ones
     /// reject.
-    pub(crate) fn retained_limits_of(&self, shard: GroupId, roster: &Roster) -> Option<RetainedLimits> {
-        let range = roster.shards().map().range_of(shard);
-        let share = |total: u64| if roster.shards().count() <= 1 { total } else { range.share_of(total + total / 8) };
+    pub(crate) fn retained_limits_of(&self, shard: GroupId, map: &ShardMap, level: u32) -> Option<RetainedLimits> {
+        let range = map.range_of(shard);
+        let share = |total: u64| if map.shard_count() <= 1 { total } else { range.share_of(total + total / 8) };
         let RetainedLimits { max_messages, max_bytes } = self.retained_limits;
-        (roster.level() >= ORDERED_TAKEOVER)
+        (level >= ORDERED_TAKEOVER)
             .then(|| RetainedLimits { max_messages: share(max_messages), max_bytes: share(max_bytes) })
     }
 }

@@ -17,10 +17,19 @@ pub struct Qos0Connections(pub(crate) Bytes);
 impl Qos0Connections {
     /// Returns the connections of those sessions that are online, by node.
     pub fn by_node<'a>(roster: &Roster, client_ids: impl Iterator<Item = &'a ClientId>) -> BTreeMap<NodeId, Self> {
+        Self::group_by_node(client_ids.filter_map(|client_id| Self::connection_of(roster, client_id)))
+    }
+
+    /// Returns the node and the number of a session's connection, if it is online.
+    pub fn connection_of(roster: &Roster, client_id: &ClientId) -> Option<(NodeId, u64)> {
+        let owner = roster.sessions().get(client_id)?.owner?;
+        roster.nodes().is_current(owner.node, owner.node_epoch).then_some((owner.node, owner.connection))
+    }
+
+    pub fn group_by_node(connections: impl Iterator<Item = (NodeId, u64)>) -> BTreeMap<NodeId, Self> {
         let mut numbers: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
-        let owners = client_ids.filter_map(|client_id| roster.sessions().get(client_id)?.owner);
-        for owner in owners.filter(|owner| roster.nodes().is_current(owner.node, owner.node_epoch)) {
-            numbers.entry(owner.node).or_default().push(owner.connection);
+        for (node, connection) in connections {
+            numbers.entry(node).or_default().push(connection);
         }
         numbers.into_iter().map(|(node, numbers)| (node, Self::new(numbers))).collect()
     }

@@ -9,5 +9,5 @@ use crate::replica::RosterReplica;
 /// targets and takes no space.
 pub(crate) fn nonce_for<'a>(replica: &RosterReplica, targets: impl IntoIterator<Item = &'a InboxTarget>) -> u64 {
     let is_for_sink = targets.into_iter().any(|target| target.client_id.starts_with(INTERNAL_USERNAME));
-    if is_for_sink && replica.roster().has_unique_ids() { rand::random::<u64>() | 1 } else { 0 }
+    if is_for_sink && replica.topology().has_unique_ids { rand::random::<u64>() | 1 } else { 0 }
 }

@@ -40,8 +40,7 @@ impl ShardRouter {
 
     /// Returns the initial shard from which `shard` descends, and its first slot if it is a child.
     fn locate(&self, shard: GroupId) -> Option<(GroupId, Option<Slot>)> {
-        let roster = self.env.replica.roster();
-        let map = roster.shards().map();
+        let map = &self.env.replica.topology().shard_map;
         if (1..=map.initial_count).contains(&shard.0) {
             return Some((shard, None));
         }

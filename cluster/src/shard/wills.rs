@@ -106,7 +106,7 @@ impl WillPublisher {
                 message: will.will.message.clone(),
                 expires_in_ms: will.will.expires_in_ms,
                 origin: Some(origin_of(&will)),
-                limits: self.config.retained_limits_of(shard, &self.replica.roster()),
+                limits: self.replica.topology().retained_limits_of(shard, &self.config),
             };
             ids.push(will.id());
             responses.push(self.shards.retain(shard, retain, WILL_CONNECTION));

@@ -71,14 +71,7 @@ impl OutboundLinks {
     ///
     /// Each epoch has its own link, because the messages in a link are dropped when its epoch ends.
     pub fn link_to(&self, node: NodeId) -> Option<Arc<NodeLink>> {
-        let epoch = {
-            let roster = self.replica.roster();
-            roster
-                .nodes()
-                .get(node)
-                .map(|record| record.epoch())
-                .filter(|epoch| roster.nodes().is_current(node, *epoch))?
-        };
+        let epoch = self.replica.topology().epoch_of(node)?;
         let usable = |link: &&Arc<NodeLink>| link.epoch == epoch && !link.has_ended();
         if let Some(link) = self.links.read().get(&node).filter(usable) {
             return Some(link.clone());

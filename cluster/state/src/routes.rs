@@ -5,6 +5,9 @@
 //! durable sessions of the whole cluster. Every node knows all members of a shared subscription, because the
 //! publisher's node picks the recipient.
 
+mod change_log;
+mod update;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -21,8 +24,11 @@ use smallvec::SmallVec;
 use crate::receipts::can_have_receipts;
 use crate::roster::{RouteChange, SessionOwner};
 use crate::shared_group::GroupQueue;
+use change_log::ChangeLog;
 
 pub use crate::roster::is_events_filter;
+pub use change_log::MIN_LOGGED_SESSIONS;
+pub use update::{RouteCheckpoint, RouteUpdate};
 
 /// The subscribers of one topic filter.
 #[derive(Debug, Default)]
@@ -41,6 +47,8 @@ pub struct FilterRoute {
     pub shared: BTreeMap<Arc<str>, ShareGroup>,
     /// Whether the messages that match have receipts.
     pub has_receipts: bool,
+    /// The latest changes to `local` and `durable`, and to where the durable sessions are connected. Only a large route has it.
+    pub(crate) change_log: Option<Box<ChangeLog>>,
 }
 
 /// The route of one shared subscription. Each message goes to its queue or to one of its members.
@@ -132,6 +140,8 @@ pub struct RouteTable {
     /// The version at the last [`Self::invalidate_matches`].
     min_match_version: u64,
     receipt_filters: Vec<String>,
+    /// The number of sessions from which a route has a change log.
+    min_logged_sessions: usize,
 }
 
 /// Identifies the filters that match a topic, and their state. Equal ids and versions mean equal subscribers.
@@ -148,7 +158,12 @@ pub type FilterIds = SmallVec<[u64; 4]>;
 
 impl RouteTable {
     pub fn new(this_node: NodeId) -> Self {
-        RouteTable { this_node, ..RouteTable::default() }
+        Self::with_min_logged_sessions(this_node, MIN_LOGGED_SESSIONS)
+    }
+
+    /// Like [`Self::new`], with another value than [`MIN_LOGGED_SESSIONS`].
+    pub fn with_min_logged_sessions(this_node: NodeId, min_logged_sessions: usize) -> Self {
+        RouteTable { this_node, min_logged_sessions, ..RouteTable::default() }
     }
 
     /// Raises the version of all matches, because the inboxes of their subscribers may be in other shards now.
@@ -214,10 +229,13 @@ impl RouteTable {
         }
         // Filters were validated before they were logged.
         let Ok(TopicFilter { group, filter: key }) = TopicFilter::parse(filter) else { return };
-        let this_node = self.this_node;
+        let RouteTable { this_node, min_logged_sessions, .. } = *self;
         self.update_route(key, |route| match group {
             Some(_) => route.update_group(filter, |group| group.apply_change(change)),
-            None => route.apply_change(this_node, change),
+            None => {
+                route.apply_change(this_node, change);
+                route.log_change(this_node, change, min_logged_sessions);
+            }
         });
     }
 
@@ -339,6 +357,24 @@ impl FilterRoute {
         change(group);
         if group.members.is_empty() && group.queue.is_none() {
             self.shared.remove(subscription);
+        }
+    }
+
+    /// Records a change that has just been applied at `self.version`, or starts the log if the route has become large.
+    fn log_change(&mut self, this_node: NodeId, change: &RouteChange, min_logged_sessions: usize) {
+        let session_count = self.local.len().max(self.durable.len());
+        let is_only_counted = match change {
+            RouteChange::AddLive { owner, durable, .. } | RouteChange::RemoveLive { owner, durable, .. } => {
+                owner.node != this_node && !durable
+            }
+            RouteChange::AddDurable { .. } | RouteChange::RemoveDurable { .. } => false,
+        };
+        match &mut self.change_log {
+            Some(log) if !is_only_counted => log.record(self.version, change.client_id(), session_count),
+            None if session_count >= min_logged_sessions => {
+                self.change_log = Some(Box::new(ChangeLog::starting_after(self.version, min_logged_sessions)));
+            }
+            Some(_) | None => {}
         }
     }
 

@@ -182,6 +182,11 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         self.chunks.iter().flat_map(|chunk| chunk.items.iter()).map(|(key, value)| (key, value))
     }
 
+    /// Iterates over all values in key order.
+    pub fn values(&self) -> impl Iterator<Item = &V> {
+        self.iter().map(|(_, value)| value)
+    }
+
     /// Iterates in key order over the entries from `start` on.
     pub fn range_from<'a, Q: Ord + ?Sized>(
         &'a self,

@@ -9,10 +9,13 @@ use rollcall_proto::client_id::{ClientId, SharedClientId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_schema::shard::{InboxTarget, ShardTargets};
 
 use crate::delivery_options::{DeliveryOptions, MatchingSubscriptions};
+use crate::flat_map::reserve_one;
 use crate::routes::FilterRoute;
+use crate::sorted_map::SortedMap;
 
 /// A durable session with the merged options of all its matching subscriptions.
 #[derive(Debug, Clone)]
@@ -25,53 +28,73 @@ struct DurableSubscriber {
 #[derive(Debug, Default)]
 pub struct TargetCollector(BTreeMap<SharedClientId, (Epoch, MatchingSubscriptions)>);
 
-/// The durable subscribers of one topic.
+/// The durable subscribers of one topic. A clone shares most of its memory with the original, also after a few changes.
 #[derive(Debug, Clone, Default)]
 pub struct DurableTargets {
-    by_shard: Vec<ShardSubscribers>,
+    by_shard: SubscribersByShard,
     /// The sinks among them that queue some QoS 0 messages.
-    qos0_queues_by_shard: Vec<ShardSubscribers>,
+    qos0_queues_by_shard: SubscribersByShard,
     /// The sessions that subscribe only at QoS 0, which bypasses inboxes.
-    qos0_sessions: Vec<SharedClientId>,
+    qos0_sessions: SortedMap<SharedClientId, ()>,
 }
 
-/// A shard, and its subscribers with their client ids.
-type ShardSubscribers = (GroupId, Vec<(SharedClientId, DurableSubscriber)>);
+/// The shards that have subscribers, in the order of their ids.
+#[derive(Debug, Clone, Default)]
+struct SubscribersByShard(Vec<(GroupId, SortedMap<SharedClientId, DurableSubscriber>)>);
+
+impl SubscribersByShard {
+    fn insert(&mut self, shard: GroupId, client_id: SharedClientId, subscriber: DurableSubscriber) {
+        let index = self.0.partition_point(|(known, _)| *known < shard);
+        if self.0.get(index).is_none_or(|(known, _)| *known != shard) {
+            reserve_one(&mut self.0);
+            self.0.insert(index, (shard, SortedMap::default()));
+        }
+        self.0[index].1.insert(client_id, subscriber);
+    }
+
+    /// Searches all shards, because a split may have moved the client's inbox since it was inserted.
+    fn remove(&mut self, client_id: &SharedClientId) {
+        self.0.retain_mut(|(_, subscribers)| {
+            subscribers.remove(client_id);
+            !subscribers.is_empty()
+        });
+    }
+}
 
 impl TargetCollector {
     /// Adds the durable subscribers of one matching route.
     pub fn add(&mut self, route: &FilterRoute) {
         for (client_id, (incarnation, options)) in &route.durable {
-            let (_, matching) = self
-                .0
-                .entry(client_id.clone())
-                .or_insert_with(|| (Epoch(incarnation.0), MatchingSubscriptions::default()));
-            matching.add(options);
+            self.add_subscription(client_id.clone(), *incarnation, options);
         }
+    }
+
+    pub fn add_subscription(&mut self, client_id: SharedClientId, incarnation: Epoch, options: &SubscriptionOptions) {
+        let (_, matching) = self.0.entry(client_id).or_insert_with(|| (incarnation, MatchingSubscriptions::default()));
+        matching.add(options);
     }
 
     /// Merges each session's subscriptions, and groups the sessions by shard.
     pub fn finish(self, shard_of: impl Fn(&str) -> GroupId) -> DurableTargets {
-        let mut shards: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
-        let mut qos0_queues: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
-        let mut qos0_sessions = Vec::new();
+        let mut targets = DurableTargets::default();
+        self.finish_into(&mut targets, shard_of);
+        targets
+    }
+
+    /// Like [`Self::finish`], but adds the sessions to `targets`, which must not have them.
+    pub fn finish_into(self, targets: &mut DurableTargets, shard_of: impl Fn(&str) -> GroupId) {
         for (client_id, (incarnation, matching)) in self.0 {
             let options = matching.finish();
             if options.for_others.qos > QoS::AtMostOnce {
                 let subscriber = DurableSubscriber { incarnation, options };
                 let shard = shard_of(&client_id);
                 if subscriber.options.for_others.may_queue_at_qos0() {
-                    qos0_queues.entry(shard).or_default().push((client_id.clone(), subscriber.clone()));
+                    targets.qos0_queues_by_shard.insert(shard, client_id.clone(), subscriber.clone());
                 }
-                shards.entry(shard).or_default().push((client_id, subscriber));
+                targets.by_shard.insert(shard, client_id, subscriber);
             } else {
-                qos0_sessions.push(client_id);
+                targets.qos0_sessions.insert(client_id, ());
             }
-        }
-        DurableTargets {
-            by_shard: shards.into_iter().collect(),
-            qos0_queues_by_shard: qos0_queues.into_iter().collect(),
-            qos0_sessions,
         }
     }
 }
@@ -86,21 +109,33 @@ pub fn add_target(all: &mut Vec<ShardTargets>, shard: GroupId, target: InboxTarg
 
 impl DurableTargets {
     pub fn session_count(&self) -> usize {
-        self.qos0_sessions.len() + self.by_shard.iter().map(|(_, subscribers)| subscribers.len()).sum::<usize>()
+        self.qos0_sessions.len() + self.by_shard.0.iter().map(|(_, subscribers)| subscribers.len()).sum::<usize>()
+    }
+
+    pub fn remove(&mut self, client_id: &SharedClientId) {
+        self.by_shard.remove(client_id);
+        self.qos0_queues_by_shard.remove(client_id);
+        self.qos0_sessions.remove(client_id);
+    }
+
+    /// Returns whether a session is one of [`Self::qos0_sessions`].
+    pub fn is_qos0_session(&self, client_id: &SharedClientId) -> bool {
+        self.qos0_sessions.get(client_id).is_some()
     }
 
     /// Returns the client ids of the sessions that get no message through their inboxes.
     pub fn qos0_sessions(&self) -> impl Iterator<Item = &ClientId> {
-        self.qos0_sessions.iter().map(|client_id| &**client_id)
+        self.qos0_sessions.iter().map(|(client_id, ())| &**client_id)
     }
 
     /// Returns the inboxes that this message is added to, by shard. At QoS 0, those can only belong to sinks.
     pub fn for_message(&self, message: &Message) -> Vec<ShardTargets> {
-        let by_shard = if message.qos == QoS::AtMostOnce { &self.qos0_queues_by_shard } else { &self.by_shard };
+        let SubscribersByShard(by_shard) =
+            if message.qos == QoS::AtMostOnce { &self.qos0_queues_by_shard } else { &self.by_shard };
         if by_shard.is_empty() {
             return Vec::new();
         }
-        let in_shard = |(shard, subscribers): &ShardSubscribers| {
+        let in_shard = |(shard, subscribers): &(GroupId, SortedMap<SharedClientId, DurableSubscriber>)| {
             let targets: Vec<InboxTarget> =
                 subscribers.iter().filter_map(|(id, subscriber)| subscriber.to_target(id, message)).collect();
             (!targets.is_empty()).then_some(ShardTargets { shard: shard.0, targets })
@@ -198,6 +233,24 @@ mod tests {
             [(2, "bb", 1)]
         );
         assert_eq!(targets.for_message(&message_from_publisher(QoS::AtMostOnce, "p")), []);
+    }
+
+    #[test]
+    fn session_is_replaced_in_a_clone_even_if_its_shard_has_changed() {
+        let collect = |entries| {
+            let mut collector = TargetCollector::default();
+            collector.add(&route_with_durable_subscribers(entries));
+            collector
+        };
+        let both = [("a", subscription_options(1, false, 0)), ("bb", subscription_options(1, false, 0))];
+        let original = collect(&both).finish(shard_of);
+        let mut changed = original.clone();
+        changed.remove(&SharedClientId::from_validated("a"));
+        let upgraded = [("a", subscription_options(2, false, 0))];
+        collect(&upgraded).finish_into(&mut changed, |_| GroupId(3));
+        let message = message_from_publisher(QoS::ExactlyOnce, "p");
+        assert_eq!(summarize_targets(&changed.for_message(&message)), [(2, "bb", 1), (3, "a", 2)]);
+        assert_eq!(summarize_targets(&original.for_message(&message)), [(1, "a", 1), (2, "bb", 1)]);
     }
 
     #[test]

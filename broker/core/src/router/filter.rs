@@ -150,7 +150,8 @@ impl Router {
     pub(super) fn flush_to_internal_sessions(&self, routes: &TopicRoutes, batch: &mut PublishBatch) {
         let Some(filters) = self.session_filters.get().filter(|_| !batch.messages.is_empty()) else { return };
         let chosen = batch.qos0_connections.as_ref();
-        let sessions: Vec<_> = routes.local_subscribers.iter().filter(|subscriber| subscriber.is_internal()).collect();
+        let sessions: Vec<_> =
+            routes.local_subscribers.values().filter(|subscriber| subscriber.is_internal()).collect();
         for message in &batch.messages {
             let receivers = sessions.iter().filter(|session| session.receives_live(message, chosen));
             let max_steps = MAX_STEPS_PER_BATCH.saturating_sub(batch.filter_steps);

@@ -1,7 +1,8 @@
 //! Caches the subscribers of each set of filters that has matched a topic.
 //!
 //! Finding the filters is cheap, and is done for every topic. Merging their subscribers is not. So a million topics
-//! below one wildcard need one entry, and a subscription invalidates only the entries with its own filter.
+//! below one wildcard need one entry, and a subscription outdates only the entries with its own filter. The next publish then
+//! updates such an entry with the sessions that have changed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
@@ -17,7 +18,7 @@ use super::mailbox::Mailbox;
 use super::topic_routes::TopicRoutes;
 
 pub(super) const TRIM_INTERVAL: Duration = Duration::from_secs(30);
-/// The maximum size of the cache. That is about 100,000 entries with one subscriber each.
+/// The maximum size of the cache. That is about 70,000 entries with one subscriber each.
 const MAX_CACHE_BYTES: isize = 64 << 20;
 /// While memory is short, the cache shrinks to this fraction (1/n) of `node.max_memory`.
 const LOW_MEMORY_DIVISOR: u64 = 64;
@@ -26,11 +27,9 @@ const EVICTED_FRACTION: u32 = 4;
 /// The entries of removed filters are never hit again. They may take about this much, or a quarter of a larger cache.
 const MIN_UNUSED_BYTES: isize = 256 << 10;
 /// The approximate memory that the map, the allocations and the mailbox of a closed connection add to an entry.
-const ENTRY_OVERHEAD_BYTES: usize = 384;
+const ENTRY_OVERHEAD_BYTES: usize = 512;
 
 struct CachedRoutes {
-    /// The [`MatchedFilters::version`] for which the routes were built.
-    version: u64,
     routes: Arc<TopicRoutes>,
     size_bytes: isize,
 }
@@ -56,14 +55,18 @@ impl RouteCache {
     ) -> (Arc<TopicRoutes>, DecidingLevels) {
         let table = cluster.replica().routes();
         let MatchedFilters { ids, version, deciding_levels } = table.matched_filters(topic);
-        if let Some(cached) = self.entries.get(ids.as_slice()).filter(|cached| cached.version == version) {
-            return (cached.routes.clone(), deciding_levels);
-        }
-        let routes = Arc::new(TopicRoutes::new(cluster, connections, &table, topic));
+        let previous = match self.entries.get(ids.as_slice()).map(|cached| cached.routes.clone()) {
+            Some(routes) if routes.checkpoint.version == version => return (routes, deciding_levels),
+            outdated => outdated,
+        };
+        let update = table.update_since(topic, previous.as_ref().map(|routes| &routes.checkpoint));
         let removed_filter_count = table.removed_filter_count();
+        // The next entry of the roster waits for this lock, and every other publish waits behind that entry.
         drop(table);
+        let routes = Arc::new(TopicRoutes::new(cluster, connections, previous.as_deref(), update));
         self.forget_removed_filters(removed_filter_count);
-        self.insert(ids, version, routes.clone());
+        // Another thread may have inserted newer routes. If these replace them, the next publish updates them again.
+        self.insert(ids, routes.clone());
         (routes, deciding_levels)
     }
 
@@ -90,13 +93,13 @@ impl RouteCache {
         }
     }
 
-    fn insert(&self, ids: FilterIds, version: u64, routes: Arc<TopicRoutes>) {
+    fn insert(&self, ids: FilterIds, routes: Arc<TopicRoutes>) {
         if self.size_bytes.load(Ordering::Relaxed) >= MAX_CACHE_BYTES {
             // Evicting by age would add a write to each hit.
             self.evict_if(|| rand::random_ratio(1, EVICTED_FRACTION));
         }
         let size_bytes = (routes.memory_bytes() + size_of_val(ids.as_slice()) + ENTRY_OVERHEAD_BYTES) as isize;
-        let replaced = self.entries.insert(ids, CachedRoutes { version, routes, size_bytes });
+        let replaced = self.entries.insert(ids, CachedRoutes { routes, size_bytes });
         self.size_bytes.fetch_add(size_bytes - replaced.map_or(0, |replaced| replaced.size_bytes), Ordering::Relaxed);
     }
 
@@ -120,7 +123,7 @@ mod tests {
         let cache = RouteCache::default();
         for id in 0..30_000 {
             cache.forget_removed_filters(id);
-            cache.insert(FilterIds::from_elem(id, 1), 1, Arc::default());
+            cache.insert(FilterIds::from_elem(id, 1), Arc::default());
             assert!(cache.entries.len() < 1_000, "{id}");
         }
         assert!(!cache.entries.is_empty());
@@ -130,11 +133,11 @@ mod tests {
     fn full_cache_keeps_most_entries_and_stays_within_its_size() {
         let cache = RouteCache::default();
         for id in 0..1_000 {
-            cache.insert(FilterIds::from_elem(id, 1), 1, Arc::default());
+            cache.insert(FilterIds::from_elem(id, 1), Arc::default());
         }
         // Each of these takes 1 MiB.
         for id in 0..65 {
-            cache.insert(FilterIds::from_elem(id, 1 << 17), 1, Arc::default());
+            cache.insert(FilterIds::from_elem(id, 1 << 17), Arc::default());
         }
         let size_bytes: isize = cache.entries.iter().map(|entry| entry.size_bytes).sum();
         assert_eq!(cache.size_bytes.load(Ordering::Relaxed), size_bytes);

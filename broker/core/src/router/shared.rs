@@ -133,8 +133,8 @@ impl SharedSubscriptionGroup {
     pub(super) fn new(
         cluster: &Cluster,
         connections: &DashMap<u64, Arc<Mailbox>>,
-        share: &Arc<str>,
-        members: &routes::ShareGroup,
+        share: Arc<str>,
+        members: routes::ShareGroup,
     ) -> Self {
         let candidate = |(client_id, member): (&SharedClientId, &ShareMember)| {
             DeliveryCandidate::new(cluster, connections, client_id, member)
@@ -144,14 +144,7 @@ impl SharedSubscriptionGroup {
         // Start at a random member. If all nodes started at the same one, it would get more than its share.
         let round_robin = AtomicUsize::new(rand::random::<u16>().into());
         let settings = cluster.config().shared.settings_of(members.queue().map(|queue| &**queue));
-        SharedSubscriptionGroup {
-            share: share.clone(),
-            settings,
-            round_robin,
-            online,
-            offline,
-            members: members.clone(),
-        }
+        SharedSubscriptionGroup { share, settings, round_robin, online, offline, members }
     }
 
     pub(super) fn has_filter(&self, share: &str) -> bool {

@@ -9,11 +9,12 @@ use rollcall_cluster::forward::Qos0Connections;
 use rollcall_proto::client_id::SharedClientId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::topic::TopicName;
-use rollcall_schema::ids::NodeId;
+use rollcall_schema::ids::{Epoch, NodeId};
+use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_state::delivery_options::{DeliveryOptions, MatchingSubscriptions, MergedOptions};
 use rollcall_state::roster::INTERNAL_USERNAME;
-use rollcall_state::routes::{LocalSubscription, RouteTable};
+use rollcall_state::routes::{LocalSubscription, RouteCheckpoint, RouteUpdate};
+use rollcall_state::sorted_map::SortedMap;
 use rollcall_state::targets::{DurableTargets, TargetCollector};
 
 use super::shared::SharedSubscriptionGroup;
@@ -34,13 +35,18 @@ pub(super) struct LocalSubscriber {
 /// match the same filters.
 #[derive(Debug, Default)]
 pub(super) struct TopicRoutes {
-    pub local_subscribers: Vec<LocalSubscriber>,
+    /// The state of the routing table that these routes reflect.
+    pub checkpoint: RouteCheckpoint,
+    pub local_subscribers: SortedMap<SharedClientId, LocalSubscriber>,
     /// The other nodes with a connected subscriber. They get QoS 0 messages.
     pub nodes: Vec<NodeId>,
     /// The subset of `nodes` with a subscriber that has no inbox. These also get QoS 1 and 2 messages.
     pub live_nodes: Vec<NodeId>,
     /// The inboxes of the persistent sessions that are subscribed.
     pub inbox_targets: DurableTargets,
+    /// The node and connection of each persistent session that is online and subscribes only at QoS 0.
+    qos0_sessions: SortedMap<SharedClientId, (NodeId, u64)>,
+    /// The same, in the form that links need.
     qos0_connections: BTreeMap<NodeId, Qos0Connections>,
     /// The client ids of the persistent sessions that may have a [filter](super::filter).
     pub internal_sessions: Vec<SharedClientId>,
@@ -51,57 +57,91 @@ pub(super) struct TopicRoutes {
 }
 
 impl TopicRoutes {
+    /// Builds the routes from an update, and from the `previous` ones for whose checkpoint it was made.
     pub(super) fn new(
         cluster: &Cluster,
         connections: &DashMap<u64, Arc<Mailbox>>,
-        table: &RouteTable,
-        topic: &TopicName,
+        previous: Option<&TopicRoutes>,
+        update: RouteUpdate,
     ) -> Self {
-        let mut subscribers = LocalSubscribersBuilder::default();
-        let mut targets_builder = TargetCollector::default();
-        let mut nodes = BTreeSet::new();
-        let mut live_nodes = BTreeSet::new();
-        let mut shared_groups = Vec::new();
-        let mut internal_sessions = BTreeSet::new();
-        let mut has_client_sessions = false;
-        let mut has_receipts = false;
-        table.for_each_match(topic, |route| {
-            for client_id in route.durable.keys() {
-                if client_id.starts_with(INTERNAL_USERNAME) {
-                    internal_sessions.insert(client_id.clone());
-                } else {
-                    has_client_sessions = true;
-                }
-            }
-            nodes.extend(route.remote.keys().copied());
-            live_nodes.extend(route.remote.iter().filter(|(_, remote)| remote.live_only > 0).map(|(node, _)| *node));
-            targets_builder.add(route);
-            has_receipts |= route.has_receipts;
-            for (client_id, local) in &route.local {
-                if let Some(mailbox) = connections.get(&local.connection) {
-                    subscribers.add(client_id, local, mailbox.value());
-                }
-            }
-            shared_groups.extend(
-                route
-                    .shared
-                    .iter()
-                    .map(|(share, group)| SharedSubscriptionGroup::new(cluster, connections, share, group)),
-            );
-        });
-        let inbox_targets = targets_builder.finish(|client_id| cluster.shard_of(client_id));
-        let qos0_connections = Qos0Connections::by_node(&cluster.roster(), inbox_targets.qos0_sessions());
-        TopicRoutes {
-            local_subscribers: subscribers.finish(),
+        let RouteUpdate { checkpoint, changed_clients, local, durable, nodes, live_nodes, shared, has_receipts } =
+            update;
+        let group = |(share, members)| SharedSubscriptionGroup::new(cluster, connections, share, members);
+        let mut routes = TopicRoutes {
+            checkpoint,
             nodes: nodes.into_iter().collect(),
             live_nodes: live_nodes.into_iter().collect(),
-            inbox_targets,
-            qos0_connections,
-            has_only_internal_sessions: !internal_sessions.is_empty() && !has_client_sessions,
-            internal_sessions: internal_sessions.into_iter().collect(),
+            shared_groups: shared.into_iter().map(group).collect(),
             has_receipts,
-            shared_groups,
+            ..TopicRoutes::default()
+        };
+        if let Some((previous, changed_clients)) = previous.zip(changed_clients) {
+            routes.copy_sessions_except(previous, &changed_clients);
         }
+        routes.add_local_subscribers(connections, local);
+        routes.add_durable_sessions(cluster, durable);
+        routes
+    }
+
+    /// Takes over the sessions that have not changed. They share their memory with `previous`.
+    fn copy_sessions_except(&mut self, previous: &TopicRoutes, changed_clients: &BTreeSet<SharedClientId>) {
+        self.local_subscribers = previous.local_subscribers.clone();
+        self.inbox_targets = previous.inbox_targets.clone();
+        self.qos0_sessions = previous.qos0_sessions.clone();
+        self.internal_sessions = previous.internal_sessions.clone();
+        self.internal_sessions.retain(|client_id| !changed_clients.contains(client_id));
+        for client_id in changed_clients {
+            self.local_subscribers.remove(client_id);
+            self.inbox_targets.remove(client_id);
+            self.qos0_sessions.remove(client_id);
+        }
+    }
+
+    fn add_local_subscribers(
+        &mut self,
+        connections: &DashMap<u64, Arc<Mailbox>>,
+        mut subscriptions: Vec<(SharedClientId, LocalSubscription)>,
+    ) {
+        subscriptions.sort_by(|one, other| one.0.cmp(&other.0));
+        for of_client in subscriptions.chunk_by(|one, other| one.0 == other.0) {
+            let (client_id, LocalSubscription { connection, durable, .. }) = of_client[0].clone();
+            let Some(mailbox) = connections.get(&connection).map(|mailbox| mailbox.clone()) else { continue };
+            let mut matching = MatchingSubscriptions::default();
+            of_client.iter().for_each(|(_, local)| matching.add(&local.options));
+            let options = matching.finish();
+            let subscriber = LocalSubscriber { mailbox, connection, durable, client_id: client_id.clone(), options };
+            self.local_subscribers.insert(client_id, subscriber);
+        }
+    }
+
+    fn add_durable_sessions(
+        &mut self,
+        cluster: &Cluster,
+        subscriptions: Vec<(SharedClientId, Epoch, SubscriptionOptions)>,
+    ) {
+        let mut collector = TargetCollector::default();
+        for (client_id, incarnation, options) in &subscriptions {
+            collector.add_subscription(client_id.clone(), *incarnation, options);
+        }
+        collector.finish_into(&mut self.inbox_targets, |client_id| cluster.shard_of(client_id));
+        for (client_id, _, options) in subscriptions {
+            // The roster is locked for one session at a time, so that entries can be applied in between. If it is ahead of
+            // the update, so is the routing table, and the next update has this session again.
+            if options.qos == 0
+                && self.inbox_targets.is_qos0_session(&client_id)
+                && let Some(connection) = Qos0Connections::connection_of(&cluster.roster(), &client_id)
+            {
+                self.qos0_sessions.insert(client_id.clone(), connection);
+            }
+            if client_id.starts_with(INTERNAL_USERNAME) {
+                self.internal_sessions.push(client_id);
+            }
+        }
+        self.qos0_connections = Qos0Connections::group_by_node(self.qos0_sessions.values().copied());
+        self.internal_sessions.sort_unstable();
+        self.internal_sessions.dedup();
+        self.has_only_internal_sessions =
+            !self.internal_sessions.is_empty() && self.internal_sessions.len() == self.inbox_targets.session_count();
     }
 
     /// Returns the persistent sessions on another node that get QoS 1 and 2 messages over its link.
@@ -113,7 +153,7 @@ impl TopicRoutes {
     pub(super) fn memory_bytes(&self) -> usize {
         let members: usize = self.shared_groups.iter().map(SharedSubscriptionGroup::member_count).sum();
         let subscribers = self.local_subscribers.len() + self.inbox_targets.session_count() + members;
-        size_of::<TopicRoutes>() + subscribers * size_of::<LocalSubscriber>()
+        size_of::<TopicRoutes>() + subscribers * size_of::<(SharedClientId, LocalSubscriber)>()
     }
 }
 
@@ -150,40 +190,5 @@ impl LocalSubscriber {
             subscription_ids: options.subscription_ids.clone(),
             share: None,
         })
-    }
-}
-
-/// Groups the matching local subscriptions by connection number.
-#[derive(Default)]
-struct LocalSubscribersBuilder(BTreeMap<u64, SubscriberMatches>);
-
-/// The matching subscriptions of one local subscriber, before they are merged.
-struct SubscriberMatches {
-    mailbox: Arc<Mailbox>,
-    durable: bool,
-    client_id: SharedClientId,
-    matching: MatchingSubscriptions,
-}
-
-impl LocalSubscribersBuilder {
-    fn add(&mut self, client_id: &SharedClientId, local: &LocalSubscription, mailbox: &Arc<Mailbox>) {
-        let matches = self.0.entry(local.connection).or_insert_with(|| SubscriberMatches {
-            mailbox: mailbox.clone(),
-            durable: local.durable,
-            client_id: client_id.clone(),
-            matching: MatchingSubscriptions::default(),
-        });
-        matches.matching.add(&local.options);
-    }
-
-    fn finish(self) -> Vec<LocalSubscriber> {
-        let finish = |(connection, SubscriberMatches { mailbox, durable, client_id, matching })| LocalSubscriber {
-            mailbox,
-            connection,
-            durable,
-            client_id,
-            options: matching.finish(),
-        };
-        self.0.into_iter().map(finish).collect()
     }
 }

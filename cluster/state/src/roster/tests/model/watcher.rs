@@ -154,8 +154,8 @@ impl EffectsWatcher {
 fn matching_routes(routes: &RouteTable, topic: &str) -> Vec<String> {
     let mut found = Vec::new();
     routes.for_each_match(TopicName::from_validated(topic), |route| {
-        // The id and the version depend on the order of the changes.
-        let FilterRoute { id: _, version: _, local, remote, durable, shared, has_receipts: _ } = route;
+        // The id, the version and the log depend on the order of the changes.
+        let FilterRoute { id: _, version: _, local, remote, durable, shared, has_receipts: _, change_log: _ } = route;
         found.push(format!("{local:?} {remote:?} {durable:?} {shared:?}"));
     });
     found.sort();

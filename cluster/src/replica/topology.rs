@@ -1,0 +1,57 @@
+//! A copy of the few parts of the roster that messages need on their way to other nodes and to shards.
+//!
+//! The roster is locked while an entry is applied, which a wave of connects makes it most of the time. This copy is locked for
+//! writing only when it changes, which is rare.
+
+use rollcall_schema::ids::{GroupId, NodeEpoch, NodeId};
+use rollcall_schema::shard::RetainedLimits;
+use rollcall_state::roster::Roster;
+use rollcall_state::shard_map::ShardMap;
+
+use crate::node::config::ClusterNodeConfig;
+
+/// The nodes that are up, and the shards.
+#[derive(Debug)]
+pub(crate) struct Topology {
+    pub shard_map: ShardMap,
+    /// The cluster's feature level.
+    level: u32,
+    /// As [`Roster::has_unique_ids`].
+    pub has_unique_ids: bool,
+    current_epochs: Vec<(NodeId, NodeEpoch)>,
+}
+
+impl Topology {
+    pub(super) fn of(roster: &Roster) -> Self {
+        Topology {
+            shard_map: roster.shards().map().clone(),
+            level: roster.level(),
+            has_unique_ids: roster.has_unique_ids(),
+            current_epochs: current_epochs(roster).collect(),
+        }
+    }
+
+    /// Returns whether [`Self::of`] would give the same.
+    pub(super) fn matches(&self, roster: &Roster) -> bool {
+        let Topology { shard_map, level, has_unique_ids, current_epochs: epochs } = self;
+        shard_map == roster.shards().map()
+            && *level == roster.level()
+            && *has_unique_ids == roster.has_unique_ids()
+            && epochs.iter().copied().eq(current_epochs(roster))
+    }
+
+    /// See [`ClusterNodeConfig::retained_limits_of`].
+    pub(crate) fn retained_limits_of(&self, shard: GroupId, config: &ClusterNodeConfig) -> Option<RetainedLimits> {
+        config.retained_limits_of(shard, &self.shard_map, self.level)
+    }
+
+    /// Returns a node's epoch, or `None` if the node is not up.
+    pub(crate) fn epoch_of(&self, node: NodeId) -> Option<NodeEpoch> {
+        self.current_epochs.iter().find(|(known, _)| *known == node).map(|(_, epoch)| *epoch)
+    }
+}
+
+fn current_epochs(roster: &Roster) -> impl Iterator<Item = (NodeId, NodeEpoch)> {
+    let nodes = roster.nodes();
+    nodes.iter().map(|node| (node.id(), node.epoch())).filter(|(id, epoch)| nodes.is_current(*id, *epoch))
+}
