@@ -196,14 +196,13 @@ restore_nodes() (
 # parent chart, or restart the nodes with another image. Names and versions do not show that.
 check_chart() (
   history=$(helm history "$RELEASE") || exit
-  revision=$(printf '%s\n' "$history" | awk -F '\t' '$3 ~ /^deployed/ { print $1 + 0 }' | tail -n 1)
-  latest=$(printf '%s\n' "$history" | awk 'END { print $1 + 0 }')
-  # A failed upgrade may or may not have changed the nodes. Without a number, `helm rollback` could go to another failed one.
-  if [ "$revision" != "$latest" ]; then
-    echo "check_chart: the last change of the release $RELEASE has not succeeded: repeat it${revision:+, or run: helm rollback $RELEASE $revision}" >&2
+  # A failed upgrade may or may not have changed the nodes.
+  if ! printf '%s\n' "$history" | awk -F '\t' 'END { exit $3 !~ /^deployed/ }'; then
+    echo "check_chart: the last change of the release $RELEASE has not succeeded: see 'Before you begin' in docs/guides/recovery.md" >&2
     exit 1
   fi
   installed=$(helm get manifest "$RELEASE") || exit
+  printf '%s\n' "$installed" | check_size "check_chart: the release $RELEASE" || exit
   if output=$(helm upgrade "$RELEASE" "$CHART" --reset-then-reuse-values --dry-run=server); then
     rendered=$(printf '%s\n' "$output" | sed -e '1,/^MANIFEST:$/d' -e '/^NOTES:$/,$d')
     # The differences are not printed, because a parent chart's manifest may contain Secrets.
@@ -213,7 +212,52 @@ check_chart() (
   exit 1
 )
 
+# roll_back [REVISION]: runs `helm rollback`, by default to the previous revision. Helm skips the chart's checks in a rollback,
+# and one that fails has changed the nodes' configuration already.
+roll_back() (
+  history=$(helm history "$RELEASE") || exit
+  revision=${1:-$(printf '%s\n' "$history" | awk 'END { print $1 - 1 }')}
+  if [ "$revision" = 0 ]; then echo "roll_back: the release $RELEASE has no earlier revision" >&2 && exit 1; fi
+  manifest=$(helm get manifest "$RELEASE" --revision="$revision") || exit
+  printf '%s\n' "$manifest" | check_size "roll_back: revision $revision" || exit
+  count=$(of_nodes .spec.replicas) || exit
+  ready=$(of_nodes .status.readyReplicas) || exit
+  # With fewer than three pods, or none that is ready, there is no majority to keep.
+  if [ "$count" -ge 3 ] && [ "${ready:-0}" -gt 0 ] && [ "$ready" -lt "$count" ]; then
+    echo "roll_back: only $ready of $count pods are ready, so restarting another one can end the majority." >&2
+    echo "Wait until all are ready, or see 'Go back to the previous version' in docs/guides/recovery.md. The revision is $revision." >&2
+    exit 1
+  fi
+  helm rollback "$RELEASE" "$revision"
+)
+
 # The rest of this file serves the functions above.
+
+# check_size NAME: fails unless the manifest on standard input has the StatefulSet's number of pods and size of volumes. Helm
+# would otherwise delete the pods of nodes that still vote, or fail halfway.
+check_size() (
+  # Only the StatefulSets are passed on, because the cluster may no longer know the kind of another object.
+  statefulsets=$(awk '
+    function flush() { if (object ~ /\nkind: StatefulSet\n/) printf "---%s", object; object = "\n" }
+    /^---$/ { flush(); next }
+    { object = object $0 "\n" }
+    END { flush() }')
+  fields='{.spec.replicas} {.spec.volumeClaimTemplates[*].spec.resources.requests.storage}{"\n"}'
+  all=$(printf '%s\n' "$statefulsets" | kubectl create --filename=- --dry-run=client --output="jsonpath={.metadata.name} $fields") || exit
+  wanted=$(printf '%s\n' "$all" | sed -n "s/^$NODES //p")
+  if [ -z "$wanted" ]; then echo "$1 has no StatefulSet $NODES" >&2 && exit 1; fi
+  current=$(kubectl get statefulset "$NODES" --output="jsonpath=$fields") || exit
+  if [ "${wanted%% *}" != "${current%% *}" ]; then
+    echo "$1 has ${wanted%% *} pods, but the StatefulSet has ${current%% *}: see 'Before you begin' in docs/guides/recovery.md" >&2
+    exit 1
+  fi
+  # Of two equal quantities, such as 1Gi and 1024Mi, the first is printed.
+  sizes="$(echo "${wanted#* } ${current#* }" | largest_quantity) $(echo "${current#* } ${wanted#* }" | largest_quantity)"
+  if [ "$sizes" != "${wanted#* } ${current#* }" ]; then
+    echo "$1 has volumes of '${wanted#* }', but the StatefulSet has '${current#* }': see 'Before you begin' in docs/guides/recovery.md" >&2
+    exit 1
+  fi
+)
 
 # Filters a manifest. It drops empty lines, and the Job that the chart renders only until the backups' claim is bound.
 lasting_objects() {

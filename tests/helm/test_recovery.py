@@ -284,8 +284,8 @@ class Recovery(ProcedureTest):
         until("the disk is full", lambda: "disk" in self.ctl("health"), interval=1)
 
         self.follow("A disk is full")
-        claims = self.get("pvc")["items"] + self.get("statefulset", RELEASE)["spec"]["volumeClaimTemplates"]
-        self.assertEqual([claim["spec"]["resources"]["requests"]["storage"] for claim in claims], ["200Gi"] * 4)
+        claims = self.get("pvc")["items"]
+        self.assertEqual([claim["spec"]["resources"]["requests"]["storage"] for claim in claims], ["200Gi"] * 3)
         # Local volumes have no driver that would do this.
         for ordinal in range(3):
             self.execute("mount", "-o", "remount,size=200G", self.disk(ordinal))

@@ -19,6 +19,9 @@ case $* in
   exec*--check*) echo "The backup is complete" ;;
   exec*) echo "Done" ;;
   "get statefulset --selector"*) printf 'database postgresql\\nrollcall rollcall\\n%s' "$OTHER_STATEFULSET" ;;
+  create*--dry-run=client*) cat >/dev/null && printf 'database 1 8Gi\\nrollcall %s\\n' "${REVISION_SIZE:-3 1024Mi}" ;;
+  *".spec.replicas} {"*) echo "$RUNNING 1Gi" ;;
+  *.status.readyReplicas*) echo "${READY:-$RUNNING}" ;;
   *.spec.replicas*) echo "$RUNNING" ;;
   "get pvc"*requests.storage*) echo 5Gi ;;
   *requests.storage*) echo 1Gi ;;
@@ -88,7 +91,26 @@ class RestoreNodes(unittest.TestCase):
         helm = r"helm() { printf '1\ta\tdeployed\n2\tb\tfailed\n3\tc\tfailed\n'; }"
         result, _ = self.restore(function=f"{helm} && check_chart")
         self.assertEqual(result.returncode, 1)
-        self.assertIn("helm rollback rollcall 1", result.stderr)
+        self.assertIn("has not succeeded", result.stderr)
+
+    def test_statefulset_that_was_scaled_without_helm_stops_the_check(self):
+        helm = r"helm() { printf '1\ta\tdeployed\n'; }"
+        result, _ = self.restore(running="5", function=f"{helm} && check_chart")
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("has 3 pods, but the StatefulSet has 5", result.stderr)
+
+    def test_rollback_is_refused_if_it_would_fail_halfway_or_end_the_majority(self):
+        helm = r"""helm() { case $1 in history) printf '1\ta\tsuperseded\n2\tb\tdeployed\n';; *) echo "$*" >>calls;; esac; }"""
+        for variable, refusal in [
+            ("REVISION_SIZE='3 2Gi'", "has volumes of '2Gi'"),
+            ("REVISION_SIZE='1 1Gi'", "has 1 pods"),
+            ("READY=2", "only 2 of 3 pods are ready"),
+            ("READY=0", None),
+            ("READY=3", None),
+        ]:
+            result, calls = self.restore(function=f"{helm} && export {variable} && roll_back")
+            self.assertEqual("rollback rollcall 1" in calls, refusal is None, result.stderr)
+            self.assertIn(refusal or "", result.stderr)
 
     def test_job_that_binds_the_backup_claim_is_not_compared(self):
         manifest = r"printf 'a: 1\n---\nname: rollcall-backup-bind-1\nb: 2\n---\n\nc: 3\n'"

@@ -47,6 +47,7 @@ const KNOWN_PROGRAMS: &[&str] = &[
     "resize2fs",
     "restore_nodes",
     "rm",
+    "roll_back",
     "sleep",
     "start_nodes",
     "stop_nodes",
