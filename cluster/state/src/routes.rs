@@ -21,9 +21,11 @@ use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_schema::shard::InboxTarget;
 use smallvec::SmallVec;
 
+use crate::flat_map::FlatMap;
 use crate::receipts::can_have_receipts;
 use crate::roster::{RouteChange, SessionOwner};
 use crate::shared_group::GroupQueue;
+use crate::sorted_map::SortedMap;
 use change_log::ChangeLog;
 
 pub use crate::roster::is_events_filter;
@@ -31,6 +33,8 @@ pub use change_log::MIN_LOGGED_SESSIONS;
 pub use update::{RouteCheckpoint, RouteUpdate};
 
 /// The subscribers of one topic filter.
+///
+/// Most filters have a single subscriber, for which a `BTreeMap` would allocate room for eleven.
 #[derive(Debug, Default)]
 pub struct FilterRoute {
     /// The table's version when the route was created. No other route ever has the same id.
@@ -38,11 +42,11 @@ pub struct FilterRoute {
     /// The table's version when the route last changed.
     pub(crate) version: u64,
     /// The sessions that are connected to this node, by client id.
-    pub local: BTreeMap<SharedClientId, LocalSubscription>,
+    pub local: SortedMap<SharedClientId, LocalSubscription>,
     /// The number of subscriptions of sessions that are connected to each other node.
-    pub remote: BTreeMap<NodeId, RemoteSubscriptions>,
+    pub remote: FlatMap<NodeId, RemoteSubscriptions>,
     /// The durable sessions of the whole cluster, online or not, by client id, with their incarnation.
-    pub durable: BTreeMap<SharedClientId, (Epoch, SubscriptionOptions)>,
+    pub durable: SortedMap<SharedClientId, (Epoch, SubscriptionOptions)>,
     /// The shared subscriptions, by their full filter including `$share/` and the group name.
     pub shared: BTreeMap<Arc<str>, ShareGroup>,
     /// Whether the messages that match have receipts.
@@ -386,20 +390,23 @@ impl FilterRoute {
                         LocalSubscription { connection: owner.connection, options: *options, durable: *durable };
                     self.local.insert(client_id.clone(), local);
                 } else {
-                    let remote = self.remote.entry(owner.node).or_default();
+                    let mut remote = self.remote.get(&owner.node).copied().unwrap_or_default();
                     if let Some(before) = before {
                         remote.remove(*durable, before);
                     }
                     remote.add(*durable, options);
+                    self.remote.insert(owner.node, remote);
                 }
             }
             RouteChange::RemoveLive { client_id, owner, options, durable, .. } => {
                 if owner.node == this_node {
                     self.local.remove(client_id);
-                } else if let Some(remote) = self.remote.get_mut(&owner.node) {
+                } else if let Some(mut remote) = self.remote.get(&owner.node).copied() {
                     remote.remove(*durable, options);
                     if remote.all == 0 {
                         self.remote.remove(&owner.node);
+                    } else {
+                        self.remote.insert(owner.node, remote);
                     }
                 }
             }

@@ -59,6 +59,13 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         Some(&self.chunks[chunk].items[index].1)
     }
 
+    pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    where
+        K: Borrow<Q>,
+    {
+        self.find(key).is_some()
+    }
+
     /// Returns a value for modification, first copying its chunk if a clone shares it.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
@@ -180,6 +187,11 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     /// Iterates over all entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.chunks.iter().flat_map(|chunk| chunk.items.iter()).map(|(key, value)| (key, value))
+    }
+
+    /// Iterates over all keys in order.
+    pub fn keys(&self) -> impl Iterator<Item = &K> {
+        self.iter().map(|(key, _)| key)
     }
 
     /// Iterates over all values in key order.

@@ -64,7 +64,7 @@ impl SubscribersByShard {
 impl TargetCollector {
     /// Adds the durable subscribers of one matching route.
     pub fn add(&mut self, route: &FilterRoute) {
-        for (client_id, (incarnation, options)) in &route.durable {
+        for (client_id, (incarnation, options)) in route.durable.iter() {
             self.add_subscription(client_id.clone(), *incarnation, options);
         }
     }
@@ -120,7 +120,7 @@ impl DurableTargets {
 
     /// Returns whether a session is one of [`Self::qos0_sessions`].
     pub fn is_qos0_session(&self, client_id: &SharedClientId) -> bool {
-        self.qos0_sessions.get(client_id).is_some()
+        self.qos0_sessions.contains_key(client_id)
     }
 
     /// Returns the client ids of the sessions that get no message through their inboxes.
@@ -186,8 +186,10 @@ mod tests {
     }
 
     fn route_with_durable_subscribers(entries: &[(&str, SubscriptionOptions)]) -> FilterRoute {
-        let durable =
-            entries.iter().map(|(id, options)| (SharedClientId::from_validated(*id), (Epoch(7), *options))).collect();
+        let mut durable = SortedMap::default();
+        for (id, options) in entries {
+            durable.insert(SharedClientId::from_validated(*id), (Epoch(7), *options));
+        }
         FilterRoute { durable, ..FilterRoute::default() }
     }
 

@@ -157,7 +157,7 @@ fn local_subscription_reports_whether_it_is_live_only() {
     for (filter, durable, qos, live_only) in [("a", true, 1, false), ("b", true, 0, true), ("c", false, 2, true)] {
         routes.apply_change(&add_live_route_change(filter, "x", THIS_NODE, durable, qos, None));
         routes.for_each_match(TopicName::from_validated(filter), |route| {
-            assert_eq!(route.local[ClientId::from_validated("x")].is_live_only(), live_only, "{filter}")
+            assert_eq!(route.local.get(ClientId::from_validated("x")).unwrap().is_live_only(), live_only, "{filter}")
         });
     }
 }

@@ -94,8 +94,9 @@ impl RouteUpdate {
             (client_id.clone(), *incarnation, *options)
         };
         if let Some(changed) = &self.changed_clients {
-            self.local.extend(changed.iter().filter_map(|id| route.local.get_key_value(id)).map(local));
-            self.durable.extend(changed.iter().filter_map(|id| route.durable.get_key_value(id)).map(durable));
+            self.local.extend(changed.iter().filter_map(|id| route.local.get(id).map(|found| (id, found))).map(local));
+            self.durable
+                .extend(changed.iter().filter_map(|id| route.durable.get(id).map(|found| (id, found))).map(durable));
         } else {
             self.local.extend(route.local.iter().map(local));
             self.durable.extend(route.durable.iter().map(durable));

@@ -156,6 +156,8 @@ fn matching_routes(routes: &RouteTable, topic: &str) -> Vec<String> {
     routes.for_each_match(TopicName::from_validated(topic), |route| {
         // The id, the version and the log depend on the order of the changes.
         let FilterRoute { id: _, version: _, local, remote, durable, shared, has_receipts: _, change_log: _ } = route;
+        // So does the division of a map into chunks.
+        let (local, durable) = (Vec::from_iter(local.iter()), Vec::from_iter(durable.iter()));
         found.push(format!("{local:?} {remote:?} {durable:?} {shared:?}"));
     });
     found.sort();
