@@ -30,7 +30,6 @@ use crate::handle::files;
 use crate::membership::join::JoinHandler;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
-use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::low_disk::{NoRoom, ReplicaAdmission};
 use crate::node::task::spawn_boxed;
@@ -42,8 +41,9 @@ use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 use crate::replica::presence_history::PresenceHistory;
 use crate::replica::snapshot_import::SnapshotImport;
-use crate::shard::serve::{serve_inbox, serve_retained};
-use crate::shard::{ShardReplica, ShardRouter};
+use crate::shard::ShardRouter;
+use crate::shard::inbox_lanes::serve_inbox_lanes;
+use crate::shard::serve::{ReplicaServer, serve_retained};
 use crate::shared_group::dispatcher::SharedGroupDispatchers;
 use crate::shared_group::inspect::{serve_group_depths, serve_group_messages};
 use crate::transport::forward::InboundLinks;
@@ -93,7 +93,7 @@ pub(crate) struct NodeService {
     pub relay: RelayService,
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub admission: Arc<ReplicaAdmission>,
-    pub disk_health: watch::Sender<DiskHealth>,
+    pub replica_server: Arc<ReplicaServer>,
     pub local_status: Arc<LocalStatus>,
     pub peer_service: Arc<PeerService>,
     pub log_once: LogOnce,
@@ -375,16 +375,19 @@ impl Node for NodeService {
         let mut requests = request.into_inner();
         let first = requests.message().await?.ok_or_else(|| Status::invalid_argument("the inbox stream is empty"))?;
         let open = first.open.ok_or_else(|| Status::invalid_argument("the first request does not name an inbox"))?;
-        let replica = self.shard(open.shard())?;
-        let disk_unhealthy = self.wait_until_disk_unhealthy(open.shard());
         let (chunks, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
-        spawn_boxed(async move {
-            tokio::select! {
-                biased;
-                () = disk_unhealthy => {}
-                () = serve_inbox(replica, open, requests, first.credit, chunks) => {}
-            }
-        });
+        spawn_boxed(self.replica_server.clone().serve_inbox(open, requests, first.credit, chunks));
+        Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
+    }
+
+    type InboxesStream = ResponseStream<wire::InboxLaneReply>;
+
+    async fn inboxes(
+        &self,
+        request: Request<Streaming<wire::InboxLaneRequest>>,
+    ) -> Result<Response<ResponseStream<wire::InboxLaneReply>>, Status> {
+        let (sender, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
+        spawn_boxed(serve_inbox_lanes(self.replica_server.clone(), request.into_inner(), sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
@@ -395,10 +398,10 @@ impl Node for NodeService {
         request: Request<wire::ReadRetainedRequest>,
     ) -> Result<Response<ResponseStream<wire::RetainedChunk>>, Status> {
         let request = request.into_inner();
-        let replica = self.shard(request.shard())?;
+        let replica = self.replica_server.shard(request.shard())?;
         tokio::select! {
             biased;
-            () = self.wait_until_disk_unhealthy(request.shard()) => Err(Status::unavailable("the disk of this node is slow")),
+            error = self.replica_server.wait_until_disk_unhealthy(request.shard()) => Err(error),
             page = serve_retained(replica, request.clone()) => Ok(Response::new(Box::pin(tokio_stream::once(Ok(page?))))),
         }
     }
@@ -523,7 +526,7 @@ impl Node for NodeService {
         request: Request<wire::GroupDepthsRequest>,
     ) -> Result<Response<wire::GroupDepthsReply>, Status> {
         let request = request.into_inner();
-        serve_group_depths(&*self.shard(request.shard())?, &request).await.map(Response::new)
+        serve_group_depths(&*self.replica_server.shard(request.shard())?, &request).await.map(Response::new)
     }
 
     async fn group_messages(
@@ -531,7 +534,7 @@ impl Node for NodeService {
         request: Request<wire::GroupMessagesRequest>,
     ) -> Result<Response<wire::GroupMessagesReply>, Status> {
         let request = request.into_inner();
-        serve_group_messages(&*self.shard(request.shard())?, &request).await.map(Response::new)
+        serve_group_messages(&*self.replica_server.shard(request.shard())?, &request).await.map(Response::new)
     }
 }
 
@@ -549,18 +552,6 @@ impl NodeService {
         Ok(())
     }
 
-    /// Completes when the local disk is unhealthy and the shard has other replicas, so that readers should switch to
-    /// one of them.
-    fn wait_until_disk_unhealthy(&self, shard: GroupId) -> impl Future<Output = ()> + use<> {
-        let has_others =
-            self.replica.roster().shards().placement(shard).is_some_and(|placement| placement.members.len() > 1);
-        let mut health = self.disk_health.subscribe();
-        async move {
-            // An error means that the node has stopped.
-            let _ = health.wait_for(|health| health.is_unhealthy && has_others).await;
-        }
-    }
-
     /// Rejects a request that is meant for another node id.
     ///
     /// A node that has lost its disk comes back at the same address with a new id, and must not respond for its former
@@ -573,10 +564,6 @@ impl NodeService {
         self.groups
             .get(group_id)
             .ok_or_else(|| Status::unavailable(format!("group {group_id} does not run on this node")))
-    }
-
-    fn shard(&self, group_id: GroupId) -> Result<Arc<ShardReplica>, Status> {
-        self.groups.shard(group_id).ok_or_else(|| Status::unavailable(format!("shard {group_id} is not on this node")))
     }
 
     /// Rejects a vote request if this replica has an empty log although its shard is formed.

@@ -9,6 +9,8 @@ mod client;
 pub(crate) mod environment;
 pub(crate) mod handoff;
 mod in_flight;
+pub(crate) mod inbox_lanes;
+mod inbox_stream;
 mod legacy;
 pub(crate) mod nonce;
 mod ordering;
@@ -61,6 +63,7 @@ pub use crate::replica::spills::SpillAllowance;
 use client::ShardClient;
 use in_flight::InFlightMessages;
 pub use in_flight::{InFlightPermit, StorageBackpressure};
+use inbox_lanes::InboxLanePool;
 pub use ordering::OrderingPermit;
 use queue::ReplySlot;
 pub use read::{InboxDepth, InboxMessage, InboxState, ReadLimit, RetainedMessagePage, RetainedReadPoint};
@@ -85,6 +88,7 @@ pub struct ShardRouter {
     /// One permit for each of [`MAX_FETCHING_BYTES`].
     fetch_permits: Semaphore,
     in_flight: Arc<InFlightMessages>,
+    inbox_lanes: InboxLanePool,
 }
 
 impl ShardRouter {
@@ -97,6 +101,7 @@ impl ShardRouter {
             payloads: PayloadPool::default(),
             fetch_permits: Semaphore::new(MAX_FETCHING_BYTES),
             in_flight: Arc::default(),
+            inbox_lanes: InboxLanePool::default(),
         })
     }
 

@@ -70,6 +70,7 @@ use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::service::NodeService;
 use crate::shard::ShardRouter;
 use crate::shard::environment::ShardEnvironment;
+use crate::shard::serve::ReplicaServer;
 use crate::shard::wills::WillPublisher;
 use crate::shared_group::dispatcher::SharedGroupDispatchers;
 use crate::shared_group::link::SharedGroupLinks;
@@ -361,10 +362,12 @@ fn build_node_service(
     drain_requested: &watch::Sender<bool>,
 ) -> NodeService {
     let peer_service = with_components!(node, PeerService { config, groups, leader_service, admission, peer_monitor });
+    let replica_server = with_components!(node, ReplicaServer { groups, replica, disk_health });
     with_components!(node, NodeService {
         config, replica, groups, leader_service, peers, leases, files, presence, relay, disk_space, admission,
-        disk_health, local_status;
+        local_status;
         peer_service: Arc::new(peer_service),
+        replica_server: Arc::new(replica_server),
         peers_hash: peers_hash(&node.config.peers),
         join_handler,
         drain_requested: drain_requested.clone(),

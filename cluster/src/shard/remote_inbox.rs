@@ -1,8 +1,8 @@
 //! Reads an inbox from another node.
 //!
-//! Small messages are pushed through a stream as they arrive. Before a large one or a backlog, the stream *pauses*: it ends,
-//! and the reader fetches the next part with a new stream when it has room. So a node controls how much is on its way to all
-//! its readers, and no lasting stream has grown large buffers.
+//! Small messages are pushed as they arrive, on a [lane](super::inbox_lanes) of a shared stream. Before a large one or a
+//! backlog, the lane *pauses*: it ends, and the reader fetches the next part with a stream of its own when it has room. So a
+//! node controls how much is on its way to all its readers, and no lasting stream has grown large buffers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,17 +12,18 @@ use parking_lot::Mutex;
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
-use rollcall_schema::ids::GroupId;
+use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node as wire;
 use rollcall_state::message::{self, QueueStamp};
+use rollcall_state::roster::level::SHARED_INBOX_STREAMS;
 use rollcall_util::clock::boottime;
-use tokio::sync::{Notify, SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{Notify, SemaphorePermit, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::ShardRouter;
+use super::inbox_stream::InboxStream;
 use super::read::{InboxLocator, InboxMessage, InboxState, ReadLimit, content_bytes};
 use crate::node::memory::HELD_READER_POLL_INTERVAL;
 use crate::node::payload_pool::PayloadPool;
@@ -125,6 +126,14 @@ struct InboxFetch<'a> {
     _permit: Option<SemaphorePermit<'a>>,
 }
 
+/// Why a reader has ended its stream.
+enum StreamEnd {
+    /// The next messages must be fetched.
+    Paused,
+    /// A fetch has brought little, so a lane takes over.
+    Fetched,
+}
+
 /// The task that streams an inbox from another node into a [`ReceiveBuffer`], and switches replicas on errors.
 struct RemoteInboxTask {
     shards: Arc<ShardRouter>,
@@ -141,13 +150,14 @@ impl RemoteInboxTask {
         let mut failures = 0;
         let mut fetch = None;
         loop {
-            // Boxed, so that a paused reader reserves no memory for a stream.
-            match Box::pin(self.stream_until_paused(failures, fetch.take())).await {
-                Ok(()) => fetch = Some(self.wait_to_fetch(&shards).await),
+            // Each step is boxed, so that a reader takes only the memory of its current one.
+            match Box::pin(self.stream(failures, fetch.take())).await {
+                Ok(StreamEnd::Paused) => fetch = Some(Box::pin(self.wait_to_fetch(&shards)).await),
+                Ok(StreamEnd::Fetched) => {}
                 Err(error) => {
                     tracing::debug!(%error, client_id = %self.locator.client_id, "failed to stream inbox from replica");
                     failures += 1;
-                    sleep(RECONNECT_DELAY).await;
+                    Box::pin(sleep(RECONNECT_DELAY)).await;
                     if self.locator.follow_split(shards.env.replica.roster().shards().map()) {
                         self.buffer.state.lock().shard = self.locator.shard;
                     }
@@ -174,59 +184,85 @@ impl RemoteInboxTask {
     }
 
     /// Returns the replica to try after this many failures. It is looked up each time, because the shard may move.
-    fn replica(&self, failures: usize) -> Result<PeerClient, Status> {
-        let replicas = self.shards.replica_clients(self.locator.shard).into_iter();
+    fn replica(&self, failures: usize) -> Result<(NodeId, PeerClient), Status> {
+        let mut replicas = self.shards.replica_clients(self.locator.shard).into_iter();
         let index = failures % replicas.len().max(1);
-        replicas.map(|(_, client)| client).nth(index).ok_or_else(|| Status::unavailable("the shard has no replica"))
+        replicas.nth(index).ok_or_else(|| Status::unavailable("the shard has no replica"))
     }
 
     /// Streams from one replica, and grants it more credit as the reader takes messages.
-    async fn stream_until_paused(&mut self, failures: usize, mut fetch: Option<InboxFetch<'_>>) -> Result<(), Status> {
-        let (sender, requests) = mpsc::channel(4);
+    async fn stream(&mut self, failures: usize, mut fetch: Option<InboxFetch<'_>>) -> Result<StreamEnd, Status> {
+        let has_lanes = self.shards.env.replica.roster().level() >= SHARED_INBOX_STREAMS;
         let limit = fetch.as_ref().map(|fetch| fetch.limit);
         let mut credit = self.buffer.free_slots().min(limit.map_or(u32::MAX, |limit| limit.messages as u32));
+        let opening = self.open_stream(failures, credit, has_lanes, &mut fetch);
+        let (mut stream, mut chunk) = Box::pin(opening).await?;
+        let end = loop {
+            credit = credit.saturating_sub(chunk.messages.len() as u32);
+            if self.handle_chunk(chunk) {
+                break StreamEnd::Paused;
+            }
+            if has_lanes && limit.is_some() {
+                break StreamEnd::Fetched;
+            }
+            fetch = None;
+            chunk = self.receive(&mut stream, &mut credit).await?;
+        };
+        // The permit is kept meanwhile, because so are the stream's buffers.
+        Box::pin(stream.close(self.shards.rpc_timeout())).await;
+        drop(fetch);
+        Ok(end)
+    }
+
+    /// Opens a stream for the messages after `self.after`, and waits for its first chunk.
+    async fn open_stream(
+        &self,
+        failures: usize,
+        credit: u32,
+        has_lanes: bool,
+        fetch: &mut Option<InboxFetch<'_>>,
+    ) -> Result<(InboxStream, wire::InboxChunk), Status> {
         let open = wire::InboxStreamOpen {
             shard: self.locator.shard.0,
             client_id: self.locator.client_id.to_string(),
             incarnation: self.locator.incarnation.0,
             index: self.locator.index.0,
             after_position: self.after,
-            fetch_bytes: Some(limit.map_or(0, |limit| limit.bytes as u64)),
+            fetch_bytes: Some(fetch.as_ref().map_or(0, |fetch| fetch.limit.bytes as u64)),
         };
-        let first = wire::ReadInboxRequest { open: Some(open), credit };
-        sender.send(first).await.map_err(|_| Status::unavailable("closed"))?;
-        let mut client = self.replica(failures)?;
+        let request = wire::ReadInboxRequest { open: Some(open), credit };
+        let (node, client) = self.replica(failures)?;
         let rpc_timeout = self.shards.rpc_timeout();
-        let chunks = timeout(rpc_timeout, client.inbox(ReceiverStream::new(requests))).await;
-        let mut chunks: Streaming<wire::InboxChunk> =
-            chunks.map_err(|_| Status::deadline_exceeded("no response"))??.into_inner();
+        if has_lanes && fetch.is_none() {
+            let lane = self.shards.inbox_lanes.open_lane(node, client, rpc_timeout);
+            let first = lane.open(request, rpc_timeout).await?;
+            return Ok((InboxStream::Lane(lane), first));
+        }
+        let mut stream = InboxStream::dedicated(client, request, rpc_timeout).await?;
+        let first = match timeout(rpc_timeout, stream.receive()).await {
+            Ok(first) => first?,
+            Err(_) => {
+                // A slow replica must not hold up the readers of other ones.
+                *fetch = None;
+                stream.receive().await?
+            }
+        };
+        Ok((stream, first))
+    }
+
+    /// Waits for the next chunk. `credit` is what the replica has left, and is raised as the reader takes messages.
+    async fn receive(&self, stream: &mut InboxStream, credit: &mut u32) -> Result<wire::InboxChunk, Status> {
         loop {
             tokio::select! {
-                chunk = chunks.message() => {
-                    let chunk = chunk?.ok_or_else(|| Status::unavailable("the stream has ended"))?;
-                    credit = credit.saturating_sub(chunk.messages.len() as u32);
-                    if self.handle_chunk(chunk) {
-                        break;
-                    }
-                    fetch = None;
-                }
-                // A slow replica must not hold up the readers of other ones.
-                () = async { sleep(rpc_timeout).await }, if fetch.is_some() => fetch = None,
-                () = self.buffer.read.notified(), if fetch.is_none() => {
-                    let more = self.buffer.free_slots().saturating_sub(credit);
-                    if more >= STREAM_WINDOW_MESSAGES / 2 || (more > 0 && credit == 0) {
-                        credit += more;
-                        let request = wire::ReadInboxRequest { open: None, credit: more };
-                        sender.send(request).await.map_err(|_| Status::unavailable("closed"))?;
-                    }
-                }
+                chunk = stream.receive() => return chunk,
+                () = self.buffer.read.notified() => {}
+            }
+            let more = self.buffer.free_slots().saturating_sub(*credit);
+            if more >= STREAM_WINDOW_MESSAGES / 2 || (more > 0 && *credit == 0) {
+                *credit += more;
+                Box::pin(stream.grant(more)).await?;
             }
         }
-        // Wait for the replica's end of the stream: HTTP/2 closes a connection on which many are reset. The permit is kept
-        // meanwhile, because so are the stream's buffers.
-        drop(sender);
-        while let Ok(Ok(Some(_))) = timeout(rpc_timeout, chunks.message()).await {}
-        Ok(())
     }
 
     /// Passes a chunk to the reader. Returns whether the stream must pause.

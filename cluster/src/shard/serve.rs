@@ -4,14 +4,18 @@ use std::io;
 use std::sync::Arc;
 
 use rollcall_proto::time::BootTime;
+use rollcall_schema::ids::GroupId;
 use rollcall_schema::node as wire;
 use rollcall_state::message;
 use rollcall_util::clock::boottime;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 
 use super::read::{InboxLocator, InboxMessage, InboxState, ReadLimit, content_bytes};
 use super::reader::InboxReader;
+use crate::consensus::groups::RaftGroups;
+use crate::node::disk_health::DiskHealth;
+use crate::replica::RosterReplica;
 use crate::replica::shard::ShardReplica;
 
 /// How much is read for one chunk that the reader has not fetched.
@@ -21,28 +25,90 @@ const MAX_STREAMED_BYTES: usize = 8 << 10;
 
 type ChunkSender = mpsc::Sender<Result<wire::InboxChunk, Status>>;
 
-/// Streams an inbox to a remote reader within the credit that it grants, until it ends the stream.
-pub(crate) async fn serve_inbox(
-    replica: Arc<ShardReplica>,
-    open: wire::InboxStreamOpen,
-    mut requests: Streaming<wire::ReadInboxRequest>,
-    credit: u32,
+/// The way to one remote reader: a stream of its own, or a [lane](super::inbox_lanes).
+pub(super) trait ReaderChannel {
+    /// Returns false if the reader is gone.
+    fn send(&mut self, chunk: wire::InboxChunk) -> impl Future<Output = bool> + Send;
+
+    /// Waits until the reader grants more credit. Returns `None` if it is gone. Cancel safe.
+    fn receive_credit(&mut self) -> impl Future<Output = Result<Option<u32>, Status>> + Send;
+}
+
+struct StreamChannel {
+    requests: Streaming<wire::ReadInboxRequest>,
     chunks: ChunkSender,
-) {
-    match send_until_paused(replica, &open, &mut requests, credit, &chunks).await {
-        // Ending the stream before the reader does would reset it.
-        Ok(()) => while let Ok(Some(_)) = requests.message().await {},
-        // Sending fails only if the reader has disconnected.
-        Err(status) => drop(chunks.send(Err(status)).await),
+}
+
+impl ReaderChannel for StreamChannel {
+    async fn send(&mut self, chunk: wire::InboxChunk) -> bool {
+        self.chunks.send(Ok(chunk)).await.is_ok()
+    }
+
+    async fn receive_credit(&mut self) -> Result<Option<u32>, Status> {
+        Ok(self.requests.message().await?.map(|request| request.credit))
+    }
+}
+
+/// Lets other nodes read the local shard replicas.
+pub(crate) struct ReplicaServer {
+    pub groups: Arc<RaftGroups>,
+    pub replica: Arc<RosterReplica>,
+    pub disk_health: watch::Sender<DiskHealth>,
+}
+
+impl ReplicaServer {
+    pub(crate) fn shard(&self, group_id: GroupId) -> Result<Arc<ShardReplica>, Status> {
+        self.groups.shard(group_id).ok_or_else(|| Status::unavailable(format!("shard {group_id} is not on this node")))
+    }
+
+    /// Returns an error once the local disk is unhealthy and the shard has other replicas, so that readers should switch to
+    /// one of them.
+    pub(crate) async fn wait_until_disk_unhealthy(&self, shard: GroupId) -> Status {
+        let has_others =
+            self.replica.roster().shards().placement(shard).is_some_and(|placement| placement.members.len() > 1);
+        // The channel never closes, because `self` holds a sender.
+        let _ = self.disk_health.subscribe().wait_for(|health| health.is_unhealthy && has_others).await;
+        Status::unavailable("the disk of this node is slow")
+    }
+
+    /// Streams an inbox to a remote reader that has a stream of its own, until it ends the stream.
+    pub(crate) async fn serve_inbox(
+        self: Arc<Self>,
+        open: wire::InboxStreamOpen,
+        requests: Streaming<wire::ReadInboxRequest>,
+        credit: u32,
+        chunks: ChunkSender,
+    ) {
+        let mut channel = StreamChannel { requests, chunks };
+        match self.send_inbox(open, credit, &mut channel).await {
+            // Ending the stream before the reader does would reset it.
+            Ok(()) => while let Ok(Some(_)) = channel.receive_credit().await {},
+            // Sending fails only if the reader has disconnected.
+            Err(status) => drop(channel.chunks.send(Err(status)).await),
+        }
+    }
+
+    /// Sends an inbox's messages within the credit that its reader grants, until the stream pauses or the reader is gone.
+    pub(super) async fn send_inbox(
+        &self,
+        open: wire::InboxStreamOpen,
+        credit: u32,
+        channel: &mut impl ReaderChannel,
+    ) -> Result<(), Status> {
+        let replica = self.shard(open.shard())?;
+        tokio::select! {
+            biased;
+            error = self.wait_until_disk_unhealthy(open.shard()) => Err(error),
+            sent = send_until_paused(replica, &open, credit, channel) => sent,
+        }
     }
 }
 
 async fn send_until_paused(
     replica: Arc<ShardReplica>,
     open: &wire::InboxStreamOpen,
-    requests: &mut Streaming<wire::ReadInboxRequest>,
     mut credit: u32,
-    chunks: &ChunkSender,
+    channel: &mut impl ReaderChannel,
 ) -> Result<(), Status> {
     if !replica.wait_until_readable(open.index()).await {
         return Err(replica_unavailable());
@@ -64,15 +130,15 @@ async fn send_until_paused(
         let is_paused = chunk.paused_before_bytes.is_some();
         if is_paused || chunk.state.is_some() || !chunk.messages.is_empty() {
             credit -= chunk.messages.len() as u32;
-            if chunks.send(Ok(chunk)).await.is_err() || is_paused {
+            if !channel.send(chunk).await || is_paused {
                 return Ok(());
             }
             continue;
         }
         tokio::select! {
             () = reader.changed(), if credit > 0 => {}
-            request = requests.message() => match request? {
-                Some(request) => credit += request.credit,
+            granted = channel.receive_credit() => match granted? {
+                Some(granted) => credit += granted,
                 None => return Ok(()),
             },
         }

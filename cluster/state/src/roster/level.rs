@@ -113,6 +113,8 @@ pub const PROVED_SESSIONS: u32 = RECOVERY_GENERATIONS;
 pub const LIMITS_IN_TRANSACTIONS: u32 = RECOVERY_GENERATIONS;
 /// A leader always responds to a proposal, so that the proposer can wait for as long as a transfer takes.
 pub const UNTIMED_PROPOSALS: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which a node reads all inboxes on another node through one stream.
+pub const SHARED_INBOX_STREAMS: u32 = RECOVERY_GENERATIONS;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_GENERATIONS;
 
