@@ -212,23 +212,32 @@ check_chart() (
   exit 1
 )
 
-# roll_back [REVISION]: runs `helm rollback`, by default to the previous revision. Helm skips the chart's checks in a rollback,
-# and one that fails has changed the nodes' configuration already.
+# roll_back [REVISION]: runs `helm rollback`, by default to the last earlier revision that has succeeded. Helm skips the chart's
+# checks in a rollback, and one that fails has changed the nodes' configuration already.
 roll_back() (
   history=$(helm history "$RELEASE") || exit
-  revision=${1:-$(printf '%s\n' "$history" | awk 'END { print $1 - 1 }')}
-  if [ "$revision" = 0 ]; then echo "roll_back: the release $RELEASE has no earlier revision" >&2 && exit 1; fi
+  # A failed revision may have values that were never meant to take effect.
+  previous=$(printf '%s\n' "$history" | sed '$d' | awk -F '\t' '$3 ~ /^(deployed|superseded)/ { print $1 + 0 }' | tail -n 1)
+  revision=${1:-$previous}
+  if [ -z "$revision" ]; then echo "roll_back: the release $RELEASE has no earlier revision that has succeeded" >&2 && exit 1; fi
   manifest=$(helm get manifest "$RELEASE" --revision="$revision") || exit
   printf '%s\n' "$manifest" | check_size "roll_back: revision $revision" || exit
   count=$(of_nodes .spec.replicas) || exit
-  ready=$(of_nodes .status.readyReplicas) || exit
+  readiness='{range .items[*]}{.status.conditions[?(@.type=="Ready")].status}{.metadata.deletionTimestamp}{"\n"}{end}'
+  pods=$(kubectl get pod --selector="$PODS" --output="jsonpath=$readiness") || exit
+  ready=$(printf '%s\n' "$pods" | awk '$0 == "True" { count++ } END { print count + 0 }')
   # With fewer than three pods, or none that is ready, there is no majority to keep.
-  if [ "$count" -ge 3 ] && [ "${ready:-0}" -gt 0 ] && [ "$ready" -lt "$count" ]; then
+  if [ "$count" -ge 3 ] && [ "$ready" -gt 0 ] && [ "$ready" -lt "$count" ]; then
     echo "roll_back: only $ready of $count pods are ready, so restarting another one can end the majority." >&2
     echo "Wait until all are ready, or see 'Go back to the previous version' in docs/guides/recovery.md. The revision is $revision." >&2
     exit 1
   fi
-  helm rollback "$RELEASE" "$revision"
+  helm rollback "$RELEASE" "$revision" || exit
+  if [ "$count" -ge 2 ] && [ "$ready" -lt "$count" ]; then
+    echo "roll_back: Kubernetes waits for each new pod, which cannot become ready without a majority." >&2
+    echo "If the pods stay not ready, replace them all: kubectl delete pod --selector=$PODS" >&2
+    exit 1
+  fi
 )
 
 # The rest of this file serves the functions above.

@@ -21,7 +21,7 @@ case $* in
   "get statefulset --selector"*) printf 'database postgresql\\nrollcall rollcall\\n%s' "$OTHER_STATEFULSET" ;;
   create*--dry-run=client*) cat >/dev/null && printf 'database 1 8Gi\\nrollcall %s\\n' "${REVISION_SIZE:-3 1024Mi}" ;;
   *".spec.replicas} {"*) echo "$RUNNING 1Gi" ;;
-  *.status.readyReplicas*) echo "${READY:-$RUNNING}" ;;
+  "get pod"*deletionTimestamp*) printf '%s\\n' $READINESS ;;
   *.spec.replicas*) echo "$RUNNING" ;;
   "get pvc"*requests.storage*) echo 5Gi ;;
   *requests.storage*) echo 1Gi ;;
@@ -100,17 +100,21 @@ class RestoreNodes(unittest.TestCase):
         self.assertIn("has 3 pods, but the StatefulSet has 5", result.stderr)
 
     def test_rollback_is_refused_if_it_would_fail_halfway_or_end_the_majority(self):
-        helm = r"""helm() { case $1 in history) printf '1\ta\tsuperseded\n2\tb\tdeployed\n';; *) echo "$*" >>calls;; esac; }"""
-        for variable, refusal in [
-            ("REVISION_SIZE='3 2Gi'", "has volumes of '2Gi'"),
-            ("REVISION_SIZE='1 1Gi'", "has 1 pods"),
-            ("READY=2", "only 2 of 3 pods are ready"),
-            ("READY=0", None),
-            ("READY=3", None),
+        history = r"printf '1\ta\tsuperseded\n2\tb\tfailed\n3\tc\tdeployed\n'"
+        helm = f'helm() {{ case $1 in history) {history};; *) echo "$*" >>calls;; esac; }}'
+        for variable, rolls_back, message in [
+            ("REVISION_SIZE='3 2Gi'", False, "has volumes of '2Gi'"),
+            ("REVISION_SIZE='1 1Gi'", False, "has 1 pods"),
+            ("READINESS='True False True'", False, "only 2 of 3 pods are ready"),
+            ("READINESS='True True2027-01-01T00:00:00Z True'", False, "only 2 of 3 pods are ready"),
+            ("READINESS='False False False'", True, "kubectl delete pod"),
+            ("READINESS='True True True'", True, ""),
         ]:
             result, calls = self.restore(function=f"{helm} && export {variable} && roll_back")
-            self.assertEqual("rollback rollcall 1" in calls, refusal is None, result.stderr)
-            self.assertIn(refusal or "", result.stderr)
+            rollbacks = [call for call in calls.splitlines() if call.startswith("rollback")]
+            self.assertEqual(rollbacks, ["rollback rollcall 1"] * rolls_back, result.stderr)
+            self.assertIn(message, result.stderr)
+            self.assertEqual(result.returncode, 1 if message else 0)
 
     def test_job_that_binds_the_backup_claim_is_not_compared(self):
         manifest = r"printf 'a: 1\n---\nname: rollcall-backup-bind-1\nb: 2\n---\n\nc: 3\n'"
