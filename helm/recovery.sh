@@ -212,14 +212,18 @@ check_chart() (
   exit 1
 )
 
-# roll_back [REVISION]: runs `helm rollback`, by default to the last earlier revision that has succeeded. Helm skips the chart's
-# checks in a rollback, and one that fails has changed the nodes' configuration already.
+# roll_back REVISION: runs `helm rollback`, after checks. Helm skips those of the chart in a rollback, and one that fails has
+# changed the nodes' configuration already.
 roll_back() (
-  history=$(helm history "$RELEASE") || exit
-  # A failed revision may have values that were never meant to take effect.
-  previous=$(printf '%s\n' "$history" | sed '$d' | awk -F '\t' '$3 ~ /^(deployed|superseded)/ { print $1 + 0 }' | tail -n 1)
-  revision=${1:-$previous}
-  if [ -z "$revision" ]; then echo "roll_back: the release $RELEASE has no earlier revision that has succeeded" >&2 && exit 1; fi
+  revision=$1
+  # There is no default. After a failure or an interruption, neither a revision's place nor its status shows that it was in use.
+  case $revision in
+    '' | *[!0-9]* | 0*)
+      helm history "$RELEASE" >&2
+      echo "roll_back: name one of these revisions. To see its values: helm get values $RELEASE --revision=REVISION" >&2
+      exit 2
+      ;;
+  esac
   manifest=$(helm get manifest "$RELEASE" --revision="$revision") || exit
   printf '%s\n' "$manifest" | check_size "roll_back: revision $revision" || exit
   count=$(of_nodes .spec.replicas) || exit
@@ -229,7 +233,7 @@ roll_back() (
   # With fewer than three pods, or none that is ready, there is no majority to keep.
   if [ "$count" -ge 3 ] && [ "$ready" -gt 0 ] && [ "$ready" -lt "$count" ]; then
     echo "roll_back: only $ready of $count pods are ready, so restarting another one can end the majority." >&2
-    echo "Wait until all are ready, or see 'Go back to the previous version' in docs/guides/recovery.md. The revision is $revision." >&2
+    echo "Wait until all are ready, or see 'Go back to the previous version' in docs/guides/recovery.md." >&2
     exit 1
   fi
   helm rollback "$RELEASE" "$revision" || exit

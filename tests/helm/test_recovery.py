@@ -311,7 +311,8 @@ class Recovery(ProcedureTest):
         first = self.pod(0).manifest["spec"]["containers"][0]["image"]
         self.upgrade("--set=image.tag=next,config.events.memory=1000")
         self.wait_for_rollout()
-        self.follow("Go back to the previous version")
+        ((commands, expected),) = PROCEDURES["Go back to the previous version"]
+        self.run_block(f"REVISION=1\n{commands}", expected)
         self.assertEqual({pod["spec"]["containers"][0]["image"] for pod in self.get("pods")["items"]}, {first})
         self.assert_has_data()
 

@@ -100,8 +100,7 @@ class RestoreNodes(unittest.TestCase):
         self.assertIn("has 3 pods, but the StatefulSet has 5", result.stderr)
 
     def test_rollback_is_refused_if_it_would_fail_halfway_or_end_the_majority(self):
-        history = r"printf '1\ta\tsuperseded\n2\tb\tfailed\n3\tc\tdeployed\n'"
-        helm = f'helm() {{ case $1 in history) {history};; *) echo "$*" >>calls;; esac; }}'
+        helm = 'helm() { echo "$*" >>calls; }'
         for variable, rolls_back, message in [
             ("REVISION_SIZE='3 2Gi'", False, "has volumes of '2Gi'"),
             ("REVISION_SIZE='1 1Gi'", False, "has 1 pods"),
@@ -110,11 +109,18 @@ class RestoreNodes(unittest.TestCase):
             ("READINESS='False False False'", True, "kubectl delete pod"),
             ("READINESS='True True True'", True, ""),
         ]:
-            result, calls = self.restore(function=f"{helm} && export {variable} && roll_back")
+            result, calls = self.restore(function=f"{helm} && export {variable} && roll_back 1")
             rollbacks = [call for call in calls.splitlines() if call.startswith("rollback")]
             self.assertEqual(rollbacks, ["rollback rollcall 1"] * rolls_back, result.stderr)
             self.assertIn(message, result.stderr)
             self.assertEqual(result.returncode, 1 if message else 0)
+
+    def test_revision_of_a_rollback_is_never_guessed(self):
+        # Helm takes 0 for the previous revision.
+        for revision in ["", "0", "previous"]:
+            result, calls = self.restore(revision, function='helm() { echo "$*" >>calls; } && roll_back')
+            self.assertIn("name one of these revisions", result.stderr)
+            self.assertNotIn("rollback", calls)
 
     def test_job_that_binds_the_backup_claim_is_not_compared(self):
         manifest = r"printf 'a: 1\n---\nname: rollcall-backup-bind-1\nb: 2\n---\n\nc: 3\n'"
