@@ -5,13 +5,18 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use rollcall_schema::ids::GroupId;
 use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 /// How much each publisher may add to spilling shards until the next spill ends. The last message may exceed it.
 const ALLOWANCE_BYTES: usize = 16 << 10;
+
+/// A spill never ends on a disk that hangs. So whoever waits for one checks this often whether the shard still needs this replica.
+const MAX_WAIT: Duration = Duration::from_millis(250);
 
 /// The spills on this node.
 #[derive(Debug, Default)]
@@ -66,12 +71,11 @@ impl SpillTracker {
         has_room
     }
 
-    /// Waits until the shard's current spill, if any, or that of another shard has ended.
+    /// Waits until the shard's current spill, if any, or that of another shard has ended, but at most for [`MAX_WAIT`].
     pub(crate) async fn wait_for_end(&self, shard: GroupId) {
         let ended_before = self.state.with(|state| state.ended_count);
         let has_ended = |state: &SpillState| state.ended_count != ended_before || !state.spilling.contains(&shard);
-        // The channel never closes, because `self` holds the sender.
-        let _ = self.state.subscribe().wait_for(has_ended).await;
+        drop(timeout(MAX_WAIT, self.state.subscribe().wait_for(has_ended)).await);
     }
 }
 
@@ -83,8 +87,15 @@ mod tests {
 
     const SHARD: GroupId = GroupId(1);
 
-    #[test]
-    fn flood_is_held_back_until_the_spill_ends_and_a_small_publisher_is_not() {
+    #[tokio::test(start_paused = true)]
+    async fn wait_ends_although_the_disk_hangs() {
+        let spills = SpillTracker::default();
+        spills.set_spilling(SHARD, true);
+        assert!(timeout(2 * MAX_WAIT, spills.wait_for_end(SHARD)).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn flood_is_held_back_until_the_spill_ends_and_a_small_publisher_is_not() {
         let spills = SpillTracker::default();
         let (mut flood, mut sensor) = (SpillAllowance::default(), SpillAllowance::default());
         spills.set_spilling(SHARD, true);
