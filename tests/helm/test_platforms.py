@@ -47,6 +47,11 @@ def render_as_dependency(values):
 
 
 class Tools(unittest.TestCase):
+    def test_namespace_that_looks_like_a_number_or_a_boolean_stays_text(self):
+        for namespace in ["2027", "no"]:
+            found = {manifest["metadata"].get("namespace") for manifest in render(ALL_PODS, namespace=namespace).all}
+            self.assertEqual(found, {namespace})
+
     def test_a_parent_chart_enables_the_chart_and_passes_its_globals(self):
         manifests = render_as_dependency({"global": {"domain": "example.com"}, "rollcall": {"enabled": True}})
         self.assertEqual(canonical(manifests.all), canonical(render().all))

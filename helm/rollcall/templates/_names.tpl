@@ -38,7 +38,7 @@ An object's metadata: its `name`, and `labels` and `annotations` of its own. The
 */}}
 {{- define "rollcall.metadata" -}}
 name: {{ .name }}
-namespace: {{ .root.Release.Namespace }}
+namespace: {{ quote .root.Release.Namespace }}
 labels: {{- merge (default dict .labels) (include "rollcall.labels" .root | fromYaml) | toYaml | nindent 2 }}
 {{- with merge (default dict .annotations) .root.Values.commonAnnotations }}
 annotations: {{- toYaml . | nindent 2 }}

@@ -39,7 +39,7 @@ kind: RoleBinding
 metadata: {{- $metadata | nindent 2 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $account }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ quote .Release.Namespace }} }
 {{- end }}
 {{- if $secrets }}
 {{- $args := list "kube" "secrets" }}
