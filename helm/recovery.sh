@@ -236,12 +236,12 @@ roll_back() (
     echo "Wait until all are ready, or see 'Go back to the previous version' in docs/guides/recovery.md." >&2
     exit 1
   fi
-  helm rollback "$RELEASE" "$revision" || exit
+  # This comes first, because Helm may wait for a hook that needs the cluster.
   if [ "$count" -ge 2 ] && [ "$ready" -lt "$count" ]; then
-    echo "roll_back: Kubernetes waits for each new pod, which cannot become ready without a majority." >&2
-    echo "If the pods stay not ready, replace them all: kubectl delete pod --selector=$PODS" >&2
-    exit 1
+    echo "roll_back: Kubernetes will replace only one pod, which cannot become ready without a majority." >&2
+    echo "Once it has, replace them all from another shell: kubectl delete pod --selector=$PODS" >&2
   fi
+  helm rollback "$RELEASE" "$revision"
 )
 
 # The rest of this file serves the functions above.

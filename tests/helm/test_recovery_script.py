@@ -113,7 +113,7 @@ class RestoreNodes(unittest.TestCase):
             rollbacks = [call for call in calls.splitlines() if call.startswith("rollback")]
             self.assertEqual(rollbacks, ["rollback rollcall 1"] * rolls_back, result.stderr)
             self.assertIn(message, result.stderr)
-            self.assertEqual(result.returncode, 1 if message else 0)
+            self.assertEqual(result.returncode, 0 if rolls_back else 1)
 
     def test_revision_of_a_rollback_is_never_guessed(self):
         # Helm takes 0 for the previous revision.
