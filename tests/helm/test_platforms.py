@@ -52,6 +52,10 @@ class Tools(unittest.TestCase):
             found = {manifest["metadata"].get("namespace") for manifest in render(ALL_PODS, namespace=namespace).all}
             self.assertEqual(found, {namespace})
 
+    def test_release_name_that_looks_like_a_number_stays_text(self):
+        for manifest in render({"fullnameOverride": "mqtt"}, name="2027").all:
+            self.assertEqual(manifest["metadata"]["labels"]["app.kubernetes.io/instance"], "2027")
+
     def test_a_parent_chart_enables_the_chart_and_passes_its_globals(self):
         manifests = render_as_dependency({"global": {"domain": "example.com"}, "rollcall": {"enabled": True}})
         self.assertEqual(canonical(manifests.all), canonical(render().all))
