@@ -236,10 +236,13 @@ roll_back() (
     echo "Wait until all are ready, or see 'Go back to the previous version' in docs/guides/recovery.md." >&2
     exit 1
   fi
+  # Without volumes, replacing all pods would delete all data.
+  template=$(of_nodes '.spec.volumeClaimTemplates[*].metadata.name') || exit
   # This comes first, because Helm may wait for a hook that needs the cluster.
-  if [ "$count" -ge 2 ] && [ "$ready" -lt "$count" ]; then
+  if [ "$count" -ge 2 ] && [ "$ready" -lt "$count" ] && [ -n "$template" ]; then
     echo "roll_back: Kubernetes will replace only one pod, which cannot become ready without a majority." >&2
-    echo "Once it has, replace them all from another shell: kubectl delete pod --selector=$PODS" >&2
+    echo "In another shell, wait until this shows the old image: kubectl get statefulset $NODES --output=wide" >&2
+    echo "Then replace all pods: kubectl delete pod --selector=$PODS" >&2
   fi
   helm rollback "$RELEASE" "$revision"
 )
