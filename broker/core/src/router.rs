@@ -76,8 +76,6 @@ pub struct Router {
     meters: Arc<BrokerMeters>,
     accounting: Arc<TrafficAccounting>,
     receipt_warnings: LogThrottle,
-    /// The allowance of the messages that no connection has published, such as those of rules, bridges and the API.
-    internal_spill_allowance: Mutex<SpillAllowance>,
 }
 
 impl Router {
@@ -90,7 +88,6 @@ impl Router {
             inbox_queries: Mutex::default(),
             session_filters: OnceLock::new(),
             receipt_warnings: LogThrottle::default(),
-            internal_spill_allowance: Mutex::default(),
             meters,
             accounting,
         })
@@ -180,11 +177,7 @@ impl Router {
         if routes.has_receipts && can_have_receipts(message) {
             self.request_receipts(&mut destinations.inboxes);
         }
-        if batch.is_internal {
-            self.hold_back_flood(&mut self.internal_spill_allowance.lock(), message, &destinations.inboxes, receipt)?;
-        } else {
-            self.hold_back_flood(&mut batch.spill_allowance, message, &destinations.inboxes, receipt)?;
-        }
+        self.hold_back_flood(&mut batch.spill_allowance, message, &destinations.inboxes, receipt)?;
         let confirmations = self.dispatch(message, destinations, receipt)?;
         if let Some(results) = filter_results {
             batch.filter_steps += results.steps;

@@ -31,8 +31,6 @@ pub struct PublishBatch {
     pub(super) filter_steps: usize,
     /// Like `filter_steps`, this outlasts a flush.
     pub(super) spill_allowance: SpillAllowance,
-    /// Whether the batch is for one message of the broker itself. All those share one allowance instead.
-    pub(super) is_internal: bool,
 }
 
 /// The topic for which a batch's routes were last looked up.

@@ -148,7 +148,7 @@ impl Router {
             let routed = match client_id {
                 Some(client_id) => self.route_to_session(client_id, &message),
                 None => {
-                    let mut batch = PublishBatch { is_internal: true, ..PublishBatch::default() };
+                    let mut batch = PublishBatch::default();
                     let routed = self.route(&mut batch, &message, receipt);
                     self.flush(&mut batch);
                     yield_after_steps(batch.filter_steps).await;
