@@ -73,8 +73,8 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["inbox.max_memory"],
-        effect: "The oldest messages spill to disk.",
-        signals: "`rollcall_inbox_spilled_total`",
+        effect: "The oldest messages spill to disk. Meanwhile, a publisher waits once it has added 16 KiB.",
+        signals: "`rollcall_inbox_spilled_total`, `rollcall_publishes_held_total{reason=\"shard_busy\"}`",
     },
     LimitEffect {
         keys: &["retained.max_messages", "retained.max_bytes"],

@@ -32,8 +32,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/measurements.rs", 2),
     // The lengths of two outages.
     ("cluster/presence/outages.rs", 2),
-    // The length of a pause, and the time in it at which clients act.
-    ("cluster/presence/pauses.rs", 2),
+    // The length of a pause, the time in it at which clients act, and the pace of reconnecting clients.
+    ("cluster/presence/pauses.rs", 3),
     // Clients that reconnect slowly.
     ("cluster/membership.rs", 1),
     // The rate of a slow link.

@@ -97,7 +97,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn flood_is_held_back_until_the_spill_ends_and_a_small_publisher_is_not() {
         let spills = SpillTracker::default();
-        let (mut flood, mut sensor) = (SpillAllowance::default(), SpillAllowance::default());
+        let mut flood = SpillAllowance::default();
+        let mut sensor = SpillAllowance::default();
         spills.set_spilling(SHARD, true);
         assert!(spills.is_spilling(SHARD) && !spills.is_spilling(GroupId(2)));
         assert!(spills.try_charge(&mut flood, 1 << 20), "one message of any size passes");

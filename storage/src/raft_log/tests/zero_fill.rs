@@ -6,7 +6,8 @@ use super::*;
 /// were written in all.
 fn count_new_blocks(dir: &Path, count: u64, size: usize) -> (u64, u64) {
     let (log, mut writer) = RaftLog::open_without_thread(dir, RaftLogOptions::default()).unwrap();
-    let (mut syncs, mut zeros) = (0, 0);
+    let mut syncs = 0;
+    let mut zeros = 0;
     for index in 0..count {
         let filled_before = writer.filled_end;
         log.append(1, entries(index..index + 1, size), |result| result.unwrap());

@@ -19,8 +19,9 @@ fn set_subscription(table: &mut RouteTable, filter: &str, client: u32, qos: Opti
     let owner = SessionOwner { node: THIS_NODE, node_epoch: NodeEpoch(1), connection: client.into() };
     let options = SubscriptionOptions { qos: qos.unwrap_or_default(), ..SubscriptionOptions::default() };
     let filter: Arc<str> = filter.into();
+    let live_filter = filter.clone();
+    let live_id = client_id.clone();
     let changes = if qos.is_some() {
-        let (live_filter, live_id) = (filter.clone(), client_id.clone());
         [
             RouteChange::AddLive {
                 filter: live_filter,
@@ -33,7 +34,6 @@ fn set_subscription(table: &mut RouteTable, filter: &str, client: u32, qos: Opti
             RouteChange::AddDurable { filter, client_id, incarnation: Epoch(1), options },
         ]
     } else {
-        let (live_filter, live_id) = (filter.clone(), client_id.clone());
         [
             RouteChange::RemoveLive { filter: live_filter, client_id: live_id, owner, options, durable: true },
             RouteChange::RemoveDurable { filter, client_id },

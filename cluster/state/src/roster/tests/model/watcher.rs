@@ -157,7 +157,8 @@ fn matching_routes(routes: &RouteTable, topic: &str) -> Vec<String> {
         // The id, the version and the log depend on the order of the changes.
         let FilterRoute { id: _, version: _, local, remote, durable, shared, has_receipts: _, change_log: _ } = route;
         // So does the division of a map into chunks.
-        let (local, durable) = (Vec::from_iter(local.iter()), Vec::from_iter(durable.iter()));
+        let local = Vec::from_iter(local.iter());
+        let durable = Vec::from_iter(durable.iter());
         found.push(format!("{local:?} {remote:?} {durable:?} {shared:?}"));
     });
     found.sort();
