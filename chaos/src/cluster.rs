@@ -1,5 +1,6 @@
 //! The cluster under test, whose nodes are real processes or simulated.
 
+mod cloud;
 mod processes;
 
 use std::collections::BTreeMap;

@@ -49,6 +49,7 @@ pub async fn run(arguments: &FailoverArgs) -> anyhow::Result<()> {
         disks: DiskMode::Reliable,
         disk_mib: None,
         net: true,
+        is_cloud: false,
         keep_dirs: false,
     };
     let mut cluster = ProcessCluster::start(&setup).await?;

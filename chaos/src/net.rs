@@ -91,15 +91,28 @@ pub struct FaultyNetwork {
     links: Arc<[watch::Sender<LinkCondition>]>,
     pids: Arc<Mutex<Vec<Option<u32>>>>,
     relays: Vec<JoinHandle<()>>,
+    /// What every link adds to the delay of its condition.
+    base_delay: Duration,
 }
 
 impl FaultyNetwork {
     /// Starts a relay for each node. `relay_ports` are the ports that the nodes advertise, and `node_ports` those that
     /// they listen on.
     pub async fn start(relay_ports: &[u16], node_ports: &[u16]) -> std::io::Result<Self> {
+        Self::start_with_delay(relay_ports, node_ports, Duration::ZERO).await
+    }
+
+    /// Like [`Self::start`], with links that delay all data by `base_delay` more than their condition says.
+    pub async fn start_with_delay(
+        relay_ports: &[u16],
+        node_ports: &[u16],
+        base_delay: Duration,
+    ) -> std::io::Result<Self> {
         let size = relay_ports.len();
-        let links = (0..size * size).map(|_| watch::channel(LinkCondition::GOOD).0).collect();
-        let mut net = Self { size, links, pids: Arc::new(Mutex::new(vec![None; size])), relays: Vec::new() };
+        let good = LinkCondition { delay: base_delay, ..LinkCondition::GOOD };
+        let links = (0..size * size).map(|_| watch::channel(good).0).collect();
+        let mut net =
+            Self { size, links, pids: Arc::new(Mutex::new(vec![None; size])), relays: Vec::new(), base_delay };
         for (node, (&relay_port, &node_port)) in relay_ports.iter().zip(node_ports).enumerate() {
             let listener = TcpListener::bind(("127.0.0.1", relay_port)).await?;
             let relay = NodeRelay { node, node_port, size, links: Arc::clone(&net.links), pids: Arc::clone(&net.pids) };
@@ -115,7 +128,8 @@ impl FaultyNetwork {
 
     /// Sets the condition of the one-way link from `from` to `to`.
     pub fn set(&self, from: usize, to: usize, condition: LinkCondition) {
-        self.links[from * self.size + to].send_replace(condition);
+        let delay = condition.delay + self.base_delay;
+        self.links[from * self.size + to].send_replace(LinkCondition { delay, ..condition });
     }
 
     /// Sets the condition of both directions between two nodes.
@@ -134,7 +148,7 @@ impl FaultyNetwork {
     /// Restores all links to [`LinkCondition::GOOD`].
     pub fn heal(&self) {
         for link in self.links.iter() {
-            link.send_replace(LinkCondition::GOOD);
+            link.send_replace(LinkCondition { delay: self.base_delay, ..LinkCondition::GOOD });
         }
     }
 }

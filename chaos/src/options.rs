@@ -19,6 +19,9 @@ pub struct ClusterArgs {
     /// Keep the nodes' directories and logs. They are always kept after a failure.
     #[arg(long)]
     pub keep: bool,
+    /// Add 4 ms to each sync and 1 ms to each direction between two nodes, and use TLS between them.
+    #[arg(long)]
+    cloud: bool,
     /// A setting for every node.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
@@ -49,6 +52,7 @@ impl ClusterArgs {
             disks: DiskMode::Reliable,
             disk_mib: None,
             net: false,
+            is_cloud: self.cloud,
             keep_dirs: self.keep,
         }
     }

@@ -9,7 +9,7 @@ use rollcall_harness::ports::PortBlock;
 use rollcall_harness::process_stats;
 use tempfile::TempDir;
 
-use super::{ChaosCluster, ClusterLayout, DiskCondition, NodeExit, NodeHosts};
+use super::{ChaosCluster, ClusterLayout, DiskCondition, NodeExit, NodeHosts, cloud};
 use crate::check::fail_on_violations;
 use crate::clock::SkewedClock;
 use crate::disk::{DiscardedChanges, DiskOperation, FaultyDisk, InjectedErrno, PowerCut, SmallDisk};
@@ -47,6 +47,8 @@ pub struct ClusterSetup<'a> {
     pub disk_mib: Option<u32>,
     /// Routes the traffic between nodes through a [`FaultyNetwork`].
     pub net: bool,
+    /// Slows down all syncs and all links between nodes, and encrypts those.
+    pub is_cloud: bool,
     /// Keeps the nodes' directories after a successful run too.
     pub keep_dirs: bool,
 }
@@ -75,16 +77,19 @@ impl ProcessCluster {
         let mut ports = PortBlock::reserve();
         let node_ports = NodePorts::allocate(&mut ports, node_slots);
         let rpc_ports: Vec<u16> = node_ports.iter().map(|ports| ports.rpc).collect();
-        let (net, advertised_ports) = if setup.net {
+        let (net, advertised_ports) = if setup.net || setup.is_cloud {
             let relay_ports: Vec<u16> = (0..node_slots).map(|_| ports.take(1)).collect();
-            (
-                Some(FaultyNetwork::start(&relay_ports, &rpc_ports).await.context("failed to start the relays")?),
-                relay_ports,
-            )
+            let base_delay = if setup.is_cloud { cloud::LINK_DELAY } else { Duration::ZERO };
+            let net = FaultyNetwork::start_with_delay(&relay_ports, &rpc_ports, base_delay).await;
+            (Some(net.context("failed to start the relays")?), relay_ports)
         } else {
             (None, rpc_ports)
         };
-        let specs = setup.layout.node_specs(&root, &node_ports, &advertised_ports);
+        let mut specs = setup.layout.node_specs(&root, &node_ports, &advertised_ports);
+        if setup.is_cloud {
+            let tls_settings = cloud::create_tls_settings(&root).context("failed to create the nodes' certificates")?;
+            specs.iter_mut().for_each(|spec| spec.settings.extend_from_slice(&tls_settings));
+        }
         let mut disks = Vec::new();
         if let Some(mib) = setup.disk_mib {
             for spec in &specs {
@@ -135,9 +140,14 @@ impl ProcessCluster {
         logs.map(|log| String::from_utf8_lossy(&log).matches(text).count()).sum()
     }
 
+    /// Iterates over the process ids of the running nodes.
+    pub fn pids(&self) -> impl Iterator<Item = u32> {
+        self.hosts.nodes.iter().filter_map(|node| node.process.pid())
+    }
+
     /// Returns the total CPU time of all running node processes.
     pub fn cpu_time(&self) -> anyhow::Result<Duration> {
-        self.hosts.nodes.iter().filter_map(|node| node.process.pid()).map(|pid| Ok(process_stats::cpu_time(pid)?)).sum()
+        self.pids().map(|pid| Ok(process_stats::cpu_time(pid)?)).sum()
     }
 
     /// Returns the resident memory of each running node, in MiB.
@@ -145,8 +155,7 @@ impl ProcessCluster {
     /// # Errors
     /// Fails if a node has exited.
     pub fn resident_memory_mib(&self) -> anyhow::Result<Vec<u64>> {
-        let pids = self.hosts.nodes.iter().filter_map(|node| node.process.pid());
-        pids.map(|pid| Ok(process_stats::resident_memory_bytes(pid)? >> 20)).collect()
+        self.pids().map(|pid| Ok(process_stats::resident_memory_bytes(pid)? >> 20)).collect()
     }
 }
 
@@ -236,6 +245,7 @@ impl ChaosNode {
             }
         };
         let clock = setup.layout.skewed_clocks.then(|| SkewedClock::for_data_dir(&spec.data_dir));
+        let env = if setup.is_cloud { merge_env(cloud::slow_sync_env(), env) } else { env };
         spec.env = merge_env(env, clock.as_ref().map(SkewedClock::env).unwrap_or_default());
         spec.program = Some(setup.rollcall.to_owned());
         Self { process: NodeProcess::new(spec), power, faulty_disk, clock }

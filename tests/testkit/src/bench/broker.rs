@@ -70,6 +70,21 @@ impl BenchBroker {
         }
     }
 
+    /// Wraps nodes that `owner` has started, and stops when it is dropped.
+    pub fn from_running_nodes(name: &str, addresses: Vec<SocketAddr>, pids: Vec<u32>, owner: impl Any) -> Self {
+        let nodes = addresses.len() as u16;
+        Self {
+            name: display_name(name, nodes),
+            nodes,
+            addresses,
+            native_addresses: Vec::new(),
+            apis: Vec::new(),
+            tls: None,
+            pids,
+            resources: vec![Box::new(owner)],
+        }
+    }
+
     /// Runs one command per node, and waits until every node accepts a client.
     ///
     /// Node *i* must listen for MQTT on `first_port` + *i*. Its output goes to a file in `dir`.

@@ -1,7 +1,11 @@
 //! The brokers in the comparison. Each has its default configuration, except for queue and in-flight limits and for
 //! settings that make it faster.
 
+use std::net::SocketAddr;
+
+use rollcall_chaos::cluster::{ClusterLayout, ClusterSetup, DiskMode, ProcessCluster};
 use rollcall_testkit::bench::{BenchBroker, PeerDirectory, TlsEndpoint};
+use rollcall_testkit::binary::rollcall_binary;
 
 use super::workloads::Workload;
 
@@ -18,6 +22,8 @@ pub struct Contestant {
 #[derive(Clone, Copy)]
 enum BrokerProduct {
     Rollcall,
+    /// Rollcall with slow syncs, delayed links and TLS between its nodes.
+    RollcallInCloud,
     Mosquitto,
     Flashmq,
     Nats,
@@ -29,11 +35,12 @@ const ALL_WORKLOADS: &[&str] = &[""];
 const FEW_PERSISTENT: &str = "100 pairs, persistent";
 
 /// The columns of the table, in order. The first is the baseline for the others.
-pub const CONTESTANTS: [Contestant; 8] = [
+pub const CONTESTANTS: [Contestant; 9] = [
     contestant("mosquitto", BrokerProduct::Mosquitto, 1, ALL_WORKLOADS),
     contestant("FlashMQ", BrokerProduct::Flashmq, 1, ALL_WORKLOADS),
     contestant("Rollcall", BrokerProduct::Rollcall, 1, ALL_WORKLOADS),
     contestant("Rollcall, 3 nodes", BrokerProduct::Rollcall, 3, ALL_WORKLOADS),
+    contestant("Cloud profile", BrokerProduct::RollcallInCloud, 3, ALL_WORKLOADS),
     contestant("NATS", BrokerProduct::Nats, 1, &[FEW_PERSISTENT, "QoS"]),
     contestant("NATS, 3 nodes", BrokerProduct::Nats, 3, &[FEW_PERSISTENT]),
     contestant("RabbitMQ", BrokerProduct::Rabbitmq, 1, &[FEW_PERSISTENT, "absent"]),
@@ -51,13 +58,14 @@ const fn contestant(
 
 /// The limit of unacknowledged messages per client, which is Rollcall's default.
 const MAX_IN_FLIGHT: u16 = 1_000;
+const QUEUE_SETTINGS: [&str; 2] = ["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
 const DEBIAN_NATS_PROGRAM: &str = "nats-server";
 
 impl Contestant {
     /// Returns whether the broker's program exists. `cargo xtask benchmarks/brokers --long` installs all but FlashMQ.
     pub fn is_installed(&self, peers: Option<&PeerDirectory>) -> bool {
         match self.product {
-            BrokerProduct::Rollcall | BrokerProduct::Mosquitto => true,
+            BrokerProduct::Rollcall | BrokerProduct::RollcallInCloud | BrokerProduct::Mosquitto => true,
             BrokerProduct::Flashmq => is_on_path("flashmq"),
             BrokerProduct::Nats => peers.is_some() || is_on_path(DEBIAN_NATS_PROGRAM),
             BrokerProduct::Rabbitmq => peers.is_some() || BenchBroker::has_debian_rabbitmq(),
@@ -78,9 +86,9 @@ impl Contestant {
     pub async fn start(&self, workload: &Workload, peers: Option<&PeerDirectory>) -> BenchBroker {
         match self.product {
             BrokerProduct::Rollcall => {
-                let queues = ["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
-                BenchBroker::rollcall(self.nodes, &queues, workload.uses_tls.then(TlsEndpoint::new)).await
+                BenchBroker::rollcall(self.nodes, &QUEUE_SETTINGS, workload.uses_tls.then(TlsEndpoint::new)).await
             }
+            BrokerProduct::RollcallInCloud => start_in_cloud_profile(self.nodes).await,
             BrokerProduct::Mosquitto => {
                 let in_flight = format!("max_inflight_messages {MAX_IN_FLIGHT}");
                 BenchBroker::mosquitto(&[&in_flight, "set_tcp_nodelay true", "sys_interval 0"]).await
@@ -93,6 +101,22 @@ impl Contestant {
             BrokerProduct::Rabbitmq => BenchBroker::rabbitmq(peers, self.nodes, MAX_IN_FLIGHT).await,
         }
     }
+}
+
+async fn start_in_cloud_profile(nodes: u16) -> BenchBroker {
+    let settings = QUEUE_SETTINGS.map(str::to_owned).to_vec();
+    let setup = ClusterSetup {
+        rollcall: rollcall_binary(),
+        layout: ClusterLayout { size: nodes.into(), settings, ..ClusterLayout::default() },
+        disks: DiskMode::Reliable,
+        disk_mib: None,
+        net: false,
+        is_cloud: true,
+        keep_dirs: false,
+    };
+    let cluster = ProcessCluster::start(&setup).await.expect("failed to start the cluster");
+    let addresses = cluster.mqtt_ports().iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect();
+    BenchBroker::from_running_nodes("rollcall in the cloud profile", addresses, cluster.pids().collect(), cluster)
 }
 
 fn is_on_path(program: &str) -> bool {
