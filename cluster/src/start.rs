@@ -520,7 +520,8 @@ fn build_maintenance_task(
     proposals: &RosterClient,
 ) -> MaintenanceTask {
     let ClusterComponents { config, replica, groups, peers, disk_space, .. } = node;
-    let snapshotter = SnapshotScheduler::new(groups.clone(), disk_space.clone(), config.snapshot_after_bytes);
+    let snapshotter =
+        SnapshotScheduler::new(groups.clone(), disk_space.clone(), node.admission.clone(), config.snapshot_after_bytes);
     let roster_membership = with_components!(node, RosterMembership {
         config, replica, leader_service, peers;
         group: roster.clone(),

@@ -13,6 +13,7 @@ use crate::consensus::group_labels::group_name;
 use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::raft::TypeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
+use crate::node::low_disk::ReplicaAdmission;
 
 /// How many entries before a snapshot stay in the log, so that a slightly lagging follower needs no snapshot.
 const ENTRIES_KEPT_BEHIND_SNAPSHOT: u64 = 500;
@@ -67,6 +68,7 @@ struct PendingSnapshot {
 pub(crate) struct SnapshotScheduler {
     groups: Arc<RaftGroups>,
     disk_space: Arc<DiskSpaceMonitor>,
+    admission: Arc<ReplicaAdmission>,
     /// `cluster.snapshot_threshold`: the size of log that triggers a snapshot.
     snapshot_after_bytes: u64,
     log_usage: BTreeMap<GroupId, RaftGroupLogSize>,
@@ -76,10 +78,16 @@ pub(crate) struct SnapshotScheduler {
 }
 
 impl SnapshotScheduler {
-    pub(crate) fn new(groups: Arc<RaftGroups>, disk_space: Arc<DiskSpaceMonitor>, snapshot_after_bytes: u64) -> Self {
+    pub(crate) fn new(
+        groups: Arc<RaftGroups>,
+        disk_space: Arc<DiskSpaceMonitor>,
+        admission: Arc<ReplicaAdmission>,
+        snapshot_after_bytes: u64,
+    ) -> Self {
         SnapshotScheduler {
             groups,
             disk_space,
+            admission,
             snapshot_after_bytes,
             log_usage: BTreeMap::new(),
             pending: None,
@@ -175,6 +183,9 @@ impl SnapshotScheduler {
         if let Some(pin) = self.pin_to_release(group.group_id, max_log_bytes) {
             return Some(pin.up_to);
         }
+        if self.is_log_too_large_to_copy(group) {
+            return Some(applied);
+        }
         if applied <= index {
             return None;
         }
@@ -193,6 +204,16 @@ impl SnapshotScheduler {
         let max_slack_bytes = if is_low_on_disk { LOW_DISK_THRESHOLD_BYTES } else { MAX_SNAPSHOT_SLACK_BYTES };
         let is_snapshot_oversized = snapshot_bytes > 4 * state_bytes + max_slack_bytes;
         (is_log_oversized || is_snapshot_oversized).then_some(applied)
+    }
+
+    /// Returns whether a new replica had no room for a log that is still complete. Entries take twice the space of their
+    /// messages, while the planner counts on a snapshot. After any purge, the next attempt gets one.
+    fn is_log_too_large_to_copy(&self, group: &RaftGroup) -> bool {
+        self.admission.peers_that_refused(group.group_id).iter().any(|node| !group.voters().contains(node))
+            && group.leader_term().is_some()
+            && group.metrics().purged.is_none()
+            // Nothing can be purged while a follower waits for the first entry.
+            && self.last_index_that_followers_have(group) != Some(0)
     }
 
     /// Returns whether a snapshot would free much more than it writes. That needs neither a quiet log nor a new entry.

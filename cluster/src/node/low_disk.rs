@@ -146,6 +146,13 @@ impl ReplicaAdmission {
         matches!(self.disk_of(node), KnownDisk::Reported(report) if report.refused_shards.contains(&shard.0))
     }
 
+    /// Returns the other nodes for which [`Self::has_refused`] is true.
+    pub(crate) fn peers_that_refused(&self, shard: GroupId) -> Vec<NodeId> {
+        let has_refused =
+            |report: &Option<DiskReport>| report.iter().any(|report| report.refused_shards.contains(&shard.0));
+        self.peer_disks.read().iter().filter(|(_, report)| has_refused(report)).map(|(node, _)| *node).collect()
+    }
+
     /// Returns how many bytes fit on the fullest disk among those members that store the shard's new messages.
     pub(crate) fn room_for_shard(&self, shard: GroupId, members: impl Iterator<Item = NodeId>) -> u64 {
         let is_withdrawn =
