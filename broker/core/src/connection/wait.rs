@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
+use futures_util::FutureExt as _;
 use futures_util::future::OptionFuture;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, Sleep};
@@ -32,20 +33,23 @@ impl Connection {
             let has_window = || self.client.session.available_window() > 0;
             let inbox = self.deliveries.inbox.as_ref().filter(|_| is_caught_up && has_window());
             let events = self.deliveries.events.as_mut().filter(|events| is_caught_up && events.is_active());
-            let has_rare_source = self.publishes.queue.is_waiting() || inbox.is_some() || events.is_some();
             // Boxed, so that the majority of connections, which wait for none of these, reserve no memory for them.
-            has_rare_source.then(|| {
+            if self.publishes.queue.is_waiting() || events.is_some() {
                 let publishing = self.publishes.queue.wait_until_unblocked();
                 let inbox = OptionFuture::from(inbox.map(|inbox| inbox.changed()));
                 let events = OptionFuture::from(events.map(|events| events.changed(has_window())));
-                Box::pin(async move {
+                let waiting = async move {
                     tokio::select! {
                         unblocked = publishing => WakeReason::PublishUnblocked(Box::new(unblocked)),
                         Some(()) = inbox => WakeReason::StoredMessages,
                         Some(()) = events => WakeReason::StoredMessages,
                     }
-                })
-            })
+                };
+                Some(waiting.boxed())
+            } else {
+                // An idle persistent session waits only for its inbox, which takes a fraction of that memory.
+                inbox.map(|inbox| inbox.changed().map(|()| WakeReason::StoredMessages).boxed())
+            }
         };
         // Start after the source that was ready last, so that no source can starve the others.
         poll_fn(|cx| {
