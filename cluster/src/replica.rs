@@ -6,6 +6,7 @@
 pub(crate) mod body_storage;
 pub(crate) mod expiring_map;
 pub mod feed;
+pub(crate) mod in_flight_batches;
 pub mod link_message;
 pub(crate) mod observer;
 pub(crate) mod pending;
@@ -13,6 +14,7 @@ pub(crate) mod presence_history;
 pub(crate) mod progress;
 pub(crate) mod qos0_connections;
 pub(crate) mod replicated;
+pub(crate) mod retained_reports;
 pub(crate) mod retained_watermarks;
 mod retained_writers;
 pub(crate) mod shard;
@@ -36,6 +38,7 @@ use rollcall_proto::message::Message;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_schema::roster::{RosterBatch, RosterCommand, RosterOutcome, roster_command, roster_outcome};
+use rollcall_state::batch_history::BatchHistory as _;
 use rollcall_state::message::{self, from_body};
 use rollcall_state::receipts::{RECEIPT_TOPICS_ENTRY, RECEIPTS_SECTION, parse_receipt_filters};
 use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS};
@@ -53,6 +56,7 @@ use crate::replica::observer::{ClusterObserver, NoBroker};
 use crate::replica::pending::PendingProposals;
 use crate::replica::qos0_connections::Qos0Connections;
 use crate::replica::replicated::{FrozenState, ReplicatedState};
+use crate::replica::retained_reports::RetainedProgress;
 use crate::replica::state_lock::{StateLock, StateReadGuard};
 use crate::replica::ticker::AdaptiveTicker;
 use crate::replica::topology::Topology;
@@ -89,6 +93,7 @@ pub struct RosterReplica {
     /// The boot time at which that epoch began.
     up_since_ns: AtomicU64,
     pub(crate) pending: PendingProposals,
+    pub(crate) retained_progress: RetainedProgress,
     /// Set before the node registers or serves other nodes. Until then it only replays its log.
     observer: OnceLock<Weak<dyn ClusterObserver>>,
 }
@@ -115,6 +120,7 @@ impl RosterReplica {
             epoch: watch::Sender::new(NodeEpoch(0)),
             up_since_ns: AtomicU64::new(0),
             pending: PendingProposals::default(),
+            retained_progress: RetainedProgress::default(),
             observer: OnceLock::new(),
         }
     }
@@ -258,7 +264,7 @@ impl RosterReplica {
         }
         self.wills_delivered.send_if_modified(|last| std::mem::replace(last, delivered) != delivered);
         self.feed.append(effects.events)?;
-        if batch.node() == self.me {
+        if batch.node() == self.me && !effects.is_early {
             self.adopt_granted_epoch(batch, &effects.outcomes);
             self.pending.settle(batch.node_epoch(), batch.number, index, &effects.outcomes);
         }
@@ -288,6 +294,7 @@ impl RosterReplica {
             routes.set_queue(&change.subscription, change.queue.clone());
         }
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.retained_progress.record_route_change();
     }
 
     fn update_will_recipients(&self, effects: &RosterEffects) {
@@ -395,6 +402,7 @@ impl RosterReplica {
         *self.will_recipients.lock() = will_recipients;
         drop(routes);
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.retained_progress.record_route_change();
         self.route_index.store(index.0, Ordering::Release);
         let epoch = self.epoch.get();
         let stays_up = epoch != NodeEpoch(0) && roster.nodes().is_current(self.me, epoch);
@@ -402,7 +410,9 @@ impl RosterReplica {
         if epoch != NodeEpoch(0) {
             match roster.nodes().get(self.me) {
                 Some(node) if stays_up => {
-                    self.pending.settle(epoch, node.last_batch_number, index, &node.last_outcomes);
+                    for (number, outcomes) in node.batches() {
+                        self.pending.settle(epoch, number, index, outcomes);
+                    }
                     self.deliver_skipped_wills(&roster);
                 }
                 Some(_) | None => self.end_epoch(),

@@ -378,6 +378,11 @@ impl RaftLog {
         let _ = self.inner.shared.sync_callback.set(Box::new(callback));
     }
 
+    /// Returns how long the recent syncs have taken on average.
+    pub fn typical_sync_time(&self) -> Duration {
+        self.inner.shared.lock().typical_sync_time
+    }
+
     /// Returns counters and sizes, for metrics.
     pub fn stats(&self) -> RaftLogStats {
         self.inner.shared.lock().stats

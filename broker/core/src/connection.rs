@@ -362,7 +362,7 @@ impl Connection {
                     self.publishes.handle_publish(
                         &mut self.client,
                         &mut self.deliveries,
-                        InboundPublish { token, packet_id, message, ordering_permit: None },
+                        InboundPublish { token, packet_id, message, retained: None },
                         self.backlog.is_close_overdue(),
                     );
                 }
@@ -421,7 +421,10 @@ impl Connection {
                 }
             }
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
+            ConnectionResponse::InboxOpened(opened) => return self.on_inbox_opened(opened),
             ConnectionResponse::Subscribed(committed) => self.deliveries.on_subscribed(&mut self.client, committed),
+            // The memberships are read when the inbox is open.
+            ConnectionResponse::SubscriptionsRevoked(Ok(_)) if self.deliveries.is_inbox_opening => {}
             ConnectionResponse::SubscriptionsRevoked(Ok(_)) => self.deliveries.sync_group_memberships(&self.client),
             // The removal is retried when the session is resumed.
             ConnectionResponse::SubscriptionsRevoked(Err(error)) => {
@@ -431,9 +434,7 @@ impl Connection {
             ConnectionResponse::Unsubscribed(packet_id, filters, result) => {
                 self.deliveries.on_unsubscribed(&mut self.client, packet_id, &filters, result)
             }
-            ConnectionResponse::AcksCommitted(received, result) => {
-                self.deliveries.on_acks_committed(&mut self.client, received, result)
-            }
+            ConnectionResponse::AcksCommitted(result) => self.deliveries.on_acks_committed(&mut self.client, result),
             ConnectionResponse::PubRelCommitted(id, Ok(())) => self.client.session.send_pubcomp(id),
             // No later answer may overtake the PUBCOMP. The client resends its PUBREL on its next connection.
             ConnectionResponse::PubRelCommitted(_, Err(error)) => {
@@ -487,7 +488,7 @@ impl Connection {
     }
 
     /// Delivers the messages in the mailbox and handles its close, reauthorization and recording requests. Messages
-    /// stay in the mailbox until the session is online.
+    /// stay in the mailbox until the session is online, and its inbox is open.
     fn process_mailbox(&mut self) -> Option<Box<SessionClose>> {
         if self.client.mailbox.take_out_of_memory() && self.has_reported_buffers {
             self.close_for_memory();
@@ -496,16 +497,18 @@ impl Connection {
         if self.client.mailbox.take_recording_started() {
             self.refresh_recordings();
         }
-        if online && self.client.mailbox.take_groups_changed() {
+        let may_deliver = online && !self.deliveries.is_inbox_opening;
+        if may_deliver && self.client.mailbox.take_groups_changed() {
             self.deliveries.sync_group_memberships(&self.client);
         }
-        if self.client.mailbox.take_inbox_queried()
+        if !self.deliveries.is_inbox_opening
+            && self.client.mailbox.take_inbox_queried()
             && let Some(inbox) = &mut self.deliveries.inbox
         {
             let queries = self.client.listener.router.take_inbox_queries(&self.client.mailbox);
             queries.into_iter().for_each(|query| inbox.answer(query, &self.client));
         }
-        let takes_messages = online && !self.client.authorization.has_pending_deliveries();
+        let takes_messages = may_deliver && !self.client.authorization.has_pending_deliveries();
         let mut taken = self.mailbox_buffer.as_deref_mut().map(std::mem::take).unwrap_or_default();
         let close_request =
             if takes_messages { self.client.mailbox.take(&mut taken) } else { self.client.mailbox.close_request() };

@@ -16,6 +16,7 @@ pub mod internal_session;
 pub mod mailbox;
 mod receipts;
 mod redeliver;
+mod retained_copies;
 mod route_cache;
 mod routed;
 mod shared;
@@ -31,7 +32,7 @@ use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::topic::{TopicName, TopicNameBuf};
-use rollcall_schema::shard::{Overflow, ShardTargets};
+use rollcall_schema::shard::{InboxTarget, Overflow, ShardTargets};
 use rollcall_state::receipts::can_have_receipts;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_telemetry::probe::ArrivalPath;
@@ -46,6 +47,7 @@ use destinations::{ClientDestination, PublishDestinations};
 use filter::{FilterResults, MAX_STEPS_PER_TURN, SessionFilters};
 use inbox_query::InboxQuery;
 pub use internal_publish::PublishRefusal;
+use retained_copies::remove_copied_targets;
 use rollcall_schema::ids::{Epoch, GroupId};
 use route_cache::RouteCache;
 use routed::PendingConfirmation;
@@ -152,7 +154,7 @@ impl Router {
     }
 
     /// Routes a message to local connections, other nodes and inboxes: either to all of them or to none. It may stay in
-    /// `batch` until [`Self::flush`].
+    /// `batch` until [`Self::flush`]. `copied` are the inboxes that got it [when it was retained](Self::inboxes_to_copy_to).
     ///
     /// # Errors
     /// Returns the [`Backpressure`] that the publisher must wait for before retrying.
@@ -161,6 +163,7 @@ impl Router {
         batch: &mut PublishBatch,
         message: &Arc<Message>,
         receipt: Option<Qos2Receipt>,
+        copied: &[InboxTarget],
     ) -> Result<RoutedPublish, Backpressure> {
         if !self.cluster.leases().may_route() {
             return Err(Backpressure::Lease(self.cluster.clone()));
@@ -172,9 +175,14 @@ impl Router {
         self.select_routes(batch, &message.topic);
         let Some(routes) = &batch.routes else { return Ok(RoutedPublish::default()) };
         let filter_results = self.evaluate_filters(routes, message);
-        let mut destinations = self.resolve_destinations(routes, filter_results.as_ref(), &mut batch.links, message)?;
-        let is_matched = !routes.local_subscribers.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
-        if routes.has_receipts && can_have_receipts(message) {
+        let mut destinations =
+            self.resolve_destinations(routes, filter_results.as_ref(), &mut batch.links, message, copied)?;
+        let is_matched = !routes.local_subscribers.is_empty()
+            || !routes.nodes.is_empty()
+            || !destinations.is_empty()
+            || !copied.is_empty();
+        // Receipts that were enabled after the copies were made would miss those, or say that no session got the message.
+        if routes.has_receipts && can_have_receipts(message) && copied.is_empty() {
             self.request_receipts(&mut destinations.inboxes);
         }
         self.hold_back_flood(&mut batch.spill_allowance, message, &destinations.inboxes, receipt)?;
@@ -228,6 +236,7 @@ impl Router {
         filter_results: Option<&FilterResults<'_>>,
         links: &mut BatchLinks,
         message: &Arc<Message>,
+        copied: &[InboxTarget],
     ) -> Result<PublishDestinations, Backpressure> {
         // Persistent sessions get only QoS 0 through a link, and not even that if all of them have declined it.
         let is_declined = routes.has_only_internal_sessions
@@ -236,6 +245,9 @@ impl Router {
         let mut destinations = PublishDestinations::default();
         if !is_declined {
             destinations.inboxes = routes.inbox_targets.for_message(message);
+            if !copied.is_empty() {
+                remove_copied_targets(&mut destinations.inboxes, copied);
+            }
             if let Some(results) = filter_results {
                 results.apply(&mut destinations.inboxes);
                 self.skip_full_disks_at_qos0(message, &mut destinations.inboxes);
@@ -424,6 +436,7 @@ impl Router {
             self.flush(batch);
             batch.qos0_connections = chosen;
         }
+        self.cluster.retained().record_arrival(message);
         self.select_routes(batch, &message.topic);
         self.add_to_batch(batch, message, ArrivalPath::Node);
     }

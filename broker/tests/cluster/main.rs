@@ -38,6 +38,8 @@ mod clients;
 #[cfg(target_os = "linux")]
 mod clocks;
 mod command_line;
+#[cfg(target_os = "linux")]
+mod commit_waits;
 mod compatibility;
 mod connect_attempts;
 mod connection_limits;
@@ -70,6 +72,8 @@ mod http;
 mod http_publish;
 mod identity;
 mod import;
+#[cfg(target_os = "linux")]
+mod inbox_opening;
 mod inboxes;
 mod joining;
 mod large_filters;

@@ -18,6 +18,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/access.rs", 1),
     // An interval of the scrubber, the pace of a publisher, a quiet period, and the downtime of a follower.
     ("cluster/body_files.rs", 4),
+    // The time for a cluster to settle, two pauses between visits, the pace of a publisher, and the offset of a race.
+    ("cluster/commit_waits.rs", 5),
     // The latency of the simulated network.
     ("cluster/connect_attempts.rs", 1),
     // The pace of a publisher, the window in which sessions would end, and how long two clients are offline.

@@ -29,6 +29,9 @@ const REPORTED_METRICS: [(&str, &str); 2] = [
 const DIVERGENCE_MESSAGE: &str = "differs from";
 const FAULTS_THAT_DAMAGE_DATA: [FaultKind; 3] = [FaultKind::FlippedBit, FaultKind::TruncatedLog, FaultKind::RolledBack];
 
+/// The shares of lost, repeated and delayed batches, which the seeds take in turn.
+const FAULTY_PROPOSAL_PERCENTS: [u32; 5] = [2, 0, 5, 1, 0];
+
 type SimulatedCluster = ChaosCluster<SimulatedHosts>;
 
 /// The result of a seed that has kept every promise.
@@ -120,6 +123,8 @@ fn run_cluster<T: Send + 'static>(
     let root = dir.path().to_owned();
     eprintln!("{plan}");
     NETWORK.lock().socket_buffer_bytes = Some(plan.socket_buffer_bytes);
+    NETWORK.lock().faulty_proposal_percent =
+        FAULTY_PROPOSAL_PERCENTS[plan.seed as usize % FAULTY_PROPOSAL_PERCENTS.len()];
     rollcall_simulator::simulate(plan.seed, async move || {
         let specs = plan.node_specs(&root);
         let layout = ClusterLayout { size: started_nodes, ..plan.layout.clone() };

@@ -69,7 +69,7 @@ fields! {
     roster::SubscribeCommand { epoch: Epoch }
     roster::UnsubscribeCommand { epoch: Epoch }
     roster::NodeEpochGranted { epoch: NodeEpoch }
-    roster::ClaimGranted { epoch: Epoch, incarnation: Epoch }
+    roster::ClaimGranted { epoch: Epoch, incarnation: Epoch, settled_epoch: Epoch }
     roster::LifecycleEvent { seq: Seq, epoch: Epoch }
     roster::RosterSnapshotHeader { seq: Seq, forgotten_epoch: Epoch }
     roster::PendingWillRecord { epoch: Epoch }
@@ -79,7 +79,7 @@ fields! {
     roster::GroupQueueRecord { incarnation: Epoch }
     roster::OwnerRecord { node: NodeId, node_epoch: NodeEpoch }
     shard::ShardBatch { node: NodeId, node_epoch: NodeEpoch }
-    shard::OpenInbox { incarnation: Epoch, epoch: Epoch, roster_index: LogIndex }
+    shard::OpenInbox { incarnation: Epoch, epoch: Epoch, roster_index: LogIndex, settled_epoch: Epoch }
     shard::InboxTarget { incarnation: Epoch }
     shard::HandoffOrigin { incarnation: Epoch }
     shard::Acknowledge { incarnation: Epoch, epoch: Epoch }

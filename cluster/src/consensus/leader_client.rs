@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rollcall_platform::environment::{ProposalFault, simulator};
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeId};
 use rollcall_schema::node::{ConfirmRequest, ProposeRequest, confirm_reply, peer_reply, peer_request, propose_reply};
 use rollcall_state::roster::level::UNTIMED_PROPOSALS;
@@ -17,8 +18,9 @@ use crate::consensus::legacy;
 use crate::consensus::logged_part::remove_logged_part;
 use crate::consensus::peer_calls::call_peer;
 use crate::node::config::ClusterNodeConfig;
+use crate::node::task::spawn_boxed;
 use crate::replica::RosterReplica;
-use crate::replica::pending::InFlightBatch;
+use crate::replica::in_flight_batches::{BatchId, InFlightBatches};
 use crate::transport::peers::PeerConnections;
 use crate::transport::suspects::Suspicion;
 
@@ -51,6 +53,7 @@ pub(crate) struct LeaderAccess {
 }
 
 /// Sends requests to the leader of one Raft group, and remembers who that is.
+#[derive(Clone)]
 pub(crate) struct LeaderClient {
     access: Arc<LeaderAccess>,
     group: GroupId,
@@ -84,52 +87,83 @@ impl LeaderClient {
         LeaderClient { trusts_local_replica: false, ..LeaderClient::new(access, group) }
     }
 
-    /// Lets the next proposal refer to `batch`, which was logged at `index` after its deadline.
+    /// Lets the next proposal refer to `batch`, which was logged at `index` but refused.
     pub(crate) fn record_late_batch(&mut self, index: LogIndex, batch: Bytes) {
         self.late_batch = Some((index, batch)).filter(|_| self.access.replica.roster().level() >= UNTIMED_PROPOSALS);
     }
 
-    /// Proposes a batch repeatedly until `in_flight` is settled or abandoned. Duplicates are harmless, because the
+    /// Proposes a batch repeatedly until it is no longer `in_flight`. Duplicates are harmless, because the
     /// state machine recognizes the batch number.
     ///
     /// `on_committed` receives the leader's response. It is called repeatedly while the batch is not applied locally,
     /// because the local replica may be moving to another node. If that replica `will_apply` the batch, the first attempt
     /// with a small one asks for no response.
-    pub(crate) async fn propose_until_settled<R>(
+    pub(crate) async fn propose_until_settled<T>(
         &mut self,
+        id: BatchId,
         batch: Bytes,
-        in_flight: &InFlightBatch<R>,
+        in_flight: &InFlightBatches<T>,
         will_apply: bool,
         on_committed: impl Fn(&CommittedBatch),
     ) {
         let started_at = boottime();
-        // Subscribe before the first check, so that a batch which is settled in between still ends the wait.
-        let mut settled = in_flight.watch();
         let mut is_quick = batch.len() <= MAX_SMALL_BATCH_BYTES;
-        while !in_flight.is_empty() {
-            let response = tokio::select! {
-                response = self.propose_once(batch.clone(), is_quick, will_apply) => response,
-                _ = settled.changed() => continue,
-            };
-            is_quick = false;
-            match response {
+        let proposing = async {
+            while in_flight.contains(id) {
+                let response = match simulator().and_then(|simulator| simulator.next_proposal_fault()) {
+                    Some(fault) => Box::pin(self.propose_with_fault(fault, batch.clone(), is_quick, will_apply)).await,
+                    None => self.propose_once(batch.clone(), is_quick, will_apply).await,
+                };
+                is_quick = false;
+                if response.is_err() {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                // Callers are answered in order. And a repetition would be ignored while its predecessor is missing.
+                in_flight.wait_for_predecessors(id).await;
+                let Ok(response) = response else { continue };
                 // The batch is committed and will arrive through replication. Propose it again only if that takes very
                 // long.
-                Ok(response) => {
-                    let deadline = Instant::now() + self.access.config.claim_timeout;
-                    while Instant::now() < deadline {
-                        on_committed(&response);
-                        if timeout(COMMITTED_REPEAT_INTERVAL, settled.changed()).await.is_ok() {
-                            break;
-                        }
-                    }
+                let deadline = Instant::now() + self.access.config.claim_timeout;
+                while Instant::now() < deadline {
+                    on_committed(&response);
+                    sleep(COMMITTED_REPEAT_INTERVAL).await;
                 }
-                Err(NotLeader(_)) => sleep(RETRY_INTERVAL).await,
             }
+        };
+        tokio::select! {
+            biased;
+            () = proposing => {}
+            () = in_flight.wait_until_settled(id) => {}
         }
         let meters = &self.access.config.meters;
         let meters = if self.group == GroupId::ROSTER { &meters.roster } else { &meters.shards };
         meters.commit_latency.record(boottime().since(started_at));
+    }
+
+    /// Like [`Self::propose_once`], with a fault of the simulator.
+    async fn propose_with_fault(
+        &mut self,
+        fault: ProposalFault,
+        batch: Bytes,
+        is_quick: bool,
+        will_apply: bool,
+    ) -> Result<CommittedBatch, NotLeader> {
+        match fault {
+            ProposalFault::LostRequest => return Err(NotLeader(None)),
+            ProposalFault::LostResponse => {
+                return self.propose_once(batch, is_quick, will_apply).await.and(Err(NotLeader(None)));
+            }
+            ProposalFault::Delayed(delay) => sleep(delay).await,
+            ProposalFault::Repeated(delay) => {
+                let mut client = self.clone();
+                let copy = batch.clone();
+                spawn_boxed(async move {
+                    sleep(delay).await;
+                    drop(client.propose_once(copy, false, false).await);
+                });
+            }
+        }
+        self.propose_once(batch, is_quick, will_apply).await
     }
 
     /// An attempt that `is_quick` ends after `cluster.rpc_timeout`. Any other lasts until the leader responds or fails,

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use rollcall_schema::ids::LogIndex;
 use rollcall_schema::node::{self as wire, confirm_reply, propose_reply};
 use rollcall_util::watch::WatchReceiverExt as _;
 use tokio::sync::mpsc;
@@ -66,7 +65,7 @@ pub(crate) async fn serve_follower(
                         Err(_) => continue,
                     },
                     None => {
-                        leader_service.report_applied(request.node(), LogIndex(request.applied_index));
+                        leader_service.report_applied(&request);
                         continue;
                     }
                 },
@@ -77,7 +76,9 @@ pub(crate) async fn serve_follower(
                 None
             }
         };
-        let response = wire::LeaderUpdate { barrier: barrier.get_and_update().0, grant };
+        // The reports are read after the barrier, so that they are not older.
+        let barrier = barrier.get_and_update().0;
+        let response = wire::LeaderUpdate { barrier, grant, retained: leader_service.retained_reports() };
         if sender.send(Ok(response)).await.is_err() {
             return;
         }

@@ -12,8 +12,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
-use rollcall_schema::node::{FollowerReport, FollowerVote, LoggedPart, RetainPredecessor};
-use rollcall_schema::roster::{NodeState, RosterBatch, roster_command};
+use rollcall_schema::node::{FollowerReport, FollowerVote, LoggedPart, RetainPredecessor, RetainedReports};
+use rollcall_schema::roster::{NodeRecord, NodeState, RosterBatch, roster_command};
 use rollcall_schema::shard;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_util::clock::boottime;
@@ -27,6 +27,8 @@ use crate::consensus::lease::LeaseTable;
 use crate::consensus::logged_part::insert_logged_part;
 use crate::node::downtime::DowntimeClock;
 use crate::replica::RosterReplica;
+use crate::replica::replicated::ReplicatedState as _;
+use crate::replica::retained_reports::RetainedReportCollector;
 
 /// The leader's response to a batch that it has committed and applied.
 #[derive(Debug, Clone, PartialEq)]
@@ -50,6 +52,8 @@ pub(crate) struct LeaderService {
     /// Lock order: this, then the roster.
     lease_table: Mutex<LeaseTable>,
     barrier: watch::Sender<LogIndex>,
+    /// Locked last.
+    retained_reports: Mutex<RetainedReportCollector>,
     /// Notified when a grant or a progress report may have moved the barrier.
     changed: Notify,
     cluster_clock: Arc<ClusterClock>,
@@ -70,6 +74,7 @@ impl LeaderService {
             replica,
             lease_table: Mutex::new(LeaseTable::new(route_lease)),
             barrier: watch::Sender::new(LogIndex(0)),
+            retained_reports: Mutex::default(),
             changed: Notify::new(),
             cluster_clock: Arc::default(),
             downtime_clock,
@@ -89,8 +94,13 @@ impl LeaderService {
             if !is_presence_heartbeat(&decoded) {
                 group.liveness.mark_active();
             }
+            let RosterBatch { node, node_epoch, number, in_flight_before, .. } = decoded;
             let batch = self.add_timestamp(self.blank_foreign_node_downs(term, decoded).unwrap_or(batch));
             let index = group.commit(term, batch).await?;
+            let is_unapplied = |node: &NodeRecord| node.epoch == node_epoch && node.last_batch_number < number;
+            if in_flight_before > 0 && self.replica.roster().nodes().get(NodeId(node)).is_some_and(is_unapplied) {
+                return Err(self.ask_for_repetition());
+            }
             return Ok(CommittedBatch {
                 index: LogIndex(index),
                 outcomes: Vec::new(),
@@ -102,16 +112,25 @@ impl LeaderService {
         let decoded = shard::ShardBatch::decode(batch.clone()).map_err(|error| reject_undecodable(&error))?;
         group.liveness.mark_active();
         let is_large = batch.len() > MAX_UNPACED_BATCH_BYTES;
-        let index = group.commit(term, batch).await?;
+        let logged_at = LogIndex(group.commit(term, batch).await?);
         // `commit` returns once the entry is applied here, so the shard has its outcomes, also if it was a duplicate.
-        let outcomes = shard.outcomes_of(&decoded);
-        let predecessors = shard.predecessors(&decoded);
-        if is_large {
+        let outcomes = shard.outcomes_of(&decoded).ok_or_else(|| self.ask_for_repetition())?;
+        let (index, predecessors) = shard.retained_order_of(&decoded).unwrap_or_else(|| {
+            // If this entry has overtaken its predecessor, the outcomes are those of a later repetition.
+            let is_pipelined = decoded.in_flight_before > 0;
+            (if is_pipelined { shard.last_batch_index().max(logged_at) } else { logged_at }, Vec::new())
+        });
+        if is_large && self.groups.bodies().spills.is_spilling(group_id) {
             // A node without a replica does not see spills, and sends its next batch after this response. Other nodes do not
             // wait for the response.
             self.groups.bodies().spills.wait_for_end(group_id).await;
         }
-        Ok(CommittedBatch { index: LogIndex(index), outcomes, time: shard.log_time_now(), predecessors })
+        Ok(CommittedBatch { index, outcomes, time: shard.log_time_now(), predecessors })
+    }
+
+    /// Returns the response to a batch that has overtaken its predecessor. Its node proposes it here again.
+    fn ask_for_repetition(&self) -> NotLeader {
+        NotLeader(Some(self.replica.node_id()))
     }
 
     /// Inserts the part that a proposer has left out. Returns `None` if the log no longer has it.
@@ -172,6 +191,7 @@ impl LeaderService {
         let node = request.node();
         let epoch = request.node_epoch();
         let applied = LogIndex(request.applied_index);
+        self.retained_reports.lock().add(request);
         let keeps_up = self.check_node_keeps_up(request);
         self.groups.links().record_lease_request(request);
         // A quorum confirms this leader after the lease has begun to run. So any successor starts later, and the full
@@ -210,9 +230,15 @@ impl LeaderService {
     }
 
     /// Records how far a node has applied the roster log.
-    pub(crate) fn report_applied(&self, node: NodeId, applied: LogIndex) {
-        self.lease_table.lock().report_applied(node, applied);
+    pub(crate) fn report_applied(&self, report: &FollowerReport) {
+        self.retained_reports.lock().add(report);
+        self.lease_table.lock().report_applied(report.node(), LogIndex(report.applied_index));
         self.changed.notify_one();
+    }
+
+    /// Returns the reports that belong to the current barrier or a later one.
+    pub(crate) fn retained_reports(&self) -> Option<RetainedReports> {
+        self.replica.retained_progress.announced_reports()
     }
 
     /// Watches the barrier: the log index that every node with a route lease has applied. It advances only while this
@@ -268,6 +294,8 @@ impl LeaderService {
                 let roster = self.replica.roster();
                 let has_stopped = |id| roster.nodes().get(id).is_some_and(|node| node.state() == NodeState::Stopped);
                 let index = table.advance_barrier(index, has_stopped, now);
+                let reports = self.retained_reports.lock().complete_for(index, &roster);
+                self.replica.retained_progress.record_announcement(index, reports);
                 drop(roster);
                 next_expiry = table.next_expiry(now).map(|end| end.since(now));
                 drop(table);

@@ -100,7 +100,7 @@ impl LeaseRenewer {
             }
             let index = applied.get_and_update();
             self.activate_grants(&mut pending, index);
-            self.leader_service.report_applied(me, index);
+            self.leader_service.report_applied(&self.build_request(false));
             self.advance_barrier(barrier.get_and_update());
         }
     }
@@ -147,7 +147,7 @@ impl LeaseRenewer {
             };
             if let Some(response) = response {
                 last_response_at = boottime();
-                self.handle_response(&response, &mut pending);
+                self.handle_response(response, &mut pending);
             }
             let index = applied.get_and_update();
             self.activate_grants(&mut pending, index);
@@ -183,6 +183,8 @@ impl LeaseRenewer {
             slow_disk: self.disk_health.get().is_slow,
             // The vote must be read after the time from which the lease runs.
             follower: wants_lease.then(|| self.leader_service.follower_vote(GroupId::ROSTER)).flatten(),
+            // These must be read after the applied index.
+            retained_indexes: self.replica.retained_progress.own_indexes(),
         }
     }
 
@@ -190,7 +192,8 @@ impl LeaseRenewer {
         self.peer_monitor.unreachable_peers(self.config.route_lease)
     }
 
-    fn handle_response(&self, response: &LeaderUpdate, pending: &mut PendingGrants) {
+    fn handle_response(&self, response: LeaderUpdate, pending: &mut PendingGrants) {
+        self.replica.retained_progress.record_announcement(LogIndex(response.barrier), response.retained);
         self.advance_barrier(LogIndex(response.barrier));
         if let Some(grant) = &response.grant {
             pending.push_back((BootTime::from_nanos(grant.lease_request_id), grant.index()));

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::consensus::leader_client::LeaderClient;
-use crate::consensus::propose::RosterQueue;
+use crate::consensus::roster_queue::RosterQueue;
 use crate::replica::pending::RosterProposal;
 
 impl RosterQueue {
@@ -45,7 +45,13 @@ impl RosterQueue {
         let commands = self.replica.pending.start(NodeEpoch(0), boot_id, proposals);
         let batch = RosterBatch { node: self.replica.node_id().0, number: boot_id, commands, ..RosterBatch::default() };
         leader_client
-            .propose_until_settled(batch.encode_to_vec().into(), self.replica.pending.in_flight(), false, |_| {})
+            .propose_until_settled(
+                (NodeEpoch(0), boot_id),
+                batch.encode_to_vec().into(),
+                self.replica.pending.in_flight(),
+                false,
+                |_| {},
+            )
             .await;
         let Some(response) = responses.pop() else { return };
         match response.await.map(|response| response.outcome) {

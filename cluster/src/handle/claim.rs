@@ -21,7 +21,7 @@ use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::commands::unexpected_outcome;
-use super::{ConnectAttempt, Sessions, legacy};
+use super::{ConnectAttempt, InboxGrant, Sessions, legacy};
 use crate::consensus::error::ClusterError;
 use crate::consensus::peer_monitor::silence_until_lease_expiry;
 use crate::replica::pending::{ClaimGuard, RosterResponse};
@@ -51,8 +51,9 @@ const MAX_WILL_BYTES_ON_LOW_DISK: usize = 4 << 10;
 
 /// The result of [`Sessions::claim`].
 pub enum ClaimOutcome {
-    /// The connection owns the session. `inbox` is set if the session is persistent.
-    Granted { epoch: Epoch, session_present: bool, inbox: Option<Box<InboxReader>> },
+    /// The connection owns the session. A persistent session has either `inbox` or, only for a client's CONNECT,
+    /// `unopened_inbox`. The CONNACK need not wait until that is open, but deliveries and QoS 2 must.
+    Granted { epoch: Epoch, session_present: bool, inbox: Option<Box<InboxReader>>, unopened_inbox: Option<InboxGrant> },
     /// The roster has rejected the connection, for example because of a limit. The reason is `Takeovered` if a newer
     /// CONNECT was faster, and `TcpClosed` if the attempt was abandoned.
     Refused(Reason),
@@ -142,7 +143,9 @@ impl Sessions {
                 // Another connection was faster. The local roster now shows it as the owner, so try again.
                 roster_outcome::Kind::Occupied(_) => {}
                 roster_outcome::Kind::Granted(granted) => {
-                    return self.complete_claim(claim.client_id(), &granted, response).await;
+                    // After a settled connection, there is none left that the open would have to lock out.
+                    let opens_later = attempt.is_some() && granted.settled_epoch != 0;
+                    return self.complete_claim(claim.client_id(), granted, response, opens_later).await;
                 }
                 roster_outcome::Kind::Refused(reason) => {
                     return Ok(ClaimOutcome::Refused(Reason::try_from(reason).unwrap_or(Reason::ServerInternalError)));
@@ -271,30 +274,43 @@ impl Sessions {
     async fn complete_claim(
         &self,
         client_id: &ClientId,
-        granted: &ClaimGranted,
+        granted: ClaimGranted,
         mut response: RosterResponse,
+        opens_later: bool,
     ) -> Result<ClaimOutcome, ClusterError> {
-        let inbox = self.prepare_session(client_id, granted, &response).await;
+        let grant = granted.durable.then_some(InboxGrant { granted, roster_index: response.index });
+        let inbox = match (self.wait_for_other_nodes(client_id, &granted, response.index).await, grant) {
+            (Ok(()), Some(grant)) if !opens_later => {
+                let opening = timeout(self.config.claim_timeout, self.inboxes.open(client_id, grant));
+                opening.await.unwrap_or(Err(ClusterError::Timeout)).map(Some)
+            }
+            (waited, _) => waited.map(|()| None),
+        };
         // Up to here, the guard releases the session if the caller is cancelled.
         response.claim_guard.take().into_iter().for_each(ClaimGuard::disarm);
         if inbox.is_err() {
             Box::pin(self.release_without_will(client_id, granted.epoch())).await;
         }
         let inbox = inbox?.map(Box::new);
-        Ok(ClaimOutcome::Granted { epoch: granted.epoch(), session_present: granted.session_present, inbox })
+        let unopened_inbox = grant.filter(|_| opens_later);
+        Ok(ClaimOutcome::Granted {
+            epoch: granted.epoch(),
+            session_present: granted.session_present,
+            inbox,
+            unopened_inbox,
+        })
     }
 
-    /// Does what must happen between a granted claim and the CONNACK, and returns the inbox of a persistent session.
+    /// Waits for what other nodes must do between the claim at `index` and the CONNACK.
     ///
     /// - The will of the previous connection is delivered, so that it precedes anything the client publishes now.
     /// - Every node learns that a resumed session's subscriptions are on this node.
-    /// - The inbox is opened, which stops earlier connections from changing it.
-    async fn prepare_session(
+    async fn wait_for_other_nodes(
         &self,
         client_id: &ClientId,
         granted: &ClaimGranted,
-        response: &RosterResponse,
-    ) -> Result<Option<InboxReader>, ClusterError> {
+        index: LogIndex,
+    ) -> Result<(), ClusterError> {
         let (has_moved, will) = {
             let roster = self.replica.roster();
             let has_subscriptions = |session: &RosterSession| !session.subscriptions.is_empty();
@@ -310,16 +326,9 @@ impl Sessions {
             // The will may have been published by an entry after the claim, so wait for the latest change.
             self.commands.wait_for_barrier(LogIndex(u64::MAX)).await?;
         } else if has_moved {
-            self.commands.wait_for_barrier(response.index).await?;
+            self.commands.wait_for_barrier(index).await?;
         }
-        if !granted.durable {
-            return Ok(None);
-        }
-        // Only the last epoch that has opened an inbox may change it, so late commands of the old connection do no
-        // harm.
-        let opening = self.inboxes.open_inbox(client_id, granted.incarnation(), granted.epoch(), response.index);
-        let opened = timeout(self.config.claim_timeout, opening).await;
-        opened.unwrap_or(Err(ClusterError::Timeout)).map(Some)
+        Ok(())
     }
 
     /// Waits until the wills of the client's earlier connections are in all inboxes [MQTT 5.0 §3.1.4].

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::consensus::error::ClusterError;
-use crate::consensus::propose::RosterClient;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 

@@ -7,6 +7,7 @@ use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::PacketId;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
+use rollcall_schema::roster::ClaimGranted;
 use rollcall_schema::shard::{
     Acknowledge, CancelMessage, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, ShardTargets, shard_command,
     shard_outcome,
@@ -24,6 +25,14 @@ use crate::shard::nonce::nonce_for;
 use crate::shard::read::InboxLocator;
 use crate::shard::{InboxDepth, InboxReader, RetainedReadPoint, ShardResponseFuture, ShardRouter};
 
+/// What a granted claim entitles its connection to open.
+#[derive(Debug, Clone, Copy)]
+pub struct InboxGrant {
+    pub(super) granted: ClaimGranted,
+    /// The index of the claim in the roster's log.
+    pub(super) roster_index: LogIndex,
+}
+
 /// The queues of persistent sessions, in whichever shard they are.
 #[derive(Clone)]
 pub struct Inboxes {
@@ -34,22 +43,23 @@ pub struct Inboxes {
 }
 
 impl Inboxes {
-    /// Opens a session's inbox for the connection at `epoch`. Fails with [`ClusterError::Superseded`] if a later
-    /// connection has opened it.
-    pub(crate) async fn open_inbox(
-        &self,
-        client_id: &ClientId,
-        incarnation: Epoch,
-        epoch: Epoch,
-        roster_index: LogIndex,
-    ) -> Result<InboxReader, ClusterError> {
+    /// Opens a session's inbox for a connection. Only the last one that has opened an inbox may change it, so late commands
+    /// of earlier connections do no harm.
+    ///
+    /// # Errors
+    /// [`ClusterError::Superseded`] if a later connection has opened it; another [`ClusterError`] if this node's epoch ends
+    /// or the inbox is gone. It waits for as long as the shard is unavailable.
+    pub async fn open(&self, client_id: &ClientId, grant: InboxGrant) -> Result<InboxReader, ClusterError> {
+        let InboxGrant { granted, roster_index } = grant;
+        let incarnation = granted.incarnation();
         let shard = self.replica.shard_of(client_id);
         let is_internal = self.replica.roster().sessions().get(client_id).is_some_and(RosterSession::is_internal);
         let limits = Some(if is_internal { self.config.internal_inbox_limits } else { self.config.inbox_limits });
         let open = OpenInbox {
             client_id: client_id.into(),
             incarnation: incarnation.0,
-            epoch: epoch.0,
+            epoch: granted.epoch,
+            settled_epoch: granted.settled_epoch,
             roster_index: roster_index.0,
             limits,
         };

@@ -1,15 +1,17 @@
 //! Stores and reads retained messages.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rollcall_proto::message::Message;
-use rollcall_schema::ids::{GroupId, Slot};
+use rollcall_schema::ids::{GroupId, LogIndex, Slot};
 use rollcall_schema::node::{ReadRetainedRequest, RetainedChunk};
-use rollcall_schema::shard::SetRetained;
+use rollcall_schema::shard::{InboxTarget, RetainedCopies, SetRetained};
 use rollcall_state::message::{self, from_wire, to_body};
 use rollcall_state::shard_map::ShardRange;
-use rollcall_util::clock::boottime;
+use rollcall_util::clock::{boottime, wall_ms};
 use rollcall_util::retry::wait_until;
 use rollcall_util::watch::WatchExt as _;
 use tokio::time::{sleep, timeout};
@@ -31,6 +33,14 @@ const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A page from another node counts as at least this large until it has arrived, because one message may exceed its limit.
 const ASSUMED_PAGE_BYTES: usize = 128 << 10;
 
+/// How far shards had committed when a subscription was requested.
+#[derive(Debug, Default)]
+pub struct EarlyReadIndexes {
+    /// Stands for the nodes that were up before the indexes were requested.
+    nodes_hash: u64,
+    indexes: BTreeMap<GroupId, LogIndex>,
+}
+
 /// The retained messages of all shards.
 pub struct RetainedStore {
     pub(crate) config: Arc<ClusterNodeConfig>,
@@ -45,18 +55,34 @@ impl RetainedStore {
         &self.watermarks
     }
 
+    /// Notes a message from another node, if it is retained. Call it before the message is matched against the local routes.
+    #[inline]
+    pub fn record_arrival(&self, message: &Message) {
+        if message.retained_index != 0 {
+            let shard = self.replica.shard_of(&message.topic);
+            self.replica.retained_progress.record_arrival(shard, LogIndex(message.retained_index));
+        }
+    }
+
     /// Replaces the retained message on the message's topic. `connection` is the local publisher, or 0 if there is
     /// none.
     ///
     /// Deliver the message to subscribers only after the response, and keep the response's ordering permit until they
     /// all have it.
     pub fn retain(&self, message: &Message, connection: u64) -> RetainFuture {
+        self.retain_with_copies(message, connection, Vec::new())
+    }
+
+    /// Like [`Self::retain`], but the shard may also add the message to these inboxes of sessions. The response
+    /// [says whether it has](crate::ShardResponse::has_copies).
+    pub fn retain_with_copies(&self, message: &Message, connection: u64, targets: Vec<InboxTarget>) -> RetainFuture {
         let shard = self.replica.shard_of(&message.topic);
         let retain = SetRetained {
             message: to_body(message),
             expires_in_ms: remaining_lifetime_ms(message),
             origin: None,
             limits: self.replica.topology().retained_limits_of(shard, &self.config),
+            copies: (!targets.is_empty()).then(|| RetainedCopies { targets, queued_at_ms: wall_ms() }),
         };
         self.shards.retain(shard, retain, connection)
     }
@@ -98,8 +124,48 @@ impl RetainedStore {
     /// # Errors
     /// [`ClusterError`] if the shard's leader or its replicas do not respond.
     pub async fn retained_read_point(&self, shard: GroupId) -> Result<RetainedReadPoint, ClusterError> {
+        self.read_point_from(shard, None).await
+    }
+
+    /// Asks the shards how far they have committed. Do that while a subscription is being committed. Those that do not
+    /// respond are left out.
+    pub async fn early_read_indexes(&self, shards: BTreeSet<GroupId>) -> EarlyReadIndexes {
+        let nodes_hash = self.replica.roster().nodes().epochs_hash();
+        let read_index = async |shard| Some((shard, self.shards.read_index(shard).await.ok()?));
+        let indexes = join_all(shards.into_iter().map(read_index)).await;
+        EarlyReadIndexes { nodes_hash, indexes: indexes.into_iter().flatten().collect() }
+    }
+
+    /// Like [`Self::retained_read_point`], for a subscription that has passed the barrier. A message that is committed by now
+    /// may lie after the position, if it is routed to that subscription.
+    ///
+    /// # Errors
+    /// As [`Self::retained_read_point`].
+    pub async fn read_point_for_subscription(
+        &self,
+        shard: GroupId,
+        early: &EarlyReadIndexes,
+    ) -> Result<RetainedReadPoint, ClusterError> {
+        // The early index covers the messages of nodes that are gone or have restarted, and the reports cover those that
+        // were committed since. If a node has come or gone in between, neither may have its messages.
+        let progress = &self.replica.retained_progress;
+        let reported = progress.reported_index(shard, early.nodes_hash);
+        let index = early.indexes.get(&shard).zip(reported).map(|(early, reported)| reported.max(*early));
+        // Around a split, the index of an arrival may be that of another shard's log. So it is never waited for.
+        self.read_point_from(shard, index.filter(|index| !progress.may_have_missed_after(shard, *index))).await
+    }
+
+    /// Returns a position that covers `index`, or without one all that is committed.
+    async fn read_point_from(
+        &self,
+        shard: GroupId,
+        index: Option<LogIndex>,
+    ) -> Result<RetainedReadPoint, ClusterError> {
         let reading = async {
-            let index = self.shards.read_index(shard).await?;
+            let index = match index {
+                Some(index) => index,
+                None => self.shards.read_index(shard).await?,
+            };
             if let Some(replica) = self.shards.replica(shard)
                 && replica.wait_until_readable(index).await
             {

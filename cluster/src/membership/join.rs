@@ -10,8 +10,8 @@ use tonic::Status;
 
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroup;
-use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;

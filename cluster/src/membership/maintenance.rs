@@ -24,7 +24,7 @@ use crate::consensus::group_labels::group_span;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::{NodeLeases, is_granted};
-use crate::consensus::propose::RosterClient;
+use crate::consensus::roster_queue::RosterClient;
 use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::membership::placement::PlacementController;
 use crate::membership::time_sync::TimeSync;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::peer_monitor::PeerMonitor;
-use crate::consensus::propose::RosterClient;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::downtime::{DowntimeClock, LOG_TIME_TOLERANCE_MS, median_offset_ms, quorum_time};
 use crate::replica::RosterReplica;

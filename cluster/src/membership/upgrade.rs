@@ -10,8 +10,8 @@ use rollcall_state::roster::upgrade::finalize_command;
 
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::{RaftGroup, RaftGroups};
-use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::MemberInfo;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;

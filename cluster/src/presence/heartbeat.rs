@@ -8,7 +8,7 @@ use rollcall_schema::roster::roster_command;
 use rollcall_state::roster::level::DEVICE_PRESENCE;
 
 use crate::consensus::leader_service::LeaderService;
-use crate::consensus::propose::RosterClient;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;

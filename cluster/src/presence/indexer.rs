@@ -15,7 +15,7 @@ use super::size_limit::SizeLimiter;
 use super::transfer::fetch_older_history;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_service::LeaderService;
-use crate::consensus::propose::RosterClient;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::blocking::run_blocking;
 use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;

@@ -9,7 +9,7 @@ use rollcall_schema::roster::{ErasePresence, ExpirePresence, roster_command};
 use rollcall_state::roster::level::DEVICE_PRESENCE;
 
 use crate::consensus::leader_service::LeaderService;
-use crate::consensus::propose::RosterClient;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::presence_history::{HistoryError, PresenceHistory};
 

@@ -1,4 +1,4 @@
-//! Tracks the callers of the batch that this node has in flight, and completes them when it is applied.
+//! Tracks the callers of the roster batches that this node has in flight, and completes them when those are applied.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,9 @@ use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{LogIndex, NodeEpoch};
 use rollcall_schema::roster::{Reason, Release, RosterCommand, RosterOutcome, roster_command, roster_outcome};
 use rollcall_util::clock::boottime;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
+
+use super::in_flight_batches::InFlightBatches;
 
 /// The result of a roster command, sent to its caller once the local node has applied it.
 #[derive(Debug)]
@@ -83,69 +85,18 @@ impl RosterProposal {
     }
 }
 
-/// The one batch that this node has in flight to a group, with the reply channels `R` of its callers.
-#[derive(Debug)]
-pub(crate) struct InFlightBatch<R> {
-    /// The node epoch, the batch number and the reply channels.
-    batch: Mutex<Option<(NodeEpoch, u64, Vec<R>)>>,
-    /// The number of batches that have been settled or abandoned.
-    settled: watch::Sender<u64>,
-}
+/// The reply channel of each caller in a batch, with the client id if its command is a claim.
+type RosterCallers = Vec<(Option<String>, oneshot::Sender<RosterResponse>)>;
 
-impl<R> Default for InFlightBatch<R> {
-    fn default() -> Self {
-        InFlightBatch { batch: Mutex::default(), settled: watch::Sender::new(0) }
-    }
-}
-
-impl<R> InFlightBatch<R> {
-    /// Registers the batch that is about to be proposed.
-    pub(crate) fn start(&self, epoch: NodeEpoch, number: u64, replies: Vec<R>) {
-        *self.batch.lock() = Some((epoch, number, replies));
-    }
-
-    /// Passes the reply channels to `respond` if this is the batch in flight. A duplicate of an earlier batch has no
-    /// effect.
-    pub(crate) fn settle(&self, epoch: NodeEpoch, number: u64, respond: impl FnOnce(Vec<R>)) {
-        let settled = self.batch.lock().take_if(|batch| (batch.0, batch.1) == (epoch, number));
-        if let Some((_, _, replies)) = settled {
-            respond(replies);
-            self.settled.send_modify(|count| *count += 1);
-        }
-    }
-
-    /// Gives up the batch. Its callers see a closed reply channel.
-    pub(crate) fn abandon(&self) {
-        if self.batch.lock().take().is_some() {
-            self.settled.send_modify(|count| *count += 1);
-        }
-    }
-
-    /// Returns whether the batch in flight has this epoch and number.
-    pub(crate) fn is_in_flight(&self, epoch: NodeEpoch, number: u64) -> bool {
-        self.batch.lock().as_ref().is_some_and(|batch| (batch.0, batch.1) == (epoch, number))
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.batch.lock().is_none()
-    }
-
-    /// Returns a receiver that changes whenever a batch is settled or abandoned.
-    pub(crate) fn watch(&self) -> watch::Receiver<u64> {
-        self.settled.subscribe()
-    }
-}
-
-/// The roster batch that is in flight, and the abandoned claims that still have to be released.
+/// The roster batches that are in flight, and the abandoned claims that still have to be released.
 #[derive(Debug, Default)]
 pub(crate) struct PendingProposals {
-    /// Each caller's reply channel, with the client id if its command is a claim.
-    in_flight: InFlightBatch<(Option<String>, oneshot::Sender<RosterResponse>)>,
+    in_flight: InFlightBatches<RosterCallers>,
     abandoned: Arc<AbandonedClaims>,
 }
 
 impl PendingProposals {
-    /// Registers the callers as the batch in flight, and returns their commands to be proposed.
+    /// Registers the callers as a batch in flight, and returns their commands to be proposed.
     pub(crate) fn start(&self, epoch: NodeEpoch, number: u64, proposals: Vec<RosterProposal>) -> Vec<RosterCommand> {
         let parts = proposals.into_iter().map(|RosterProposal { command, reply, .. }| {
             let claimed = match &command.kind {
@@ -155,13 +106,13 @@ impl PendingProposals {
             (*command, (claimed, reply))
         });
         let (commands, replies) = parts.unzip();
-        self.in_flight.start(epoch, number, replies);
+        self.in_flight.start((epoch, number), replies);
         commands
     }
 
-    /// Sends each caller its outcome if this is the batch in flight. A duplicate of an earlier batch has no effect.
+    /// Sends each caller its outcome if this is the oldest batch in flight. A duplicate of an earlier batch has no effect.
     pub(crate) fn settle(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[RosterOutcome]) {
-        self.in_flight.settle(epoch, number, |replies| {
+        self.in_flight.settle((epoch, number), |replies| {
             for ((claimed, reply), outcome) in replies.into_iter().zip(outcomes) {
                 let Some(kind) = &outcome.kind else { continue };
                 let response =
@@ -181,7 +132,7 @@ impl PendingProposals {
         }
     }
 
-    /// Gives up the batch and the pending releases, because the node epoch has ended. The callers see a closed reply
+    /// Gives up the batches and the pending releases, because the node epoch has ended. The callers see a closed reply
     /// channel.
     pub(crate) fn abandon(&self) {
         self.in_flight.abandon();
@@ -189,10 +140,10 @@ impl PendingProposals {
     }
 
     pub(crate) fn is_in_flight(&self, epoch: NodeEpoch, number: u64) -> bool {
-        self.in_flight.is_in_flight(epoch, number)
+        self.in_flight.contains((epoch, number))
     }
 
-    pub(crate) fn in_flight(&self) -> &InFlightBatch<(Option<String>, oneshot::Sender<RosterResponse>)> {
+    pub(crate) fn in_flight(&self) -> &InFlightBatches<RosterCallers> {
         &self.in_flight
     }
 

@@ -20,6 +20,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_schema::node::RetainPredecessor;
 use rollcall_schema::shard::{ShardBatch, ShardOutcome, Stale, shard_outcome};
+use rollcall_state::batch_history::{BatchHistory as _, BatchPosition};
 use rollcall_state::inbox::{Shard, ShardEffects};
 use rollcall_storage::{BodyFileRef, BodyFileSet};
 use tokio::sync::futures::Notified;
@@ -298,21 +299,24 @@ impl ShardReplica {
         self.overflowed.lock().pop_front();
     }
 
-    /// Returns the stored outcomes of an applied batch. If it is no longer its node's last batch, a later epoch has
-    /// superseded it, and all outcomes are `Stale`.
-    pub(crate) fn outcomes_of(&self, batch: &ShardBatch) -> Vec<ShardOutcome> {
-        match self.shard().last_outcomes(batch.node) {
-            Some((epoch, number, outcomes)) if (epoch, number) == (batch.node_epoch, batch.number) => outcomes.to_vec(),
-            Some(_) | None => {
-                let stale = || ShardOutcome { kind: Some(shard_outcome::Kind::Stale(Stale {})) };
-                batch.commands.iter().map(|_| stale()).collect()
-            }
+    /// Returns the stored outcomes of a batch that is in the log, or `None` if it has overtaken its predecessor. If the shard
+    /// has forgotten them, a later epoch has superseded the batch, and all outcomes are `Stale`.
+    pub(crate) fn outcomes_of(&self, batch: &ShardBatch) -> Option<Vec<ShardOutcome>> {
+        let shard = self.shard();
+        let proposer = shard.proposer(batch.node).filter(|proposer| proposer.epoch == batch.node_epoch);
+        if proposer.is_some_and(|proposer| proposer.position_of(batch.number, 0) != BatchPosition::Repeated) {
+            return None;
         }
+        let all_stale =
+            || vec![ShardOutcome { kind: Some(shard_outcome::Kind::Stale(Stale {})) }; batch.commands.len()];
+        Some(proposer.and_then(|proposer| proposer.outcomes_of(batch.number)).map_or_else(all_stale, <[_]>::to_vec))
     }
 
-    /// Returns the retained messages that those in `batch` must be delivered after, if it is its node's last batch.
-    pub(crate) fn predecessors(&self, batch: &ShardBatch) -> Vec<RetainPredecessor> {
-        self.retained_writers.lock().predecessors(batch.node(), batch.node_epoch(), batch.number).to_vec()
+    /// Returns the index at which a recent batch has retained messages, and those that they must be delivered after.
+    pub(crate) fn retained_order_of(&self, batch: &ShardBatch) -> Option<(LogIndex, Vec<RetainPredecessor>)> {
+        let writers = self.retained_writers.lock();
+        let known = writers.batch(batch.node(), (batch.node_epoch(), batch.number))?;
+        Some((known.index, known.predecessors.clone()))
     }
 
     fn apply_effects(&self, effects: &ShardEffects) {
@@ -346,9 +350,10 @@ impl ShardReplica {
         self.bodies.kept_garbage_bytes.store(0, Ordering::Relaxed);
         // The size of the index is known only now.
         self.spill_excess();
-        // The snapshot may include this node's batch in flight.
-        if let Some((epoch, number, outcomes)) = self.shard().last_outcomes(self.me.0) {
-            self.listener.on_batch_applied(NodeEpoch(epoch), number, index, outcomes, &[]);
+        // The snapshot may include this node's batches in flight.
+        let proposer = self.shard().proposer(self.me.0).cloned().unwrap_or_default();
+        for (number, outcomes) in proposer.batches() {
+            self.listener.on_batch_applied(NodeEpoch(proposer.epoch), number, index, outcomes, &[]);
         }
         self.wake_all_readers();
         self.handoffs.notify_one();
@@ -368,7 +373,7 @@ impl ReplicatedState for ShardReplica {
             let mut shard = self.shard.write();
             self.last_batch_index.store(index.0, Ordering::Release);
             self.add_children(shard.prepare_for(&batch), index);
-            let effects = shard.apply(time, &batch);
+            let effects = shard.apply(index, time, &batch);
             self.clock.observe(shard.time());
             self.bodies.evict(&mut shard);
             effects
@@ -379,10 +384,15 @@ impl ReplicatedState for ShardReplica {
         }
         let mut retained_writers = self.retained_writers.lock();
         if !effects.retained_changes.is_empty() {
-            retained_writers.record_batch((batch.node(), batch.node_epoch(), batch.number), &effects.retained_changes);
+            retained_writers.record_batch(
+                (batch.node(), batch.node_epoch(), batch.number),
+                index,
+                &effects.retained_changes,
+            );
         }
-        if batch.node() == self.me {
-            let predecessors = retained_writers.predecessors(batch.node(), batch.node_epoch(), batch.number);
+        if batch.node() == self.me && !effects.is_early {
+            let retaining = retained_writers.batch(self.me, (batch.node_epoch(), batch.number));
+            let predecessors = retaining.map_or(&[][..], |retaining| &retaining.predecessors);
             self.listener.on_batch_applied(batch.node_epoch(), batch.number, index, &effects.outcomes, predecessors);
         }
         Ok(())

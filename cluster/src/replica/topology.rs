@@ -15,7 +15,7 @@ use crate::node::config::ClusterNodeConfig;
 pub(crate) struct Topology {
     pub shard_map: ShardMap,
     /// The cluster's feature level.
-    level: u32,
+    pub level: u32,
     /// As [`Roster::has_unique_ids`].
     pub has_unique_ids: bool,
     current_epochs: Vec<(NodeId, NodeEpoch)>,

@@ -20,7 +20,7 @@ use rollcall_util::watch::WatchExt as _;
 
 use super::{ShardReplica, ShardRouter};
 use crate::consensus::leader_task::LeaderTask;
-use crate::consensus::propose::RosterClient;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::clock::next_tick;
 use crate::replica::RosterReplica;
 

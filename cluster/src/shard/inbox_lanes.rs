@@ -7,5 +7,5 @@
 mod client;
 mod server;
 
-pub(super) use client::{InboxLane, InboxLanePool};
+pub(super) use client::{InboxLane, InboxLanePool, stream_ended};
 pub(crate) use server::serve_inbox_lanes;

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::inbox_lanes::InboxLane;
+use super::inbox_lanes::{InboxLane, stream_ended};
 use crate::transport::peers::PeerClient;
 
 /// A reader's connection to one replica.
@@ -64,8 +64,4 @@ impl InboxStream {
         drop(requests);
         while let Ok(Ok(Some(_))) = timeout(max_wait, chunks.message()).await {}
     }
-}
-
-fn stream_ended() -> Status {
-    Status::unavailable("the stream has ended")
 }

@@ -192,7 +192,7 @@ impl RemoteInboxTask {
 
     /// Streams from one replica, and grants it more credit as the reader takes messages.
     async fn stream(&mut self, failures: usize, mut fetch: Option<InboxFetch<'_>>) -> Result<StreamEnd, Status> {
-        let has_lanes = self.shards.env.replica.roster().level() >= SHARED_INBOX_STREAMS;
+        let has_lanes = self.shards.env.replica.topology().level >= SHARED_INBOX_STREAMS;
         let limit = fetch.as_ref().map(|fetch| fetch.limit);
         let mut credit = self.buffer.free_slots().min(limit.map_or(u32::MAX, |limit| limit.messages as u32));
         let opening = self.open_stream(failures, credit, has_lanes, &mut fetch);

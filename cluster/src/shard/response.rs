@@ -30,6 +30,11 @@ pub struct ShardResponse {
 }
 
 impl ShardResponse {
+    /// Returns whether a retained message has also reached the inboxes that its command names.
+    pub fn has_copies(&self) -> bool {
+        matches!(self.outcome, shard_outcome::Kind::RetainedAndCopied(_))
+    }
+
     /// Returns the count of a command that is done.
     pub(crate) fn count(&self) -> Result<u64, ClusterError> {
         let shard_outcome::Kind::Done(done) = self.outcome else { return Err(ClusterError::UnexpectedOutcome) };

@@ -55,7 +55,7 @@ struct ProposerTable {
 }
 
 /// The lists that were taken out of a batch, with an empty one for each that has stayed.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct RemovedTargets(Vec<Vec<InboxTarget>>);
 
 impl TargetPacker {

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_service::LeaderService;
-use crate::consensus::propose::RosterClient;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::shard::nonce::nonce_for;
@@ -107,6 +107,7 @@ impl WillPublisher {
                 expires_in_ms: will.will.expires_in_ms,
                 origin: Some(origin_of(&will)),
                 limits: self.replica.topology().retained_limits_of(shard, &self.config),
+                copies: None,
             };
             ids.push(will.id());
             responses.push(self.shards.retain(shard, retain, WILL_CONNECTION));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_schema::ids::{GroupId, LogTime};
+use rollcall_schema::ids::{GroupId, LogIndex, LogTime};
 use rollcall_schema::message::WireMessage;
 use rollcall_schema::shard::{
     Acknowledge, Enqueue, InboxLimits, InboxTarget, OpenInbox, SetRetained, ShardBatch, ShardCommand, shard_command,
@@ -35,7 +35,7 @@ impl ShardBench {
         let commands: Vec<_> = kinds.into_iter().map(|kind| ShardCommand { kind: Some(kind) }).collect();
         let batch = ShardBatch { node: 1, node_epoch: 1, number: self.batch_number, commands, ..ShardBatch::default() };
         let start = thread_cpu_time();
-        let effects = self.shard.apply(LogTime(1_000), &batch);
+        let effects = self.shard.apply(LogIndex(1), LogTime(1_000), &batch);
         let took = thread_cpu_time() - start;
         self.total_time += took;
         self.max_batch_time = self.max_batch_time.max(took);
@@ -77,6 +77,7 @@ fn open(number: usize) -> shard_command::Kind {
         epoch: 1,
         roster_index: 1,
         limits,
+        settled_epoch: 0,
     })
 }
 

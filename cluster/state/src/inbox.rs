@@ -33,9 +33,11 @@ mod qos2;
 mod queue;
 mod read;
 mod receipts;
+mod recent_topics;
 mod recovery;
 mod reshard;
 mod retained;
+mod retained_copies;
 mod retained_order;
 mod session;
 mod snapshot;
@@ -50,8 +52,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rollcall_schema::shard::{
-    DeadlineExceeded, Handoff, OutdatedMap, ProposerRecord, RecoveryNotice, ShardBatch, ShardCommand, UnknownTargets,
-    shard_command, shard_outcome,
+    DeadlineExceeded, Handoff, OutdatedMap, PredecessorRefused, ProposerRecord, RecoveryNotice, ShardBatch,
+    ShardCommand, ShardOutcome, UnknownTargets, shard_command, shard_outcome,
 };
 
 pub use bodies::{BodyRef, BodyStore, BodyTotals};
@@ -68,11 +70,13 @@ pub use target_tables::target_lists_mut;
 use effects::{done, stale, wrap_outcome};
 use origins::HandoffDeduplicator;
 use receipts::ReceiptQueue;
+use retained_copies::RecentRetainedWrites;
 use retained_order::OutdatedRetainedDetector;
-use rollcall_schema::ids::{GroupId, LogTime};
+use rollcall_schema::ids::{GroupId, LogIndex, LogTime};
 use target_tables::TargetTables;
 use topics::RetainedTopics;
 
+use crate::batch_history::{BatchHistory as _, BatchPosition};
 use crate::page_map::PageMap;
 use crate::shard_map::ShardMap;
 use crate::sorted_map::SortedMap;
@@ -88,7 +92,7 @@ pub struct Shard {
     recovery: Option<RecoveryNotice>,
     /// The log time of the last applied entry.
     time: LogTime,
-    /// By node id: the node's current epoch, and the number and outcomes of its last batch, by which retries are
+    /// By node id: the node's current epoch, and the numbers and outcomes of its last batches, by which retries are
     /// recognized.
     proposers: BTreeMap<u64, ProposerRecord>,
     /// The targets that the proposers' batches refer to by numbers.
@@ -106,6 +110,7 @@ pub struct Shard {
     origins: HandoffDeduplicator,
     /// Detects outdated copies of retained messages.
     retained_order: OutdatedRetainedDetector,
+    recent_writes: RecentRetainedWrites,
     /// The flag of this name in the batch that is being applied. It is not part of the replicated state.
     accounts_for_groups: bool,
 }
@@ -128,6 +133,7 @@ impl Shard {
             receipts: ReceiptQueue::default(),
             origins: HandoffDeduplicator::default(),
             retained_order: OutdatedRetainedDetector::default(),
+            recent_writes: RecentRetainedWrites::default(),
             accounts_for_groups: false,
         }
     }
@@ -146,9 +152,9 @@ impl Shard {
     ///
     /// `time` is the log time that the leader stamped on the entry. The shard's own time never decreases.
     ///
-    /// A batch from an older epoch of its node is stale. A retry of the node's last batch changes nothing and returns
-    /// the same outcomes, and an even older batch returns none.
-    pub fn apply(&mut self, time: LogTime, batch: &ShardBatch) -> ShardEffects {
+    /// A batch from an older epoch of its node is stale. A repeated batch changes nothing, and returns the same outcomes
+    /// for as long as its node may wait for them.
+    pub fn apply(&mut self, index: LogIndex, time: LogTime, batch: &ShardBatch) -> ShardEffects {
         self.prepare_for(batch);
         self.time = self.time.max(time);
         let mut effects = ShardEffects::default();
@@ -162,20 +168,25 @@ impl Shard {
         if batch.node_epoch > node.epoch {
             *node = fresh();
         }
-        if batch.number <= node.last_batch_number {
-            if batch.number == node.last_batch_number {
-                effects.outcomes.clone_from(&node.last_outcomes);
+        match node.position_of(batch.number, batch.in_flight_before) {
+            BatchPosition::Next => {}
+            BatchPosition::Repeated => {
+                effects.outcomes = node.outcomes_of(batch.number).unwrap_or_default().to_vec();
+                return effects;
             }
-            return effects;
+            BatchPosition::Early => return ShardEffects { is_early: true, ..effects },
         }
+        // The node did not know of the refusal when it sent this batch, whose commands must not overtake the refused ones.
+        let follows_refusal = batch.in_flight_before > 0 && node.last_outcomes.iter().any(must_be_repeated);
         effects.outcomes.reserve_exact(batch.commands.len());
         let is_late = batch.deadline_ms != 0 && self.time > LogTime(batch.deadline_ms);
         // This follows the check for a retry: a batch that was applied before a split must not be routed again.
         let is_misrouted = self.map.splits_since(batch.map_version, self.group_id).next().is_some();
         self.accounts_for_groups = batch.accounts_for_groups;
         if batch.orders_retained {
-            self.retained_order.rotate_if_due(self.time);
+            self.retained_order.indexes.rotate_if_due(self.time);
         }
+        self.recent_writes.begin_batch(batch, self.time, self.retained_topics.body_ids.len());
         self.target_tables.drop_expired(self.time);
         let unpacked = self.target_tables.unpack(batch, self.time);
         for command in unpacked.as_deref().unwrap_or(&batch.commands) {
@@ -186,17 +197,18 @@ impl Shard {
             } else if unpacked.is_none() {
                 // All commands are refused, so that they keep their order when they are proposed again.
                 shard_outcome::Kind::UnknownTargets(UnknownTargets {})
+            } else if follows_refusal {
+                shard_outcome::Kind::PredecessorRefused(PredecessorRefused {})
             } else if batch.orders_retained && !self.record_retained_or_reject_outdated(command) {
                 done(0)
             } else {
-                self.apply_command(command, &mut effects)
+                self.apply_command(command, batch.copies_retained.then_some(index), &mut effects)
             };
             effects.outcomes.push(wrap_outcome(kind));
         }
         self.queue_new_receipts(&mut effects);
         if let Some(node) = self.proposers.get_mut(&batch.node) {
-            node.last_batch_number = batch.number;
-            node.last_outcomes.clone_from(&effects.outcomes);
+            node.record(batch.number, batch.in_flight_before, &effects.outcomes);
         }
         effects
     }
@@ -217,7 +229,13 @@ impl Shard {
         true
     }
 
-    fn apply_command(&mut self, command: &ShardCommand, effects: &mut ShardEffects) -> shard_outcome::Kind {
+    /// `copy_index` is the index of the entry, if its retained messages may be copied to inboxes.
+    fn apply_command(
+        &mut self,
+        command: &ShardCommand,
+        copy_index: Option<LogIndex>,
+        effects: &mut ShardEffects,
+    ) -> shard_outcome::Kind {
         use shard_command::Kind;
         match &command.kind {
             Some(Kind::Open(open)) => self.open(open, effects),
@@ -226,7 +244,7 @@ impl Shard {
             Some(Kind::ReceiveQos2(receive)) => self.receive_qos2(receive, effects),
             Some(Kind::CompleteQos2(complete)) => self.complete_qos2(complete),
             Some(Kind::ConfirmHandoffs(confirm)) => self.confirm_handoffs(confirm),
-            Some(Kind::Retain(retain)) => self.retain(retain, effects),
+            Some(Kind::Retain(retain)) => self.retain(retain, copy_index, effects),
             Some(Kind::Close(close)) => self.close(close, effects),
             Some(Kind::Sweep(sweep)) => self.sweep(sweep, effects),
             Some(Kind::ForgetOrigins(forget)) => done(self.origins.forget(forget)),
@@ -262,6 +280,15 @@ impl Shard {
     pub fn bodies_mut(&mut self) -> &mut BodyStore {
         &mut self.bodies
     }
+}
+
+/// Returns whether the shard has refused a command for a passing reason, so that its node proposes it again.
+pub fn must_be_repeated(outcome: &ShardOutcome) -> bool {
+    use shard_outcome::Kind;
+    matches!(
+        outcome.kind,
+        Some(Kind::DeadlineExceeded(_) | Kind::OutdatedMap(_) | Kind::UnknownTargets(_) | Kind::PredecessorRefused(_))
+    )
 }
 
 /// Returns whether the command is a publish that comes directly from a client, and is therefore subject to the batch's

@@ -205,23 +205,22 @@ impl Session {
         self.send_connack(session_present, now);
     }
 
-    /// Like [`Session::accept_connection`], for a persistent session. `awaiting_pubrel` has the sorted packet ids of
-    /// QoS 2 publishes from earlier connections whose PUBREL is outstanding.
-    pub fn accept_connection_with_inbox(
-        &mut self,
-        session_present: bool,
-        awaiting_pubrel: impl IntoIterator<Item = PacketId>,
-        now: BootTime,
-    ) {
+    /// Like [`Session::accept_connection`], for a persistent session. [`Session::restore_inbound_qos2`] must follow before
+    /// the client's first PUBLISH or PUBREL is handled.
+    pub fn accept_connection_with_inbox(&mut self, session_present: bool, now: BootTime) {
         if self.stage == SessionStage::Claiming {
             self.has_inbox = true;
             self.outbound.use_external_ids();
-            self.inbound.resume(awaiting_pubrel);
         }
         self.send_connack(session_present, now);
     }
 
-    /// Declares that the client may have completed a publish that [`Session::accept_connection_with_inbox`] has just
+    /// Restores the QoS 2 publishes from earlier connections whose PUBREL is outstanding. The packet ids must be sorted.
+    pub fn restore_inbound_qos2(&mut self, awaiting_pubrel: impl IntoIterator<Item = PacketId>) {
+        self.inbound.resume(awaiting_pubrel);
+    }
+
+    /// Declares that the client may have completed a publish that [`Session::restore_inbound_qos2`] has just
     /// restored, because stored data was lost. A PUBLISH with its id but without DUP is then a new message.
     pub fn mark_publish_possibly_completed(&mut self, id: PacketId) {
         self.inbound.mark_possibly_completed(id);

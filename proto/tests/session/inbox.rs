@@ -14,11 +14,8 @@ use crate::harness::*;
 fn resumed_session(config: SessionConfig, awaiting_pubrel: &[u16]) -> SessionHarness {
     let mut harness = SessionHarness::new(config);
     harness.claim(connect_packet(Version::V5, "c"));
-    harness.session.accept_connection_with_inbox(
-        true,
-        awaiting_pubrel.iter().map(|awaiting_pubrel| id(*awaiting_pubrel)),
-        harness.now,
-    );
+    harness.session.accept_connection_with_inbox(true, harness.now);
+    harness.session.restore_inbound_qos2(awaiting_pubrel.iter().copied().map(id));
     assert!(expect_connack(&harness.actions()).session_present);
     harness
 }
@@ -108,7 +105,7 @@ fn oversized_inbox_message_is_dropped_for_the_caller_to_settle() {
     small.properties.maximum_packet_size = Some(16);
     let mut harness = SessionHarness::new(test_config());
     harness.claim(small);
-    harness.session.accept_connection_with_inbox(false, [], at_ms(0));
+    harness.session.accept_connection_with_inbox(false, at_ms(0));
     harness.actions();
     let large = delivery("much too large for it", QoS::AtLeastOnce);
     assert_eq!(harness.session.deliver_with_id(large, id(1), at_ms(0)), DeliveryOutcome::Dropped(DropReason::TooLarge));

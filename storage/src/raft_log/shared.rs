@@ -98,6 +98,8 @@ impl WriteOp {
 /// The mutable state of the write-ahead log, behind one lock.
 #[derive(Default)]
 pub(crate) struct WalState {
+    /// A moving average of the time that a sync takes.
+    pub(crate) typical_sync_time: Duration,
     pub(crate) groups: BTreeMap<u32, GroupLog>,
     pub(crate) queue: Vec<WriteOp>,
     /// Commit positions that will be written with the next batch, by group.

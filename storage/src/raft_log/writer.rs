@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -29,6 +29,9 @@ const MIN_ZERO_FILL_BYTES: u64 = 64 << 10;
 const MAX_ZERO_FILL_BYTES: u64 = 1 << 20;
 /// For a larger write, writing its blocks twice costs more than the journal does.
 const MAX_WRITE_BYTES_FOR_ZERO_FILL: u64 = 64 << 10;
+
+/// Each sync has this weight (1/N) in the typical sync time.
+const AVERAGED_SYNC_COUNT: u32 = 8;
 
 /// Where an entry was written: its group, index, operation number, segment and offset.
 type WrittenEntry = (u32, u64, u64, u64, u32);
@@ -177,9 +180,7 @@ impl WalWriter {
         self.active.file.write_all_at(&self.buf, self.end)?;
         let start = Instant::now();
         self.active.file.sync_data()?;
-        if let Some(callback) = self.shared.sync_callback.get() {
-            callback(start.elapsed(), record_bytes);
-        }
+        self.record_sync(start.elapsed(), record_bytes);
         self.syncs += 1;
         self.written_bytes += record_bytes;
         self.end = end;
@@ -189,6 +190,14 @@ impl WalWriter {
         self.buf.clear();
         self.buf.shrink_to(MAX_RETAINED_BUFFER_BYTES);
         Ok(())
+    }
+
+    fn record_sync(&self, took: Duration, record_bytes: u64) {
+        if let Some(callback) = self.shared.sync_callback.get() {
+            callback(took, record_bytes);
+        }
+        let typical = &mut self.shared.lock().typical_sync_time;
+        *typical = (*typical * (AVERAGED_SYNC_COUNT - 1) + took) / AVERAGED_SYNC_COUNT;
     }
 
     /// Seals the active segment, and starts one that fits a record of `record_bytes`. The buffer must be empty.

@@ -44,11 +44,27 @@ pub trait Simulator: Sync {
     /// Returns the feature level of the older version that the node stands for, if it stands for one.
     fn feature_level_limit(&self) -> Option<u32>;
 
+    /// Decides what goes wrong with the next attempt to send a batch of commands to a leader.
+    fn next_proposal_fault(&self) -> Option<ProposalFault>;
+
     /// Replaces the pool of threads for blocking work.
     fn run_blocking(&self, work: BlockingWork) -> BoxFuture<BlockingOutput>;
 
     /// Replaces a thread that writes files. `write` is called once the returned waker has been woken and the disk is ready.
     fn spawn_disk_worker(&self, write: Box<dyn FnMut() + Send>) -> Waker;
+}
+
+/// What can happen to a batch of commands when connections break and leaders change. A network alone causes these too rarely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProposalFault {
+    /// The batch does not reach the leader.
+    LostRequest,
+    /// The batch reaches the leader, but its node does not learn that.
+    LostResponse,
+    /// The batch is held up for this long, so that later ones overtake it.
+    Delayed(Duration),
+    /// A second copy reaches the leader this much later.
+    Repeated(Duration),
 }
 
 /// A listening socket of a [`Simulator`].

@@ -8,15 +8,18 @@ use std::time::Duration;
 
 use rollcall_chaos::sockets::{self, ByteStream};
 use rollcall_platform::environment::{
-    self, BlockingOutput, BlockingWork, BoxFuture, DiskSpace, SimulatedListener, SimulatedStream, Simulator,
+    self, BlockingOutput, BlockingWork, BoxFuture, DiskSpace, ProposalFault, SimulatedListener, SimulatedStream,
+    Simulator,
 };
 use rollcall_util::net::TcpStream;
 use tokio::time::sleep;
 
-use crate::network::{Listener, Stream};
+use crate::network::{Listener, NETWORK, Stream};
 use crate::{clock, disk, machines};
 
 const MAX_BLOCKING_DELAY_MS: u64 = 2;
+/// About the time of two commits.
+const MAX_PROPOSAL_DELAY_MS: u64 = 40;
 
 /// Puts the simulator under the nodes and the clients.
 pub fn install() {
@@ -57,6 +60,20 @@ impl Simulator for SimulatedEnvironment {
 
     fn feature_level_limit(&self) -> Option<u32> {
         machines::feature_level_limit(clock::current_node()?)
+    }
+
+    fn next_proposal_fault(&self) -> Option<ProposalFault> {
+        let percent = NETWORK.lock().faulty_proposal_percent;
+        (percent > 0 && rand::random_ratio(percent, 100)).then(|| {
+            let delay = Duration::from_millis(rand::random_range(1..=MAX_PROPOSAL_DELAY_MS));
+            let faults = [
+                ProposalFault::LostRequest,
+                ProposalFault::LostResponse,
+                ProposalFault::Delayed(delay),
+                ProposalFault::Repeated(delay),
+            ];
+            faults[rand::random_range(0..faults.len())]
+        })
     }
 
     fn run_blocking(&self, work: BlockingWork) -> BoxFuture<BlockingOutput> {

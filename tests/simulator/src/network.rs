@@ -37,6 +37,8 @@ type SocketId = (u64, usize);
 pub struct Network {
     /// How many bytes a socket may have sent that its peer has not read, instead of the default.
     pub socket_buffer_bytes: Option<usize>,
+    /// How many of the batches that nodes propose are lost, repeated or delayed, even on good links.
+    pub faulty_proposal_percent: u32,
     /// The condition of each direction between two hosts. The default is [`LinkCondition::GOOD`].
     links: BTreeMap<(Host, Host), LinkCondition>,
     /// Whether a cut link refuses new connections, as an ICMP error does. Established ones ignore such errors, and stall.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use rollcall_proto::codec::{DecodeError, OversizedPublish, encoded_len};
-use rollcall_proto::packet::{Packet, Version};
+use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::time::BootTime;
 
 use super::framed::EndOfStream;
@@ -38,6 +38,16 @@ impl ClientInput {
     /// Returns whether this acknowledges a message from the server.
     pub(super) fn is_acknowledgement(&self) -> bool {
         matches!(self, Self::Packet(Packet::PubAck(_) | Packet::PubRec(_) | Packet::PubComp(_)))
+    }
+
+    /// Returns whether a persistent session needs the packet ids in its inbox to handle this.
+    pub(super) fn needs_inbox(&self) -> bool {
+        match self {
+            Self::Packet(Packet::Publish(publish)) => publish.qos == QoS::ExactlyOnce,
+            Self::Oversized(publish) => publish.qos == QoS::ExactlyOnce,
+            Self::Packet(packet) => matches!(packet, Packet::PubRel(_)) || self.is_acknowledgement(),
+            Self::Malformed(_) | Self::EndOfStream(_) => false,
+        }
     }
 
     /// Returns whether this is a message, or a step in the acknowledgement of one.

@@ -13,6 +13,7 @@ use rollcall_proto::session::{CloseStage, SessionClose};
 use rollcall_schema::ids::GroupId;
 use rollcall_schema::roster::{ConnectionRefused, Reason, Release};
 use rollcall_schema::shard::Acknowledge;
+use rollcall_state::roster::level::SETTLED_INBOXES;
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -20,7 +21,7 @@ use super::backlog::ClientInput;
 use super::client::ClientState;
 use super::framed::FramedTransport;
 use super::requests::{ConnectionResponse, PendingRequests};
-use super::retained::OfflineSession;
+use super::retained::{OfflineSession, RetainedScanQueue};
 use super::{ConnectState, Connection, WakeReason};
 use crate::accounting::drop_cause::DropCause;
 use crate::listener::open_sockets::OpenSocketGuard;
@@ -182,6 +183,15 @@ impl Connection {
         self.client.has_claimed() && (!released || is_still_owner())
     }
 
+    /// Returns whether the session has an inbox, and no command for it is left but the close. The next open can overtake that
+    /// without harm, because the release says so.
+    fn is_inbox_settled(&self) -> bool {
+        self.deliveries.inbox.as_ref().is_some_and(|inbox| inbox.progress.is_settled())
+            && self.client.requests.len() == 0
+            && self.publishes.pending_acks.is_empty()
+            && self.client.listener.cluster.roster().level() >= SETTLED_INBOXES
+    }
+
     /// Closes the transport and releases the session. The returned future captures as little as possible, because a
     /// network failure closes many connections together.
     fn close_and_release(mut self, close: Box<SessionClose>, socket: OpenSocketGuard) -> impl Future<Output = ()> {
@@ -190,10 +200,13 @@ impl Connection {
         let owned = self.owns_session();
         let is_claim_pending = close.stage == CloseStage::Claiming && !self.client.has_claimed();
         let release = self.release_command(&close);
-        let inbox = self.deliveries.inbox.as_ref().map(|inbox| (inbox.shard(), inbox.incarnation()));
         let refusal_event = self.refusal_event(&close).map(|event| (self.client.peername.ip(), event));
         let undelivered = self.take_undelivered_shared();
+        let is_inbox_settled = owned && self.is_inbox_settled();
         let final_acks = self.deliveries.close(&self.client, close.reason);
+        let inbox = final_acks.as_ref().map(|(shard, acks)| (*shard, acks.incarnation()));
+        // The close of a settled inbox follows the release, because on a shared disk it would delay that by a sync.
+        let (final_acks, late_close) = if is_inbox_settled { (None, final_acks) } else { (final_acks, None) };
 
         let service_period = self.service_period.take();
         let Connection { client, framed, publishes, deliveries, connect_state, .. } = self;
@@ -205,14 +218,17 @@ impl Connection {
         async move {
             let releasing = async {
                 let _held_until_released = service_period;
-                prepare_release(&listener.cluster, has_published, final_acks).await;
+                let is_inbox_closed = prepare_release(&listener.cluster, has_published, final_acks).await;
                 let epoch = if is_claim_pending {
                     wait_for_granted_epoch(&mut requests).await
                 } else {
                     owned.then_some(release.epoch)
                 };
                 if let Some(epoch) = epoch {
-                    let release = Release { epoch, ..release };
+                    // Older nodes would drop the field, and their rosters would differ.
+                    let is_inbox_settled =
+                        (is_inbox_settled || is_inbox_closed) && listener.cluster.roster().level() >= SETTLED_INBOXES;
+                    let release = Release { epoch, is_inbox_settled, ..release };
                     // In a takeover, the new connection commits this release together with its own claim.
                     let is_taken_over = mailbox.notify_successors(Some(release.clone()))
                         && timeout(TAKEOVER_TIMEOUT, mailbox.wait_until_released()).await.is_ok();
@@ -248,12 +264,7 @@ impl Connection {
                 listener.router.redeliver(undelivered.into_iter().chain(mailbox.close()).collect());
                 if let Some((shard, incarnation)) = inbox {
                     let session = OfflineSession { client_id: &client_id, shard, incarnation };
-                    if timeout(OFFLINE_RETAINED_TIMEOUT, Box::pin(retained.finish_offline(&listener.cluster, session)))
-                        .await
-                        .is_err()
-                    {
-                        tracing::warn!(%client_id, "timed out enqueuing retained messages for offline session");
-                    }
+                    Box::pin(finish_inbox(&listener.cluster, session, late_close, retained)).await;
                 }
             };
             tokio::join!(socket.close(), cleaning_up);
@@ -300,6 +311,7 @@ impl Connection {
             last_seen_ms: Some(last_seen_ms),
             closed_at_ms: Some(closed_at_ms),
             node_unreachable: false,
+            is_inbox_settled: false,
         }
     }
 
@@ -369,19 +381,38 @@ impl Connection {
     }
 }
 
-/// Completes what must precede the release of a session.
-async fn prepare_release(cluster: &Cluster, has_published: bool, final_acks: Option<(GroupId, Acknowledge)>) {
+/// Completes what must precede the release of a session. Returns whether `final_acks` are committed.
+async fn prepare_release(cluster: &Cluster, has_published: bool, final_acks: Option<(GroupId, Acknowledge)>) -> bool {
     let committing = final_acks.map(|(shard, acks)| cluster.inboxes().acknowledge(shard, acks));
     let deadline = Instant::now() + FINAL_ACK_COMMIT_TIMEOUT;
     // The will and the next connection's messages take other paths, and would overtake those that are still in a link.
     if has_published {
         Box::pin(cluster.links().wait_for_queued(LAST_MESSAGES_TIMEOUT)).await;
     }
+    let Some(committing) = committing else { return false };
     // The next connection resends every message that is not committed as acknowledged.
-    if let Some(committing) = committing
-        && timeout_at(deadline, committing).await.is_err()
+    let committed = timeout_at(deadline, committing).await;
+    committed
+        .inspect_err(|_| tracing::debug!("timed out committing final acknowledgements"))
+        .is_ok_and(|result| result.is_ok())
+}
+
+/// Completes what is left to do in the inbox of a released session.
+async fn finish_inbox(
+    cluster: &Cluster,
+    session: OfflineSession<'_>,
+    late_close: Option<(GroupId, Acknowledge)>,
+    retained: RetainedScanQueue,
+) {
+    // A drain waits for this connection, but not for the shard's queue.
+    if let Some((shard, close)) = late_close
+        && timeout(FINAL_ACK_COMMIT_TIMEOUT, cluster.inboxes().acknowledge(shard, close)).await.is_err()
     {
-        tracing::debug!("timed out committing final acknowledgements");
+        tracing::debug!("timed out committing the close of the inbox");
+    }
+    let client_id = session.client_id;
+    if timeout(OFFLINE_RETAINED_TIMEOUT, retained.finish_offline(cluster, session)).await.is_err() {
+        tracing::warn!(%client_id, "timed out enqueuing retained messages for offline session");
     }
 }
 

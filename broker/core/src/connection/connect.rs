@@ -5,12 +5,12 @@
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use rollcall_access::{AccessRequest, EnhancedAuthStep, LoginError, NameProof, Proof, Refusal, VerifiedLogin};
-use rollcall_cluster::{ClaimOutcome, ClusterError, InboxReader, NotReadyReason};
+use rollcall_cluster::{ClaimOutcome, ClusterError, InboxGrant, InboxReader, NotReadyReason};
 use rollcall_proto::client_id::{ClientId, ClientIdBuf};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet, PacketId, QoS, Will};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::ConnectRequest;
+use rollcall_proto::session::{ConnectRequest, SessionClose};
 use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::TopicNameBuf;
 use rollcall_schema::roster::{self, Claim};
@@ -305,7 +305,7 @@ impl Connection {
 
     pub(super) fn on_claim_response(&mut self, claimed: Result<ClaimOutcome, ClusterError>) {
         match claimed {
-            Ok(ClaimOutcome::Granted { epoch, session_present, inbox }) => {
+            Ok(ClaimOutcome::Granted { epoch, session_present, inbox, unopened_inbox }) => {
                 self.client.epoch = epoch;
                 if !self.continue_attempt() {
                     return;
@@ -314,7 +314,7 @@ impl Connection {
                     // Authentication may have changed the client id from the one in the CONNECT.
                     self.refresh_recordings();
                 }
-                self.open_session(session_present, inbox.map(|reader| *reader));
+                self.open_session(session_present, inbox, unopened_inbox);
                 confirm_authorization(&mut self.client, &mut self.deliveries);
                 if session_present {
                     drop_inherited_live_messages(&self.client);
@@ -356,16 +356,54 @@ impl Connection {
         }
     }
 
-    /// Brings the session online, which queues the CONNACK, and attaches the inbox of a persistent session.
-    fn open_session(&mut self, session_present: bool, inbox: Option<InboxReader>) {
-        let Some(reader) = inbox else { return self.client.session.accept_connection(session_present, boottime()) };
+    /// Brings the session online, which queues the CONNACK, and attaches or opens the inbox of a persistent session.
+    fn open_session(&mut self, session_present: bool, inbox: Option<Box<InboxReader>>, unopened: Option<InboxGrant>) {
+        if inbox.is_none() && unopened.is_none() {
+            return self.client.session.accept_connection(session_present, boottime());
+        }
+        self.client.session.accept_connection_with_inbox(session_present, boottime());
+        if let Some(reader) = inbox {
+            self.attach_inbox(*reader, session_present);
+        } else if let Some(grant) = unopened {
+            self.deliveries.is_inbox_opening = true;
+            let cluster = self.client.listener.cluster.clone();
+            let client_id = self.client.session.client_id().clone();
+            self.client.requests.push(async move {
+                ConnectionResponse::InboxOpened(cluster.inboxes().open(&client_id, grant).await.map(Box::new))
+            });
+        }
+    }
+
+    /// Starts the deliveries and lets the input pass that have waited for the inbox since the CONNACK.
+    pub(super) fn on_inbox_opened(
+        &mut self,
+        opened: Result<Box<InboxReader>, ClusterError>,
+    ) -> Option<Box<SessionClose>> {
+        match opened {
+            Ok(reader) => {
+                self.deliveries.is_inbox_opening = false;
+                self.attach_inbox(*reader, true);
+                // A client may acknowledge an earlier connection's messages at once, so those are resent before its input.
+                self.deliveries.send_stored_messages(&mut self.client, &self.framed);
+                self.process_mailbox()
+            }
+            Err(error) => {
+                tracing::debug!(%error, "closing connection: failed to open inbox");
+                self.skip_to_disconnect();
+                self.client.session.disconnect(DisconnectReason::ServerInternalError, None);
+                None
+            }
+        }
+    }
+
+    fn attach_inbox(&mut self, reader: InboxReader, session_present: bool) {
         if session_present {
             resume_events(&self.client, &mut self.deliveries, reader.state());
             resume_system_topics(&self.client, &mut self.deliveries);
         }
-        let awaiting_pubrel: Vec<PacketId> =
-            reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect();
-        self.client.session.accept_connection_with_inbox(session_present, awaiting_pubrel, boottime());
+        self.client
+            .session
+            .restore_inbound_qos2(reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new));
         for id in reader.state().possibly_completed_qos2_ids.iter().copied().filter_map(PacketId::new) {
             self.client.session.mark_publish_possibly_completed(id);
         }

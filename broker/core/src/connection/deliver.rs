@@ -34,6 +34,8 @@ use crate::accounting::drop_cause::DropCause;
 pub(super) struct DeliveryState {
     /// The read position in the inbox, if the session is persistent.
     pub inbox: Option<Box<InboxCursor>>,
+    /// Set from the CONNACK until `inbox` is. Deliveries, SUBACKs and the input that needs the inbox wait meanwhile.
+    pub is_inbox_opening: bool,
     /// Set once the client has joined a shared subscription that has a queue.
     pub groups: Option<Box<SharedGroupMemberships>>,
     /// The read position in the event log, if the client subscribes to events or `$SYS`.
@@ -252,8 +254,7 @@ impl DeliveryState {
         }
     }
 
-    /// Commits the client's acknowledgements to the inbox's shard. Only one urgent commit is in flight at a time, so
-    /// they are batched under load.
+    /// Commits the client's acknowledgements to the inbox's shard. They accumulate while a commit is in flight.
     pub(super) fn commit_acks(&mut self, client: &mut ClientState) {
         let Some(inbox) = &mut self.inbox else { return };
         if let Some((acknowledged, sent)) = self.events.as_mut().and_then(|events| events.take_progress()) {
@@ -262,14 +263,12 @@ impl DeliveryState {
         let cluster = &client.listener.cluster;
         let commit = inbox.progress.begin_commit(inbox.has_unsent());
         let address = |acks| inbox.address(acks, client.session.client_id(), client.epoch);
-        let (response, pubrec_ids) = match commit {
+        let response = match commit {
             None => return,
             Some(InboxCommit::Lazy(acks)) => return cluster.inboxes().acknowledge_lazily(inbox.shard(), address(acks)),
-            Some(InboxCommit::Urgent(acks, pubrec_ids)) => {
-                (cluster.inboxes().acknowledge(inbox.shard(), address(acks)), pubrec_ids)
-            }
+            Some(InboxCommit::Urgent(acks)) => cluster.inboxes().acknowledge(inbox.shard(), address(acks)),
         };
-        client.requests.push(async move { ConnectionResponse::AcksCommitted(pubrec_ids, response.await.map(|_| ())) });
+        client.requests.push(async move { ConnectionResponse::AcksCommitted(response.await.map(|_| ())) });
     }
 
     /// Ends the reading of stored messages. Returns the last acknowledgements for the inbox's shard.
@@ -279,25 +278,35 @@ impl DeliveryState {
         if let Some(groups) = self.groups.take() {
             groups.leave(reason, &client.session);
         }
-        let inbox = self.inbox.take()?;
-        Some((inbox.shard(), inbox.into_final_acks(client.session.client_id(), client.epoch)))
+        let client_id = client.session.client_id();
+        if let Some(inbox) = self.inbox.take() {
+            return Some((inbox.shard(), inbox.into_final_acks(client_id, client.epoch)));
+        }
+        if !self.is_inbox_opening {
+            return None;
+        }
+        // An open that is on its way must be followed by a close, or all queued messages would count as sent.
+        let cluster = &client.listener.cluster;
+        let incarnation = cluster.roster().sessions().get(client_id)?.incarnation;
+        let close = Acknowledge {
+            client_id: client_id.to_string(),
+            incarnation: incarnation.0,
+            epoch: client.epoch.0,
+            closed: true,
+            ..Acknowledge::default()
+        };
+        // A later incarnation belongs to another connection.
+        (incarnation <= client.epoch).then(|| (cluster.shard_of(client_id), close))
     }
 
     /// Completes a commit of acknowledgements, and sends the PUBRELs that waited for it.
-    pub(super) fn on_acks_committed(
-        &mut self,
-        client: &mut ClientState,
-        pubrec_ids: Vec<PacketId>,
-        result: Result<(), ClusterError>,
-    ) {
-        if let Some(inbox) = &mut self.inbox {
-            inbox.progress.finish_commit();
-        }
-        match result {
-            Ok(()) => pubrec_ids.into_iter().for_each(|id| client.session.send_pubrel(id)),
+    pub(super) fn on_acks_committed(&mut self, client: &mut ClientState, result: Result<(), ClusterError>) {
+        if let Err(error) = &result {
             // This node is cut off from the cluster, so the connection is about to be closed.
-            Err(error) => tracing::debug!(%error, "failed to commit acknowledgements"),
+            tracing::debug!(%error, "failed to commit acknowledgements");
         }
+        let Some(inbox) = &mut self.inbox else { return };
+        inbox.progress.finish_commit(result.is_ok()).into_iter().for_each(|id| client.session.send_pubrel(id));
     }
 
     /// Returns whether the next page of retained messages can be read. If the session has an inbox, that must be

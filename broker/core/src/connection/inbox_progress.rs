@@ -1,6 +1,6 @@
 //! What a client has been sent from its inbox and has acknowledged, and when that is committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
@@ -12,13 +12,16 @@ const MAX_LAZY_MESSAGES: u64 = 32;
 /// Those messages still count against the inbox's limits, and may take at most this fraction (1/n) of them.
 const LAZY_SHARE_OF_INBOX: u64 = 16;
 
+/// How many urgent commits of one connection may be in flight. Further PUBRECs then share the next one.
+const MAX_COMMITS_IN_FLIGHT: usize = 16;
+
 /// A command that records the client's progress.
 #[derive(Debug, PartialEq)]
 pub(super) enum InboxCommit {
     /// Nothing depends on it, so it may wait for other commands, and its response is not needed.
     Lazy(Acknowledge),
-    /// Its response must be passed to [`InboxProgress::finish_commit`]. The PUBRELs for these packet ids wait for it.
-    Urgent(Acknowledge, Vec<PacketId>),
+    /// Its response must be passed to [`InboxProgress::finish_commit`].
+    Urgent(Acknowledge),
 }
 
 /// Tracks which inbox messages have been sent and acknowledged on this connection. Its commands do not name the inbox.
@@ -44,8 +47,10 @@ pub(super) struct InboxProgress {
     has_uncommitted: bool,
     /// Whether more than small, completed messages depend on the next commit, so that it must not be lazy.
     is_commit_urgent: bool,
-    /// Whether an urgent commit is in flight. Progress accumulates until it completes.
-    is_committing: bool,
+    /// For each urgent commit in flight, oldest first: the packet ids whose PUBRELs wait for it.
+    commits: VecDeque<Vec<PacketId>>,
+    /// Whether a message was sent or a commit was lazy since the last urgent commit began, or one has failed.
+    has_unconfirmed: bool,
     /// The number of messages that were committed lazily since the last urgent commit.
     lazy_messages: u64,
     /// The maximum number and size of messages for which a commit may be lazy.
@@ -79,6 +84,7 @@ impl InboxProgress {
     pub(super) fn on_send(&mut self, position: u64, message: Option<&Message>) -> PacketId {
         let id = PacketId::new(packet_id(position)).unwrap_or(PacketId::MIN);
         self.in_flight.insert(id, position);
+        self.has_unconfirmed = true;
         if let Some(message) = message {
             // Commit now instead of with the next acknowledgement, because a message must not expire once it was sent
             // [MQTT-4.3.3-7].
@@ -133,22 +139,27 @@ impl InboxProgress {
         self.has_uncommitted = true;
     }
 
-    /// Starts a commit. Returns `None` if there is no progress or an urgent commit is in flight. While the inbox
-    /// `has_unsent` messages, it may need the space soon.
+    /// Starts a commit. Returns `None` if there is no progress, or it can wait for the urgent commits in flight. While the
+    /// inbox `has_unsent` messages, it may need the space soon.
     pub(super) fn begin_commit(&mut self, has_unsent: bool) -> Option<InboxCommit> {
-        if self.is_committing || !self.has_uncommitted {
+        // The client waits for each PUBREL, which should not take two commits.
+        let max_commits = if self.pubrec_received.is_empty() { 1 } else { MAX_COMMITS_IN_FLIGHT };
+        if !self.has_uncommitted || self.commits.len() >= max_commits {
             return None;
         }
         self.lazy_messages += self.completed.len() as u64;
         if !has_unsent && self.may_commit_lazily() {
+            self.has_unconfirmed = true;
             return Some(InboxCommit::Lazy(self.take_acks()));
         }
-        self.is_committing = true;
+        // The shard applies this after all lazy commits so far.
+        self.has_unconfirmed = false;
         self.lazy_messages = 0;
         let acks = self.take_acks();
         let pubrec_ids =
             acks.pubrec_received.iter().filter_map(|position| PacketId::new(packet_id(*position))).collect();
-        Some(InboxCommit::Urgent(acks, pubrec_ids))
+        self.commits.push_back(pubrec_ids);
+        Some(InboxCommit::Urgent(acks))
     }
 
     /// Returns whether nothing waits for the commit, and the inbox does not need the space that it frees.
@@ -158,8 +169,24 @@ impl InboxProgress {
             && self.lazy_messages + self.in_flight.len() as u64 <= self.max_lazy_messages
     }
 
-    pub(super) fn finish_commit(&mut self) {
-        self.is_committing = false;
+    /// Ends the oldest urgent commit, and returns the packet ids whose PUBRELs can be sent. The shard applies commits in
+    /// order, so it does not matter whose response has arrived.
+    pub(super) fn finish_commit(&mut self, has_succeeded: bool) -> Vec<PacketId> {
+        if !has_succeeded {
+            self.has_unconfirmed = true;
+            self.commits.iter_mut().for_each(Vec::clear);
+        }
+        let pubrec_ids = self.commits.pop_front().unwrap_or_default();
+        if self.commits.is_empty() {
+            // An idle connection keeps no buffer.
+            self.commits = VecDeque::new();
+        }
+        pubrec_ids
+    }
+
+    /// Returns whether the inbox is known to have committed all progress.
+    pub(super) fn is_settled(&self) -> bool {
+        !self.has_uncommitted && !self.has_unconfirmed && self.commits.is_empty()
     }
 
     /// Builds the command that commits the accumulated progress, and resets that.
@@ -208,12 +235,43 @@ mod tests {
         let id = progress.on_send(1, None);
         progress.on_pubrec(id);
         let acks = Acknowledge { pubrec_received: vec![1], sent_up_to: 1, ..Acknowledge::default() };
-        assert_eq!(progress.begin_commit(false), Some(InboxCommit::Urgent(acks, vec![id])));
+        assert_eq!(progress.begin_commit(false), Some(InboxCommit::Urgent(acks)));
         send_and_settle(&mut progress, 2);
         assert_eq!(progress.begin_commit(false), None);
-        progress.finish_commit();
+        assert_eq!(progress.finish_commit(true), [id]);
         let acks = Acknowledge { completed: vec![2], sent_up_to: 2, ..Acknowledge::default() };
-        assert_eq!(progress.begin_commit(true), Some(InboxCommit::Urgent(acks, Vec::new())));
+        assert_eq!(progress.begin_commit(true), Some(InboxCommit::Urgent(acks)));
+    }
+
+    #[test]
+    fn pubrec_does_not_wait_for_the_commit_in_flight() {
+        let mut progress = progress_after(0);
+        let ids = [1, 2, 3].map(|position| {
+            let id = progress.on_send(position, None);
+            progress.on_pubrec(id);
+            assert!(matches!(progress.begin_commit(false), Some(InboxCommit::Urgent(_))));
+            id
+        });
+        assert_eq!(progress.finish_commit(true), [ids[0]]);
+        assert_eq!(
+            [progress.finish_commit(false), progress.finish_commit(true)],
+            [[], []],
+            "no PUBREL after a failure"
+        );
+    }
+
+    #[test]
+    fn progress_is_settled_only_when_its_commit_is_confirmed() {
+        let mut progress = progress_after(7);
+        assert!(progress.is_settled());
+        let id = progress.on_send(8, None);
+        assert!(!progress.is_settled(), "the inbox does not know that the message was sent");
+        progress.on_settled(id);
+        assert!(matches!(progress.begin_commit(false), Some(InboxCommit::Lazy(_))) && !progress.is_settled());
+        send_and_settle(&mut progress, 9);
+        assert!(matches!(progress.begin_commit(true), Some(InboxCommit::Urgent(_))) && !progress.is_settled());
+        progress.finish_commit(true);
+        assert!(progress.is_settled());
     }
 
     #[test]

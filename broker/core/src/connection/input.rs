@@ -131,7 +131,9 @@ impl Connection {
                 self.skip_or_reject(error)?
             }
         };
-        if input.is_acknowledgement() || (self.backlog.is_empty() && self.may_pass(&input)) {
+        if (input.is_acknowledgement() && !self.deliveries.is_inbox_opening)
+            || (self.backlog.is_empty() && self.may_pass(&input))
+        {
             return Some(input);
         }
         self.client.session.record_packet(now);
@@ -168,7 +170,9 @@ impl Connection {
     }
 
     fn may_pop_backlog(&self) -> bool {
-        self.backlog.front().is_some_and(|input| self.may_pass(input))
+        // An acknowledgement is in the backlog only if it has waited for the inbox.
+        let is_released_ack = |input: &ClientInput| input.is_acknowledgement() && !self.deliveries.is_inbox_opening;
+        self.backlog.front().is_some_and(|input| self.may_pass(input) || is_released_ack(input))
     }
 
     /// Returns whether the next item can be passed to the session now. Backpressure applies only to items that cause work.
@@ -181,6 +185,9 @@ impl Connection {
     #[inline]
     fn may_handle(&self, input: &ClientInput) -> bool {
         if self.deliveries.retained.holds_input() {
+            return false;
+        }
+        if self.deliveries.is_inbox_opening && input.needs_inbox() {
             return false;
         }
         if matches!(input, ClientInput::Packet(packet) if self.client.session.can_pipeline(packet)) {
@@ -234,10 +241,10 @@ impl Connection {
             return;
         }
         self.backlog.record_end(now);
-        // A rate limit and a subscription end by themselves.
+        // A rate limit and a subscription end by themselves, unless its SUBACK waits for the inbox.
+        let is_subscribing = self.client.session.has_pending_requests() && !self.deliveries.is_inbox_opening;
         let will_advance = self.may_pop_backlog()
-            || (self.publishes.queue.is_idle()
-                && (self.publishes.queue.is_rate_limited() || self.client.session.has_pending_requests()));
+            || (self.publishes.queue.is_idle() && (self.publishes.queue.is_rate_limited() || is_subscribing));
         let is_disk_low = self.client.listener.cluster.shards().is_any_low_on_disk();
         let max_stall = if is_disk_low { MAX_STALL_ON_LOW_DISK } else { MAX_STALL };
         if will_advance || stalled_for < max_stall {

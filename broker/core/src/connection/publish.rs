@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rollcall_access::AccessRequest;
 use rollcall_access::quota::RateQuota;
-use rollcall_cluster::{ClusterError, OrderingPermit, StorageBackpressure};
+use rollcall_cluster::{ClusterError, StorageBackpressure};
 use rollcall_config::LowSpaceAction;
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::Message;
@@ -21,7 +21,7 @@ use super::client::ClientState;
 use super::deliver::DeliveryState;
 use super::denial::record_denial;
 use super::publish_queue::{
-    CommitState, DeferredInput, InboundPublish, PendingAcks, PublishQueue, Unblocked, ack_reason_code,
+    CommitState, DeferredInput, InboundPublish, PendingAcks, PublishQueue, RetainedCommit, Unblocked, ack_reason_code,
     error_reason_code,
 };
 use super::requests::ConnectionResponse;
@@ -134,7 +134,7 @@ impl PublishState {
         &mut self,
         client: &mut ClientState,
         deliveries: &mut DeliveryState,
-        result: Result<Option<OrderingPermit>, ClusterError>,
+        result: Result<Option<Box<RetainedCommit>>, ClusterError>,
     ) {
         match (self.queue.pop_front(), result) {
             (None, _) => {}
@@ -146,11 +146,11 @@ impl PublishState {
                 }
                 return;
             }
-            (Some(DeferredInput::Publish(mut publish, _)), Ok(permit)) => {
-                if let Some(permit) = &permit {
+            (Some(DeferredInput::Publish(mut publish, _)), Ok(retained)) => {
+                if let Some(permit) = retained.as_ref().and_then(|retained| retained.ordering_permit.as_ref()) {
                     Arc::make_mut(&mut publish.message).retained_index = permit.index().0;
                 }
-                self.route(client, deliveries, InboundPublish { ordering_permit: permit, ..publish });
+                self.route(client, deliveries, InboundPublish { retained, ..publish });
             }
             (Some(DeferredInput::Publish(publish, _)), Err(error)) => refuse_publish(client, publish.token, &error),
             (Some(DeferredInput::Authorization(mut authorizing)), _) => {
@@ -190,7 +190,12 @@ impl PublishState {
         let batch = self.batch.get_or_insert_default();
         let routed = match recipient {
             Some(client_id) => router.route_to_session_in_order(batch, client_id, message, receipt),
-            None => router.route(batch, message, receipt),
+            None => router.route(
+                batch,
+                message,
+                receipt,
+                publish.retained.as_ref().map_or(&[], |retained| &retained.copied),
+            ),
         };
         match routed {
             Ok(routed) => self.on_routed(client, publish, routed),
@@ -216,10 +221,10 @@ impl PublishState {
     fn on_routed(
         &mut self,
         client: &mut ClientState,
-        InboundPublish { token, ordering_permit: permit, .. }: InboundPublish,
+        InboundPublish { token, retained, .. }: InboundPublish,
         mut routed: RoutedPublish,
     ) {
-        if let Some(permit) = permit {
+        if let Some(permit) = retained.and_then(|retained| retained.ordering_permit) {
             routed.hold_permit(permit);
         }
         if routed.is_confirmed() && self.pending_acks.is_empty() {
@@ -272,7 +277,7 @@ fn try_submit_retained(client: &ClientState, message: &Arc<Message>, bytes_ahead
             // 3.1.1].
             Arc::make_mut(&mut retained).payload = Bytes::new();
         } else if refuses_when_disk_low(client) {
-            return CommitState::Submitted(Box::pin(ready(Err(ClusterError::DiskFull))));
+            return CommitState::Submitted(Box::pin(ready(Err(ClusterError::DiskFull))), Vec::new());
         } else {
             return wait_for(Backpressure::Disk(cluster.clone(), shard));
         }
@@ -282,7 +287,8 @@ fn try_submit_retained(client: &ClientState, message: &Arc<Message>, bytes_ahead
     if !cluster.leases().may_route() {
         return wait_for(Backpressure::Lease(cluster.clone()));
     }
-    if bytes_ahead + message.memory_bytes() > RETAINED_ALLOWANCE_BYTES {
+    let is_within_allowance = bytes_ahead + message.memory_bytes() <= RETAINED_ALLOWANCE_BYTES;
+    if !is_within_allowance {
         if !cluster.shards().has_capacity(shard) {
             return wait_for(Backpressure::Shard(cluster.clone(), shard));
         }
@@ -294,7 +300,11 @@ fn try_submit_retained(client: &ClientState, message: &Arc<Message>, bytes_ahead
             return wait_for(Backpressure::from_storage(cluster, cause));
         }
     }
-    CommitState::Submitted(cluster.retained().retain(&retained, client.connection_number))
+    // Copies must not overtake the connection's earlier publishes, and meet no backpressure of their own.
+    let may_copy = bytes_ahead == 0 && is_within_allowance && matches!(admitted, Ok(Some(_)));
+    let targets = if may_copy { client.listener.router.inboxes_to_copy_to(message) } else { Vec::new() };
+    let response = cluster.retained().retain_with_copies(&retained, client.connection_number, targets.clone());
+    CommitState::Submitted(response, targets)
 }
 
 /// Runs loop detection and the dialect's publish hook.

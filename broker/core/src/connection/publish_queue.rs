@@ -16,6 +16,7 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{PublishToken, Session, SubscribeRequest};
+use rollcall_schema::shard::InboxTarget;
 use rollcall_util::clock::boottime;
 use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
@@ -34,7 +35,14 @@ pub(super) struct InboundPublish {
     pub packet_id: Option<PacketId>,
     pub message: Arc<Message>,
     /// Set for a retained message once its shard has committed it.
+    pub retained: Option<Box<RetainedCommit>>,
+}
+
+/// What the commit of a retained message leaves for its routing.
+pub(super) struct RetainedCommit {
     pub ordering_permit: Option<OrderingPermit>,
+    /// The inboxes that got the message in the same commit.
+    pub copied: Vec<InboxTarget>,
 }
 
 /// Client input that waits for a commit, a dialect or the authorizer, or behind other input that does.
@@ -69,8 +77,8 @@ pub(super) enum CommitState {
     NotNeeded,
     /// The retained message is not submitted yet. The future completes when that should be tried again.
     NotSubmitted(BoxFuture<'static, ()>),
-    /// The retained message is being committed by its shard, or has been refused.
-    Submitted(RetainFuture),
+    /// The retained message is being committed by its shard, or has been refused. The shard may copy it to these inboxes.
+    Submitted(RetainFuture, Vec<InboxTarget>),
     /// The listener's dialect is still handling the message. The channel closes when it is done.
     Dialect(oneshot::Receiver<()>),
 }
@@ -81,8 +89,8 @@ pub(super) enum Unblocked {
     BlockedPublish,
     /// The rate limit pause is over.
     PauseElapsed,
-    /// The first deferred item can be handled. A committed retained message comes with its ordering permit.
-    Deferred(Result<Option<OrderingPermit>, ClusterError>),
+    /// The first deferred item can be handled. A retained message comes with its commit.
+    Deferred(Result<Option<Box<RetainedCommit>>, ClusterError>),
 }
 
 /// A publish that met backpressure in the router.
@@ -266,10 +274,14 @@ impl PublishQueue {
 
 /// Waits until the first deferred item can be handled, or forever if there is none. For a retained message that is when
 /// it has been committed, or can be submitted.
-async fn wait_for_first_deferred(first: Option<&mut DeferredInput>) -> Result<Option<OrderingPermit>, ClusterError> {
+async fn wait_for_first_deferred(
+    first: Option<&mut DeferredInput>,
+) -> Result<Option<Box<RetainedCommit>>, ClusterError> {
     match first {
-        Some(DeferredInput::Publish(_, CommitState::Submitted(response))) => {
-            response.await.map(|response| response.ordering_permit)
+        Some(DeferredInput::Publish(_, CommitState::Submitted(response, targets))) => {
+            let response = response.await?;
+            let copied = if response.has_copies() { std::mem::take(targets) } else { Vec::new() };
+            Ok(Some(Box::new(RetainedCommit { ordering_permit: response.ordering_permit, copied })))
         }
         Some(DeferredInput::Publish(_, CommitState::NotSubmitted(retry))) => {
             retry.await;
@@ -358,7 +370,7 @@ mod tests {
             vec![0; payload_bytes],
             QoS::AtMostOnce,
         ));
-        InboundPublish { token: None, packet_id: None, message, ordering_permit: None }
+        InboundPublish { token: None, packet_id: None, message, retained: None }
     }
 
     fn next_topic(queue: &mut PublishQueue) -> Option<String> {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_cluster::{Cluster, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, EarlyReadIndexes};
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{QoS, RetainHandling, SubscribeOptions};
 use rollcall_schema::roster::Claim;
@@ -59,7 +59,8 @@ pub async fn open(
     let roster_subscriptions =
         subscriptions.iter().map(|new| to_roster_subscription(&new.filter, new.options, None)).collect();
     let existed = session.subscribe(roster_subscriptions).await?;
-    let scans = plan_retained_scans(cluster, vec![subscriptions.into_iter().zip(existed).collect()]).await.concat();
+    let created = vec![subscriptions.into_iter().zip(existed).collect()];
+    let scans = plan_retained_scans(cluster, created, &EarlyReadIndexes::default()).await.concat();
     Ok((session, RetainedReader { cluster: cluster.clone(), scans }))
 }
 

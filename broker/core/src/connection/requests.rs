@@ -9,7 +9,7 @@ use bytestring::ByteString;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use rollcall_access::{LoginError, Proof, Refusal, VerifiedLogin};
-use rollcall_cluster::{ClaimOutcome, ClusterError, RetainedMessagePage, SubscribeOutcome};
+use rollcall_cluster::{ClaimOutcome, ClusterError, InboxReader, RetainedMessagePage, SubscribeOutcome};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::session::{ConnectRequest, SubscribeRequest};
 use tokio::time::Instant;
@@ -30,13 +30,15 @@ pub(super) enum ConnectionResponse {
     /// The external authorizer has decided on the first pending delivery.
     DeliveryAuthorized(Result<bool, Refusal>),
     Claimed(Result<ClaimOutcome, ClusterError>),
+    /// The inbox that the CONNACK has not waited for.
+    InboxOpened(Result<Box<InboxReader>, ClusterError>),
     /// The results of consecutive SUBSCRIBEs.
     Subscribed(Vec<CommittedSubscribe>),
     /// The subscriptions that the client is no longer authorized for were removed.
     SubscriptionsRevoked(Result<Vec<bool>, ClusterError>),
     Unsubscribed(PacketId, Vec<ByteString>, Result<Vec<bool>, ClusterError>),
-    /// The client's acknowledgements were committed to its inbox. The PUBRELs for these packet ids can be sent.
-    AcksCommitted(Vec<PacketId>, Result<(), ClusterError>),
+    /// The client's acknowledgements were committed to its inbox.
+    AcksCommitted(Result<(), ClusterError>),
     /// The PUBREL of a QoS 2 publish was committed, so its PUBCOMP can be sent.
     PubRelCommitted(PacketId, Result<(), ClusterError>),
     /// A QoS 2 message was to be removed from its group's queue for this client.

@@ -1,19 +1,21 @@
 //! Paged scans of the retained messages that are sent to new subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::pin::pin;
 use std::time::Duration;
 
 use bytestring::ByteString;
 use futures_util::future::join_all;
 use rollcall_cluster::{
-    Cluster, ClusterError, HELD_READER_POLL_INTERVAL, ReadLimit, RetainedMessagePage, RetainedReadPoint,
-    RetainedWatermarks,
+    Cluster, ClusterError, EarlyReadIndexes, HELD_READER_POLL_INTERVAL, ReadLimit, RetainedMessagePage,
+    RetainedReadPoint, RetainedWatermarks,
 };
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, SubscriptionIds};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
 use rollcall_proto::topic::{TopicFilter, TopicName};
 use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_state::routes::is_events_filter;
 use rollcall_state::shard_map::ShardRange;
 use tokio::time::sleep;
 
@@ -51,19 +53,45 @@ pub(super) struct NewSubscription {
     pub subscription_id: Option<u32>,
 }
 
+/// Returns the shards that these subscriptions need to scan if they are new.
+pub(super) fn shards_to_scan<'a>(
+    cluster: &Cluster,
+    subscriptions: impl Iterator<Item = &'a (ByteString, SubscribeOptions)>,
+) -> BTreeSet<GroupId> {
+    let scanned =
+        subscriptions.filter(|(filter, options)| !is_events_filter(filter) && needs_scan(filter, *options, false));
+    scanned.flat_map(|(filter, _)| cluster.retained().ranges_for(filter)).map(|range| range.shard).collect()
+}
+
+/// Asks `shards` how far they have committed while `subscribing` runs, but does not wait for them any longer.
+pub(super) async fn with_early_read_indexes<T>(
+    cluster: &Cluster,
+    shards: BTreeSet<GroupId>,
+    subscribing: impl Future<Output = T>,
+) -> (T, EarlyReadIndexes) {
+    let mut subscribing = pin!(subscribing);
+    tokio::select! {
+        biased;
+        result = &mut subscribing => (result, EarlyReadIndexes::default()),
+        indexes = cluster.retained().early_read_indexes(shards) => (subscribing.await, indexes),
+    }
+}
+
 /// Returns the scans that the new subscriptions of each request need.
 ///
 /// Call this only once every node knows the subscriptions.
 pub(super) async fn plan_retained_scans(
     cluster: &Cluster,
     requests: Vec<Vec<(NewSubscription, bool)>>,
+    early_indexes: &EarlyReadIndexes,
 ) -> Vec<Vec<RetainedScan>> {
     let mut planned: Vec<_> = requests.into_iter().map(|subscriptions| list_scans(cluster, subscriptions)).collect();
     let shards: BTreeSet<GroupId> = planned.iter().flatten().map(|scan| scan.range.shard).collect();
-    let read_points = join_all(
-        shards.into_iter().map(async |shard| (shard, cluster.retained().retained_read_point(shard).await.ok())),
-    )
-    .await;
+    let read_points =
+        join_all(shards.into_iter().map(async |shard| {
+            (shard, cluster.retained().read_point_for_subscription(shard, early_indexes).await.ok())
+        }))
+        .await;
     let read_points: BTreeMap<GroupId, Option<RetainedReadPoint>> = read_points.into_iter().collect();
     for scans in &mut planned {
         scans.iter_mut().for_each(|scan| scan.read_point = read_points.get(&scan.range.shard).copied().flatten());
@@ -75,13 +103,18 @@ pub(super) async fn plan_retained_scans(
     planned
 }
 
+/// Returns whether a subscription gets retained messages [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11].
+fn needs_scan(filter: &str, options: SubscribeOptions, existed: bool) -> bool {
+    options.retain_handling.sends_retained(existed)
+        && TopicFilter::parse(filter).is_ok_and(|parsed| parsed.group.is_none())
+}
+
 /// Returns a scan for each subscription and each shard that it covers. The flag says whether a subscription to the same
-/// filter already existed [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11].
+/// filter already existed.
 fn list_scans(cluster: &Cluster, subscriptions: Vec<(NewSubscription, bool)>) -> Vec<RetainedScan> {
     let mut scans = Vec::new();
     for (NewSubscription { filter, options, subscription_id }, existed) in subscriptions {
-        let is_wanted = options.retain_handling.sends_retained(existed);
-        if !is_wanted || !TopicFilter::parse(&filter).is_ok_and(|parsed| parsed.group.is_none()) {
+        if !needs_scan(&filter, options, existed) {
             continue;
         }
         scans.extend(cluster.retained().ranges_for(&filter).into_iter().map(|range| RetainedScan {

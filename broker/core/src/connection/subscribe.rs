@@ -21,7 +21,7 @@ use super::events::{EVENT_QOS, EventCursor};
 use super::group_delivery::has_group_queue;
 use super::reauthorization::reauthorize;
 use super::requests::{CommittedSubscribe, ConnectionResponse, PendingSubscribe};
-use super::retained::{NewSubscription, plan_retained_scans};
+use super::retained::{NewSubscription, plan_retained_scans, shards_to_scan, with_early_read_indexes};
 use super::system::subscribe_system_topics;
 
 impl DeliveryState {
@@ -35,12 +35,12 @@ impl DeliveryState {
     }
 
     pub(super) fn may_acknowledge_subscribe(&self) -> bool {
-        !self.committed_subscribes.is_empty() && !self.retained.holds_input()
+        !self.committed_subscribes.is_empty() && !self.retained.holds_input() && !self.is_inbox_opening
     }
 
     /// Sends SUBACKs up to the first one that retained messages must follow.
     pub(super) fn acknowledge_subscribes(&mut self, client: &mut ClientState) {
-        while !self.retained.holds_input()
+        while self.may_acknowledge_subscribe()
             && let Some(committed) = self.committed_subscribes.pop_front()
         {
             self.complete_subscribe(client, committed);
@@ -180,12 +180,15 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     let limits = client.listener.subscription_limits;
     client.requests.push(async move {
         let subscriptions = requests.iter().map(PendingSubscribe::roster_subscriptions).collect();
-        let results = cluster.sessions().subscribe_each(&client_id, epoch, subscriptions, limits).await;
+        let subscribing = cluster.sessions().subscribe_each(&client_id, epoch, subscriptions, limits);
+        let filters = requests.iter().flat_map(PendingSubscribe::allowed_filters);
+        let shards = shards_to_scan(&cluster, filters);
+        let (results, early_indexes) = with_early_read_indexes(&cluster, shards, subscribing).await;
         let created = requests.iter().zip(&results).map(|(pending, result)| match result {
             Ok(SubscribeOutcome::Accepted { existed, .. }) => pending.accepted_subscriptions(existed).collect(),
             Ok(SubscribeOutcome::LimitExceeded) | Err(_) => Vec::new(),
         });
-        let scans = plan_retained_scans(&cluster, created.collect()).await;
+        let scans = plan_retained_scans(&cluster, created.collect(), &early_indexes).await;
         let committed = requests.into_iter().zip(results).zip(scans);
         let committed =
             committed.map(|((pending, result), retained_scans)| CommittedSubscribe { pending, result, retained_scans });

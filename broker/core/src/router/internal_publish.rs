@@ -149,7 +149,7 @@ impl Router {
                 Some(client_id) => self.route_to_session(client_id, &message),
                 None => {
                     let mut batch = PublishBatch::default();
-                    let routed = self.route(&mut batch, &message, receipt);
+                    let routed = self.route(&mut batch, &message, receipt, &[]);
                     self.flush(&mut batch);
                     yield_after_steps(batch.filter_steps).await;
                     routed.map(Some)

@@ -82,14 +82,14 @@ impl LogStore {
     pub(crate) async fn replay<B: prost::Message + Default>(
         &self,
         entries: Range<LogIndex>,
-        mut apply: impl FnMut(LogTime, B),
+        mut apply: impl FnMut(LogIndex, LogTime, B),
     ) -> io::Result<LogIndex> {
         let mut index = entries.start.0;
         while index < entries.end.0
             && let Some(entry) = self.entry(index).await?
         {
             if let EntryPayload::Normal(stamped) = entry.payload {
-                apply(stamped.time, B::decode(stamped.batch).map_err(invalid_data)?);
+                apply(LogIndex(index), stamped.time, B::decode(stamped.batch).map_err(invalid_data)?);
             }
             index += 1;
         }

@@ -16,7 +16,7 @@ use super::roster_membership::RosterMembership;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_client::{LeaderAccess, LeaderClient};
 use crate::consensus::peer_monitor::PeerMonitor;
-use crate::consensus::propose::RosterClient;
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::low_disk::ReplicaAdmission;

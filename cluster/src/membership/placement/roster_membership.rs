@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_service::LeaderService;
-use crate::consensus::propose::RosterClient;
 use crate::consensus::raft::{MemberInfo, RaftMetrics};
+use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;

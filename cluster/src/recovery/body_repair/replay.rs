@@ -68,8 +68,8 @@ pub(super) async fn rebuild_bodies(group: &RaftGroup, wanted: BTreeMap<u64, usiz
     if let Some(mut shard) = shard? {
         // Applying is deterministic, so each body gets the id that it has in the replica.
         let entries = first_entry..LogIndex(group.state.last_batch_index().0 + 1);
-        let apply = |time, batch: ShardBatch| {
-            shard.apply(time, &batch);
+        let apply = |index, time, batch: ShardBatch| {
+            shard.apply(index, time, &batch);
             collector.drain(&mut shard);
         };
         group.store.replay(entries, apply).await?;

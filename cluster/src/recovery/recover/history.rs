@@ -39,7 +39,7 @@ impl OfflineStorage {
         let roster = snapshot.map(|mut input| Roster::read_from(&mut input)).transpose();
         let mut roster = roster.map_err(io::Error::other)?.unwrap_or_default();
         let snapshot_map_version = roster.shards().map().version();
-        self.replay(GroupId::ROSTER, |time, batch: RosterBatch| drop(roster.apply(time, &batch))).await?;
+        self.replay(GroupId::ROSTER, |_, time, batch: RosterBatch| drop(roster.apply(time, &batch))).await?;
         Ok(ReplicaHistory {
             map: roster.shards().map().clone(),
             snapshot_map_version,
@@ -67,7 +67,7 @@ impl OfflineStorage {
             generation: header.recovery.map_or(0, |recovery| recovery.generation),
             founders: BTreeMap::new(),
         };
-        let keep_newest = |_, batch: ShardBatch| {
+        let keep_newest = |_, _, batch: ShardBatch| {
             if let Some(map) = batch.map.filter(|map| map.splits.len() > history.map.splits.len()) {
                 history.map = ShardMap::from_wire(&map);
             }
@@ -81,7 +81,7 @@ impl OfflineStorage {
     pub(super) async fn replay<B: prost::Message + Default>(
         &self,
         group: GroupId,
-        apply: impl FnMut(LogTime, B),
+        apply: impl FnMut(LogIndex, LogTime, B),
     ) -> Result<LogIndex, RecoverError> {
         let snapshot = SnapshotStore::open(&self.dir.snapshots_dir(), group.0)?.latest();
         let first = LogIndex(snapshot.map_or(0, |snapshot| snapshot.index + 1));

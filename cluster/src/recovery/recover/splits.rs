@@ -24,9 +24,9 @@ impl OfflineStorage {
         self.dir.format().enable_body_files()?;
         let (mut parent, files) = self.read_shard(parent_id)?;
         let mut children = Vec::new();
-        let apply = |time, batch: ShardBatch| {
+        let apply = |index, time, batch: ShardBatch| {
             children.extend(parent.prepare_for(&batch));
-            parent.apply(time, &batch);
+            parent.apply(index, time, &batch);
         };
         let end = self.replay(parent_id, apply).await?;
         // If the log ends before the split, the parent discards these keys with its next batch.

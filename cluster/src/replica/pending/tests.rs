@@ -51,13 +51,13 @@ fn each_caller_gets_outcome_of_its_own_command() {
     let (first, mut one) = claim_proposal("x");
     let (second, mut two) = kick_proposal();
     pending.start(NodeEpoch(1), 4, vec![first, second]);
-    assert!(pending.is_in_flight(NodeEpoch(1), 4) && !pending.in_flight().is_empty());
+    assert!(pending.is_in_flight(NodeEpoch(1), 4));
     pending.settle(NodeEpoch(1), 4, LogIndex(99), &[granted_outcome(Epoch(7)), done_outcome()]);
     let one = one.try_recv().unwrap();
     assert!(matches!(one.outcome, roster_outcome::Kind::Granted(ClaimGranted { epoch: 7, .. })));
     assert_eq!(one.index, LogIndex(99));
     assert!(matches!(two.try_recv().unwrap().outcome, roster_outcome::Kind::Done(_)));
-    assert!(pending.in_flight().is_empty());
+    assert!(!pending.is_in_flight(NodeEpoch(1), 4));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn outcomes_of_other_batch_are_ignored() {
     pending.start(NodeEpoch(2), 4, vec![first]);
     for (epoch, number) in [(2, 3), (2, 5), (1, 4), (0, 4)] {
         pending.settle(NodeEpoch(epoch), number, LogIndex(99), &[done_outcome()]);
-        assert!(response.try_recv().is_err() && !pending.in_flight().is_empty());
+        assert!(response.try_recv().is_err() && pending.is_in_flight(NodeEpoch(2), 4));
     }
     pending.settle(NodeEpoch(2), 4, LogIndex(100), &[done_outcome()]);
     assert_eq!(response.try_recv().unwrap().index, LogIndex(100));
@@ -133,12 +133,13 @@ fn refused_claim_needs_no_release() {
 #[test]
 fn abandoning_batch_closes_replies_and_wakes_watchers() {
     let pending = PendingProposals::default();
-    let settled = pending.in_flight().watch();
     let (first, mut response) = kick_proposal();
     pending.start(NodeEpoch(1), 1, vec![first]);
+    let mut settled = Box::pin(pending.in_flight().wait_until_settled((NodeEpoch(1), 1)));
+    assert!(settled.as_mut().now_or_never().is_none());
     pending.abandon();
     assert!(matches!(response.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
-    assert!(settled.has_changed().unwrap() && pending.in_flight().is_empty());
+    assert!(settled.now_or_never().is_some());
 }
 
 #[test]

@@ -188,6 +188,6 @@ impl Drop for InboxLane {
     }
 }
 
-fn stream_ended() -> Status {
+pub(crate) fn stream_ended() -> Status {
     Status::unavailable("the stream has ended")
 }

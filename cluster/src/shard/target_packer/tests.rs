@@ -2,7 +2,7 @@
 
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
-use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
 use rollcall_schema::shard::{Enqueue, OpenInbox, ReceiveQos2, ShardTargets, shard_command, shard_outcome};
 use rollcall_state::inbox::{Shard, ShardEffects};
 
@@ -36,7 +36,7 @@ fn batch(node_epoch: u64, number: u64, kinds: impl IntoIterator<Item = shard_com
 fn shard_with_inboxes() -> Shard {
     let open = |session| OpenInbox { client_id: client_id(session), incarnation: 1, epoch: 1, ..OpenInbox::default() };
     let mut shard = Shard::new(GroupId(1));
-    shard.apply(LogTime(1), &batch(1, 1, (0..SESSION_COUNT).map(open).map(shard_command::Kind::Open)));
+    shard.apply(LogIndex(1), LogTime(1), &batch(1, 1, (0..SESSION_COUNT).map(open).map(shard_command::Kind::Open)));
     shard
 }
 
@@ -115,8 +115,8 @@ fn packing_changes_nothing_despite_lost_and_repeated_batches_expiry_and_snapshot
                 // The shard never gets this batch, and the packer does not learn of that.
                 continue;
             }
-            let mut effects = shard.apply(now, &packed);
-            assert_eq!(shard.apply(now, &packed).outcomes, effects.outcomes);
+            let mut effects = shard.apply(LogIndex(1), now, &packed);
+            assert_eq!(shard.apply(LogIndex(1), now, &packed).outcomes, effects.outcomes);
             if is_refused(&effects) {
                 refusals += 1;
                 removed.restore(&mut packed.commands);
@@ -126,9 +126,9 @@ fn packing_changes_nothing_despite_lost_and_repeated_batches_expiry_and_snapshot
                 packed = plain.clone();
                 packer.reset();
                 packer.pack(&mut packed, now);
-                effects = shard.apply(now, &packed);
+                effects = shard.apply(LogIndex(1), now, &packed);
             }
-            assert_eq!(effects, expected.apply(now, &plain), "seed {seed}");
+            assert_eq!(effects, expected.apply(LogIndex(1), now, &plain), "seed {seed}");
             shard.check_invariants();
         }
         assert_same_messages(&shard, &expected);
@@ -144,7 +144,7 @@ fn table_survives_a_snapshot_but_not_its_lifetime() {
     for (number, now, must_be_refused) in [(2, 1, false), (3, lifetime_ms, false), (4, lifetime_ms + 1, true)] {
         let mut packed = batch(1, number, [enqueue((0..SESSION_COUNT).map(target).collect())]);
         packer.pack(&mut packed, LogTime(now));
-        assert_eq!(is_refused(&shard.apply(LogTime(now), &packed)), must_be_refused);
+        assert_eq!(is_refused(&shard.apply(LogIndex(1), LogTime(now), &packed)), must_be_refused);
         shard = copy_through_snapshot(&shard);
     }
     assert_eq!(shard.inbox(&client_id(0)).unwrap().len(), 2);

@@ -11,6 +11,8 @@ use rollcall_schema::shard::{Done, PendingReceipt, ShardOutcome, Stale, shard_ou
 pub struct ShardEffects {
     /// One outcome per command, in order.
     pub outcomes: Vec<ShardOutcome>,
+    /// Whether the batch has overtaken its predecessor, and so has no outcomes yet.
+    pub is_early: bool,
     /// The client ids of inboxes that have new messages. May contain duplicates.
     pub woken_inboxes: Vec<Arc<str>>,
     /// Whether handoffs to other shards were queued.

@@ -4,7 +4,7 @@ use std::ops::{Bound, Range, RangeInclusive};
 use std::sync::Arc;
 
 use rollcall_schema::ids::{Epoch, GroupId, LogTime};
-use rollcall_schema::shard::{Handoff, ShardOutcome, entry_note};
+use rollcall_schema::shard::{Handoff, ProposerRecord, entry_note};
 
 use super::Shard;
 use super::bodies::BodyRef;
@@ -43,10 +43,9 @@ impl Shard {
         self.time
     }
 
-    /// Returns the node epoch, number and outcomes of the last batch from a node.
-    pub fn last_outcomes(&self, node: u64) -> Option<(u64, u64, &[ShardOutcome])> {
-        let node = self.proposers.get(&node)?;
-        Some((node.epoch, node.last_batch_number, &node.last_outcomes))
+    /// Returns a node's epoch and its last batches.
+    pub fn proposer(&self, node: u64) -> Option<&ProposerRecord> {
+        self.proposers.get(&node)
     }
 
     pub fn inbox(&self, client_id: &str) -> Option<&Inbox> {

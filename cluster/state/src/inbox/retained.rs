@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use rollcall_proto::topic::validate_name;
-use rollcall_schema::ids::LogTime;
+use rollcall_schema::ids::{LogIndex, LogTime};
 use rollcall_schema::message::WireMessage;
-use rollcall_schema::shard::{RetainedLimitReached, RetainedLimits, SetRetained, shard_outcome};
+use rollcall_schema::shard::{RetainedAndCopied, RetainedLimitReached, RetainedLimits, SetRetained, shard_outcome};
 
 use super::Shard;
 use super::bodies::BodyRef;
@@ -48,7 +48,14 @@ fn decode_retained(message: &Bytes) -> Option<(Arc<str>, bool)> {
 
 impl Shard {
     /// Sets or removes the retained message of a topic. A malformed message or a repeated handoff is ignored.
-    pub(super) fn retain(&mut self, retain: &SetRetained, effects: &mut ShardEffects) -> shard_outcome::Kind {
+    ///
+    /// `copy_index` is the index of the entry, if the message may be copied to inboxes.
+    pub(super) fn retain(
+        &mut self,
+        retain: &SetRetained,
+        copy_index: Option<LogIndex>,
+        effects: &mut ShardEffects,
+    ) -> shard_outcome::Kind {
         let Some((topic, removes)) = decode_retained(&retain.message) else { return done(0) };
         if !self.origins.record_if_new(retain.origin.as_ref(), HandoffCommandKind::Retain, self.time) {
             return done(0);
@@ -59,13 +66,16 @@ impl Shard {
         }
         // The outcomes so far are those of the earlier commands, so their count is this command's index.
         effects.retained_changes.push((effects.outcomes.len() as u32, topic.clone()));
+        let has_predecessor = self.recent_writes.record(&topic, self.time);
         self.retained_topics.remove(&topic, &mut self.bodies);
         if !removes {
             let expires_at = self.expiry_time(retain.expires_in_ms);
             let body = self.bodies.store(&retain.message, expires_at);
             self.retained_topics.insert(topic, body, &self.bodies);
         }
-        done(1)
+        let is_copied =
+            !has_predecessor && copy_index.is_some_and(|index| self.copy_to_inboxes(retain, index, effects));
+        if is_copied { shard_outcome::Kind::RetainedAndCopied(RetainedAndCopied {}) } else { done(1) }
     }
 
     /// Returns whether a message of `len` bytes is within the limits. Replacing one that is at least as large is always

@@ -6,44 +6,29 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_schema::ids::LogTime;
 use rollcall_schema::message::WireMessage;
-use rollcall_schema::shard::RecentRetained;
 
+use super::recent_topics::RecentTopics;
 use crate::page_map::fnv1a;
-use crate::sorted_map::SortedMap;
 
 /// The length of one period. An enqueued retained message is remembered for one to two periods, which is enough because
 /// a node that lags further behind has lost its lease and its connections.
 const RETENTION_PERIOD_MS: u64 = 30_000;
 
-/// The highest log index of a retained message, by the hash of its topic.
-type LogIndexByTopicHash = SortedMap<u64, u64>;
-
 /// The highest log index per topic among recently enqueued retained messages, used to drop a new subscription's copy of
 /// an older one. It covers the current and the previous period.
 #[derive(Debug, Clone, Default)]
 pub(super) struct OutdatedRetainedDetector {
-    current: LogIndexByTopicHash,
-    previous: LogIndexByTopicHash,
-    pub period_start: LogTime,
+    pub indexes: RecentTopics<RETENTION_PERIOD_MS>,
 }
 
 impl OutdatedRetainedDetector {
-    /// Starts a new period if the current one is over, and forgets the previous one.
-    pub fn rotate_if_due(&mut self, now: LogTime) {
-        if now >= self.period_start.after(RETENTION_PERIOD_MS) {
-            self.previous = std::mem::take(&mut self.current);
-            self.period_start = now;
-        }
-    }
-
     /// Remembers the log index of a retained message that is being enqueued, so that older copies are dropped.
     pub fn record(&mut self, message: &Bytes) {
         if let Some((topic, index)) =
             topic_hash_and_index(message).filter(|(topic, index)| *index > self.newest_index(*topic))
         {
-            self.current.insert(topic, index);
+            self.indexes.insert(topic, index);
         }
     }
 
@@ -53,24 +38,7 @@ impl OutdatedRetainedDetector {
     }
 
     fn newest_index(&self, topic: u64) -> u64 {
-        self.current.get(&topic).or_else(|| self.previous.get(&topic)).copied().unwrap_or(0)
-    }
-
-    pub fn len(&self) -> usize {
-        self.current.len() + self.previous.len()
-    }
-
-    /// Returns the remembered log index of each topic as snapshot records.
-    pub fn records(&self) -> impl Iterator<Item = RecentRetained> {
-        [(&self.current, false), (&self.previous, true)].into_iter().flat_map(|(indexes, previous)| {
-            indexes.iter().map(move |(topic, index)| RecentRetained { topic_hash: *topic, index: *index, previous })
-        })
-    }
-
-    /// Adds a record from a snapshot.
-    pub fn restore(&mut self, record: &RecentRetained) {
-        let indexes = if record.previous { &mut self.previous } else { &mut self.current };
-        indexes.insert(record.topic_hash, record.index);
+        self.indexes.get(topic).unwrap_or(0)
     }
 }
 
@@ -82,6 +50,8 @@ fn topic_hash_and_index(message: &Bytes) -> Option<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use rollcall_schema::ids::LogTime;
+
     use super::*;
 
     fn encoded_retained_message(topic: &'static str, retained_index: u64) -> Bytes {
@@ -94,12 +64,12 @@ mod tests {
         for (topic, index) in [("a", 9), ("a", 7), ("b", 0)] {
             order.record(&encoded_retained_message(topic, index));
         }
-        assert_eq!(order.len(), 1);
-        order.rotate_if_due(LogTime(RETENTION_PERIOD_MS));
+        assert_eq!(order.indexes.len(), 1);
+        order.indexes.rotate_if_due(LogTime(RETENTION_PERIOD_MS));
         let outdated = [("a", 8), ("a", 9), ("b", 1)]
             .map(|(topic, as_of)| order.is_outdated(&encoded_retained_message(topic, 0), as_of));
         assert_eq!(outdated, [true, false, false]);
-        order.rotate_if_due(LogTime(2 * RETENTION_PERIOD_MS));
-        assert_eq!(order.len(), 0);
+        order.indexes.rotate_if_due(LogTime(2 * RETENTION_PERIOD_MS));
+        assert_eq!(order.indexes.len(), 0);
     }
 }

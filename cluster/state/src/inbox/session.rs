@@ -34,9 +34,13 @@ impl Shard {
             let inbox = self.new_session_inbox(open.incarnation());
             self.inboxes.insert(&open.client_id, inbox);
         }
+        // A settled connection is released before its close is committed, so this command may overtake that. But a recovery
+        // may have lost progress that was committed.
+        let is_settled = open.settled_epoch != 0
+            && known.is_some_and(|(_, epoch)| epoch == open.settled_epoch() && !self.predates_recovery(epoch));
         if let Some(inbox) = self.inboxes.get_mut(&open.client_id) {
             // If the previous connection never recorded its end, it may have sent any queued message.
-            inbox.unclean = inbox.in_use;
+            inbox.unclean = inbox.in_use && !is_settled;
             inbox.in_use = true;
             if inbox.unclean {
                 inbox.mark_sent(u64::MAX);

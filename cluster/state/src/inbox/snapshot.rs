@@ -84,7 +84,7 @@ impl Shard {
         for mark in self.origins.records() {
             write_record(&mark, &mut buffer, out)?;
         }
-        for recent in self.retained_order.records() {
+        for recent in self.retained_order.indexes.records() {
             write_record(&recent, &mut buffer, out)?;
         }
         for table in self.target_tables.records() {
@@ -92,6 +92,9 @@ impl Shard {
         }
         for receipt in self.receipts.iter() {
             write_record(receipt, &mut buffer, out)?;
+        }
+        for write in self.recent_writes.times.records() {
+            write_record(&write, &mut buffer, out)?;
         }
         Ok(())
     }
@@ -110,11 +113,13 @@ impl Shard {
             retained_count: self.retained_topics.body_ids.len() as u64,
             handoff_count: self.handoffs.len() as u64,
             origin_count: self.origins.len() as u64,
-            recent_retained_count: self.retained_order.len() as u64,
+            recent_retained_count: self.retained_order.indexes.len() as u64,
             target_table_count: self.target_tables.len() as u64,
             receipt_count: self.receipts.len() as u64,
             confirmed_receipt_count: self.receipts.confirmed_count,
-            recent_retained_since_ms: self.retained_order.period_start.0,
+            recent_retained_since_ms: self.retained_order.indexes.period_start.0,
+            recent_write_count: self.recent_writes.times.len() as u64,
+            recent_writes_since_ms: self.recent_writes.times.period_start.0,
         }
     }
 
@@ -176,9 +181,9 @@ impl Shard {
             shard.handoffs.insert(handoff.number, Arc::new(handoff));
         }
         shard.origins = read_origins(header, input)?;
-        shard.retained_order.period_start = LogTime(header.recent_retained_since_ms);
+        shard.retained_order.indexes.period_start = LogTime(header.recent_retained_since_ms);
         for _ in 0..header.recent_retained_count {
-            shard.retained_order.restore(&read_record(input)?);
+            shard.retained_order.indexes.restore(&read_record(input)?);
         }
         for _ in 0..header.target_table_count {
             shard.target_tables.restore(read_record(input)?);
@@ -188,6 +193,10 @@ impl Shard {
             let receipt: wire::PendingReceipt = read_record(input)?;
             add_body_ref(&mut shard.bodies, receipt.body_id)?;
             shard.receipts.push(receipt, &shard.bodies);
+        }
+        shard.recent_writes.times.period_start = LogTime(header.recent_writes_since_ms);
+        for _ in 0..header.recent_write_count {
+            shard.recent_writes.times.restore(&read_record(input)?);
         }
         if shard.bodies.iter().any(|(_, body)| body.ref_count == 0) {
             return Err(SnapshotDecodeError::Inconsistent("unreferenced message body"));

@@ -35,6 +35,7 @@ impl ChildShard {
         for proposer in child.proposers.values_mut() {
             proposer.last_batch_number = 0;
             proposer.last_outcomes.clear();
+            proposer.earlier_outcomes.clear();
         }
         child.remove_foreign_keys();
         child

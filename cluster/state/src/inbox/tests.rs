@@ -15,6 +15,7 @@ mod receipts;
 mod recoveries;
 mod reshard;
 mod retained;
+mod retained_copies;
 mod round_trip;
 mod snapshots;
 mod splits;
@@ -22,7 +23,7 @@ mod sweeps;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_schema::ids::{Epoch, GroupId, LogTime};
+use rollcall_schema::ids::{Epoch, GroupId, LogIndex, LogTime};
 use rollcall_schema::message::WireMessage;
 use rollcall_schema::shard::{
     Acknowledge, Done, Enqueue, HandoffOrigin, InboxLimits, InboxOpened, InboxTarget, OpenInbox, OriginKind, Overflow,
@@ -79,7 +80,7 @@ impl ShardHarness {
     /// Applies one command in a batch of its own, and checks the invariants.
     pub fn run(&mut self, kind: shard_command::Kind) -> (shard_outcome::Kind, ShardEffects) {
         self.number += 1;
-        let effects = self.shard.apply(LogTime(self.now), &batch(1, Epoch(1), self.number, [kind]));
+        let effects = self.shard.apply(LogIndex(1), LogTime(self.now), &batch(1, Epoch(1), self.number, [kind]));
         self.shard.check_invariants();
         assert_eq!(effects.outcomes.len(), 1);
         (effects.outcomes[0].kind.unwrap(), effects)
@@ -156,7 +157,7 @@ pub(super) fn open_command(client_id: &str, incarnation: Epoch, epoch: Epoch) ->
         incarnation: incarnation.0,
         epoch: epoch.0,
         roster_index: epoch.0,
-        limits: None,
+        ..OpenInbox::default()
     }
 }
 

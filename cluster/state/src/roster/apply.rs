@@ -11,14 +11,15 @@ use super::effects::{ProposingNode, RosterEffects, conflict, done, stale, unknow
 use super::event::refused_event;
 use super::registry_commands::report_rejected_certificate;
 use super::{Roster, legacy};
+use crate::batch_history::{BatchHistory as _, BatchPosition};
 
 impl Roster {
     /// Applies one log entry, and returns its outcomes and side effects.
     ///
     /// `time` is the log time that the leader stamped on the entry. The roster's own time never decreases.
     ///
-    /// A batch from an ended node epoch is stale. A retry of the node's last batch changes nothing and returns the same
-    /// outcomes, and an even older batch returns none.
+    /// A batch from an ended node epoch is stale. A repeated batch changes nothing, and returns the same outcomes
+    /// for as long as its node may wait for them.
     pub fn apply(&mut self, time: LogTime, batch: &RosterBatch) -> RosterEffects {
         let previous = self.clock;
         self.clock = RosterClock::new(previous.time.max(time), batch.wall_time_ms);
@@ -35,12 +36,13 @@ impl Roster {
             effects.outcomes = batch.commands.iter().map(|_| wrap_outcome(stale())).collect();
             return effects;
         };
-        // A node proposes its next batch only when it has the outcomes of the last, so nobody waits for older ones.
-        if batch.number <= node.last_batch_number {
-            if batch.number == node.last_batch_number {
-                effects.outcomes.clone_from(&node.last_outcomes);
+        match node.position_of(batch.number, batch.in_flight_before) {
+            BatchPosition::Next => {}
+            BatchPosition::Repeated => {
+                effects.outcomes = node.outcomes_of(batch.number).unwrap_or_default().to_vec();
+                return effects;
             }
-            return effects;
+            BatchPosition::Early => return RosterEffects { is_early: true, ..effects },
         }
         let proposer = ProposingNode {
             node: batch.node(),
@@ -49,7 +51,7 @@ impl Roster {
             name: node.name.clone(),
         };
         self.apply_commands(&proposer, batch, &mut effects);
-        self.nodes.record_batch(proposer.node, batch.number, &effects.outcomes);
+        self.nodes.record_batch(batch, &effects.outcomes);
         effects
     }
 

@@ -75,11 +75,13 @@ impl Roster {
         let owner = SessionOwner { node: proposer.node, node_epoch: proposer.epoch, connection: claim.connection };
         let mut session = RosterSession::from_claim(claim, owner, epoch, self.clock.wall_time_ms, resumed);
         session.connect_received_at = LogTime(claim.received_at_ms).min(self.latest_arrival(claim));
+        let settled = resumed.filter(|old| old.is_inbox_settled || ending.is_inbox_settled);
         let granted = ClaimGranted {
             epoch: epoch.0,
             session_present: resumed.is_some(),
             incarnation: session.incarnation.0,
             durable: session.durable,
+            settled_epoch: settled.map_or(0, |old| old.epoch.0),
         };
         // The live routes were removed with the previous connection, because they name their owner.
         if let Some(old) = old.as_ref().filter(|_| !session.subscriptions.is_empty()) {

@@ -111,6 +111,8 @@ pub struct RosterEffects {
     pub registry_changes: Vec<RegistryChange>,
     /// One outcome per command, in order.
     pub outcomes: Vec<RosterOutcome>,
+    /// Whether the batch has overtaken its predecessor, and so has no outcomes yet.
+    pub is_early: bool,
 }
 
 /// The node that proposed a batch. It owns the sessions that the batch claims, and events name it in place of a dead

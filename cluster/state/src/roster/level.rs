@@ -115,6 +115,14 @@ pub const LIMITS_IN_TRANSACTIONS: u32 = RECOVERY_GENERATIONS;
 pub const UNTIMED_PROPOSALS: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which a node reads all inboxes on another node through one stream.
 pub const SHARED_INBOX_STREAMS: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which a node may have several batches in flight to one group.
+pub const PIPELINED_BATCHES: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which one entry can retain a message and add it to inboxes.
+pub const RETAINED_COPIES: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which the roster knows whether an inbox has all progress of the session's last connection.
+pub const SETTLED_INBOXES: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which the reports for the barrier say how far each node has written retained messages.
+pub const RETAINED_REPORTS: u32 = RECOVERY_GENERATIONS;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_GENERATIONS;
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rollcall_schema::ids::{LogTime, NodeEpoch, NodeId};
 use rollcall_schema::roster::{
-    NodePresenceConfig, NodeRecord, NodeState, OrphanedSessions, Reason, RosterOutcome, RosterSnapshotHeader,
-    TakeoverKind, roster_outcome,
+    NodePresenceConfig, NodeRecord, NodeState, OrphanedSessions, Reason, RosterBatch, RosterOutcome,
+    RosterSnapshotHeader, TakeoverKind, roster_outcome,
 };
 
 use super::clock::RosterClock;
@@ -16,7 +16,9 @@ use super::effects::done;
 use super::level::DEVICE_PRESENCE;
 use super::session::{NEVER_EXPIRES, SessionOwner};
 use super::zones::NodeZones;
+use crate::batch_history::BatchHistory as _;
 use crate::page_map::PAGE_COUNT;
+use crate::stable_hash::stable_hash;
 
 /// An event that is logged sooner than this after it happened has the time of its log entry.
 pub(super) const MIN_REPORTED_DELAY_MS: u64 = 1_000;
@@ -177,11 +179,17 @@ impl NodeTable {
     }
 
     /// Remembers the outcomes of a node's batch, for a retry.
-    pub(super) fn record_batch(&mut self, id: NodeId, number: u64, outcomes: &[RosterOutcome]) {
-        self.update(id, |node| {
-            node.last_batch_number = number;
-            outcomes.clone_into(&mut node.last_outcomes);
-        });
+    pub(super) fn record_batch(&mut self, batch: &RosterBatch, outcomes: &[RosterOutcome]) {
+        self.update(batch.node(), |node| node.record(batch.number, batch.in_flight_before, outcomes));
+    }
+
+    /// Returns a hash that changes whenever a node comes up or goes down.
+    pub fn epochs_hash(&self) -> u64 {
+        let hash_node = |node: &NodeRecord| {
+            let is_up = u8::from(self.is_current(node.id(), node.epoch()));
+            stable_hash(&[&node.id.to_le_bytes(), &node.epoch.to_le_bytes(), &[is_up]])
+        };
+        self.iter().map(hash_node).fold(0, u64::wrapping_add)
     }
 
     pub(super) fn set_zone(&mut self, id: NodeId, zone: &str) -> roster_outcome::Kind {

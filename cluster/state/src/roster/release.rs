@@ -149,7 +149,7 @@ impl Roster {
         let expiry_secs = ending.session_expiry_secs_for(&session.value);
         // Drop our reference, or changing the session would copy it.
         drop(session);
-        let will = self.sessions.mark_offline(&client_id, self.clock.time, expiry_secs);
+        let will = self.sessions.mark_offline(&client_id, self.clock.time, expiry_secs, ending.is_inbox_settled);
         if let Some(will) = will.filter(|_| !ending.discard_will) {
             self.wills.schedule(&client_id, epoch, will, expiry_secs, self.clock.time, effects);
         }

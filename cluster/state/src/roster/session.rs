@@ -48,6 +48,8 @@ pub struct RosterSession {
     /// Whether the session has an inbox. It does if this or an earlier connection of the same incarnation asked for a
     /// nonzero expiry.
     pub durable: bool,
+    /// Whether the session is offline, and its inbox has committed all progress of its last connection.
+    pub is_inbox_settled: bool,
     /// The connection that owns the session. `None` while it is offline.
     pub owner: Option<SessionOwner>,
     /// When its latest connection was granted, in milliseconds since the Unix epoch.
@@ -103,6 +105,7 @@ impl RosterSession {
             has_proved_name: claim.has_proved_name,
             is_ephemeral: claim.assigned_id && !claim.registered && !claim.device,
             durable: claim.session_expiry_secs > 0 || resumed.is_some_and(|old| old.durable),
+            is_inbox_settled: false,
             owner: Some(owner),
             connected_at_ms: wall_time_ms,
             connect_received_at: LogTime(0),
@@ -166,6 +169,8 @@ pub(super) struct ConnectionEnd<'a> {
     /// A new session expiry interval, if the end of the connection changes it.
     pub session_expiry_secs: Option<u32>,
     pub discard_will: bool,
+    /// Whether the inbox has committed all progress of the connection.
+    pub is_inbox_settled: bool,
 }
 
 impl ConnectionEnd<'_> {
@@ -178,6 +183,7 @@ impl ConnectionEnd<'_> {
             takeover: TakeoverKind::Unspecified,
             session_expiry_secs: None,
             discard_will: false,
+            is_inbox_settled: false,
         }
     }
 
@@ -198,6 +204,7 @@ impl<'a> From<&'a Release> for ConnectionEnd<'a> {
             takeover: if release.node_unreachable { TakeoverKind::NodeUnreachable } else { TakeoverKind::Unspecified },
             session_expiry_secs: release.session_expiry_secs,
             discard_will: release.discard_will,
+            is_inbox_settled: release.is_inbox_settled,
         }
     }
 }

@@ -154,10 +154,12 @@ impl SessionTable {
         client_id: &ClientId,
         now: LogTime,
         expiry_secs: u32,
+        is_inbox_settled: bool,
     ) -> Option<Arc<SessionWill>> {
         let session = self.by_client_id.get_mut(client_id)?;
         self.counts.remove_connection(session);
         session.owner = None;
+        session.is_inbox_settled = is_inbox_settled;
         session.grace_ms = 0;
         session.disconnected_at = Some(now);
         session.session_expiry_secs = expiry_secs;

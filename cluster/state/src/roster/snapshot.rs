@@ -157,6 +157,7 @@ impl RosterSession {
             has_proved_name,
             is_ephemeral,
             durable,
+            is_inbox_settled,
             owner,
             connected_at_ms,
             connect_received_at,
@@ -194,6 +195,7 @@ impl RosterSession {
                 .map(|(filter, options)| Subscription { filter: filter.to_string(), options: Some(*options) })
                 .collect(),
             durable,
+            is_inbox_settled,
             registered,
             device,
             grace_ms,
@@ -230,6 +232,7 @@ impl RosterSession {
             peer: PeerInfo::new(record.username.as_deref(), &record.peername, &record.sockname),
             subscriptions,
             durable: record.durable,
+            is_inbox_settled: record.is_inbox_settled,
             registered: record.registered,
             device: record.device,
             grace_ms: record.grace_ms,

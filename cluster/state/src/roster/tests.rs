@@ -164,7 +164,13 @@ pub(super) fn granted_outcome(
     incarnation: Epoch,
     durable: bool,
 ) -> roster_outcome::Kind {
-    roster_outcome::Kind::Granted(ClaimGranted { epoch: epoch.0, session_present, incarnation: incarnation.0, durable })
+    roster_outcome::Kind::Granted(ClaimGranted {
+        epoch: epoch.0,
+        session_present,
+        incarnation: incarnation.0,
+        durable,
+        settled_epoch: 0,
+    })
 }
 
 /// Writes a snapshot of the roster and reads it back.

@@ -158,7 +158,7 @@ impl ValidatedImportSession {
             ClaimOutcome::Refused(reason) => {
                 return Err(Problem::unavailable(format!("{:?} is refused: {}", self.client_id, reason_name(reason))));
             }
-            ClaimOutcome::Granted { epoch, session_present: false, inbox: Some(inbox) } => {
+            ClaimOutcome::Granted { epoch, session_present: false, inbox: Some(inbox), .. } => {
                 let filled =
                     timeout(SESSION_IMPORT_TIMEOUT, self.enqueue_messages_and_subscribe(cluster, epoch, &inbox)).await;
                 (epoch, filled.unwrap_or(Err(ClusterError::Timeout)).map(|()| ImportItemOutcome::Added))

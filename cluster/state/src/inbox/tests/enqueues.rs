@@ -75,7 +75,7 @@ fn read_resumes_after_position_and_stops_at_limit() {
 fn consecutive_messages_wake_inbox_once() {
     let mut harness = ShardHarness::with_inboxes(&["x", "y"]);
     let kinds = [["x"], ["x"], ["y"]].map(|ids| shard_command::Kind::Enqueue(enqueue(&ids, "a")));
-    let effects = harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 1, kinds));
+    let effects = harness.shard.apply(LogIndex(1), LogTime(harness.now), &batch(2, Epoch(1), 1, kinds));
     assert_eq!(effects.woken_inboxes, ["x".into(), "y".into()]);
 }
 

@@ -36,7 +36,7 @@ impl TestReplica {
     }
 
     fn apply(&mut self, now: u64, batch: &ShardBatch) -> ShardEffects {
-        self.shard.apply(LogTime(now), batch)
+        self.shard.apply(LogIndex(1), LogTime(now), batch)
     }
 
     /// Saves about `bytes` of bodies, and leaves about as much in memory.
@@ -101,8 +101,8 @@ fn assert_matches_model(shard: &Shard, naive: &NaiveShard) {
 
 /// Returns the effects of retrying an earlier batch: no changes, and outcomes only if it is stale or the node's last.
 fn expected_retry_effects(shard: &Shard, batch: &ShardBatch, outcomes: &[ShardOutcome]) -> ShardEffects {
-    let (epoch, number, _) = shard.last_outcomes(batch.node).unwrap();
-    let outcomes = match (batch.node_epoch < epoch, batch.number < number) {
+    let proposer = shard.proposer(batch.node).unwrap();
+    let outcomes = match (batch.node_epoch < proposer.epoch, batch.number < proposer.last_batch_number) {
         (true, _) => vec![ShardOutcome { kind: Some(STALE) }; batch.commands.len()],
         (false, true) => Vec::new(),
         (false, false) => outcomes.to_vec(),

@@ -110,3 +110,15 @@ fn paging_visits_every_inbox() {
 fn idle_inbox_is_small() {
     assert!(size_of::<crate::inbox::Inbox>() <= 200, "{} bytes", size_of::<crate::inbox::Inbox>());
 }
+
+#[test]
+fn open_that_overtakes_the_close_of_a_settled_connection_marks_nothing_as_sent() {
+    for (settled_epoch, is_unclean) in [(2, false), (1, true), (0, true)] {
+        let mut harness = ShardHarness::with_inboxes(&["x"]);
+        harness.run(open("x", Epoch(1), Epoch(2)));
+        harness.enqueue(&["x"], "a");
+        harness.run(shard_command::Kind::Open(OpenInbox { settled_epoch, ..open_command("x", Epoch(1), Epoch(3)) }));
+        let inbox = harness.shard.inbox("x").unwrap();
+        assert_eq!((inbox.unclean, inbox.sent_up_to), (is_unclean, u64::from(is_unclean)), "{settled_epoch}");
+    }
+}

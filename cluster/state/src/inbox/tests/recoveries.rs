@@ -125,7 +125,7 @@ fn copy_of_a_retained_message_is_not_outdated_by_a_lost_one() {
         number += 1;
         let batch =
             ShardBatch { orders_retained: true, recovery, ..batch(1, Epoch(1), number, [Kind::Enqueue(enqueue)]) };
-        shard.apply(LogTime(1_000_000), &batch);
+        shard.apply(LogIndex(1), LogTime(1_000_000), &batch);
     };
     apply(&mut harness.shard, None, Enqueue { message: lost.clone(), ..enqueue(&["x"], "") });
     let handoff = Enqueue { message: lost, origin: Some(origin("p", Epoch(1), 1)), ..enqueue(&["x"], "") };

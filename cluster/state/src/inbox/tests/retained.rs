@@ -66,7 +66,7 @@ fn pages_are_in_topic_order() {
 fn page_without_matches_still_has_cursor() {
     let mut harness = ShardHarness::new();
     let kinds = (0..12_000).map(|number| retain_command(&format!("d/{number:05}/state"), "m"));
-    harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 1, kinds));
+    harness.shard.apply(LogIndex(1), LogTime(harness.now), &batch(2, Epoch(1), 1, kinds));
     harness.run(retain_command("d/99999/log", "found"));
     let first = harness.shard.find_retained("d/+/log", None, 10, None, LogTime(harness.now));
     assert!(first.items.is_empty());
@@ -148,7 +148,7 @@ fn retained_copy_is_not_enqueued_after_newer_value() {
         for (number, enqueue) in [(1, live.clone()), (2, Enqueue { copy_as_of, ..enqueue(&["x"], "old") })] {
             let batch =
                 ShardBatch { orders_retained, ..batch(2, Epoch(1), number, [shard_command::Kind::Enqueue(enqueue)]) };
-            shard.apply(LogTime(1_000_000), &batch);
+            shard.apply(LogIndex(1), LogTime(1_000_000), &batch);
             shard = super::round_trip::round_trip(&shard);
         }
         assert_eq!(shard.inbox("x").unwrap().len(), waiting, "{orders_retained} {copy_as_of}");

@@ -35,7 +35,7 @@ fn snapshot_round_trips_whole_state() {
     assert_eq!(snapshot_bytes(&copy), snapshot_bytes(&harness.shard));
     assert_eq!((copy.group_id(), copy.time()), (THIS_SHARD, LogTime(harness.now)));
     assert_eq!(copy.inbox("y").unwrap().events_acked_up_to(), Some(0));
-    assert_eq!(copy.last_outcomes(1), harness.shard.last_outcomes(1));
+    assert_eq!(copy.proposer(1), harness.shard.proposer(1));
     assert_eq!(copy.expired_topics(LogTime(u64::MAX), 9), ["t/1"]);
     assert_survives_transfer(&harness.shard);
     assert_survives_transfer(&Shard::new(THIS_SHARD));
@@ -70,7 +70,7 @@ fn long_queue_is_split_into_records() {
     let kinds = |from: u32, to: u32| {
         (from..to).map(|number| shard_command::Kind::Enqueue(enqueue(&["x"], &number.to_string()))).collect::<Vec<_>>()
     };
-    harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 1, kinds(0, 140_000)));
+    harness.shard.apply(LogIndex(1), LogTime(harness.now), &batch(2, Epoch(1), 1, kinds(0, 140_000)));
     harness.acknowledge("x", &[1, 70_000], &[2], 3);
     let copy = round_trip(&harness.shard);
     assert_eq!(copy.inbox("x").unwrap().len(), 139_998);

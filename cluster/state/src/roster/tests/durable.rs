@@ -133,3 +133,20 @@ fn snapshot_keeps_durable_flag_and_will() {
         );
     }
 }
+
+#[test]
+fn only_the_next_claim_learns_that_a_connection_has_settled_its_inbox() {
+    let settled_epoch_of_claim =
+        |harness: &mut RosterHarness| match harness.run(A, roster_command::Kind::Claim(persistent_claim("x"))).0 {
+            roster_outcome::Kind::Granted(granted) => (granted.epoch(), granted.settled_epoch()),
+            other => panic!("{other:?}"),
+        };
+    let mut harness = RosterHarness::new();
+    let first = harness.claim_granted(A, persistent_claim("x"));
+    harness.run(A, roster_command::Kind::Release(Release { is_inbox_settled: true, ..release("x", first) }));
+    harness.roster = snapshot_round_trip(&harness.roster);
+    let (second, settled) = settled_epoch_of_claim(&mut harness);
+    assert_eq!(settled, first);
+    harness.run(A, roster_command::Kind::Release(release("x", second)));
+    assert_eq!(settled_epoch_of_claim(&mut harness).1, Epoch(0));
+}

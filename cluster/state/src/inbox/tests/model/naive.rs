@@ -166,6 +166,7 @@ pub(super) fn describe_real_inbox(shard: &Shard, client_id: &str) -> Option<Stri
         epoch: inbox.epoch().0,
         roster_index: inbox.roster_index(),
         limits: Some(inbox.limits()),
+        settled_epoch: 0,
     };
     let item = |waiting: &QueuedMessage| {
         let queued = &waiting.entry;

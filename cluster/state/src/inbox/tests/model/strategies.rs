@@ -206,7 +206,7 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
             message: message(TOPICS[topic], &payload_of_len(len)),
             expires_in_ms,
             origin: to_origin(origin),
-            limits: None,
+            ..SetRetained::default()
         }),
         ShardAction::Close { id, lag, roster_index } => Kind::Close(CloseInbox {
             client_id: CLIENT_IDS[id].into(),

@@ -1,0 +1,78 @@
+//! A session whose previous connection was settled gets its CONNACK before its inbox is open.
+
+use std::time::Duration;
+
+use rollcall_chaos::cluster::DiskCondition;
+use rollcall_proto::packet::{Packet, PacketId, Publish, QoS};
+use rollcall_proto::reason::ReasonCode;
+use rollcall_simulator::scripted::faults;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+
+use crate::PROFILE;
+
+fn sensor_options() -> ClientOptions {
+    ClientOptions::v5("sensor").persistent().will("events/will", b"will")
+}
+
+/// Starts a node whose syncs are so slow that a client's packets arrive while its inbox opens. Also returns a subscriber of
+/// `events/#`.
+async fn start_slow_node() -> (TestCluster, RawClient) {
+    let cluster = PROFILE.start(1).await;
+    let mut observer = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("observer")).await;
+    observer.subscribe("events/#", QoS::AtLeastOnce).await;
+    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Slow(Duration::from_millis(100)));
+    (cluster, observer)
+}
+
+#[apply(simulated!)]
+async fn repeated_qos2_publish_right_after_the_connack_is_recognized() {
+    let (cluster, mut observer) = start_slow_node().await;
+    let id = PacketId::MIN;
+    let publish = Publish { packet_id: Some(id), ..new_publish("events/once", "once", QoS::ExactlyOnce) };
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    sensor.send(&Packet::Publish(publish.clone())).await.unwrap();
+    sensor.pubrec(id).await;
+    sensor.disconnect().await;
+
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    sensor.send(&Packet::Publish(Publish { dup: true, ..publish })).await.unwrap();
+    sensor.pubrec(id).await;
+    sensor.send(&Packet::PubRel(ack(id))).await.unwrap();
+    assert_eq!(sensor.pubcomp(id).await.reason, ReasonCode::Success);
+    sensor.publish("events/last", b"last", QoS::AtLeastOnce).await;
+    assert_eq!(observer.messages_before(b"last").await.len(), 1);
+}
+
+#[apply(simulated!)]
+async fn short_visits_take_effect_and_mark_no_queued_message_as_sent() {
+    let (cluster, mut observer) = start_slow_node().await;
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    sensor.subscribe("commands", QoS::AtLeastOnce).await;
+    sensor.disconnect().await;
+    for reading in ["1", "2", "3"] {
+        let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+        sensor.publish("events/reading", reading.as_bytes(), QoS::AtMostOnce).await;
+        sensor.disconnect().await;
+        assert_eq!(observer.next_message(HANG_TIMEOUT).await.payload, reading, "no will is published");
+    }
+    observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    assert!(!sensor.next_message(HANG_TIMEOUT).await.dup);
+}
+
+#[apply(simulated!)]
+async fn client_publishes_and_stays_connected_while_its_inbox_does_not_open() {
+    let (cluster, mut observer) = start_slow_node().await;
+    observer.retain("configuration", b"retained").await;
+    RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await.disconnect().await;
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Hanging);
+    sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
+    assert_eq!(observer.next_message(HANG_TIMEOUT).await.payload, "reading");
+    assert!(!sensor.is_closed_within(Duration::from_secs(6)).await);
+
+    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Healthy);
+    sensor.subscribe("configuration", QoS::AtLeastOnce).await;
+    assert_eq!(sensor.next_message(HANG_TIMEOUT).await.payload, "retained");
+}
