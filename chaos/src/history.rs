@@ -57,6 +57,8 @@ pub enum DeliveryExpectation {
     Live,
     /// It was published at QoS 0, right before its publisher's DISCONNECT, and must arrive.
     BeforeDisconnect,
+    /// It was retained before or while the subscription was made, and must arrive as the retained or as a live message.
+    RetainedAroundSubscribe,
     /// It was published to a shared subscription without a queue, and must reach the member that is not stuck.
     SharedSubscription,
     /// It was retained and acknowledged before the subscriber subscribed, and must arrive.

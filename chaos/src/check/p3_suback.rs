@@ -22,13 +22,18 @@ pub fn check(history: &RunHistory) -> Verdict {
             // Messages for clean sessions are lost with the node that accepted them. Retained messages are on a
             // majority.
             DeliveryExpectation::Live if !round.arrived && history.had_fault(publisher_node, published_at, round.ended_at, FaultKind::ends_processes) => {}
-            DeliveryExpectation::Live | DeliveryExpectation::Retained | DeliveryExpectation::RetainedAcrossReconnects | DeliveryExpectation::BeforeDisconnect | DeliveryExpectation::SharedSubscription if round.interrupted => {}
+            DeliveryExpectation::Live | DeliveryExpectation::Retained | DeliveryExpectation::RetainedAcrossReconnects | DeliveryExpectation::BeforeDisconnect | DeliveryExpectation::SharedSubscription | DeliveryExpectation::RetainedAroundSubscribe if round.interrupted => {}
             // The node of the SUBSCRIBE queues the messages. If it fails first, the rest needs a new SUBSCRIBE.
             DeliveryExpectation::RetainedAcrossReconnects if !round.arrived && history.had_fault(subscriber_node, published_at, round.ended_at, is_failure) => {}
             // A fault on any node may lose a QoS 0 message, but the DISCONNECT that follows it must not.
             DeliveryExpectation::BeforeDisconnect if !round.arrived && overlaps_fault(history, round) => {}
             // Messages queued for a member on a faulty node may reach another member late, or be lost with the node.
             DeliveryExpectation::SharedSubscription if !round.arrived && overlaps_fault(history, round) => {}
+            // It may have been on its way as a live message, which a fault can lose.
+            DeliveryExpectation::RetainedAroundSubscribe if !round.arrived && overlaps_fault(history, round) => {}
+            DeliveryExpectation::RetainedAroundSubscribe => verdict.expect(round.arrived, || {
+                format!("{topic}, retained by node-{publisher_node} at about {published_at:.1?}, did not reach a subscriber on node-{subscriber_node}")
+            }),
             DeliveryExpectation::SharedSubscription => verdict.expect(round.arrived, || {
                 format!("{topic} from node-{publisher_node}, published from {published_at:.1?} on, did not reach the healthy member on node-{subscriber_node}")
             }),

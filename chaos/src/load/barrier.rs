@@ -2,11 +2,14 @@
 //!
 //! A message that is published on another node right after the SUBACK must arrive. One that is published after the
 //! UNSUBACK must not. The publisher stays connected, because a node that is cut off would accept no new one.
+//!
+//! A message that is retained while the subscription is being made must arrive too.
 
 use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
+use tokio::time::sleep;
 
 use crate::history::{DeliveryExpectation, DeliveryRound};
 use crate::load::recorded::{RecordedConnection, clean_connect};
@@ -17,6 +20,10 @@ use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 /// How long to wait for a message that must not arrive.
 const NO_DELIVERY_WAIT: Duration = Duration::from_millis(150);
 const SESSION_EXPIRY_SECS: u32 = 30;
+/// One of this many rounds is followed by a race between a subscription and a retained message.
+const ROUNDS_PER_RACE: u64 = 2;
+/// Each side of a race starts after up to about the time of two commits.
+const RACE_DELAYS_MS: std::ops::Range<u64> = 0..50;
 
 /// Publishes on one node for subscribers on the others, until the workload stops.
 pub async fn run(context: LoadContext, worker: usize, rng: SmallRng) {
@@ -51,6 +58,9 @@ impl BarrierClient<'_> {
                     self.context.sleep_random(&mut self.rng, 50..200).await;
                 }
             }
+            if self.round_count.is_multiple_of(ROUNDS_PER_RACE) {
+                self.race_with_retained(&format!("{topic}/retained"), &mut publisher).await?;
+            }
             self.context.pause_between_rounds(&mut self.rng).await;
         }
         publisher.disconnect().await;
@@ -59,14 +69,60 @@ impl BarrierClient<'_> {
 
     /// Subscribes a new session. A persistent one is matched on the publisher's node, and a clean one on its own too.
     async fn subscribe(&mut self, publisher_node: usize, topic: &str) -> Result<RecordedConnection, ConnectionError> {
+        let mut subscriber = self.connect("subscriber", publisher_node).await?;
+        subscriber.subscribe(topic, 1).await?;
+        Ok(subscriber)
+    }
+
+    /// Starts a new session, which is persistent or clean, on another node than the publisher's.
+    async fn connect(&mut self, name: &str, publisher_node: usize) -> Result<RecordedConnection, ConnectionError> {
         let node = other_node(publisher_node, self.context.active_node_count(), &mut self.rng);
         let connect = ConnectPacket {
             session_expiry_secs: if self.rng.random() { SESSION_EXPIRY_SECS } else { 0 },
-            ..clean_connect(format!("subscriber-{}", self.worker), MqttVersion::V5)
+            ..clean_connect(format!("{name}-{}", self.worker), MqttVersion::V5)
         };
-        let mut subscriber = RecordedConnection::open(self.context, node, &connect).await?;
-        subscriber.subscribe(topic, 1).await?;
-        Ok(subscriber)
+        RecordedConnection::open(self.context, node, &connect).await
+    }
+
+    /// Retains a message on a new topic that has one subscriber, while a second one subscribes. Fails if the publisher does.
+    async fn race_with_retained(
+        &mut self,
+        topic: &str,
+        publisher: &mut RecordedConnection,
+    ) -> Result<(), ConnectionError> {
+        let Ok(mut earlier) = self.subscribe(publisher.node(), topic).await else { return Ok(()) };
+        let Ok(mut racing) = self.connect("racer", publisher.node()).await else { return Ok(()) };
+        let [publish_delay, subscribe_delay] =
+            [(); 2].map(|()| Duration::from_millis(self.rng.random_range(RACE_DELAYS_MS)));
+        let published_at = self.context.recorder.now();
+        let (is_retained, subscribed) = tokio::join!(
+            async {
+                sleep(publish_delay).await;
+                publisher.try_retain(topic, topic).await
+            },
+            async {
+                sleep(subscribe_delay).await;
+                racing.subscribe(topic, 1).await
+            },
+        );
+        if is_retained? && subscribed.is_ok() {
+            for subscriber in [&mut earlier, &mut racing] {
+                let received = subscriber.wait_for_message(DELIVERY_TIMEOUT, |message| message.topic == topic).await;
+                let round = DeliveryRound {
+                    expectation: DeliveryExpectation::RetainedAroundSubscribe,
+                    topic: topic.to_owned(),
+                    subscriber_node: subscriber.node(),
+                    publisher_node: publisher.node(),
+                    published_at,
+                    ended_at: self.context.recorder.now(),
+                    arrived: received == Ok(Some(())),
+                    interrupted: received.is_err(),
+                };
+                self.context.recorder.update(|history| history.rounds.push(round));
+            }
+        }
+        tokio::join!(earlier.disconnect(), racing.disconnect());
+        publisher.try_retain(topic, "").await.map(drop)
     }
 
     async fn run_round(
