@@ -421,7 +421,7 @@ impl Connection {
                 }
             }
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
-            ConnectionResponse::InboxOpened(opened) => return self.on_inbox_opened(opened),
+            ConnectionResponse::InboxOpened(opened, last_event) => return self.on_inbox_opened(opened, last_event),
             ConnectionResponse::Subscribed(committed) => self.deliveries.on_subscribed(&mut self.client, committed),
             // The memberships are read when the inbox is open.
             ConnectionResponse::SubscriptionsRevoked(Ok(_)) if self.deliveries.is_inbox_opening => {}

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use rollcall_chaos::cluster::DiskCondition;
-use rollcall_proto::packet::{Packet, PacketId, Publish, QoS};
+use rollcall_proto::packet::{Disconnect, Packet, PacketId, Publish, QoS};
+use rollcall_proto::properties::DisconnectProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_simulator::scripted::faults;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
@@ -62,17 +63,40 @@ async fn short_visits_take_effect_and_mark_no_queued_message_as_sent() {
 }
 
 #[apply(simulated!)]
-async fn client_publishes_and_stays_connected_while_its_inbox_does_not_open() {
+async fn queued_message_precedes_the_first_answer() {
     let (cluster, mut observer) = start_slow_node().await;
-    observer.retain("configuration", b"retained").await;
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    sensor.subscribe("commands", QoS::AtLeastOnce).await;
+    sensor.disconnect().await;
+    observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    sensor.publish("events/reading", b"reading", QoS::AtLeastOnce).await;
+    assert_eq!(sensor.buffered_messages().count(), 1);
+}
+
+#[apply(simulated!)]
+async fn last_message_takes_effect_although_the_inbox_does_not_open() {
+    let (cluster, mut observer) = start_slow_node().await;
     RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await.disconnect().await;
     let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
     faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Hanging);
+    sensor.send(&Packet::PubAck(ack(PacketId::MIN))).await.unwrap();
     sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
+    let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+    sensor.send(&Packet::Disconnect(Box::new(disconnect))).await.unwrap();
     assert_eq!(observer.next_message(HANG_TIMEOUT).await.payload, "reading");
-    assert!(!sensor.is_closed_within(Duration::from_secs(6)).await);
 
     faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Healthy);
-    sensor.subscribe("configuration", QoS::AtLeastOnce).await;
-    assert_eq!(sensor.next_message(HANG_TIMEOUT).await.payload, "retained");
+    assert!(observer.try_next_message(Duration::from_secs(10)).await.is_none(), "no will is published");
+}
+
+#[apply(simulated!)]
+async fn client_stays_connected_while_its_inbox_does_not_open() {
+    let (cluster, _observer) = start_slow_node().await;
+    RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await.disconnect().await;
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Hanging);
+    assert!(!sensor.is_closed_within(Duration::from_secs(6)).await);
+    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Healthy);
+    assert!(sensor.try_publish("events/reading", b"reading").await);
 }

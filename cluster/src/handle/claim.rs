@@ -52,7 +52,7 @@ const MAX_WILL_BYTES_ON_LOW_DISK: usize = 4 << 10;
 /// The result of [`Sessions::claim`].
 pub enum ClaimOutcome {
     /// The connection owns the session. A persistent session has either `inbox` or, only for a client's CONNECT,
-    /// `unopened_inbox`. The CONNACK need not wait until that is open, but deliveries and QoS 2 must.
+    /// `unopened_inbox`. The CONNACK need not wait until that is open, but deliveries and answers must.
     Granted { epoch: Epoch, session_present: bool, inbox: Option<Box<InboxReader>>, unopened_inbox: Option<InboxGrant> },
     /// The roster has rejected the connection, for example because of a limit. The reason is `Takeovered` if a newer
     /// CONNECT was faster, and `TcpClosed` if the attempt was abandoned.

@@ -206,7 +206,7 @@ impl Session {
     }
 
     /// Like [`Session::accept_connection`], for a persistent session. [`Session::restore_inbound_qos2`] must follow before
-    /// the client's first PUBLISH or PUBREL is handled.
+    /// the client's first QoS 2 packet is handled.
     pub fn accept_connection_with_inbox(&mut self, session_present: bool, now: BootTime) {
         if self.stage == SessionStage::Claiming {
             self.has_inbox = true;

@@ -208,6 +208,10 @@ impl Connection {
         // The close of a settled inbox follows the release, because on a shared disk it would delay that by a sync.
         let (final_acks, late_close) = if is_inbox_settled { (None, final_acks) } else { (final_acks, None) };
 
+        let is_subscribing = inbox.is_some() && !self.client.authorization.proposed_subscriptions.is_empty();
+        let subscribing =
+            if is_subscribing { std::mem::take(&mut self.client.requests) } else { PendingRequests::default() };
+
         let service_period = self.service_period.take();
         let Connection { client, framed, publishes, deliveries, connect_state, .. } = self;
         let ClientState { listener, mut requests, mailbox, .. } = client;
@@ -264,7 +268,7 @@ impl Connection {
                 listener.router.redeliver(undelivered.into_iter().chain(mailbox.close()).collect());
                 if let Some((shard, incarnation)) = inbox {
                     let session = OfflineSession { client_id: &client_id, shard, incarnation };
-                    Box::pin(finish_inbox(&listener.cluster, session, late_close, retained)).await;
+                    Box::pin(finish_inbox(&listener.cluster, session, late_close, subscribing, retained)).await;
                 }
             };
             tokio::join!(socket.close(), cleaning_up);
@@ -397,12 +401,14 @@ async fn prepare_release(cluster: &Cluster, has_published: bool, final_acks: Opt
         .is_ok_and(|result| result.is_ok())
 }
 
-/// Completes what is left to do in the inbox of a released session.
+/// Completes what is left to do in the inbox of a released session. `subscribing` may have SUBSCRIBEs that are committed,
+/// but whose retained messages are not planned yet.
 async fn finish_inbox(
     cluster: &Cluster,
     session: OfflineSession<'_>,
     late_close: Option<(GroupId, Acknowledge)>,
-    retained: RetainedScanQueue,
+    mut subscribing: PendingRequests,
+    mut retained: RetainedScanQueue,
 ) {
     // A drain waits for this connection, but not for the shard's queue.
     if let Some((shard, close)) = late_close
@@ -411,7 +417,18 @@ async fn finish_inbox(
         tracing::debug!("timed out committing the close of the inbox");
     }
     let client_id = session.client_id;
-    if timeout(OFFLINE_RETAINED_TIMEOUT, retained.finish_offline(cluster, session)).await.is_err() {
+    let enqueuing = async {
+        while let Some(response) = subscribing.next().await {
+            if let ConnectionResponse::Subscribed(committed) = response {
+                committed
+                    .into_iter()
+                    .flat_map(|subscribe| subscribe.retained_scans)
+                    .for_each(|scan| retained.push(scan));
+            }
+        }
+        retained.finish_offline(cluster, session).await;
+    };
+    if timeout(OFFLINE_RETAINED_TIMEOUT, enqueuing).await.is_err() {
         tracing::warn!(%client_id, "timed out enqueuing retained messages for offline session");
     }
 }

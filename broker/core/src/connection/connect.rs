@@ -13,6 +13,7 @@ use rollcall_proto::reason::{DisconnectReason, ReasonCode};
 use rollcall_proto::session::{ConnectRequest, SessionClose};
 use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::TopicNameBuf;
+use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::{self, Claim};
 use rollcall_state::message::to_body;
 use rollcall_state::roster::level::{ORDERED_CONNECTS, PROVED_SESSIONS, WILL_REVOCATION};
@@ -362,14 +363,18 @@ impl Connection {
             return self.client.session.accept_connection(session_present, boottime());
         }
         self.client.session.accept_connection_with_inbox(session_present, boottime());
+        let last_event = self.client.listener.cluster.events().last();
         if let Some(reader) = inbox {
-            self.attach_inbox(*reader, session_present);
+            self.attach_inbox(*reader, session_present, last_event);
         } else if let Some(grant) = unopened {
             self.deliveries.is_inbox_opening = true;
             let cluster = self.client.listener.cluster.clone();
             let client_id = self.client.session.client_id().clone();
             self.client.requests.push(async move {
-                ConnectionResponse::InboxOpened(cluster.inboxes().open(&client_id, grant).await.map(Box::new))
+                ConnectionResponse::InboxOpened(
+                    cluster.inboxes().open(&client_id, grant).await.map(Box::new),
+                    last_event,
+                )
             });
         }
     }
@@ -378,11 +383,12 @@ impl Connection {
     pub(super) fn on_inbox_opened(
         &mut self,
         opened: Result<Box<InboxReader>, ClusterError>,
+        last_event: Seq,
     ) -> Option<Box<SessionClose>> {
         match opened {
             Ok(reader) => {
                 self.deliveries.is_inbox_opening = false;
-                self.attach_inbox(*reader, true);
+                self.attach_inbox(*reader, true, last_event);
                 // A client may acknowledge an earlier connection's messages at once, so those are resent before its input.
                 self.deliveries.send_stored_messages(&mut self.client, &self.framed);
                 self.process_mailbox()
@@ -396,10 +402,11 @@ impl Connection {
         }
     }
 
-    fn attach_inbox(&mut self, reader: InboxReader, session_present: bool) {
+    /// `last_event` is the last event before the CONNACK.
+    fn attach_inbox(&mut self, reader: InboxReader, session_present: bool, last_event: Seq) {
         if session_present {
-            resume_events(&self.client, &mut self.deliveries, reader.state());
-            resume_system_topics(&self.client, &mut self.deliveries);
+            resume_events(&self.client, &mut self.deliveries, reader.state(), last_event);
+            resume_system_topics(&self.client, &mut self.deliveries, last_event);
         }
         self.client
             .session

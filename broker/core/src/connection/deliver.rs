@@ -34,7 +34,7 @@ use crate::accounting::drop_cause::DropCause;
 pub(super) struct DeliveryState {
     /// The read position in the inbox, if the session is persistent.
     pub inbox: Option<Box<InboxCursor>>,
-    /// Set from the CONNACK until `inbox` is. Deliveries, SUBACKs and the input that needs the inbox wait meanwhile.
+    /// Set from the CONNACK until `inbox` is. Nothing is delivered or answered meanwhile.
     pub is_inbox_opening: bool,
     /// Set once the client has joined a shared subscription that has a queue.
     pub groups: Option<Box<SharedGroupMemberships>>,

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use rollcall_proto::codec::{DecodeError, OversizedPublish};
-use rollcall_proto::packet::Packet;
+use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::session::SessionClose;
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
@@ -178,16 +178,34 @@ impl Connection {
     /// Returns whether the next item can be passed to the session now. Backpressure applies only to items that cause work.
     #[inline]
     fn may_pass(&self, input: &ClientInput) -> bool {
+        if self.deliveries.is_inbox_opening
+            && let Some(may_pass) = self.may_pass_before_inbox(input)
+        {
+            return may_pass;
+        }
         (self.accepts_input() || input.is_last() || input.is_ping()) && self.may_handle(input)
+    }
+
+    /// Decides whether an item passes while the inbox is opening, or returns `None` if the usual rules apply.
+    #[cold]
+    fn may_pass_before_inbox(&self, input: &ClientInput) -> Option<bool> {
+        if self.client.close_request.is_none() && !self.backlog.is_close_overdue() {
+            // A client may leave as soon as it has its answers, so its queued messages must precede them. A SUBSCRIBE can
+            // begin, because its SUBACK waits.
+            return (!matches!(input, ClientInput::Packet(Packet::Subscribe(_)))).then_some(false);
+        }
+        // The connection ends, perhaps before the inbox is open. Its messages still take effect, except for QoS 2, which
+        // needs the packet ids in the inbox.
+        match input.publish_qos() {
+            Some(qos) => Some(qos < QoS::ExactlyOnce && self.accepts_input()),
+            None => (input.continues_message_flow() || input.is_ping()).then_some(true),
+        }
     }
 
     /// Returns whether the next item would not overtake an earlier one.
     #[inline]
     fn may_handle(&self, input: &ClientInput) -> bool {
         if self.deliveries.retained.holds_input() {
-            return false;
-        }
-        if self.deliveries.is_inbox_opening && input.needs_inbox() {
             return false;
         }
         if matches!(input, ClientInput::Packet(packet) if self.client.session.can_pipeline(packet)) {
@@ -210,6 +228,8 @@ impl Connection {
     #[inline]
     fn pass_to_session(&mut self, input: ClientInput, now: BootTime) {
         match input {
+            // The next connection repeats that step.
+            input if self.deliveries.is_inbox_opening && input.continues_message_flow() => {}
             ClientInput::Packet(packet) => self.client.session.handle_packet(packet, now),
             ClientInput::Oversized(OversizedPublish { qos, packet_id, .. }) => {
                 self.client.count_drop(DropCause::TooLargeToPublish);

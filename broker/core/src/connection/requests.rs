@@ -12,6 +12,7 @@ use rollcall_access::{LoginError, Proof, Refusal, VerifiedLogin};
 use rollcall_cluster::{ClaimOutcome, ClusterError, InboxReader, RetainedMessagePage, SubscribeOutcome};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::session::{ConnectRequest, SubscribeRequest};
+use rollcall_schema::ids::Seq;
 use tokio::time::Instant;
 
 use super::authorization::EnhancedAuthentication;
@@ -30,8 +31,8 @@ pub(super) enum ConnectionResponse {
     /// The external authorizer has decided on the first pending delivery.
     DeliveryAuthorized(Result<bool, Refusal>),
     Claimed(Result<ClaimOutcome, ClusterError>),
-    /// The inbox that the CONNACK has not waited for.
-    InboxOpened(Result<Box<InboxReader>, ClusterError>),
+    /// The inbox that the CONNACK has not waited for, and the last event before that CONNACK.
+    InboxOpened(Result<Box<InboxReader>, ClusterError>, Seq),
     /// The results of consecutive SUBSCRIBEs.
     Subscribed(Vec<CommittedSubscribe>),
     /// The subscriptions that the client is no longer authorized for were removed.

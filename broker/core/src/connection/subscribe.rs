@@ -130,21 +130,21 @@ impl DeliveryState {
 }
 
 /// Restores a resumed session's subscriptions to events. Above QoS 0 they continue at the stored position, and at
-/// QoS 0 with the next event.
-pub(super) fn resume_events(client: &ClientState, deliveries: &mut DeliveryState, inbox: &InboxState) {
+/// QoS 0 after `last_event`.
+pub(super) fn resume_events(client: &ClientState, deliveries: &mut DeliveryState, inbox: &InboxState, last_event: Seq) {
     let feed = client.listener.cluster.events();
-    let last = feed.last();
     let roster = client.listener.cluster.roster();
     let Some(session) = roster.sessions().get(client.session.client_id()) else { return };
-    let mut oldest = last;
+    let mut oldest = last_event;
     for (filter, options) in session.subscriptions.iter().filter(|(filter, _)| is_events_filter(filter)) {
         let qos = QoS::from_bits(options.qos as u8).unwrap_or_default();
         let id = (options.subscription_id > 0).then_some(options.subscription_id);
-        let since = if qos == QoS::AtMostOnce { last } else { Seq(options.events_after_seq) };
+        let subscribed_after = Seq(options.events_after_seq);
+        let since = if qos == QoS::AtMostOnce { last_event.max(subscribed_after) } else { subscribed_after };
         oldest = oldest.min(since);
         EventCursor::get_or_insert(&mut deliveries.events, feed).subscribe(filter, qos, id, since);
     }
-    let sent = if inbox.unclean { last } else { Seq(inbox.events_sent_up_to) };
+    let sent = if inbox.unclean { last_event } else { Seq(inbox.events_sent_up_to) };
     let position = inbox.events_acked_up_to.unwrap_or(oldest.0).max(oldest.0);
     EventCursor::get_or_insert(&mut deliveries.events, feed).resume(Seq(position), sent);
 }

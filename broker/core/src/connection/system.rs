@@ -42,13 +42,12 @@ pub(super) fn subscribe_system_topics(
     }
 }
 
-/// Restores the `$SYS` subscriptions of a resumed session. They continue with the next message.
-pub(super) fn resume_system_topics(client: &ClientState, deliveries: &mut DeliveryState) {
+/// Restores the `$SYS` subscriptions of a resumed session. They continue after the event `since`.
+pub(super) fn resume_system_topics(client: &ClientState, deliveries: &mut DeliveryState, since: Seq) {
     let roster = client.listener.cluster.roster();
     let Some(session) = roster.sessions().get(client.session.client_id()) else { return };
     let kept = session.subscriptions.iter().filter(|(filter, _)| filter.starts_with('$'));
     let kept: Vec<_> = kept.map(|(filter, options)| (filter.clone(), *options)).collect();
-    let since = roster.seq();
     drop(roster);
     for (filter, stored) in kept {
         let options = SubscribeOptions {
