@@ -92,7 +92,7 @@ use crate::system_topics::SystemTopics;
 use attempt::PendingConnect;
 use backlog::InputBacklog;
 use client::ClientState;
-use deliver::DeliveryState;
+use deliver::{DeliveryState, InboxWait};
 use framed::{EndOfStream, FramedTransport};
 use publish::{PublishState, commit_pubrel, count_denied_publish};
 use publish_queue::{InboundPublish, Unblocked};
@@ -421,10 +421,13 @@ impl Connection {
                 }
             }
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
+            ConnectionResponse::InboxOverdue(opening) => {
+                self.deliveries.inbox_wait = Some(InboxWait::Overdue);
+                self.client.requests.push(opening);
+                return self.process_mailbox();
+            }
             ConnectionResponse::InboxOpened(opened, last_event) => return self.on_inbox_opened(opened, last_event),
             ConnectionResponse::Subscribed(committed) => self.deliveries.on_subscribed(&mut self.client, committed),
-            // The memberships are read when the inbox is open.
-            ConnectionResponse::SubscriptionsRevoked(Ok(_)) if self.deliveries.is_inbox_opening => {}
             ConnectionResponse::SubscriptionsRevoked(Ok(_)) => self.deliveries.sync_group_memberships(&self.client),
             // The removal is retried when the session is resumed.
             ConnectionResponse::SubscriptionsRevoked(Err(error)) => {
@@ -488,7 +491,7 @@ impl Connection {
     }
 
     /// Delivers the messages in the mailbox and handles its close, reauthorization and recording requests. Messages
-    /// stay in the mailbox until the session is online, and its inbox is open.
+    /// stay in the mailbox until the session is online, and does not wait for its inbox.
     fn process_mailbox(&mut self) -> Option<Box<SessionClose>> {
         if self.client.mailbox.take_out_of_memory() && self.has_reported_buffers {
             self.close_for_memory();
@@ -497,11 +500,11 @@ impl Connection {
         if self.client.mailbox.take_recording_started() {
             self.refresh_recordings();
         }
-        let may_deliver = online && !self.deliveries.is_inbox_opening;
+        let may_deliver = online && self.deliveries.inbox_wait != Some(InboxWait::HoldsAll);
         if may_deliver && self.client.mailbox.take_groups_changed() {
             self.deliveries.sync_group_memberships(&self.client);
         }
-        if !self.deliveries.is_inbox_opening
+        if self.deliveries.inbox_wait.is_none()
             && self.client.mailbox.take_inbox_queried()
             && let Some(inbox) = &mut self.deliveries.inbox
         {

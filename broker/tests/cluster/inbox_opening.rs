@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use rollcall_chaos::cluster::DiskCondition;
-use rollcall_proto::packet::{Disconnect, Packet, PacketId, Publish, QoS};
-use rollcall_proto::properties::DisconnectProperties;
+use rollcall_proto::packet::{Disconnect, Packet, PacketId, Publish, QoS, Subscribe, SubscribeOptions};
+use rollcall_proto::properties::{DisconnectProperties, SubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_simulator::scripted::faults;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
@@ -99,4 +99,17 @@ async fn client_stays_connected_while_its_inbox_does_not_open() {
     assert!(!sensor.is_closed_within(Duration::from_secs(6)).await);
     faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Healthy);
     assert!(sensor.try_publish("events/reading", b"reading").await);
+}
+
+#[apply(simulated!)]
+async fn publish_does_not_overtake_a_subscribe_when_the_connection_is_taken_over() {
+    let (cluster, _observer) = start_slow_node().await;
+    RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await.disconnect().await;
+    let mut first = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    let filters = vec![("replies".into(), SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() })];
+    let subscribe = Subscribe { packet_id: PacketId::MAX, filters, properties: SubscribeProperties::default() };
+    first.send(&Packet::Subscribe(Box::new(subscribe))).await.unwrap();
+    first.publish_without_waiting("replies", b"reply").await;
+    let mut second = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    assert_eq!(second.next_message(HANG_TIMEOUT).await.payload, "reply");
 }

@@ -40,23 +40,19 @@ impl ClientInput {
         matches!(self, Self::Packet(Packet::PubAck(_) | Packet::PubRec(_) | Packet::PubComp(_)))
     }
 
-    /// Returns whether this refers to a message that the session must know.
-    pub(super) fn continues_message_flow(&self) -> bool {
-        matches!(self, Self::Packet(Packet::PubRel(_))) || self.is_acknowledgement()
-    }
-
-    /// Returns the QoS, if this is a message.
-    pub(super) fn publish_qos(&self) -> Option<QoS> {
+    /// Returns whether this is a step of a QoS 2 publish of the client.
+    pub(super) fn is_inbound_qos2(&self) -> bool {
         match self {
-            Self::Packet(Packet::Publish(publish)) => Some(publish.qos),
-            Self::Oversized(publish) => Some(publish.qos),
-            Self::Packet(_) | Self::Malformed(_) | Self::EndOfStream(_) => None,
+            Self::Packet(Packet::Publish(publish)) => publish.qos == QoS::ExactlyOnce,
+            Self::Oversized(publish) => publish.qos == QoS::ExactlyOnce,
+            Self::Packet(packet) => matches!(packet, Packet::PubRel(_)),
+            Self::Malformed(_) | Self::EndOfStream(_) => false,
         }
     }
 
     /// Returns whether this is a message, or a step in the acknowledgement of one.
     pub(super) fn is_part_of_message_flow(&self) -> bool {
-        matches!(self, Self::Packet(Packet::Publish(_))) || self.continues_message_flow()
+        matches!(self, Self::Packet(Packet::Publish(_) | Packet::PubRel(_))) || self.is_acknowledgement()
     }
 
     fn is_publish(&self) -> bool {

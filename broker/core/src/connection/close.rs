@@ -85,7 +85,10 @@ impl Connection {
         for _ in 0..if is_takeover { MAX_TAKEOVER_INPUT_ROUNDS } else { 1 } {
             let waiting_before = (self.backlog.len(), self.framed.buffered_input_bytes());
             handled = timeout(REMAINING_INPUT_TIMEOUT, self.run_until_input_is_handled()).await.ok();
-            if handled.is_some() || waiting_before == (self.backlog.len(), self.framed.buffered_input_bytes()) {
+            // A SUBSCRIBE ends by itself, even if the shard of its retained messages is unavailable.
+            let may_advance = waiting_before != (self.backlog.len(), self.framed.buffered_input_bytes())
+                || (!self.backlog.is_empty() && self.client.session.has_pending_requests());
+            if handled.is_some() || !may_advance {
                 break;
             }
         }

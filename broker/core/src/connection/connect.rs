@@ -2,6 +2,8 @@
 //!
 //! Re-authentication is also here.
 
+use std::time::Duration;
+
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use rollcall_access::{AccessRequest, EnhancedAuthStep, LoginError, NameProof, Proof, Refusal, VerifiedLogin};
@@ -23,6 +25,7 @@ use tokio::time::{Instant, timeout};
 use super::attempt::PendingConnect;
 use super::authorization::{EnhancedAuthentication, rename_session};
 use super::client_handle::automatic_subscriptions;
+use super::deliver::InboxWait;
 use super::denial::record_denial;
 use super::inbox::InboxCursor;
 use super::inherited::{drop_inherited_live_messages, inherited_subscriptions};
@@ -31,6 +34,9 @@ use super::requests::{ConnectionResponse, PendingRequests};
 use super::subscribe::resume_events;
 use super::system::resume_system_topics;
 use super::{Connection, span};
+
+/// How long a client's packets wait for its inbox after the CONNACK. A takeover waits longer for them, so none is discarded.
+const MAX_WAIT_FOR_INBOX: Duration = Duration::from_millis(500);
 
 impl Connection {
     pub(super) fn pending_connect(&self) -> Option<&PendingConnect> {
@@ -367,14 +373,19 @@ impl Connection {
         if let Some(reader) = inbox {
             self.attach_inbox(*reader, session_present, last_event);
         } else if let Some(grant) = unopened {
-            self.deliveries.is_inbox_opening = true;
+            self.deliveries.inbox_wait = Some(InboxWait::HoldsAll);
             let cluster = self.client.listener.cluster.clone();
             let client_id = self.client.session.client_id().clone();
-            self.client.requests.push(async move {
+            let mut opening = async move {
                 ConnectionResponse::InboxOpened(
                     cluster.inboxes().open(&client_id, grant).await.map(Box::new),
                     last_event,
                 )
+            }
+            .boxed();
+            self.client.requests.push(async move {
+                let opened = timeout(MAX_WAIT_FOR_INBOX, &mut opening).await;
+                opened.unwrap_or(ConnectionResponse::InboxOverdue(opening))
             });
         }
     }
@@ -387,7 +398,7 @@ impl Connection {
     ) -> Option<Box<SessionClose>> {
         match opened {
             Ok(reader) => {
-                self.deliveries.is_inbox_opening = false;
+                self.deliveries.inbox_wait = None;
                 self.attach_inbox(*reader, true, last_event);
                 // A client may acknowledge an earlier connection's messages at once, so those are resent before its input.
                 self.deliveries.send_stored_messages(&mut self.client, &self.framed);

@@ -29,13 +29,23 @@ use super::restrictions::PermissionCheck;
 use super::retained::{RetainedScan, RetainedScanQueue, wait_to_enqueue};
 use crate::accounting::drop_cause::DropCause;
 
+/// What a persistent session can do while its inbox is not open yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum InboxWait {
+    /// Nothing is delivered or answered. A client may leave as soon as it has its answers, so its queued messages must precede
+    /// them. A SUBSCRIBE can begin, because its SUBACK waits.
+    HoldsAll,
+    /// The shard is slow or unavailable. As for any connected client, everything goes on that does not need the shard.
+    Overdue,
+}
+
 /// The sources of the stored messages that a client has subscribed to, with its position in each.
 #[derive(Default)]
 pub(super) struct DeliveryState {
     /// The read position in the inbox, if the session is persistent.
     pub inbox: Option<Box<InboxCursor>>,
-    /// Set from the CONNACK until `inbox` is. Nothing is delivered or answered meanwhile.
-    pub is_inbox_opening: bool,
+    /// Set from the CONNACK until `inbox` is.
+    pub inbox_wait: Option<InboxWait>,
     /// Set once the client has joined a shared subscription that has a queue.
     pub groups: Option<Box<SharedGroupMemberships>>,
     /// The read position in the event log, if the client subscribes to events or `$SYS`.
@@ -64,6 +74,7 @@ impl DeliveryState {
     /// Returns whether nothing is waiting to be sent to the client, so that stored messages can be read for it.
     pub(super) fn is_caught_up(&self, client: &ClientState, framed: &FramedTransport) -> bool {
         framed.is_flushed()
+            && self.inbox_wait.is_none()
             && client.session.queued() == 0
             && !framed.is_broken()
             && !client.authorization.has_pending_deliveries()
@@ -282,9 +293,7 @@ impl DeliveryState {
         if let Some(inbox) = self.inbox.take() {
             return Some((inbox.shard(), inbox.into_final_acks(client_id, client.epoch)));
         }
-        if !self.is_inbox_opening {
-            return None;
-        }
+        self.inbox_wait?;
         // An open that is on its way must be followed by a close, or all queued messages would count as sent.
         let cluster = &client.listener.cluster;
         let incarnation = cluster.roster().sessions().get(client_id)?.incarnation;

@@ -28,6 +28,10 @@ const DELIVERY_COUNT_PROPERTY: &str = "delivery-count";
 impl DeliveryState {
     /// Joins and leaves queues, to match the session's subscriptions in the roster.
     pub(super) fn sync_group_memberships(&mut self, client: &ClientState) {
+        // The memberships are read when the inbox is open.
+        if self.inbox_wait.is_some() {
+            return;
+        }
         if !client.session.is_online() {
             return;
         }

@@ -8,13 +8,14 @@
 use std::time::Duration;
 
 use rollcall_proto::codec::{DecodeError, OversizedPublish};
-use rollcall_proto::packet::{Packet, QoS};
+use rollcall_proto::packet::Packet;
 use rollcall_proto::session::SessionClose;
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
 
 use super::Connection;
 use super::backlog::{ClientInput, STALL_CHECK_INTERVAL};
+use super::deliver::InboxWait;
 use super::framed::EndOfStream;
 use crate::accounting::drop_cause::DropCause;
 
@@ -131,7 +132,7 @@ impl Connection {
                 self.skip_or_reject(error)?
             }
         };
-        if (input.is_acknowledgement() && !self.deliveries.is_inbox_opening)
+        if (input.is_acknowledgement() && !self.waits_for_inbox(&input))
             || (self.backlog.is_empty() && self.may_pass(&input))
         {
             return Some(input);
@@ -171,34 +172,25 @@ impl Connection {
 
     fn may_pop_backlog(&self) -> bool {
         // An acknowledgement is in the backlog only if it has waited for the inbox.
-        let is_released_ack = |input: &ClientInput| input.is_acknowledgement() && !self.deliveries.is_inbox_opening;
+        let is_released_ack = |input: &ClientInput| input.is_acknowledgement() && !self.waits_for_inbox(input);
         self.backlog.front().is_some_and(|input| self.may_pass(input) || is_released_ack(input))
     }
 
     /// Returns whether the next item can be passed to the session now. Backpressure applies only to items that cause work.
     #[inline]
     fn may_pass(&self, input: &ClientInput) -> bool {
-        if self.deliveries.is_inbox_opening
-            && let Some(may_pass) = self.may_pass_before_inbox(input)
-        {
-            return may_pass;
-        }
-        (self.accepts_input() || input.is_last() || input.is_ping()) && self.may_handle(input)
+        (self.accepts_input() || input.is_last() || input.is_ping())
+            && self.may_handle(input)
+            && !self.waits_for_inbox(input)
     }
 
-    /// Decides whether an item passes while the inbox is opening, or returns `None` if the usual rules apply.
-    #[cold]
-    fn may_pass_before_inbox(&self, input: &ClientInput) -> Option<bool> {
-        if self.client.close_request.is_none() && !self.backlog.is_close_overdue() {
-            // A client may leave as soon as it has its answers, so its queued messages must precede them. A SUBSCRIBE can
-            // begin, because its SUBACK waits.
-            return (!matches!(input, ClientInput::Packet(Packet::Subscribe(_)))).then_some(false);
-        }
-        // The connection ends, perhaps before the inbox is open. Its messages still take effect, except for QoS 2, which
-        // needs the packet ids in the inbox.
-        match input.publish_qos() {
-            Some(qos) => Some(qos < QoS::ExactlyOnce && self.accepts_input()),
-            None => (input.continues_message_flow() || input.is_ping()).then_some(true),
+    #[inline]
+    fn waits_for_inbox(&self, input: &ClientInput) -> bool {
+        match self.deliveries.inbox_wait {
+            None => false,
+            Some(InboxWait::HoldsAll) => !matches!(input, ClientInput::Packet(Packet::Subscribe(_))),
+            // The inbox has the packet ids by which a repetition is recognized.
+            Some(InboxWait::Overdue) => input.is_inbound_qos2(),
         }
     }
 
@@ -228,8 +220,8 @@ impl Connection {
     #[inline]
     fn pass_to_session(&mut self, input: ClientInput, now: BootTime) {
         match input {
-            // The next connection repeats that step.
-            input if self.deliveries.is_inbox_opening && input.continues_message_flow() => {}
+            // It is for a message of an earlier connection, which is sent again when the inbox is open.
+            input if self.deliveries.inbox_wait.is_some() && input.is_acknowledgement() => {}
             ClientInput::Packet(packet) => self.client.session.handle_packet(packet, now),
             ClientInput::Oversized(OversizedPublish { qos, packet_id, .. }) => {
                 self.client.count_drop(DropCause::TooLargeToPublish);
@@ -261,10 +253,10 @@ impl Connection {
             return;
         }
         self.backlog.record_end(now);
-        // A rate limit and a subscription end by themselves, unless its SUBACK waits for the inbox.
-        let is_subscribing = self.client.session.has_pending_requests() && !self.deliveries.is_inbox_opening;
+        // A rate limit and a subscription end by themselves.
         let will_advance = self.may_pop_backlog()
-            || (self.publishes.queue.is_idle() && (self.publishes.queue.is_rate_limited() || is_subscribing));
+            || (self.publishes.queue.is_idle()
+                && (self.publishes.queue.is_rate_limited() || self.client.session.has_pending_requests()));
         let is_disk_low = self.client.listener.cluster.shards().is_any_low_on_disk();
         let max_stall = if is_disk_low { MAX_STALL_ON_LOW_DISK } else { MAX_STALL };
         if will_advance || stalled_for < max_stall {

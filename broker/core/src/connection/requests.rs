@@ -33,6 +33,8 @@ pub(super) enum ConnectionResponse {
     Claimed(Result<ClaimOutcome, ClusterError>),
     /// The inbox that the CONNACK has not waited for, and the last event before that CONNACK.
     InboxOpened(Result<Box<InboxReader>, ClusterError>, Seq),
+    /// That inbox is not open in time. The future still waits for it.
+    InboxOverdue(ResponseFuture),
     /// The results of consecutive SUBSCRIBEs.
     Subscribed(Vec<CommittedSubscribe>),
     /// The subscriptions that the client is no longer authorized for were removed.
@@ -67,7 +69,7 @@ pub(super) struct CommittedSubscribe {
     pub retained_scans: Vec<RetainedScan>,
 }
 
-type ResponseFuture = Pin<Box<dyn Future<Output = ConnectionResponse> + Send>>;
+pub(super) type ResponseFuture = Pin<Box<dyn Future<Output = ConnectionResponse> + Send>>;
 
 /// The requests in flight. Takes no heap memory when there are none, which is most of the time.
 #[derive(Default)]

@@ -15,7 +15,7 @@ use rollcall_state::routes::is_events_filter;
 use tokio::time::Instant;
 
 use super::client::ClientState;
-use super::deliver::DeliveryState;
+use super::deliver::{DeliveryState, InboxWait};
 use super::denial::record_denial;
 use super::events::{EVENT_QOS, EventCursor};
 use super::group_delivery::has_group_queue;
@@ -35,7 +35,9 @@ impl DeliveryState {
     }
 
     pub(super) fn may_acknowledge_subscribe(&self) -> bool {
-        !self.committed_subscribes.is_empty() && !self.retained.holds_input() && !self.is_inbox_opening
+        !self.committed_subscribes.is_empty()
+            && !self.retained.holds_input()
+            && self.inbox_wait != Some(InboxWait::HoldsAll)
     }
 
     /// Sends SUBACKs up to the first one that retained messages must follow.
@@ -59,6 +61,10 @@ impl DeliveryState {
         let CommittedSubscribe { pending: PendingSubscribe { request, allowed, started_at }, result, retained_scans } =
             committed;
         retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
+        if self.inbox_wait.is_some() {
+            // The scans wait for the inbox.
+            self.retained.release_input();
+        }
         client.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
         // Also after an error, because the subscriptions may have been applied anyway.
