@@ -113,3 +113,19 @@ async fn publish_does_not_overtake_a_subscribe_when_the_connection_is_taken_over
     let mut second = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
     assert_eq!(second.next_message(HANG_TIMEOUT).await.payload, "reply");
 }
+
+#[apply(simulated!)]
+async fn subscribing_again_keeps_the_events_that_were_missed_although_the_inbox_opens_slowly() {
+    let (cluster, _observer) = start_slow_node().await;
+    let address = cluster.nodes[0].mqtt();
+    let mut consumer = RawClient::connect(address, &sensor_options()).await;
+    consumer.subscribe("$events/client_connected", QoS::AtLeastOnce).await;
+    consumer.disconnect().await;
+    RawClient::connect(address, &ClientOptions::v5("visitor")).await.disconnect().await;
+
+    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Slow(Duration::from_millis(600)));
+    let mut consumer = RawClient::connect(address, &sensor_options()).await;
+    consumer.subscribe("$events/client_connected", QoS::AtLeastOnce).await;
+    let event = consumer.next_message(HANG_TIMEOUT).await;
+    assert!(String::from_utf8_lossy(&event.payload).contains("visitor"), "{event:?}");
+}

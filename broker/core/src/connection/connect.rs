@@ -370,6 +370,11 @@ impl Connection {
         }
         self.client.session.accept_connection_with_inbox(session_present, boottime());
         let last_event = self.client.listener.cluster.events().last();
+        // This precedes any SUBSCRIBE of this connection, which would otherwise move the start of these subscriptions.
+        if session_present {
+            resume_events(&self.client, &mut self.deliveries, last_event);
+            resume_system_topics(&self.client, &mut self.deliveries, last_event);
+        }
         if let Some(reader) = inbox {
             self.attach_inbox(*reader, session_present, last_event);
         } else if let Some(grant) = unopened {
@@ -415,9 +420,10 @@ impl Connection {
 
     /// `last_event` is the last event before the CONNACK.
     fn attach_inbox(&mut self, reader: InboxReader, session_present: bool, last_event: Seq) {
-        if session_present {
-            resume_events(&self.client, &mut self.deliveries, reader.state(), last_event);
-            resume_system_topics(&self.client, &mut self.deliveries, last_event);
+        if let Some(events) = &mut self.deliveries.events {
+            let state = reader.state();
+            let sent = if state.unclean { last_event } else { Seq(state.events_sent_up_to) };
+            events.resume(Seq(state.events_acked_up_to.unwrap_or(0)), sent);
         }
         self.client
             .session

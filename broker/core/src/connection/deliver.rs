@@ -35,8 +35,10 @@ pub(super) enum InboxWait {
     /// Nothing is delivered or answered. A client may leave as soon as it has its answers, so its queued messages must precede
     /// them. A SUBSCRIBE can begin, because its SUBACK waits.
     HoldsAll,
-    /// The shard is slow or unavailable. As for any connected client, everything goes on that does not need the shard.
+    /// The shard is slow or unavailable. The client's packets, live messages and retained ones at QoS 0 go on without it.
     Overdue,
+    /// Like [`Self::Overdue`], but the next page of retained messages must go through the inbox.
+    HoldsRetained,
 }
 
 /// The sources of the stored messages that a client has subscribed to, with its position in each.
@@ -74,7 +76,6 @@ impl DeliveryState {
     /// Returns whether nothing is waiting to be sent to the client, so that stored messages can be read for it.
     pub(super) fn is_caught_up(&self, client: &ClientState, framed: &FramedTransport) -> bool {
         framed.is_flushed()
-            && self.inbox_wait.is_none()
             && client.session.queued() == 0
             && !framed.is_broken()
             && !client.authorization.has_pending_deliveries()
@@ -162,7 +163,7 @@ impl DeliveryState {
     }
 
     fn send_events(&mut self, client: &mut ClientState, framed: &FramedTransport) {
-        let is_caught_up = self.is_caught_up(client, framed);
+        let is_caught_up = self.is_caught_up(client, framed) && self.inbox_wait.is_none();
         let Some(events) = self.events.as_mut().filter(|events| is_caught_up && events.is_active()) else { return };
         let capacity = self.inbox.as_ref().map(|_| client.session.available_window());
         let status_format = client.listener.status_format.as_deref();
@@ -322,7 +323,10 @@ impl DeliveryState {
     /// drained first, because a full inbox would drop messages.
     pub(super) fn may_scan_retained(&self, client: &ClientState, framed: &FramedTransport) -> bool {
         let is_drained = |inbox: &InboxCursor| client.session.available_window() > 0 && !inbox.has_unsent();
-        self.retained.has_next() && self.is_caught_up(client, framed) && self.inbox.as_deref().is_none_or(is_drained)
+        self.retained.has_next()
+            && self.inbox_wait != Some(InboxWait::HoldsRetained)
+            && self.is_caught_up(client, framed)
+            && self.inbox.as_deref().is_none_or(is_drained)
     }
 
     fn request_retained_page(&mut self, client: &mut ClientState) {
@@ -354,6 +358,12 @@ impl DeliveryState {
             }
         };
         if self.retained.is_current_cancelled() {
+            return self.retained.on_page_delivered();
+        }
+        if self.inbox_wait.is_some() && page.messages.iter().any(|message| message.qos.min(scan.qos) > QoS::AtMostOnce)
+        {
+            // The same page is read again when the inbox is open.
+            self.inbox_wait = Some(InboxWait::HoldsRetained);
             return self.retained.on_page_delivered();
         }
         self.retained.use_allowance(page.messages.len());

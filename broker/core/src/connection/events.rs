@@ -178,8 +178,15 @@ impl EventCursor {
         self.system.take_if(|system| !system.unsubscribe(filter));
     }
 
-    /// Resumes after `position`. Events up to `sent` may have been sent on an earlier connection.
-    pub(super) fn resume(&mut self, position: Seq, sent: Seq) {
+    /// Like [`Self::subscribe`], for one of several subscriptions from an earlier connection.
+    pub(super) fn restore(&mut self, filter: &str, qos: QoS, subscription_id: Option<u32>, since: Seq) {
+        self.subscribe(filter, qos, subscription_id, since);
+        self.position = self.position.min(since);
+    }
+
+    /// Skips the events up to `acknowledged`. Those up to `sent` may have been sent on an earlier connection.
+    pub(super) fn resume(&mut self, acknowledged: Seq, sent: Seq) {
+        let position = self.position.max(acknowledged);
         self.position = position;
         self.committed = position;
         self.previously_sent = sent;

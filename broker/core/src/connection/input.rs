@@ -190,7 +190,7 @@ impl Connection {
             None => false,
             Some(InboxWait::HoldsAll) => !matches!(input, ClientInput::Packet(Packet::Subscribe(_))),
             // The inbox has the packet ids by which a repetition is recognized.
-            Some(InboxWait::Overdue) => input.is_inbound_qos2(),
+            Some(InboxWait::Overdue | InboxWait::HoldsRetained) => input.is_inbound_qos2(),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use bytestring::ByteString;
 use rollcall_access::AccessRequest;
-use rollcall_cluster::{ClusterError, InboxState, SubscribeOutcome, SubscriptionLimits};
+use rollcall_cluster::{ClusterError, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::packet::{PacketId, QoS, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
@@ -61,10 +61,6 @@ impl DeliveryState {
         let CommittedSubscribe { pending: PendingSubscribe { request, allowed, started_at }, result, retained_scans } =
             committed;
         retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
-        if self.inbox_wait.is_some() {
-            // The scans wait for the inbox.
-            self.retained.release_input();
-        }
         client.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
         // Also after an error, because the subscriptions may have been applied anyway.
@@ -135,24 +131,18 @@ impl DeliveryState {
     }
 }
 
-/// Restores a resumed session's subscriptions to events. Above QoS 0 they continue at the stored position, and at
-/// QoS 0 after `last_event`.
-pub(super) fn resume_events(client: &ClientState, deliveries: &mut DeliveryState, inbox: &InboxState, last_event: Seq) {
+/// Restores a resumed session's subscriptions to events. Those at QoS 0 continue after `last_event`. For the others, the
+/// inbox has the position.
+pub(super) fn resume_events(client: &ClientState, deliveries: &mut DeliveryState, last_event: Seq) {
     let feed = client.listener.cluster.events();
     let roster = client.listener.cluster.roster();
     let Some(session) = roster.sessions().get(client.session.client_id()) else { return };
-    let mut oldest = last_event;
     for (filter, options) in session.subscriptions.iter().filter(|(filter, _)| is_events_filter(filter)) {
         let qos = QoS::from_bits(options.qos as u8).unwrap_or_default();
         let id = (options.subscription_id > 0).then_some(options.subscription_id);
-        let subscribed_after = Seq(options.events_after_seq);
-        let since = if qos == QoS::AtMostOnce { last_event.max(subscribed_after) } else { subscribed_after };
-        oldest = oldest.min(since);
-        EventCursor::get_or_insert(&mut deliveries.events, feed).subscribe(filter, qos, id, since);
+        let since = if qos == QoS::AtMostOnce { last_event } else { Seq(options.events_after_seq) };
+        EventCursor::get_or_insert(&mut deliveries.events, feed).restore(filter, qos, id, since);
     }
-    let sent = if inbox.unclean { last_event } else { Seq(inbox.events_sent_up_to) };
-    let position = inbox.events_acked_up_to.unwrap_or(oldest.0).max(oldest.0);
-    EventCursor::get_or_insert(&mut deliveries.events, feed).resume(Seq(position), sent);
 }
 
 /// Handles a SUBSCRIBE and those that directly follow it.

@@ -32,7 +32,8 @@ impl Connection {
         let mut rare_sources = {
             let has_window = || self.client.session.available_window() > 0;
             let inbox = self.deliveries.inbox.as_ref().filter(|_| is_caught_up && has_window());
-            let events = self.deliveries.events.as_mut().filter(|events| is_caught_up && events.is_active());
+            let may_send_events = is_caught_up && self.deliveries.inbox_wait.is_none();
+            let events = self.deliveries.events.as_mut().filter(|events| may_send_events && events.is_active());
             // Boxed, so that the majority of connections, which wait for none of these, reserve no memory for them.
             if self.publishes.queue.is_waiting() || events.is_some() {
                 let publishing = self.publishes.queue.wait_until_unblocked();
