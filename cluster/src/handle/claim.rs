@@ -6,6 +6,7 @@
 //! A CONNECT may have waited for any time before its claim. It closes no connection if its client has given up, or if
 //! that connection's CONNECT is newer.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use rollcall_schema::node::TakeOverRequest;
 use rollcall_schema::roster::{
     Claim, ClaimGranted, Reason, Release, RosterCommand, SessionWill, roster_command, roster_outcome,
 };
-use rollcall_state::roster::level::REGISTERED_DEVICES;
+use rollcall_state::roster::level::{REGISTERED_DEVICES, SETTLED_INBOXES};
 use rollcall_state::roster::{ReplacedConnection, RosterSession};
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
@@ -138,13 +139,19 @@ impl Sessions {
             let command = Box::new(RosterCommand { kind: Some(roster_command::Kind::Claim(claim.clone())) });
             // The claim may be granted after a timeout. Its response is then dropped, and the guard in it releases the
             // session.
-            let response = self.commands.proposals.propose_boxed(command).await?;
+            let proposing = self.commands.proposals.propose_boxed(command);
+            let (response, is_shard_available) = if attempt.is_some() && self.may_resume_inbox(&claim) {
+                Box::pin(self.probe_shard_during(claim.client_id(), proposing)).await
+            } else {
+                (proposing.await, false)
+            };
+            let response = response?;
             match response.outcome {
                 // Another connection was faster. The local roster now shows it as the owner, so try again.
                 roster_outcome::Kind::Occupied(_) => {}
                 roster_outcome::Kind::Granted(granted) => {
                     // After a settled connection, there is none left that the open would have to lock out.
-                    let opens_later = attempt.is_some() && granted.settled_epoch != 0;
+                    let opens_later = is_shard_available && granted.settled_epoch != 0;
                     return self.complete_claim(claim.client_id(), granted, response, opens_later).await;
                 }
                 roster_outcome::Kind::Refused(reason) => {
@@ -153,6 +160,25 @@ impl Sessions {
                 roster_outcome::Kind::Stale(_) => return Err(ClusterError::NodeNotUp),
                 other => return Err(unexpected_outcome(&other)),
             }
+        }
+    }
+
+    fn may_resume_inbox(&self, claim: &Claim) -> bool {
+        let roster = self.replica.roster();
+        !claim.clean_start
+            && roster.level() >= SETTLED_INBOXES
+            && roster.sessions().get(claim.client_id()).is_some_and(|session| session.durable)
+    }
+
+    /// Awaits `proposing`, and also returns whether the shard of the client's inbox has shown a quorum meanwhile. If not, the
+    /// CONNACK waits for the inbox, so that the client sends nothing that would have to wait for long.
+    async fn probe_shard_during<T>(&self, client_id: &ClientId, proposing: impl Future<Output = T>) -> (T, bool) {
+        let mut proposing = pin!(proposing);
+        tokio::select! {
+            biased;
+            response = &mut proposing => (response, false),
+            // A read index needs no sync, and half the hops of a commit.
+            index = self.inboxes.shards.read_index(self.replica.shard_of(client_id)) => (proposing.await, index.is_ok()),
         }
     }
 

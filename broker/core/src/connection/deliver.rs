@@ -35,9 +35,9 @@ pub(super) enum InboxWait {
     /// Nothing is delivered or answered. A client may leave as soon as it has its answers, so its queued messages must precede
     /// them. A SUBSCRIBE can begin, because its SUBACK waits.
     HoldsAll,
-    /// The shard is slow or unavailable. The client's packets, live messages and retained ones at QoS 0 go on without it.
+    /// The shard is slow or unavailable. The client's packets and live messages go on without it.
     Overdue,
-    /// Like [`Self::Overdue`], but the next page of retained messages must go through the inbox.
+    /// Like [`Self::Overdue`], but the next page of retained messages waits for the inbox.
     HoldsRetained,
 }
 
@@ -360,9 +360,8 @@ impl DeliveryState {
         if self.retained.is_current_cancelled() {
             return self.retained.on_page_delivered();
         }
-        if self.inbox_wait.is_some() && page.messages.iter().any(|message| message.qos.min(scan.qos) > QoS::AtMostOnce)
-        {
-            // The same page is read again when the inbox is open.
+        if self.inbox_wait.is_some() && !page.messages.is_empty() && has_queued_subscription(client) {
+            // The page must follow older messages in the inbox, or go through it. It is read again when that is open.
             self.inbox_wait = Some(InboxWait::HoldsRetained);
             return self.retained.on_page_delivered();
         }
@@ -407,4 +406,11 @@ impl DeliveryState {
             ConnectionResponse::RetainedEnqueued
         });
     }
+}
+
+/// Returns whether the session has a subscription above QoS 0, whose messages its inbox queues.
+fn has_queued_subscription(client: &ClientState) -> bool {
+    let roster = client.listener.cluster.roster();
+    let session = roster.sessions().get(client.session.client_id());
+    session.is_some_and(|session| session.subscriptions.iter().any(|(_, options)| options.qos > 0))
 }

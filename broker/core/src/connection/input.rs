@@ -253,10 +253,10 @@ impl Connection {
             return;
         }
         self.backlog.record_end(now);
-        // A rate limit and a subscription end by themselves.
+        // A rate limit and a subscription end by themselves, unless that waits for the inbox.
+        let is_subscribing = self.client.session.has_pending_requests() && self.deliveries.inbox_wait.is_none();
         let will_advance = self.may_pop_backlog()
-            || (self.publishes.queue.is_idle()
-                && (self.publishes.queue.is_rate_limited() || self.client.session.has_pending_requests()));
+            || (self.publishes.queue.is_idle() && (self.publishes.queue.is_rate_limited() || is_subscribing));
         let is_disk_low = self.client.listener.cluster.shards().is_any_low_on_disk();
         let max_stall = if is_disk_low { MAX_STALL_ON_LOW_DISK } else { MAX_STALL };
         if will_advance || stalled_for < max_stall {
