@@ -121,6 +121,7 @@ fn add_raft_group_metrics(page: &mut MetricsText, cluster: &Cluster) {
     add_gauge(&table::RAFT_LAST, &|group| group.last_index.0 as f64);
     add_gauge(&table::RAFT_APPLIED, &|group| group.applied_index.0 as f64);
     add_gauge(&table::RAFT_SNAPSHOT, &|group| group.snapshot.map_or(0.0, |(index, _)| index as f64));
+    add_gauge(&table::RAFT_PURGED, &|group| group.purged_index.0 as f64);
     add_gauge(&table::RAFT_SNAPSHOT_BYTES, &|group| group.snapshot.map_or(0.0, |(_, bytes)| bytes as f64));
     let names: BTreeMap<NodeId, String> =
         cluster.roster().nodes().iter().map(|node| (node.id(), node.name.clone())).collect();

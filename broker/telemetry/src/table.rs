@@ -291,6 +291,8 @@ table! {
         "Entries that another member still lacks. Only the group's leader reports it.";
     RAFT_SNAPSHOT: "rollcall_raft_snapshot_index", Gauge, "entries", [RAFT_GROUP_LABEL],
         "Index of the last entry in this node's newest snapshot.";
+    RAFT_PURGED: "rollcall_raft_purged_index", Gauge, "entries", [RAFT_GROUP_LABEL],
+        "Index of the last entry that this node has deleted from its log. A follower that lacks it needs a snapshot.";
     RAFT_SNAPSHOT_BYTES: "rollcall_raft_snapshot_bytes", Gauge, "bytes", [RAFT_GROUP_LABEL],
         "Size of the newest snapshot on disk, without the files of messages that it refers to.";
     RAFT_COMMIT_SECONDS: "rollcall_raft_commit_seconds", LATENCY_HISTOGRAM, "seconds", [RAFT_LOG_LABEL],

@@ -39,26 +39,23 @@ async fn generate_session_churn(cluster: &TestCluster) {
     tasks.join_all().await;
 }
 
-/// Returns the index of the roster's newest snapshot on each of the two running nodes.
-async fn snapshot_indexes(cluster: &TestCluster) -> [f64; 2] {
-    let index =
-        async |node: usize| cluster.nodes[node].api().metric(r#"rollcall_raft_snapshot_index{group="roster"}"#).await;
-    [index(0).await, index(1).await]
+/// Returns a metric of the roster on each of the two running nodes.
+async fn roster_metric(cluster: &TestCluster, name: &str) -> [f64; 2] {
+    let series = format!(r#"{name}{{group="roster"}}"#);
+    [cluster.nodes[0].api().metric(&series).await, cluster.nodes[1].api().metric(&series).await]
 }
 
-/// Generates churn until both running nodes have purged their logs behind a snapshot that was begun after this call.
-async fn churn_until_logs_are_purged(cluster: &TestCluster) {
-    // The first may have been begun already. A node purges behind the second before it begins the third.
-    for _ in 0..3 {
-        let before = snapshot_indexes(cluster).await;
-        until("both nodes have taken another snapshot", HANG_TIMEOUT, || async {
-            // Only a growing log causes a snapshot, and one round is not always enough.
-            generate_session_churn(cluster).await;
-            let now = snapshot_indexes(cluster).await;
-            if now[0] > before[0] && now[1] > before[1] { Ok(()) } else { Err(format!("{before:?}, then {now:?}")) }
-        })
-        .await;
-    }
+/// Generates churn until both running nodes have purged the entries up to `index`.
+///
+/// A snapshot does not prove that. The leader postpones its purge for as long as it tries to send those entries to the third node.
+async fn churn_until_logs_are_purged(cluster: &TestCluster, index: f64) {
+    until("both nodes have purged their logs", HANG_TIMEOUT, || async {
+        // Only a growing log causes a snapshot, and one round is not always enough.
+        generate_session_churn(cluster).await;
+        let purged = roster_metric(cluster, "rollcall_raft_purged_index").await;
+        if purged.iter().all(|purged| *purged >= index) { Ok(()) } else { Err(format!("{purged:?} of {index}")) }
+    })
+    .await;
 }
 
 /// Makes the two running nodes purge every entry that their logs have now.
@@ -68,12 +65,14 @@ async fn purge_earlier_entries(cluster: &TestCluster) {
         if leader == 2 { Err("the third node is still the leader".to_owned()) } else { Ok(cluster.nodes[leader].api()) }
     })
     .await;
+    let [first, second] = roster_metric(cluster, "rollcall_raft_last_index").await;
     for number in 0..LOG_ENTRY_COUNT {
         let limits = json!({ "max_connections": 1_000 + number });
         let response = leader.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("HTTP request failed");
         assert_eq!(response.status(), 200);
     }
-    churn_until_logs_are_purged(cluster).await;
+    // The third node can have at most the entries that the others had.
+    churn_until_logs_are_purged(cluster, first.max(second) + 1.0).await;
 }
 
 /// Waits until all nodes report the same hash of the roster, and returns it.

@@ -48,6 +48,8 @@ pub struct RaftGroupStatus {
     /// Index of the last entry in this node's log.
     pub last_index: LogIndex,
     pub applied_index: LogIndex,
+    /// Index of the last entry that was deleted from this node's log.
+    pub purged_index: LogIndex,
     pub voters: Vec<NodeId>,
     /// The members that do not vote.
     pub learners: Vec<NodeId>,
@@ -118,6 +120,7 @@ impl RaftGroupStatus {
             term: metrics.current_term,
             last_index: LogIndex(last),
             applied_index: metrics.last_applied.map_or(LogIndex(0), |id| LogIndex(id.index())),
+            purged_index: metrics.purged.map_or(LogIndex(0), |id| LogIndex(id.index())),
             learners: nodes.filter(|id| !voters.contains(id)).collect(),
             voters,
             is_confirmed_leader: group.leader_term().is_some() && has_quorum,
