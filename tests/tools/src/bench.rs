@@ -37,6 +37,9 @@ pub struct BrokerSelection {
     /// Use NATS and RabbitMQ from a directory that `tests/peers/install-queues.sh` has filled, not Debian's.
     #[arg(long, value_name = "DIRECTORY")]
     pub peers: Option<PeerDirectory>,
+    /// Also measure this build of Rollcall, such as the last release, in the columns `Baseline`.
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
     /// The `rollcall` program that generates the load, if it is not the one that is measured (`ROLLCALL_BIN`).
     #[arg(long, value_name = "FILE")]
     generator: Option<PathBuf>,
@@ -46,7 +49,7 @@ impl BrokerSelection {
     pub fn contestants(&self) -> Vec<&'static Contestant> {
         let is_selected = |contestant: &&Contestant| {
             let is_named = self.only.iter().any(|name| contestant.name.starts_with(name.as_str()));
-            is_named || self.only.is_empty() && contestant.is_installed(self.peers.as_ref())
+            is_named || self.only.is_empty() && contestant.is_installed(self)
         };
         CONTESTANTS.iter().filter(is_selected).collect()
     }
@@ -79,7 +82,7 @@ impl ComparisonArgs {
         let mut idle_runs = Vec::new();
         for contestant in contestants.iter().filter(|contestant| contestant.runs(workload)) {
             let started = Instant::now();
-            let broker = contestant.start(workload, self.selection.peers.as_ref()).await;
+            let broker = contestant.start(workload, &self.selection).await;
             let run = WorkloadRun::start(self.selection.generator(), workload, broker).await;
             eprintln!("  {}: {:.1?}", contestant.name, started.elapsed());
             let Some(run) = run else {

@@ -54,7 +54,7 @@ impl LatencyArgs {
         let workload = tcp_workload("latency", bench_args.leak(), &[]);
         let mut rounds = Vec::new();
         for _ in 0..self.selection.rounds {
-            let broker = contestant.start(&workload, self.selection.peers.as_ref()).await;
+            let broker = contestant.start(&workload, &self.selection).await;
             let run = WorkloadRun::start(self.selection.generator(), &workload, broker).await?;
             if run.delivery_errors().is_some() || run.value(RECEIVE_RATE)? < f64::from(rate) * MIN_DELIVERED_SHARE {
                 return None;

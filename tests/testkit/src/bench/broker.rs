@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::fs::File;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -49,6 +50,16 @@ pub struct BenchBroker {
 impl BenchBroker {
     /// Starts Rollcall with these `key=value` settings on each node. `tls` only works with a single node.
     pub async fn rollcall(nodes: u16, settings: &[&str], tls: Option<TlsEndpoint>) -> Self {
+        Self::rollcall_from(None, nodes, settings, tls).await
+    }
+
+    /// Like [`Self::rollcall`], with `program` instead of the build under test if it is given.
+    pub async fn rollcall_from(
+        program: Option<&Path>,
+        nodes: u16,
+        settings: &[&str],
+        tls: Option<TlsEndpoint>,
+    ) -> Self {
         let mut settings: Vec<String> = settings.iter().map(ToString::to_string).collect();
         if let Some(TlsEndpoint { address, identity, .. }) = &tls {
             settings.push("listeners.secured.type=tls".into());
@@ -57,7 +68,8 @@ impl BenchBroker {
             settings.push(format!("listeners.secured.tls.key={}", identity.key.display()));
         }
         let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
-        let cluster = TestCluster::start_with(nodes, &settings).await;
+        let cluster =
+            TestCluster::start_customized(nodes, &settings, |spec| spec.program = program.map(Path::to_owned)).await;
         Self {
             name: display_name("rollcall", nodes),
             nodes,

@@ -7,6 +7,7 @@ use rollcall_chaos::cluster::{ClusterLayout, ClusterSetup, DiskMode, ProcessClus
 use rollcall_testkit::bench::{BenchBroker, PeerDirectory, TlsEndpoint};
 use rollcall_testkit::binary::rollcall_binary;
 
+use super::BrokerSelection;
 use super::workloads::Workload;
 
 /// One column of the comparison: a broker with a number of nodes.
@@ -22,6 +23,8 @@ pub struct Contestant {
 #[derive(Clone, Copy)]
 enum BrokerProduct {
     Rollcall,
+    /// Another build of Rollcall, such as the last release.
+    Baseline,
     /// Rollcall with slow syncs, delayed links and TLS between its nodes.
     RollcallInCloud,
     Mosquitto,
@@ -35,11 +38,13 @@ const ALL_WORKLOADS: &[&str] = &[""];
 const FEW_PERSISTENT: &str = "100 pairs, persistent";
 
 /// The columns of the table, in order. The first is the baseline for the others.
-pub const CONTESTANTS: [Contestant; 9] = [
+pub const CONTESTANTS: [Contestant; 11] = [
     contestant("mosquitto", BrokerProduct::Mosquitto, 1, ALL_WORKLOADS),
     contestant("FlashMQ", BrokerProduct::Flashmq, 1, ALL_WORKLOADS),
     contestant("Rollcall", BrokerProduct::Rollcall, 1, ALL_WORKLOADS),
     contestant("Rollcall, 3 nodes", BrokerProduct::Rollcall, 3, ALL_WORKLOADS),
+    contestant("Baseline", BrokerProduct::Baseline, 1, ALL_WORKLOADS),
+    contestant("Baseline, 3 nodes", BrokerProduct::Baseline, 3, ALL_WORKLOADS),
     contestant("Cloud profile", BrokerProduct::RollcallInCloud, 3, ALL_WORKLOADS),
     contestant("NATS", BrokerProduct::Nats, 1, &[FEW_PERSISTENT, "QoS"]),
     contestant("NATS, 3 nodes", BrokerProduct::Nats, 3, &[FEW_PERSISTENT]),
@@ -63,9 +68,11 @@ const DEBIAN_NATS_PROGRAM: &str = "nats-server";
 
 impl Contestant {
     /// Returns whether the broker's program exists. `cargo xtask benchmarks/brokers --long` installs all but FlashMQ.
-    pub fn is_installed(&self, peers: Option<&PeerDirectory>) -> bool {
+    pub fn is_installed(&self, selection: &BrokerSelection) -> bool {
+        let peers = selection.peers.as_ref();
         match self.product {
             BrokerProduct::Rollcall | BrokerProduct::RollcallInCloud | BrokerProduct::Mosquitto => true,
+            BrokerProduct::Baseline => selection.baseline.is_some(),
             BrokerProduct::Flashmq => is_on_path("flashmq"),
             BrokerProduct::Nats => peers.is_some() || is_on_path(DEBIAN_NATS_PROGRAM),
             BrokerProduct::Rabbitmq => peers.is_some() || BenchBroker::has_debian_rabbitmq(),
@@ -73,7 +80,7 @@ impl Contestant {
     }
 
     pub fn runs(&self, workload: &Workload) -> bool {
-        let has_tls = matches!(self.product, BrokerProduct::Rollcall) && self.nodes == 1;
+        let has_tls = matches!(self.product, BrokerProduct::Rollcall | BrokerProduct::Baseline) && self.nodes == 1;
         let is_selected = self.workload_filters.iter().any(|filter| workload.name.contains(filter));
         is_selected && (has_tls || !workload.uses_tls)
     }
@@ -83,10 +90,14 @@ impl Contestant {
     }
 
     /// Starts the broker, with a TLS listener if `workload` needs one.
-    pub async fn start(&self, workload: &Workload, peers: Option<&PeerDirectory>) -> BenchBroker {
+    pub async fn start(&self, workload: &Workload, selection: &BrokerSelection) -> BenchBroker {
+        let peers = selection.peers.as_ref();
+        let tls = workload.uses_tls.then(TlsEndpoint::new);
         match self.product {
-            BrokerProduct::Rollcall => {
-                BenchBroker::rollcall(self.nodes, &QUEUE_SETTINGS, workload.uses_tls.then(TlsEndpoint::new)).await
+            BrokerProduct::Rollcall => BenchBroker::rollcall(self.nodes, &QUEUE_SETTINGS, tls).await,
+            BrokerProduct::Baseline => {
+                let program = selection.baseline.as_deref().expect("the column `Baseline` needs --baseline");
+                BenchBroker::rollcall_from(Some(program), self.nodes, &QUEUE_SETTINGS, tls).await
             }
             BrokerProduct::RollcallInCloud => start_in_cloud_profile(self.nodes).await,
             BrokerProduct::Mosquitto => {

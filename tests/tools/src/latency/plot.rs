@@ -8,8 +8,10 @@ use crate::bench::contestants::CONTESTANTS;
 use crate::bench::report::format_value;
 
 /// One for each of [`CONTESTANTS`], distinguishable with colour blindness.
-const BROKER_COLOURS: [&str; CONTESTANTS.len()] =
-    ["#999999", "#0072b2", "#003f66", "#56b4e9", "#e69f00", "#cc79a7", "#7a3f61", "#009e73", "#005c43"];
+const BROKER_COLOURS: [&str; CONTESTANTS.len()] = [
+    "#999999", "#0072b2", "#003f66", "#56b4e9", "#d55e00", "#803800", "#e69f00", "#cc79a7", "#7a3f61", "#009e73",
+    "#005c43",
+];
 const IMAGE_WIDTH: f64 = 900.0;
 const LEGEND_LINE_HEIGHT: f64 = 14.0;
 const PANEL_WIDTH: f64 = 360.0;
