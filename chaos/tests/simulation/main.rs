@@ -61,7 +61,10 @@ fn every_seed_survives_or_reports_its_accidents() {
 
 #[test]
 fn every_seed_survives_its_procedures() {
-    let seeds = selected_seeds();
+    let mut seeds = selected_seeds();
+    if let Some(max_count) = env_number("ROLLCALL_MAX_PROCEDURE_SEEDS") {
+        seeds.truncate(max_count as usize);
+    }
     let totals = run_seeds(RunKind::Procedures, &seeds);
     let is_required =
         |name: &str| name.ends_with("compared") || name.ends_with("checked") || seeds.len() >= SEEDS_FOR_ALL_PROCEDURES;

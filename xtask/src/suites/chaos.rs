@@ -16,6 +16,8 @@ pub const SUITE: Suite = Suite {
 
 /// `cargo test` runs the seeds below this one.
 const FIRST_SEED: &str = "2";
+/// A seed of procedures costs about twice as much as another one, and `cargo test` has scripts for the subtle procedures.
+const SHORT_PROCEDURE_SEEDS: &str = "12";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = match form {
@@ -90,6 +92,9 @@ fn simulation(form: SuiteForm) -> Step {
         };
         if std::env::var_os("ROLLCALL_SEEDS").is_none() {
             test.env("ROLLCALL_SEEDS", form.pick("32", "10000"));
+            if form == SuiteForm::Short {
+                test.env("ROLLCALL_MAX_PROCEDURE_SEEDS", SHORT_PROCEDURE_SEEDS);
+            }
         }
         if std::env::var_os("ROLLCALL_FIRST_SEED").is_none() {
             test.env("ROLLCALL_FIRST_SEED", FIRST_SEED);
