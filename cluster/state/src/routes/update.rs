@@ -10,6 +10,7 @@ use rollcall_proto::client_id::SharedClientId;
 use rollcall_proto::topic::TopicName;
 use rollcall_schema::ids::{Epoch, NodeId};
 use rollcall_schema::roster::SubscriptionOptions;
+use smallvec::SmallVec;
 
 use super::{FilterRoute, LocalSubscription, RouteTable, ShareGroup};
 
@@ -43,47 +44,38 @@ pub struct RouteUpdate {
 impl RouteTable {
     /// Copies the subscriptions that match a topic. `previous` must come from a topic that has matched the same filters.
     pub fn update_since(&self, topic: &TopicName, previous: Option<&RouteCheckpoint>) -> RouteUpdate {
-        let unlogged_clients = self.unlogged_clients(topic);
+        let mut routes = SmallVec::<[&FilterRoute; 4]>::new();
+        self.trie.for_each_match(topic, |route| routes.push(route));
+        let unlogged_clients = unlogged_clients(&routes);
+        let previous = previous.filter(|previous| previous.version >= self.min_match_version);
         let changed_clients = previous.and_then(|previous| {
-            let mut changed = self.clients_changed_since(topic, previous)?;
+            let mut changed = clients_changed_since(&routes, previous)?;
             changed.extend(unlogged_clients.iter().flatten().cloned());
             Some(changed)
         });
         let checkpoint = RouteCheckpoint { version: self.min_match_version, unlogged_clients };
         let mut update = RouteUpdate { checkpoint, changed_clients, ..RouteUpdate::default() };
-        self.for_each_match(topic, |route| update.add(route));
+        routes.iter().for_each(|route| update.add(route));
         update
     }
+}
 
-    /// Returns the sessions of the matching routes without a change log, or `None` if those are all routes.
-    fn unlogged_clients(&self, topic: &TopicName) -> Option<Vec<SharedClientId>> {
-        let mut has_log = false;
-        self.for_each_match(topic, |route| has_log |= route.change_log.is_some());
-        let mut clients = has_log.then(Vec::new)?;
-        self.for_each_match(topic, |route| {
-            if route.change_log.is_none() {
-                clients.extend(route.local.keys().chain(route.durable.keys()).cloned());
-            }
-        });
-        Some(clients)
-    }
+/// Returns the sessions of the routes without a change log, or `None` if those are all routes.
+fn unlogged_clients(routes: &[&FilterRoute]) -> Option<Vec<SharedClientId>> {
+    let has_log = routes.iter().any(|route| route.change_log.is_some());
+    let unlogged = routes.iter().filter(|route| route.change_log.is_none());
+    has_log.then(|| unlogged.flat_map(|route| route.local.keys().chain(route.durable.keys())).cloned().collect())
+}
 
-    /// Returns the clients in the change logs, and those that may have left a route without one. Returns `None` if any
-    /// client may have changed.
-    fn clients_changed_since(&self, topic: &TopicName, previous: &RouteCheckpoint) -> Option<BTreeSet<SharedClientId>> {
-        let unlogged = previous.unlogged_clients.as_ref().filter(|_| previous.version >= self.min_match_version)?;
-        let mut changed: BTreeSet<_> = unlogged.iter().cloned().collect();
-        let mut is_complete = true;
-        self.for_each_match(topic, |route| {
-            let Some(log) = &route.change_log else { return };
-            // A log that was started after the checkpoint does not reach back to it either.
-            match log.clients_after(previous.version) {
-                Some(clients) => changed.extend(clients.cloned()),
-                None => is_complete = false,
-            }
-        });
-        is_complete.then_some(changed)
+/// Returns the clients in the change logs, and those that may have left a route without one. Returns `None` if any
+/// client may have changed.
+fn clients_changed_since(routes: &[&FilterRoute], previous: &RouteCheckpoint) -> Option<BTreeSet<SharedClientId>> {
+    let mut changed: BTreeSet<_> = previous.unlogged_clients.as_ref()?.iter().cloned().collect();
+    for log in routes.iter().filter_map(|route| route.change_log.as_ref()) {
+        // A log that was started after the checkpoint does not reach back to it either.
+        changed.extend(log.clients_after(previous.version)?.cloned());
     }
+    Some(changed)
 }
 
 impl RouteUpdate {
