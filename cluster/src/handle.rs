@@ -42,7 +42,7 @@ use crate::shard::ShardRouter;
 use crate::transport::forward::OutboundLinks;
 
 pub use attempt::ConnectAttempt;
-pub use claim::ClaimOutcome;
+pub use claim::{ClaimOutcome, GrantedInbox};
 pub use files::{FileExchange, FileFetchError};
 pub use inboxes::{InboxGrant, Inboxes};
 pub use lifecycle::{NodeLifecycle, NotReadyReason};

@@ -41,8 +41,8 @@ pub use consensus::groups::RaftGroupError;
 pub use consensus::lease;
 pub use consensus::link_health::LinkFault;
 pub use handle::{
-    ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, EarlyReadIndexes, FileExchange, FileFetchError, InboxGrant,
-    Inboxes, Members, NodeLifecycle, NotReadyReason, OperationError, PeerStatus, RaftGroupStatus, Registry,
+    ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, EarlyReadIndexes, FileExchange, FileFetchError, GrantedInbox,
+    InboxGrant, Inboxes, Members, NodeLifecycle, NotReadyReason, OperationError, PeerStatus, RaftGroupStatus, Registry,
     RetainedStore, Sessions, ShardLayout, ShardStatus, ShardTotals, SharedQueues, SubscribeOutcome, SubscriptionLimits,
 };
 pub use membership::balance;

@@ -11,7 +11,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
 
-use crate::history::{DeliveryExpectation, DeliveryRound};
+use crate::history::{DeliveryExpectation, DeliveryRound, RunTime};
 use crate::load::recorded::{RecordedConnection, clean_connect};
 use crate::load::{DELIVERY_TIMEOUT, LoadContext, other_node};
 use crate::mqtt::link::ConnectionError;
@@ -108,17 +108,8 @@ impl BarrierClient<'_> {
         if is_retained? && subscribed.is_ok() {
             for subscriber in [&mut earlier, &mut racing] {
                 let received = subscriber.wait_for_message(DELIVERY_TIMEOUT, |message| message.topic == topic).await;
-                let round = DeliveryRound {
-                    expectation: DeliveryExpectation::RetainedAroundSubscribe,
-                    topic: topic.to_owned(),
-                    subscriber_node: subscriber.node(),
-                    publisher_node: publisher.node(),
-                    published_at,
-                    ended_at: self.context.recorder.now(),
-                    arrived: received == Ok(Some(())),
-                    interrupted: received.is_err(),
-                };
-                self.context.recorder.update(|history| history.rounds.push(round));
+                let expectation = DeliveryExpectation::RetainedAroundSubscribe;
+                self.record_round(expectation, topic, publisher, subscriber, published_at, &received);
             }
         }
         tokio::join!(earlier.disconnect(), racing.disconnect());
@@ -150,6 +141,19 @@ impl BarrierClient<'_> {
         publisher.publish(topic, &payload, false).await?;
         let timeout = if expectation == DeliveryExpectation::Live { DELIVERY_TIMEOUT } else { NO_DELIVERY_WAIT };
         let received = subscriber.wait_for_message(timeout, |message| message.payload == payload.as_bytes()).await;
+        self.record_round(expectation, topic, publisher, subscriber, published_at, &received);
+        received.map(drop)
+    }
+
+    fn record_round(
+        &self,
+        expectation: DeliveryExpectation,
+        topic: &str,
+        publisher: &RecordedConnection,
+        subscriber: &RecordedConnection,
+        published_at: RunTime,
+        received: &Result<Option<()>, ConnectionError>,
+    ) {
         let round = DeliveryRound {
             expectation,
             topic: topic.to_owned(),
@@ -157,10 +161,9 @@ impl BarrierClient<'_> {
             publisher_node: publisher.node(),
             published_at,
             ended_at: self.context.recorder.now(),
-            arrived: received == Ok(Some(())),
+            arrived: *received == Ok(Some(())),
             interrupted: received.is_err(),
         };
         self.context.recorder.update(|history| history.rounds.push(round));
-        received.map(drop)
     }
 }

@@ -6,7 +6,6 @@
 //! A CONNECT may have waited for any time before its claim. It closes no connection if its client has given up, or if
 //! that connection's CONNECT is newer.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use rollcall_schema::roster::{
 use rollcall_state::roster::level::{REGISTERED_DEVICES, SETTLED_INBOXES};
 use rollcall_state::roster::{ReplacedConnection, RosterSession};
 use rollcall_util::clock::boottime;
+use rollcall_util::future::join_optional;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::commands::unexpected_outcome;
@@ -52,12 +52,28 @@ const MAX_WILL_BYTES_ON_LOW_DISK: usize = 4 << 10;
 
 /// The result of [`Sessions::claim`].
 pub enum ClaimOutcome {
-    /// The connection owns the session. A persistent session has either `inbox` or, only for a client's CONNECT,
-    /// `unopened_inbox`. The CONNACK need not wait until that is open, but deliveries and answers must.
-    Granted { epoch: Epoch, session_present: bool, inbox: Option<Box<InboxReader>>, unopened_inbox: Option<InboxGrant> },
+    /// The connection owns the session. Only a persistent session has an inbox.
+    Granted { epoch: Epoch, session_present: bool, inbox: Option<GrantedInbox> },
     /// The roster has rejected the connection, for example because of a limit. The reason is `Takeovered` if a newer
     /// CONNECT was faster, and `TcpClosed` if the attempt was abandoned.
     Refused(Reason),
+}
+
+/// The inbox of a persistent session that was granted.
+pub enum GrantedInbox {
+    Open(Box<InboxReader>),
+    /// The connection opens it. The CONNACK need not wait for that, but deliveries and answers must. Only a client's CONNECT
+    /// gets this.
+    Unopened(InboxGrant),
+}
+
+impl GrantedInbox {
+    pub fn into_reader(self) -> Option<Box<InboxReader>> {
+        match self {
+            GrantedInbox::Open(reader) => Some(reader),
+            GrantedInbox::Unopened(_) => None,
+        }
+    }
 }
 
 /// How a claim ends the connections that it replaces.
@@ -173,13 +189,10 @@ impl Sessions {
     /// Awaits `proposing`, and also returns whether the shard of the client's inbox has shown a quorum meanwhile. If not, the
     /// CONNACK waits for the inbox, so that the client sends nothing that would have to wait for long.
     async fn probe_shard_during<T>(&self, client_id: &ClientId, proposing: impl Future<Output = T>) -> (T, bool) {
-        let mut proposing = pin!(proposing);
-        tokio::select! {
-            biased;
-            response = &mut proposing => (response, false),
-            // A read index needs no sync, and half the hops of a commit.
-            index = self.inboxes.shards.read_index(self.replica.shard_of(client_id)) => (proposing.await, index.is_ok()),
-        }
+        // A read index needs no sync, and half the hops of a commit.
+        let probing = self.inboxes.shards.read_index(self.replica.shard_of(client_id));
+        let (response, index) = join_optional(proposing, probing).await;
+        (response, matches!(index, Some(Ok(_))))
     }
 
     /// Returns a lower bound of the log time at which the CONNECT arrived.
@@ -308,23 +321,17 @@ impl Sessions {
         let inbox = match (self.wait_for_other_nodes(client_id, &granted, response.index).await, grant) {
             (Ok(()), Some(grant)) if !opens_later => {
                 let opening = timeout(self.config.claim_timeout, self.inboxes.open(client_id, grant));
-                opening.await.unwrap_or(Err(ClusterError::Timeout)).map(Some)
+                let opened = opening.await.unwrap_or(Err(ClusterError::Timeout));
+                opened.map(|reader| Some(GrantedInbox::Open(Box::new(reader))))
             }
-            (waited, _) => waited.map(|()| None),
+            (waited, _) => waited.map(|()| grant.map(GrantedInbox::Unopened)),
         };
         // Up to here, the guard releases the session if the caller is cancelled.
         response.claim_guard.take().into_iter().for_each(ClaimGuard::disarm);
         if inbox.is_err() {
             Box::pin(self.release_without_will(client_id, granted.epoch())).await;
         }
-        let inbox = inbox?.map(Box::new);
-        let unopened_inbox = grant.filter(|_| opens_later);
-        Ok(ClaimOutcome::Granted {
-            epoch: granted.epoch(),
-            session_present: granted.session_present,
-            inbox,
-            unopened_inbox,
-        })
+        Ok(ClaimOutcome::Granted { epoch: granted.epoch(), session_present: granted.session_present, inbox: inbox? })
     }
 
     /// Waits for what other nodes must do between the claim at `index` and the CONNACK.

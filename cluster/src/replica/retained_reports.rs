@@ -103,8 +103,8 @@ impl RetainedReportCollector {
     /// routed messages until its lease ended.
     pub(crate) fn complete_for(&self, barrier: LogIndex, roster: &Roster) -> Option<RetainedReports> {
         let nodes = roster.nodes();
-        let have_all_reported = nodes.iter().filter(|node| nodes.is_current(node.id(), node.epoch())).all(|node| {
-            self.nodes.get(&node.id()).is_some_and(|(epoch, applied)| *epoch == node.epoch() && *applied >= barrier)
+        let have_all_reported = nodes.current_epochs().all(|(node, current)| {
+            self.nodes.get(&node).is_some_and(|(epoch, applied)| *epoch == current && *applied >= barrier)
         });
         (have_all_reported && roster.level() >= RETAINED_REPORTS)
             .then(|| RetainedReports { nodes_hash: nodes.epochs_hash(), indexes: self.highest_indexes.clone() })

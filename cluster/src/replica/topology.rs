@@ -27,7 +27,7 @@ impl Topology {
             shard_map: roster.shards().map().clone(),
             level: roster.level(),
             has_unique_ids: roster.has_unique_ids(),
-            current_epochs: current_epochs(roster).collect(),
+            current_epochs: roster.nodes().current_epochs().collect(),
         }
     }
 
@@ -37,7 +37,7 @@ impl Topology {
         shard_map == roster.shards().map()
             && *level == roster.level()
             && *has_unique_ids == roster.has_unique_ids()
-            && epochs.iter().copied().eq(current_epochs(roster))
+            && epochs.iter().copied().eq(roster.nodes().current_epochs())
     }
 
     /// See [`ClusterNodeConfig::retained_limits_of`].
@@ -49,9 +49,4 @@ impl Topology {
     pub(crate) fn epoch_of(&self, node: NodeId) -> Option<NodeEpoch> {
         self.current_epochs.iter().find(|(known, _)| *known == node).map(|(_, epoch)| *epoch)
     }
-}
-
-fn current_epochs(roster: &Roster) -> impl Iterator<Item = (NodeId, NodeEpoch)> {
-    let nodes = roster.nodes();
-    nodes.iter().map(|node| (node.id(), node.epoch())).filter(|(id, epoch)| nodes.is_current(*id, *epoch))
 }

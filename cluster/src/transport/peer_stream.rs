@@ -235,12 +235,18 @@ impl Drop for LaneGuard {
         }
         let end = PeerRequest { lane: self.number, closes_lane: true, ..PeerRequest::default() };
         // Queue this behind the lane's requests. If it overtook them, they would reopen the lane.
-        if let Err(mpsc::error::TrySendError::Full(end)) = self.stream.requests.try_send(end)
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            let requests = self.stream.requests.clone();
-            runtime.spawn(async move { requests.send(end).await });
-        }
+        send_from_drop(&self.stream.requests, end);
+    }
+}
+
+/// Queues the end of a lane without blocking. If the queue is full, a task waits for room.
+pub(crate) fn send_from_drop<T: Send + 'static>(requests: &mpsc::Sender<T>, request: T) {
+    if let Err(mpsc::error::TrySendError::Full(request)) = requests.try_send(request)
+        && let Ok(runtime) = tokio::runtime::Handle::try_current()
+    {
+        let requests = requests.clone();
+        // Sending fails only if the stream has ended, which closes all lanes.
+        runtime.spawn(async move { requests.send(request).await.is_ok() });
     }
 }
 

@@ -5,6 +5,7 @@ pub mod blocking;
 pub mod cache;
 pub mod clock;
 pub mod dns;
+pub mod future;
 pub mod net;
 pub mod open_files;
 pub mod percent;

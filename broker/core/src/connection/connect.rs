@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use rollcall_access::{AccessRequest, EnhancedAuthStep, LoginError, NameProof, Proof, Refusal, VerifiedLogin};
-use rollcall_cluster::{ClaimOutcome, ClusterError, InboxGrant, InboxReader, NotReadyReason};
+use rollcall_cluster::{ClaimOutcome, ClusterError, GrantedInbox, InboxGrant, InboxReader, NotReadyReason};
 use rollcall_proto::client_id::{ClientId, ClientIdBuf};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet, PacketId, QoS, Will};
@@ -312,7 +312,7 @@ impl Connection {
 
     pub(super) fn on_claim_response(&mut self, claimed: Result<ClaimOutcome, ClusterError>) {
         match claimed {
-            Ok(ClaimOutcome::Granted { epoch, session_present, inbox, unopened_inbox }) => {
+            Ok(ClaimOutcome::Granted { epoch, session_present, inbox }) => {
                 self.client.epoch = epoch;
                 if !self.continue_attempt() {
                     return;
@@ -321,7 +321,7 @@ impl Connection {
                     // Authentication may have changed the client id from the one in the CONNECT.
                     self.refresh_recordings();
                 }
-                self.open_session(session_present, inbox, unopened_inbox);
+                self.open_session(session_present, inbox);
                 confirm_authorization(&mut self.client, &mut self.deliveries);
                 if session_present {
                     drop_inherited_live_messages(&self.client);
@@ -364,10 +364,10 @@ impl Connection {
     }
 
     /// Brings the session online, which queues the CONNACK, and attaches or opens the inbox of a persistent session.
-    fn open_session(&mut self, session_present: bool, inbox: Option<Box<InboxReader>>, unopened: Option<InboxGrant>) {
-        if inbox.is_none() && unopened.is_none() {
+    fn open_session(&mut self, session_present: bool, inbox: Option<GrantedInbox>) {
+        let Some(inbox) = inbox else {
             return self.client.session.accept_connection(session_present, boottime());
-        }
+        };
         self.client.session.accept_connection_with_inbox(session_present, boottime());
         let last_event = self.client.listener.cluster.events().last();
         // This precedes any SUBSCRIBE of this connection, which would otherwise move the start of these subscriptions.
@@ -375,24 +375,26 @@ impl Connection {
             resume_events(&self.client, &mut self.deliveries, last_event);
             resume_system_topics(&self.client, &mut self.deliveries, last_event);
         }
-        if let Some(reader) = inbox {
-            self.attach_inbox(*reader, session_present, last_event);
-        } else if let Some(grant) = unopened {
-            self.deliveries.inbox_wait = Some(InboxWait::HoldsAll);
-            let cluster = self.client.listener.cluster.clone();
-            let client_id = self.client.session.client_id().clone();
-            let mut opening = async move {
-                ConnectionResponse::InboxOpened(
-                    cluster.inboxes().open(&client_id, grant).await.map(Box::new),
-                    last_event,
-                )
-            }
-            .boxed();
-            self.client.requests.push(async move {
-                let opened = timeout(MAX_WAIT_FOR_INBOX, &mut opening).await;
-                opened.unwrap_or(ConnectionResponse::InboxOverdue(opening))
-            });
+        match inbox {
+            GrantedInbox::Open(reader) => self.attach_inbox(*reader, session_present, last_event),
+            GrantedInbox::Unopened(grant) => self.open_inbox_after_connack(grant, last_event),
         }
+    }
+
+    /// Requests the inbox, and holds deliveries and input until it is open or overdue.
+    fn open_inbox_after_connack(&mut self, grant: InboxGrant, last_event: Seq) {
+        self.deliveries.inbox_wait = Some(InboxWait::HoldsAll);
+        let cluster = self.client.listener.cluster.clone();
+        let client_id = self.client.session.client_id().clone();
+        let mut opening = async move {
+            let opened = cluster.inboxes().open(&client_id, grant).await;
+            ConnectionResponse::InboxOpened(opened.map(Box::new), last_event)
+        }
+        .boxed();
+        self.client.requests.push(async move {
+            let opened = timeout(MAX_WAIT_FOR_INBOX, &mut opening).await;
+            opened.unwrap_or(ConnectionResponse::InboxOverdue(opening))
+        });
     }
 
     /// Starts the deliveries and lets the input pass that have waited for the inbox since the CONNACK.

@@ -1,7 +1,6 @@
 //! Paged scans of the retained messages that are sent to new subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
-use std::pin::pin;
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -61,20 +60,6 @@ pub(super) fn shards_to_scan<'a>(
     let scanned =
         subscriptions.filter(|(filter, options)| !is_events_filter(filter) && needs_scan(filter, *options, false));
     scanned.flat_map(|(filter, _)| cluster.retained().ranges_for(filter)).map(|range| range.shard).collect()
-}
-
-/// Asks `shards` how far they have committed while `subscribing` runs, but does not wait for them any longer.
-pub(super) async fn with_early_read_indexes<T>(
-    cluster: &Cluster,
-    shards: BTreeSet<GroupId>,
-    subscribing: impl Future<Output = T>,
-) -> (T, EarlyReadIndexes) {
-    let mut subscribing = pin!(subscribing);
-    tokio::select! {
-        biased;
-        result = &mut subscribing => (result, EarlyReadIndexes::default()),
-        indexes = cluster.retained().early_read_indexes(shards) => (subscribing.await, indexes),
-    }
 }
 
 /// Returns the scans that the new subscriptions of each request need.

@@ -12,6 +12,7 @@ use rollcall_proto::topic::SHARE_PREFIX;
 use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::{Subscription, SubscriptionOptions};
 use rollcall_state::routes::is_events_filter;
+use rollcall_util::future::join_optional;
 use tokio::time::Instant;
 
 use super::client::ClientState;
@@ -21,7 +22,7 @@ use super::events::{EVENT_QOS, EventCursor};
 use super::group_delivery::has_group_queue;
 use super::reauthorization::reauthorize;
 use super::requests::{CommittedSubscribe, ConnectionResponse, PendingSubscribe};
-use super::retained::{NewSubscription, plan_retained_scans, shards_to_scan, with_early_read_indexes};
+use super::retained::{NewSubscription, plan_retained_scans, shards_to_scan};
 use super::system::subscribe_system_topics;
 
 impl DeliveryState {
@@ -179,7 +180,8 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
         let subscribing = cluster.sessions().subscribe_each(&client_id, epoch, subscriptions, limits);
         let filters = requests.iter().flat_map(PendingSubscribe::allowed_filters);
         let shards = shards_to_scan(&cluster, filters);
-        let (results, early_indexes) = with_early_read_indexes(&cluster, shards, subscribing).await;
+        let (results, early_indexes) = join_optional(subscribing, cluster.retained().early_read_indexes(shards)).await;
+        let early_indexes = early_indexes.unwrap_or_default();
         let created = requests.iter().zip(&results).map(|(pending, result)| match result {
             Ok(SubscribeOutcome::Accepted { existed, .. }) => pending.accepted_subscriptions(existed).collect(),
             Ok(SubscribeOutcome::LimitExceeded) | Err(_) => Vec::new(),

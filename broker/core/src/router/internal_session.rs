@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, InboxReader, SubscribeOutcome, SubscriptionLimits};
+use rollcall_cluster::{
+    ClaimOutcome, Cluster, ClusterError, GrantedInbox, InboxReader, SubscribeOutcome, SubscriptionLimits,
+};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_schema::ids::Epoch;
 use rollcall_schema::roster::{Claim, Reason, Release, Subscription};
@@ -78,7 +80,7 @@ impl InternalSession {
             return Err(ClusterError::NodeNotUp);
         };
         session.epoch = epoch;
-        Ok((session, inbox))
+        Ok((session, inbox.and_then(GrantedInbox::into_reader)))
     }
 
     pub fn fence(&self) -> SessionFence {

@@ -13,6 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::node::task::spawn_boxed;
+use crate::transport::peer_stream::send_from_drop;
 use crate::transport::peers::PeerClient;
 
 /// How many requests may wait to be written. Further readers wait for room.
@@ -177,14 +178,7 @@ impl InboxLane {
 impl Drop for InboxLane {
     fn drop(&mut self) {
         self.stream.lanes.lock().open.remove(&self.number);
-        let close = InboxLaneRequest { lane: self.number, read: None };
-        if let Err(mpsc::error::TrySendError::Full(close)) = self.stream.requests.try_send(close)
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            let requests = self.stream.requests.clone();
-            // Sending fails only if the stream has ended, which closes all lanes.
-            runtime.spawn(async move { requests.send(close).await.is_ok() });
-        }
+        send_from_drop(&self.stream.requests, InboxLaneRequest { lane: self.number, read: None });
     }
 }
 

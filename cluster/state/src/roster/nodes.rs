@@ -57,6 +57,11 @@ impl NodeTable {
         })
     }
 
+    /// Iterates over the nodes that are [up or draining](Self::is_current), with their epochs.
+    pub fn current_epochs(&self) -> impl Iterator<Item = (NodeId, NodeEpoch)> {
+        self.iter().map(|node| (node.id(), node.epoch())).filter(|(id, epoch)| self.is_current(*id, *epoch))
+    }
+
     /// Returns whether a node is a member that has stopped, or was declared down.
     pub fn is_down(&self, node: NodeId) -> bool {
         self.records.get(&node).is_some_and(|record| !self.is_current(node, record.epoch()))

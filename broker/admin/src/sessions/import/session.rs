@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, InboxReader, SubscriptionLimits};
+use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, GrantedInbox, InboxReader, SubscriptionLimits};
 use rollcall_core::events::reason_name;
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::{Mailbox, MailboxLimits};
@@ -158,7 +158,7 @@ impl ValidatedImportSession {
             ClaimOutcome::Refused(reason) => {
                 return Err(Problem::unavailable(format!("{:?} is refused: {}", self.client_id, reason_name(reason))));
             }
-            ClaimOutcome::Granted { epoch, session_present: false, inbox: Some(inbox), .. } => {
+            ClaimOutcome::Granted { epoch, session_present: false, inbox: Some(GrantedInbox::Open(inbox)) } => {
                 let filled =
                     timeout(SESSION_IMPORT_TIMEOUT, self.enqueue_messages_and_subscribe(cluster, epoch, &inbox)).await;
                 (epoch, filled.unwrap_or(Err(ClusterError::Timeout)).map(|()| ImportItemOutcome::Added))
