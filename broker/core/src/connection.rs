@@ -303,7 +303,9 @@ impl Connection {
         if close.is_some() {
             return close;
         }
-        if self.deliveries.retained.holds_input() && self.deliveries.is_waiting_for_client(&self.client, &self.framed) {
+        if self.deliveries.is_input_held_by_retained()
+            && self.deliveries.is_waiting_for_client(&self.client, &self.framed)
+        {
             self.deliveries.retained.release_input();
         }
         self.report_buffers();

@@ -35,10 +35,9 @@ pub(super) enum InboxWait {
     /// Nothing is delivered or answered. A client may leave as soon as it has its answers, so its queued messages must precede
     /// them. A SUBSCRIBE can begin, because its SUBACK waits.
     HoldsAll,
-    /// The shard is slow or unavailable. The client's packets and live messages go on without it.
+    /// The shard is slow or unavailable. The client's packets and live messages go on without it. Retained messages still wait,
+    /// because they must follow the older messages in the inbox, or go through it.
     Overdue,
-    /// Like [`Self::Overdue`], but the next page of retained messages waits for the inbox.
-    HoldsRetained,
 }
 
 /// The sources of the stored messages that a client has subscribed to, with its position in each.
@@ -319,12 +318,18 @@ impl DeliveryState {
         inbox.progress.finish_commit(result.is_ok()).into_iter().for_each(|id| client.session.send_pubrel(id));
     }
 
+    /// Returns whether later input and SUBACKs wait for retained messages. They do not while those wait for an overdue inbox,
+    /// which can take as long as an outage.
+    pub(super) fn is_input_held_by_retained(&self) -> bool {
+        self.retained.holds_input() && self.inbox_wait != Some(InboxWait::Overdue)
+    }
+
     /// Returns whether the next page of retained messages can be read. If the session has an inbox, that must be
     /// drained first, because a full inbox would drop messages.
     pub(super) fn may_scan_retained(&self, client: &ClientState, framed: &FramedTransport) -> bool {
         let is_drained = |inbox: &InboxCursor| client.session.available_window() > 0 && !inbox.has_unsent();
         self.retained.has_next()
-            && self.inbox_wait != Some(InboxWait::HoldsRetained)
+            && self.inbox_wait.is_none()
             && self.is_caught_up(client, framed)
             && self.inbox.as_deref().is_none_or(is_drained)
     }
@@ -358,11 +363,6 @@ impl DeliveryState {
             }
         };
         if self.retained.is_current_cancelled() {
-            return self.retained.on_page_delivered();
-        }
-        if self.inbox_wait.is_some() && !page.messages.is_empty() && has_queued_subscription(client) {
-            // The page must follow older messages in the inbox, or go through it. It is read again when that is open.
-            self.inbox_wait = Some(InboxWait::HoldsRetained);
             return self.retained.on_page_delivered();
         }
         self.retained.use_allowance(page.messages.len());
@@ -406,11 +406,4 @@ impl DeliveryState {
             ConnectionResponse::RetainedEnqueued
         });
     }
-}
-
-/// Returns whether the session has a subscription above QoS 0, whose messages its inbox queues.
-fn has_queued_subscription(client: &ClientState) -> bool {
-    let roster = client.listener.cluster.roster();
-    let session = roster.sessions().get(client.session.client_id());
-    session.is_some_and(|session| session.subscriptions.iter().any(|(_, options)| options.qos > 0))
 }

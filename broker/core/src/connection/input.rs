@@ -189,15 +189,18 @@ impl Connection {
         match self.deliveries.inbox_wait {
             None => false,
             Some(InboxWait::HoldsAll) => !matches!(input, ClientInput::Packet(Packet::Subscribe(_))),
-            // The inbox has the packet ids by which a repetition is recognized.
-            Some(InboxWait::Overdue | InboxWait::HoldsRetained) => input.is_inbound_qos2(),
+            Some(InboxWait::Overdue) => {
+                // The inbox has the packet ids by which a repetition is recognized.
+                input.is_inbound_qos2()
+                    || matches!(input, ClientInput::Packet(packet) if self.deliveries.retained.is_changed_by(packet))
+            }
         }
     }
 
     /// Returns whether the next item would not overtake an earlier one.
     #[inline]
     fn may_handle(&self, input: &ClientInput) -> bool {
-        if self.deliveries.retained.holds_input() {
+        if self.deliveries.is_input_held_by_retained() {
             return false;
         }
         if matches!(input, ClientInput::Packet(packet) if self.client.session.can_pipeline(packet)) {
@@ -253,10 +256,10 @@ impl Connection {
             return;
         }
         self.backlog.record_end(now);
-        // A rate limit and a subscription end by themselves, unless that waits for the inbox.
-        let is_subscribing = self.client.session.has_pending_requests() && self.deliveries.inbox_wait.is_none();
+        // A rate limit and a subscription end by themselves.
         let will_advance = self.may_pop_backlog()
-            || (self.publishes.queue.is_idle() && (self.publishes.queue.is_rate_limited() || is_subscribing));
+            || (self.publishes.queue.is_idle()
+                && (self.publishes.queue.is_rate_limited() || self.client.session.has_pending_requests()));
         let is_disk_low = self.client.listener.cluster.shards().is_any_low_on_disk();
         let max_stall = if is_disk_low { MAX_STALL_ON_LOW_DISK } else { MAX_STALL };
         if will_advance || stalled_for < max_stall {

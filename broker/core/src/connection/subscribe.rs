@@ -37,7 +37,7 @@ impl DeliveryState {
 
     pub(super) fn may_acknowledge_subscribe(&self) -> bool {
         !self.committed_subscribes.is_empty()
-            && !self.retained.holds_input()
+            && !self.is_input_held_by_retained()
             && self.inbox_wait != Some(InboxWait::HoldsAll)
     }
 
