@@ -68,3 +68,22 @@ async fn persistent_event_subscriber_waits_while_its_window_is_full() {
         serde_json::from_slice(&watcher.next_message(HANG_TIMEOUT).await.payload).expect("invalid JSON");
     assert_eq!(second["clientid"], "second");
 }
+
+#[apply(simulated!)]
+async fn only_an_event_that_was_sent_before_has_the_dup_flag() {
+    let cluster = PROFILE.start(1).await;
+    let node = cluster.nodes[0].mqtt();
+    let options = ClientOptions::v5("watcher").persistent();
+    let mut watcher = RawClient::connect(node, &options).await;
+    watcher.subscribe("$events/client_connected", QoS::AtLeastOnce).await;
+    RawClient::connect(node, &ClientOptions::v5("first")).await.disconnect().await;
+    let sent = watcher.next_message_without_ack().await;
+    assert!(!sent.dup);
+    watcher.disconnect().await;
+    RawClient::connect(node, &ClientOptions::v5("second")).await.disconnect().await;
+
+    let mut watcher = RawClient::connect(node, &options).await;
+    let repeated = watcher.next_message(HANG_TIMEOUT).await;
+    assert_eq!((repeated.payload, repeated.dup), (sent.payload, true));
+    assert!(!watcher.next_message(HANG_TIMEOUT).await.dup);
+}

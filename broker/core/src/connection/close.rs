@@ -205,6 +205,7 @@ impl Connection {
         let release = self.release_command(&close);
         let refusal_event = self.refusal_event(&close).map(|event| (self.client.peername.ip(), event));
         let undelivered = self.take_undelivered_shared();
+        self.deliveries.record_final_event_progress();
         let is_inbox_settled = owned && self.is_inbox_settled();
         let final_acks = self.deliveries.close(&self.client, close.reason);
         let inbox = final_acks.as_ref().map(|(shard, acks)| (*shard, acks.incarnation()));

@@ -282,6 +282,15 @@ impl DeliveryState {
         client.requests.push(async move { ConnectionResponse::AcksCommitted(response.await.map(|_| ())) });
     }
 
+    /// Adds the position in the event log to the last acknowledgements, which [`Self::close`] returns.
+    pub(super) fn record_final_event_progress(&mut self) {
+        if let Some(inbox) = &mut self.inbox
+            && let Some((acknowledged, sent)) = self.events.as_ref().and_then(|events| events.final_progress())
+        {
+            inbox.progress.set_event_progress(acknowledged.0, sent.0);
+        }
+    }
+
     /// Ends the reading of stored messages. Returns the last acknowledgements for the inbox's shard.
     pub(super) fn close(&mut self, client: &ClientState, reason: DisconnectReason) -> Option<(GroupId, Acknowledge)> {
         self.queue_unacknowledged_scans();

@@ -289,7 +289,7 @@ impl EventCursor {
     /// Returns the progress to commit to the inbox: the event up to which all are acknowledged, and the last event
     /// sent. Returns `None` if there is too little progress for a commit.
     pub(super) fn take_progress(&mut self) -> Option<(Seq, Seq)> {
-        let acknowledged = self.in_flight.first().map_or(self.position, |number| seq_of(*number).previous());
+        let acknowledged = self.acknowledged();
         let should_commit = acknowledged.0 >= self.committed.0 + COMMIT_INTERVAL_EVENTS
             || (acknowledged > self.committed && self.sent > self.committed);
         if !should_commit {
@@ -297,6 +297,17 @@ impl EventCursor {
         }
         self.committed = acknowledged;
         Some((acknowledged, self.sent))
+    }
+
+    /// Like [`Self::take_progress`], for the end of the connection. Events that were only sent count as progress then, because
+    /// the next connection must repeat them with the DUP flag [MQTT-3.3.1-1].
+    pub(super) fn final_progress(&self) -> Option<(Seq, Seq)> {
+        (self.sent > self.committed).then(|| (self.acknowledged(), self.sent))
+    }
+
+    /// Returns the event up to which all are acknowledged.
+    fn acknowledged(&self) -> Seq {
+        self.in_flight.first().map_or(self.position, |number| seq_of(*number).previous())
     }
 
     /// Returns the highest QoS and the identifiers of the subscriptions that match an event, or `None` if none does.
