@@ -92,7 +92,7 @@ use crate::system_topics::SystemTopics;
 use attempt::PendingConnect;
 use backlog::InputBacklog;
 use client::ClientState;
-use deliver::{DeliveryState, InboxWait};
+use deliver::DeliveryState;
 use framed::{EndOfStream, FramedTransport};
 use publish::{PublishState, commit_pubrel, count_denied_publish};
 use publish_queue::{InboundPublish, Unblocked};
@@ -423,11 +423,7 @@ impl Connection {
                 }
             }
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
-            ConnectionResponse::InboxOverdue(opening) => {
-                self.deliveries.inbox_wait = Some(InboxWait::Overdue);
-                self.client.requests.push(opening);
-                return self.process_mailbox();
-            }
+            ConnectionResponse::InboxOverdue(opening, deadline) => self.on_inbox_overdue(opening, deadline),
             ConnectionResponse::InboxOpened(opened, last_event) => return self.on_inbox_opened(opened, last_event),
             ConnectionResponse::Subscribed(committed) => self.deliveries.on_subscribed(&mut self.client, committed),
             ConnectionResponse::SubscriptionsRevoked(Ok(_)) => self.deliveries.sync_group_memberships(&self.client),
@@ -502,7 +498,7 @@ impl Connection {
         if self.client.mailbox.take_recording_started() {
             self.refresh_recordings();
         }
-        let may_deliver = online && self.deliveries.inbox_wait != Some(InboxWait::HoldsAll);
+        let may_deliver = online && self.deliveries.inbox_wait.is_none();
         if may_deliver && self.client.mailbox.take_groups_changed() {
             self.deliveries.sync_group_memberships(&self.client);
         }

@@ -1,18 +1,23 @@
 //! A session whose previous connection was settled gets its CONNACK before its inbox is open.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use rollcall_chaos::cluster::DiskCondition;
-use rollcall_proto::packet::{Disconnect, Packet, PacketId, Publish, QoS, Subscribe, SubscribeOptions, Unsubscribe};
-use rollcall_proto::properties::{DisconnectProperties, SubscribeProperties, UnsubscribeProperties};
+use rollcall_proto::packet::{Disconnect, Packet, PacketId, Publish, QoS, Subscribe, SubscribeOptions};
+use rollcall_proto::properties::{DisconnectProperties, SubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_simulator::scripted::faults;
-use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, ack, new_publish};
+use rollcall_testkit::access::put;
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received, ack, new_publish};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::wait::until;
 use serde_json::json;
+use tokio::time::sleep;
 
 use crate::PROFILE;
+
+const CONFIG_TOPICS: [&str; 3] = ["config/a", "config/b", "config/c"];
 
 fn sensor_options() -> ClientOptions {
     ClientOptions::v5("sensor").persistent().will("events/will", b"will")
@@ -77,6 +82,19 @@ async fn queued_message_precedes_the_first_answer() {
 }
 
 #[apply(simulated!)]
+async fn queued_message_precedes_the_refusal_of_a_subscribe() {
+    let (cluster, mut observer) = start_slow_node().await;
+    put(&cluster, "policies/secret", json!({ "effect": "deny", "actions": ["sub"], "resources": ["secret"] })).await;
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    sensor.subscribe("commands", QoS::AtLeastOnce).await;
+    sensor.disconnect().await;
+    observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
+    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
+    assert_eq!(sensor.subscribe("secret", QoS::AtLeastOnce).await, ReasonCode::NotAuthorized);
+    assert_eq!(sensor.buffered_messages().count(), 1);
+}
+
+#[apply(simulated!)]
 async fn last_message_takes_effect_although_the_inbox_does_not_open() {
     let (cluster, mut observer) = start_slow_node().await;
     RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await.disconnect().await;
@@ -93,24 +111,11 @@ async fn last_message_takes_effect_although_the_inbox_does_not_open() {
 }
 
 #[apply(simulated!)]
-async fn client_stays_connected_while_its_inbox_does_not_open() {
-    let (cluster, _observer) = start_slow_node().await;
-    RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await.disconnect().await;
-    let mut sensor = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
-    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Hanging);
-    assert!(!sensor.is_closed_within(Duration::from_secs(6)).await);
-    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Healthy);
-    assert!(sensor.try_publish("events/reading", b"reading").await);
-}
-
-#[apply(simulated!)]
 async fn publish_does_not_overtake_a_subscribe_when_the_connection_is_taken_over() {
     let (cluster, _observer) = start_slow_node().await;
     RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await.disconnect().await;
     let mut first = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
-    let filters = vec![("replies".into(), SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() })];
-    let subscribe = Subscribe { packet_id: PacketId::MAX, filters, properties: SubscribeProperties::default() };
-    first.send(&Packet::Subscribe(Box::new(subscribe))).await.unwrap();
+    send_subscribe(&mut first, u16::MAX, "replies").await;
     first.publish_without_waiting("replies", b"reply").await;
     let mut second = RawClient::connect(cluster.nodes[0].mqtt(), &sensor_options()).await;
     assert_eq!(second.next_message(HANG_TIMEOUT).await.payload, "reply");
@@ -132,18 +137,19 @@ async fn subscribing_again_keeps_the_events_that_were_missed_although_the_inbox_
     assert!(String::from_utf8_lossy(&event.payload).contains("visitor"), "{event:?}");
 }
 
-/// A sensor that has resumed its session while the disk of its inbox's only replica hangs.
-struct OverdueInbox {
+/// Three nodes, of which one has the only replica of the only shard. Clients use another node.
+struct SingleReplica {
     cluster: TestCluster,
     replica: usize,
-    sensor: RawClient,
+    address: SocketAddr,
     /// Subscribes to `events/#`.
     observer: RawClient,
 }
 
-impl OverdueInbox {
-    /// `old` is queued for the sensor on the topic `config`, and `new` has been retained there since, at `retained_qos`.
-    async fn start(retained_qos: QoS) -> Self {
+impl SingleReplica {
+    /// The sensor is away. It subscribes to `commands`, where `old` is queued for it. The topics in [`CONFIG_TOPICS`] have their
+    /// names as retained messages.
+    async fn start() -> Self {
         let cluster = PROFILE.start_with(3, &["cluster.replicas=1", "cluster.shards=1"]).await;
         let replica = until("the shard has one replica", HANG_TIMEOUT, || async {
             let view = cluster.nodes[0].api().get("cluster").await?;
@@ -153,67 +159,103 @@ impl OverdueInbox {
         .await;
         let address = cluster.nodes[(replica + 1) % 3].mqtt();
         let mut sensor = RawClient::connect(address, &sensor_options()).await;
-        sensor.subscribe("config", QoS::AtLeastOnce).await;
+        sensor.subscribe("commands", QoS::AtLeastOnce).await;
         sensor.disconnect().await;
         let mut observer = RawClient::connect(address, &ClientOptions::v5("observer")).await;
-        observer.publish("config", b"old", QoS::AtLeastOnce).await;
-        observer.publish_with(Publish { retain: true, ..new_publish("config", "new", retained_qos) }).await;
+        observer.publish("commands", b"old", QoS::AtLeastOnce).await;
+        for topic in CONFIG_TOPICS {
+            observer.retain(topic, topic.as_bytes()).await;
+        }
         observer.subscribe("events/#", QoS::AtMostOnce).await;
+        SingleReplica { cluster, replica, address, observer }
+    }
 
+    fn set_replica_disk(&self, condition: DiskCondition) {
+        faults::set_disk(&self.cluster.nodes[self.replica].spec, condition);
+    }
+
+    async fn resume_sensor(&self) -> RawClient {
+        RawClient::connect(self.address, &sensor_options()).await
+    }
+
+    /// Lets the replica's disk hang, and returns the sensor after its early CONNACK.
+    async fn resume_sensor_during_outage(&self) -> RawClient {
         // The slow syncs let the shard answer its read index before the claim is committed.
-        for node in &cluster.nodes {
+        for node in &self.cluster.nodes {
             faults::set_disk(&node.spec, DiskCondition::Slow(Duration::from_millis(30)));
         }
-        faults::set_disk(&cluster.nodes[replica].spec, DiskCondition::Hanging);
-        let sensor = RawClient::connect(address, &sensor_options()).await;
-        OverdueInbox { cluster, replica, sensor, observer }
+        self.set_replica_disk(DiskCondition::Hanging);
+        self.resume_sensor().await
     }
+}
 
-    fn repair_disk(&self) {
-        faults::set_disk(&self.cluster.nodes[self.replica].spec, DiskCondition::Healthy);
-    }
+/// Sends a SUBSCRIBE at QoS 1 without waiting for its SUBACK.
+async fn send_subscribe(client: &mut RawClient, packet_id: u16, filter: &str) {
+    let filters = vec![(filter.into(), SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() })];
+    let packet_id = PacketId::new(packet_id).unwrap();
+    let subscribe = Subscribe { packet_id, filters, properties: SubscribeProperties::default() };
+    client.send(&Packet::Subscribe(Box::new(subscribe))).await.unwrap();
+}
 
-    async fn assert_sensor_receives(&mut self, payloads: &[&str]) {
-        for payload in payloads {
-            assert_eq!(self.sensor.next_message(HANG_TIMEOUT).await.payload, payload);
-        }
+async fn assert_receives(client: &mut RawClient, payloads: &[&str]) {
+    for payload in payloads {
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, payload);
     }
 }
 
 #[apply(simulated!)]
-async fn publish_passes_retained_messages_that_wait_for_an_overdue_inbox() {
-    let mut test = OverdueInbox::start(QoS::AtLeastOnce).await;
-    // The second subscription lowers the QoS, while the first one's retained message must still go through the inbox.
-    test.sensor.subscribe("config", QoS::AtLeastOnce).await;
-    test.sensor.subscribe("config", QoS::AtMostOnce).await;
-    test.sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
-    assert_eq!(test.observer.next_message(Duration::from_secs(1)).await.payload, "reading");
-    assert_eq!(test.sensor.buffered_messages().count(), 0);
+async fn nothing_is_answered_or_delivered_during_a_short_outage_of_the_inbox() {
+    let mut test = SingleReplica::start().await;
+    let mut sensor = test.resume_sensor_during_outage().await;
+    send_subscribe(&mut sensor, 1, CONFIG_TOPICS[0]).await;
+    test.observer.publish("commands", b"live", QoS::AtMostOnce).await;
+    assert!(matches!(sensor.receive(Duration::from_secs(3)).await, Received::TimedOut));
 
-    test.repair_disk();
-    test.assert_sensor_receives(&["old", "new", "new", "new"]).await;
+    test.set_replica_disk(DiskCondition::Healthy);
+    assert_receives(&mut sensor, &["old", "live", CONFIG_TOPICS[0]]).await;
 }
 
 #[apply(simulated!)]
-async fn retained_message_at_qos0_follows_the_messages_in_an_overdue_inbox() {
-    let mut test = OverdueInbox::start(QoS::AtMostOnce).await;
-    test.sensor.subscribe("config", QoS::AtMostOnce).await;
-    assert!(test.sensor.try_next_message(Duration::from_secs(2)).await.is_none());
-    test.repair_disk();
-    test.assert_sensor_receives(&["old", "new"]).await;
+async fn connection_ends_after_its_input_if_the_inbox_does_not_open_within_the_claim_timeout() {
+    let mut test = SingleReplica::start().await;
+    let mut sensor = test.resume_sensor_during_outage().await;
+    send_subscribe(&mut sensor, 1, CONFIG_TOPICS[0]).await;
+    sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
+    sensor.wait_for_close(Duration::from_secs(7)).await;
+    assert_receives(&mut test.observer, &["reading", "will"]).await;
+
+    let (_, connack) = RawClient::try_connect(test.address, &sensor_options()).await.unwrap();
+    assert_eq!(connack.reason, ReasonCode::ServerUnavailable);
+    test.set_replica_disk(DiskCondition::Healthy);
+    assert_receives(&mut test.resume_sensor().await, &["old", CONFIG_TOPICS[0]]).await;
 }
 
 #[apply(simulated!)]
-async fn client_reads_a_retained_message_before_it_clears_it_or_unsubscribes_although_its_inbox_is_overdue() {
-    let clear = Publish { retain: true, ..new_publish("config", "", QoS::AtMostOnce) };
-    let filters = vec!["config".into()];
-    let unsubscribe = Unsubscribe { packet_id: PacketId::MAX, filters, properties: UnsubscribeProperties::default() };
-    for packet in [Packet::Publish(clear), Packet::Unsubscribe(Box::new(unsubscribe))] {
-        let mut test = OverdueInbox::start(QoS::AtMostOnce).await;
-        test.sensor.subscribe("config", QoS::AtLeastOnce).await;
-        test.sensor.send(&packet).await.unwrap();
-        assert!(test.sensor.try_next_message(Duration::from_secs(2)).await.is_none());
-        test.repair_disk();
-        test.assert_sensor_receives(&["old", "new"]).await;
+async fn visit_without_waiting_takes_effect_during_an_outage_of_the_inbox() {
+    let mut test = SingleReplica::start().await;
+    let mut sensor = test.resume_sensor_during_outage().await;
+    send_subscribe(&mut sensor, 1, CONFIG_TOPICS[0]).await;
+    sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
+    sensor.disconnect().await;
+    assert_receives(&mut test.observer, &["reading"]).await;
+}
+
+#[apply(simulated!)]
+async fn will_and_retained_messages_of_a_subscriber_that_has_left_survive_a_long_outage_of_its_inbox() {
+    let mut test = SingleReplica::start().await;
+    let mut sensor = test.resume_sensor().await;
+    assert_receives(&mut sensor, &["old"]).await;
+    test.set_replica_disk(DiskCondition::Hanging);
+    sensor.subscribe(CONFIG_TOPICS[0], QoS::AtLeastOnce).await;
+    for (packet_id, topic) in (100..).zip(&CONFIG_TOPICS[1..]) {
+        send_subscribe(&mut sensor, packet_id, topic).await;
     }
+    sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
+    drop(sensor);
+    assert_eq!(test.observer.next_message(Duration::from_secs(10)).await.payload, "reading");
+    assert_eq!(test.observer.next_message(Duration::from_secs(3)).await.payload, "will");
+
+    sleep(Duration::from_secs(45)).await;
+    test.set_replica_disk(DiskCondition::Healthy);
+    assert_receives(&mut test.resume_sensor().await, &CONFIG_TOPICS).await;
 }

@@ -24,6 +24,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/connect_attempts.rs", 1),
     // The pace of a publisher, the window in which sessions would end, and how long two clients are offline.
     ("cluster/forgotten_sessions.rs", 4),
+    // The length of an outage.
+    ("cluster/inbox_opening.rs", 1),
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
     // How long a file is away.

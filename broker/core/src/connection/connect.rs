@@ -30,13 +30,15 @@ use super::denial::record_denial;
 use super::inbox::InboxCursor;
 use super::inherited::{drop_inherited_live_messages, inherited_subscriptions};
 use super::reauthorization::{confirm_authorization, reauthorize};
-use super::requests::{ConnectionResponse, PendingRequests};
+use super::requests::{ConnectionResponse, PendingRequests, ResponseFuture};
 use super::subscribe::resume_events;
 use super::system::resume_system_topics;
 use super::{Connection, span};
+use crate::router::mailbox::CloseRequest;
 
-/// How long a client's packets wait for its inbox after the CONNACK. A takeover waits longer for them, so none is discarded.
-const MAX_WAIT_FOR_INBOX: Duration = Duration::from_millis(500);
+/// How often a connection whose inbox is not open checks whether it is ending. Its remaining input may take longer than this, so
+/// none is discarded.
+const INBOX_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Connection {
     pub(super) fn pending_connect(&self) -> Option<&PendingConnect> {
@@ -381,20 +383,43 @@ impl Connection {
         }
     }
 
-    /// Requests the inbox, and holds deliveries and input until it is open or overdue.
+    /// Requests the inbox, and holds deliveries and input until it is open.
     fn open_inbox_after_connack(&mut self, grant: InboxGrant, last_event: Seq) {
         self.deliveries.inbox_wait = Some(InboxWait::HoldsAll);
         let cluster = self.client.listener.cluster.clone();
         let client_id = self.client.session.client_id().clone();
-        let mut opening = async move {
+        let deadline = Instant::now() + cluster.config().claim_timeout;
+        let opening = async move {
             let opened = cluster.inboxes().open(&client_id, grant).await;
             ConnectionResponse::InboxOpened(opened.map(Box::new), last_event)
-        }
-        .boxed();
+        };
+        self.wait_for_inbox(opening.boxed(), deadline);
+    }
+
+    fn wait_for_inbox(&mut self, mut opening: ResponseFuture, deadline: Instant) {
         self.client.requests.push(async move {
-            let opened = timeout(MAX_WAIT_FOR_INBOX, &mut opening).await;
-            opened.unwrap_or(ConnectionResponse::InboxOverdue(opening))
+            let opened = timeout(INBOX_CHECK_INTERVAL, &mut opening).await;
+            opened.unwrap_or(ConnectionResponse::InboxOverdue(opening, deadline))
         });
+    }
+
+    /// Goes on waiting, unless the connection is ending. It does so at the `deadline`, when a CONNECT that had waited for the inbox
+    /// would have been refused. The client's next CONNECT does wait, because this connection is not settled.
+    pub(super) fn on_inbox_overdue(&mut self, opening: ResponseFuture, deadline: Instant) {
+        let has_client_left = self.backlog.end_noticed_at().is_some();
+        if !has_client_left && self.client.close_request.is_none() {
+            if Instant::now() < deadline {
+                return self.wait_for_inbox(opening, deadline);
+            }
+            tracing::debug!("closing connection: timed out opening inbox");
+            // A request instead of a disconnect, so that the input which has arrived is handled first.
+            let request =
+                CloseRequest { reason: DisconnectReason::ServerInternalError, server_reference: None, released: false };
+            self.client.close_request = Some(Box::new(request));
+        }
+        self.deliveries.inbox_wait = Some(InboxWait::Abandoned);
+        // The inbox may still open in time for packets at QoS 2.
+        self.client.requests.push(opening);
     }
 
     /// Starts the deliveries and lets the input pass that have waited for the inbox since the CONNACK.

@@ -35,9 +35,9 @@ pub(super) enum InboxWait {
     /// Nothing is delivered or answered. A client may leave as soon as it has its answers, so its queued messages must precede
     /// them. A SUBSCRIBE can begin, because its SUBACK waits.
     HoldsAll,
-    /// The shard is slow or unavailable. The client's packets and live messages go on without it. Retained messages still wait,
-    /// because they must follow the older messages in the inbox, or go through it.
-    Overdue,
+    /// The shard is slow or unavailable, and the connection is ending. The packets that the client has sent take effect without
+    /// the inbox. Nothing is delivered, so no message can overtake a queued one.
+    Abandoned,
 }
 
 /// The sources of the stored messages that a client has subscribed to, with its position in each.
@@ -327,10 +327,10 @@ impl DeliveryState {
         inbox.progress.finish_commit(result.is_ok()).into_iter().for_each(|id| client.session.send_pubrel(id));
     }
 
-    /// Returns whether later input and SUBACKs wait for retained messages. They do not while those wait for an overdue inbox,
-    /// which can take as long as an outage.
+    /// Returns whether later input and SUBACKs wait for retained messages. They do not if the inbox is abandoned,
+    /// because this connection will not get those messages.
     pub(super) fn is_input_held_by_retained(&self) -> bool {
-        self.retained.holds_input() && self.inbox_wait != Some(InboxWait::Overdue)
+        self.retained.holds_input() && self.inbox_wait != Some(InboxWait::Abandoned)
     }
 
     /// Returns whether the next page of retained messages can be read. If the session has an inbox, that must be

@@ -17,6 +17,7 @@ use super::Connection;
 use super::backlog::{ClientInput, STALL_CHECK_INTERVAL};
 use super::deliver::InboxWait;
 use super::framed::EndOfStream;
+use super::subscribe::needs_commit;
 use crate::accounting::drop_cause::DropCause;
 
 /// The maximum number of packets handled in one turn. Output is flushed between turns, so a flood of input cannot delay
@@ -188,12 +189,11 @@ impl Connection {
     fn waits_for_inbox(&self, input: &ClientInput) -> bool {
         match self.deliveries.inbox_wait {
             None => false,
-            Some(InboxWait::HoldsAll) => !matches!(input, ClientInput::Packet(Packet::Subscribe(_))),
-            Some(InboxWait::Overdue) => {
-                // The inbox has the packet ids by which a repetition is recognized.
-                input.is_inbound_qos2()
-                    || matches!(input, ClientInput::Packet(packet) if self.deliveries.retained.is_changed_by(packet))
+            Some(InboxWait::HoldsAll) => {
+                !matches!(input, ClientInput::Packet(Packet::Subscribe(subscribe)) if needs_commit(&self.client, subscribe))
             }
+            // The inbox has the packet ids by which a repetition is recognized.
+            Some(InboxWait::Abandoned) => input.is_inbound_qos2(),
         }
     }
 
@@ -256,6 +256,11 @@ impl Connection {
             return;
         }
         self.backlog.record_end(now);
+        if stalled_for >= MAX_STALL && self.deliveries.is_input_held_by_retained() {
+            // The retained messages may wait for an unavailable shard. Their scans go on after the connection has ended.
+            self.deliveries.retained.release_input();
+            return self.backlog.record_progress();
+        }
         // A rate limit and a subscription end by themselves.
         let will_advance = self.may_pop_backlog()
             || (self.publishes.queue.is_idle()

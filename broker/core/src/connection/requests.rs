@@ -33,8 +33,8 @@ pub(super) enum ConnectionResponse {
     Claimed(Result<ClaimOutcome, ClusterError>),
     /// The inbox that the CONNACK has not waited for, and the last event before that CONNACK.
     InboxOpened(Result<Box<InboxReader>, ClusterError>, Seq),
-    /// That inbox is not open in time. The future still waits for it.
-    InboxOverdue(ResponseFuture),
+    /// That inbox is not open yet. The future still waits for it, and the connection is closed at the deadline.
+    InboxOverdue(ResponseFuture, Instant),
     /// The results of consecutive SUBSCRIBEs.
     Subscribed(Vec<CommittedSubscribe>),
     /// The subscriptions that the client is no longer authorized for were removed.

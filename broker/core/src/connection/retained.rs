@@ -11,8 +11,8 @@ use rollcall_cluster::{
 };
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, SubscriptionIds};
-use rollcall_proto::packet::{Packet, QoS, SubscribeOptions};
-use rollcall_proto::topic::{self, TopicFilter, TopicName};
+use rollcall_proto::packet::{QoS, SubscribeOptions};
+use rollcall_proto::topic::{TopicFilter, TopicName};
 use rollcall_schema::ids::{Epoch, GroupId};
 use rollcall_state::routes::is_events_filter;
 use rollcall_state::shard_map::ShardRange;
@@ -238,17 +238,6 @@ impl RetainedScanQueue {
         self.allowance > 0 && (self.current.is_some() || !self.waiting.is_empty())
     }
 
-    /// Returns whether a packet of the client could replace a message that a waiting scan will read, or cancel that scan.
-    pub(super) fn is_changed_by(&self, packet: &Packet) -> bool {
-        let mut filters = self.waiting.iter().map(|scan| &scan.filter);
-        if let Packet::Publish(publish) = packet {
-            // An empty topic stands for an alias, which only the session can resolve.
-            return publish.retain
-                && filters.any(|filter| publish.topic.is_empty() || topic::matches(filter, &publish.topic));
-        }
-        matches!(packet, Packet::Unsubscribe(unsubscribe) if filters.any(|filter| unsubscribe.filters.contains(filter)))
-    }
-
     /// Makes input wait for the scans that are pushed next, unless earlier ones have stopped holding it.
     pub(super) fn reset_allowance(&mut self) {
         if self.current.is_none() && self.waiting.is_empty() {
@@ -317,6 +306,7 @@ impl RetainedScanQueue {
         let scans = self.current.map(|scan| *scan).into_iter().chain(self.waiting);
         let mut scans: VecDeque<RetainedScan> =
             scans.filter(|scan| scan.qos > QoS::AtMostOnce && !scan.is_finished()).collect();
+        let mut last_response = None;
         while let Some(mut scan) = scans.pop_front() {
             let page = match scan.read_page(cluster).await {
                 Ok(page) => page,
@@ -330,14 +320,20 @@ impl RetainedScanQueue {
             let read_point = scan.read_point;
             let (deliveries, rest) = scan.into_deliveries(page, cluster.retained().watermarks());
             let OfflineSession { client_id, shard, incarnation } = session;
-            let stored = deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce);
-            let enqueue =
-                |delivery| cluster.inboxes().enqueue_for_session(shard, client_id, incarnation, delivery, read_point);
-            // A drain waits for this connection, but not for the shard's queue. An error means that this node is cut off.
-            join_all(stored.map(enqueue)).await;
+            // No page waits for the commit of the previous one, because the shard's queue outlasts an outage and this task does not.
+            for delivery in deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce) {
+                last_response =
+                    Some(cluster.inboxes().enqueue_for_session(shard, client_id, incarnation, delivery, read_point));
+            }
             if let Some(rest) = rest {
                 scans.push_front(rest);
             }
+        }
+        // A drain waits for this connection, but not for the shard's queue. The shard applies the commands in order.
+        if let Some(response) = last_response
+            && let Err(error) = response.await
+        {
+            tracing::debug!(%error, "failed to enqueue retained messages for offline session");
         }
     }
 }

@@ -5,10 +5,10 @@ use bytestring::ByteString;
 use rollcall_access::AccessRequest;
 use rollcall_cluster::{ClusterError, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::client_id::ClientId;
-use rollcall_proto::packet::{PacketId, QoS, SubscribeOptions};
+use rollcall_proto::packet::{PacketId, QoS, Subscribe, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{SubscribeRequest, UnsubscribeRequest};
-use rollcall_proto::topic::SHARE_PREFIX;
+use rollcall_proto::topic::{SHARE_PREFIX, TopicFilter};
 use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::{Subscription, SubscriptionOptions};
 use rollcall_state::routes::is_events_filter;
@@ -144,6 +144,14 @@ pub(super) fn resume_events(client: &ClientState, deliveries: &mut DeliveryState
         let since = if qos == QoS::AtMostOnce { last_event } else { Seq(options.events_after_seq) };
         EventCursor::get_or_insert(&mut deliveries.events, feed).restore(filter, qos, id, since);
     }
+}
+
+/// Returns whether a SUBSCRIBE is known to be submitted to the roster. One whose filters are all refused is answered at once.
+pub(super) fn needs_commit(client: &ClientState, subscribe: &Subscribe) -> bool {
+    let is_accepted = |(filter, options): &(ByteString, SubscribeOptions)| {
+        TopicFilter::parse(filter).is_ok() && client.authorization.may_subscribe(filter, options.qos)
+    };
+    !client.authorization.has_external_authorizer() && subscribe.filters.iter().any(is_accepted)
 }
 
 /// Handles a SUBSCRIBE and those that directly follow it.
