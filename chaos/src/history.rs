@@ -43,6 +43,8 @@ pub struct FaultSpan {
     pub fault: FaultKind,
     /// The indexes of the target nodes.
     pub nodes: Vec<usize>,
+    /// The node at the other end, if the fault cuts a single link of its target.
+    pub cut_peer: Option<usize>,
     pub started_at: RunTime,
     /// When the injection ended.
     pub healed_at: RunTime,
@@ -421,6 +423,7 @@ mod tests {
         let span = |from, recovered_at| FaultSpan {
             fault: FaultKind::Kill,
             nodes: vec![1],
+            cut_peer: None,
             started_at: secs(from),
             healed_at: secs(recovered_at),
             recovered_at: secs(recovered_at),

@@ -41,6 +41,7 @@ pub fn fault_span(fault: FaultKind, nodes: &[usize], from: u64, recovered: u64) 
     FaultSpan {
         fault,
         nodes: nodes.to_vec(),
+        cut_peer: None,
         started_at: secs(from),
         healed_at: secs(recovered),
         recovered_at: secs(recovered),

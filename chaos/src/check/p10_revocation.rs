@@ -218,7 +218,7 @@ impl RevocationCase<'_> {
 fn affects_node(span: &FaultSpan, node: usize) -> bool {
     let keeps_contact =
         span.fault.is_harmless_to_nodes() || matches!(span.fault, FaultKind::Slow | FaultKind::Distance);
-    !keeps_contact && span.nodes.contains(&node)
+    !keeps_contact && (span.nodes.contains(&node) || span.cut_peer == Some(node))
 }
 
 #[cfg(test)]
@@ -293,6 +293,15 @@ mod tests {
         assert_eq!((violations(FaultKind::Partition, 0, 19), violations(FaultKind::Partition, 0, 20)), (0, 1));
         assert_eq!((violations(FaultKind::LongPause, 0, 31), violations(FaultKind::LongPause, 0, 32)), (0, 1));
         assert_eq!(violations(FaultKind::Partition, 1, 19), 1, "another node was cut off");
+    }
+
+    #[test]
+    fn deadline_is_extended_only_for_the_ends_of_a_cut_link() {
+        let violations = |peer| {
+            let spans = vec![FaultSpan { cut_peer: Some(peer), ..fault_span(FaultKind::CutFromLeader, &[1], 9, 30) }];
+            check(&RunHistory { spans, ..history(RevokedAccess::Connect, 13, "not_authorized") }).violations
+        };
+        assert_eq!((violations(0), violations(2)), (0, 1));
     }
 
     #[test]

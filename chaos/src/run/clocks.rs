@@ -58,6 +58,7 @@ impl ChaosInjector {
             let span = FaultSpan {
                 fault: FaultKind::PartitionLeader,
                 nodes: vec![current_leader],
+                cut_peer: None,
                 started_at,
                 healed_at,
                 recovered_at: self.recorder.now(),

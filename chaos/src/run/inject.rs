@@ -97,11 +97,19 @@ impl ChaosInjector {
             self.wait_for_recovery(cluster, healed_at)
                 .await
                 .with_context(|| format!("no recovery from {}", planned.fault.name()))?;
-            let span =
-                FaultSpan { fault: planned.fault, nodes, started_at, healed_at, recovered_at: self.recorder.now() };
+            let cut_peer = nodes.first().and_then(|target| link_faults::cut_peer(&planned, *target));
+            let span = FaultSpan {
+                fault: planned.fault,
+                nodes,
+                cut_peer,
+                started_at,
+                healed_at,
+                recovered_at: self.recorder.now(),
+            };
             let slow_span = planned.slowdown.map(|Slowdown { resource, nodes, .. }| FaultSpan {
                 fault: resource.fault_kind(),
                 nodes,
+                cut_peer: None,
                 started_at: slowed_at,
                 ..span
             });

@@ -22,6 +22,12 @@ pub(super) async fn select_leader(cluster: &ChaosCluster, planned: &PlannedFault
     Ok(roster_leader.or(shard_leader).unwrap_or(planned.node_order[0]))
 }
 
+/// Returns the node at the other end, if the fault affects only one link of `target`.
+pub(super) fn cut_peer(planned: &PlannedFault, target: usize) -> Option<usize> {
+    let first_other = planned.node_order.iter().copied().find(|node| *node != target);
+    first_other.filter(|_| planned.fault == FaultKind::CutFromLeader)
+}
+
 /// Breaks the links of `target` for the fault's duration, and heals them.
 pub(super) async fn inject(
     cluster: &ChaosCluster,
@@ -44,8 +50,8 @@ pub(super) async fn inject(
         other => anyhow::bail!("{} is not a fault of a leader's links", other.name()),
     };
     let others: Vec<usize> = planned.node_order.iter().copied().filter(|node| *node != target).collect();
-    let affected_count = if planned.fault == FaultKind::CutFromLeader { 1 } else { others.len() };
-    for &other in &others[..affected_count] {
+    let only_peer = cut_peer(planned, target);
+    for &other in others.iter().filter(|other| only_peer.is_none_or(|peer| peer == **other)) {
         cluster.set_link(other, target, incoming)?;
         cluster.set_link(target, other, outgoing)?;
     }
