@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use rollcall_chaos::cluster::DiskCondition;
-use rollcall_proto::packet::{Disconnect, Packet, PacketId, Publish, QoS, Subscribe, SubscribeOptions};
-use rollcall_proto::properties::{DisconnectProperties, SubscribeProperties};
+use rollcall_proto::packet::{Disconnect, Packet, PacketId, Publish, QoS, Subscribe, SubscribeOptions, Unsubscribe};
+use rollcall_proto::properties::{DisconnectProperties, SubscribeProperties, UnsubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_simulator::scripted::faults;
 use rollcall_testkit::access::put;
@@ -102,8 +102,7 @@ async fn last_message_takes_effect_although_the_inbox_does_not_open() {
     faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Hanging);
     sensor.send(&Packet::PubAck(ack(PacketId::MIN))).await.unwrap();
     sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
-    let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
-    sensor.send(&Packet::Disconnect(Box::new(disconnect))).await.unwrap();
+    send_disconnect(&mut sensor).await;
     assert_eq!(observer.next_message(HANG_TIMEOUT).await.payload, "reading");
 
     faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Healthy);
@@ -137,27 +136,36 @@ async fn subscribing_again_keeps_the_events_that_were_missed_although_the_inbox_
     assert!(String::from_utf8_lossy(&event.payload).contains("visitor"), "{event:?}");
 }
 
-/// Three nodes, of which one has the only replica of the only shard. Clients use another node.
-struct SingleReplica {
+/// Five nodes with one shard. Clients use a node that has no replica of it.
+struct FailingShard {
     cluster: TestCluster,
-    replica: usize,
+    /// The nodes whose disks fail. They are a majority of the shard's replicas, but the roster works without them.
+    failing: Vec<usize>,
     address: SocketAddr,
     /// Subscribes to `events/#`.
     observer: RawClient,
 }
 
-impl SingleReplica {
+impl FailingShard {
     /// The sensor is away. It subscribes to `commands`, where `old` is queued for it. The topics in [`CONFIG_TOPICS`] have their
     /// names as retained messages.
-    async fn start() -> Self {
-        let cluster = PROFILE.start_with(3, &["cluster.replicas=1", "cluster.shards=1"]).await;
-        let replica = until("the shard has one replica", HANG_TIMEOUT, || async {
+    async fn start(replica_count: usize) -> Self {
+        let cluster = PROFILE.start_with(5, &[&format!("cluster.replicas={replica_count}"), "cluster.shards=1"]).await;
+        let replicas = until("the roster and the shard have all their voters", HANG_TIMEOUT, || async {
             let view = cluster.nodes[0].api().get("cluster").await?;
-            let voters = &view["groups"][1]["voters"];
-            cluster.nodes.iter().position(|node| *voters == json!([node.spec.name])).ok_or(voters.to_string())
+            let [roster, shard] = [0, 1].map(|group| {
+                let voters = view["groups"][group]["voters"].as_array().cloned().unwrap_or_default();
+                (0..5).filter(|node| voters.contains(&json!(cluster.nodes[*node].spec.name))).collect::<Vec<_>>()
+            });
+            (roster.len() == 5 && shard.len() == replica_count).then_some(shard).ok_or(view.to_string())
         })
         .await;
-        let address = cluster.nodes[(replica + 1) % 3].mqtt();
+        let roster_leader = cluster.leader().await;
+        let address =
+            cluster.nodes[(0..5).find(|node| !replicas.contains(node)).expect("all nodes are replicas")].mqtt();
+        let mut failing = replicas;
+        failing.sort_by_key(|node| *node == roster_leader);
+        failing.truncate(replica_count / 2 + 1);
         let mut sensor = RawClient::connect(address, &sensor_options()).await;
         sensor.subscribe("commands", QoS::AtLeastOnce).await;
         sensor.disconnect().await;
@@ -167,34 +175,39 @@ impl SingleReplica {
             observer.retain(topic, topic.as_bytes()).await;
         }
         observer.subscribe("events/#", QoS::AtMostOnce).await;
-        SingleReplica { cluster, replica, address, observer }
+        FailingShard { cluster, failing, address, observer }
     }
 
-    fn set_replica_disk(&self, condition: DiskCondition) {
-        faults::set_disk(&self.cluster.nodes[self.replica].spec, condition);
+    fn set_disks(&self, condition: DiskCondition) {
+        for node in &self.failing {
+            faults::set_disk(&self.cluster.nodes[*node].spec, condition);
+        }
     }
 
     async fn resume_sensor(&self) -> RawClient {
         RawClient::connect(self.address, &sensor_options()).await
     }
 
-    /// Lets the replica's disk hang, and returns the sensor after its early CONNACK.
-    async fn resume_sensor_during_outage(&self) -> RawClient {
-        // The slow syncs let the shard answer its read index before the claim is committed.
+    /// Lets the failing disks hang. The others get slow, so that the shard answers a read index before a claim is committed.
+    fn begin_outage(&self) {
         for node in &self.cluster.nodes {
             faults::set_disk(&node.spec, DiskCondition::Slow(Duration::from_millis(30)));
         }
-        self.set_replica_disk(DiskCondition::Hanging);
-        self.resume_sensor().await
+        self.set_disks(DiskCondition::Hanging);
     }
 }
 
 /// Sends a SUBSCRIBE at QoS 1 without waiting for its SUBACK.
 async fn send_subscribe(client: &mut RawClient, packet_id: u16, filter: &str) {
     let filters = vec![(filter.into(), SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() })];
-    let packet_id = PacketId::new(packet_id).unwrap();
+    let packet_id = PacketId::new(packet_id).expect("packet id is zero");
     let subscribe = Subscribe { packet_id, filters, properties: SubscribeProperties::default() };
-    client.send(&Packet::Subscribe(Box::new(subscribe))).await.unwrap();
+    client.send(&Packet::Subscribe(Box::new(subscribe))).await.expect("failed to send SUBSCRIBE");
+}
+
+async fn send_disconnect(client: &mut RawClient) {
+    let disconnect = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+    client.send(&Packet::Disconnect(Box::new(disconnect))).await.expect("failed to send DISCONNECT");
 }
 
 async fn assert_receives(client: &mut RawClient, payloads: &[&str]) {
@@ -204,21 +217,51 @@ async fn assert_receives(client: &mut RawClient, payloads: &[&str]) {
 }
 
 #[apply(simulated!)]
+async fn connack_waits_for_an_inbox_with_one_replica() {
+    let test = FailingShard::start(1).await;
+    test.begin_outage();
+    let (_, connack) = RawClient::try_connect(test.address, &sensor_options()).await.unwrap();
+    assert_eq!(connack.reason, ReasonCode::ServerUnavailable);
+}
+
+#[apply(simulated!)]
+async fn client_that_has_left_gets_a_retained_message_before_it_clears_it_or_unsubscribes() {
+    let topic = CONFIG_TOPICS[0];
+    let clear = Publish { retain: true, ..new_publish(topic, "", QoS::AtMostOnce) };
+    let filters = vec![topic.into()];
+    let unsubscribe = Unsubscribe { packet_id: PacketId::MAX, filters, properties: UnsubscribeProperties::default() };
+    for packet in [Packet::Publish(clear), Packet::Unsubscribe(Box::new(unsubscribe))] {
+        let test = FailingShard::start(3).await;
+        test.begin_outage();
+        let mut sensor = test.resume_sensor().await;
+        send_subscribe(&mut sensor, 1, topic).await;
+        sensor.send(&packet).await.unwrap();
+        send_disconnect(&mut sensor).await;
+        assert!(!sensor.is_closed_within(Duration::from_secs(3)).await);
+        test.set_disks(DiskCondition::Healthy);
+        sensor.wait_for_close(HANG_TIMEOUT).await;
+        assert_receives(&mut test.resume_sensor().await, &["old", topic]).await;
+    }
+}
+
+#[apply(simulated!)]
 async fn nothing_is_answered_or_delivered_during_a_short_outage_of_the_inbox() {
-    let mut test = SingleReplica::start().await;
-    let mut sensor = test.resume_sensor_during_outage().await;
+    let mut test = FailingShard::start(3).await;
+    test.begin_outage();
+    let mut sensor = test.resume_sensor().await;
     send_subscribe(&mut sensor, 1, CONFIG_TOPICS[0]).await;
     test.observer.publish("commands", b"live", QoS::AtMostOnce).await;
     assert!(matches!(sensor.receive(Duration::from_secs(3)).await, Received::TimedOut));
 
-    test.set_replica_disk(DiskCondition::Healthy);
+    test.set_disks(DiskCondition::Healthy);
     assert_receives(&mut sensor, &["old", "live", CONFIG_TOPICS[0]]).await;
 }
 
 #[apply(simulated!)]
 async fn connection_ends_after_its_input_if_the_inbox_does_not_open_within_the_claim_timeout() {
-    let mut test = SingleReplica::start().await;
-    let mut sensor = test.resume_sensor_during_outage().await;
+    let mut test = FailingShard::start(3).await;
+    test.begin_outage();
+    let mut sensor = test.resume_sensor().await;
     send_subscribe(&mut sensor, 1, CONFIG_TOPICS[0]).await;
     sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
     sensor.wait_for_close(Duration::from_secs(7)).await;
@@ -226,14 +269,15 @@ async fn connection_ends_after_its_input_if_the_inbox_does_not_open_within_the_c
 
     let (_, connack) = RawClient::try_connect(test.address, &sensor_options()).await.unwrap();
     assert_eq!(connack.reason, ReasonCode::ServerUnavailable);
-    test.set_replica_disk(DiskCondition::Healthy);
+    test.set_disks(DiskCondition::Healthy);
     assert_receives(&mut test.resume_sensor().await, &["old", CONFIG_TOPICS[0]]).await;
 }
 
 #[apply(simulated!)]
 async fn visit_without_waiting_takes_effect_during_an_outage_of_the_inbox() {
-    let mut test = SingleReplica::start().await;
-    let mut sensor = test.resume_sensor_during_outage().await;
+    let mut test = FailingShard::start(3).await;
+    test.begin_outage();
+    let mut sensor = test.resume_sensor().await;
     send_subscribe(&mut sensor, 1, CONFIG_TOPICS[0]).await;
     sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
     sensor.disconnect().await;
@@ -242,10 +286,10 @@ async fn visit_without_waiting_takes_effect_during_an_outage_of_the_inbox() {
 
 #[apply(simulated!)]
 async fn will_and_retained_messages_of_a_subscriber_that_has_left_survive_a_long_outage_of_its_inbox() {
-    let mut test = SingleReplica::start().await;
+    let mut test = FailingShard::start(3).await;
     let mut sensor = test.resume_sensor().await;
     assert_receives(&mut sensor, &["old"]).await;
-    test.set_replica_disk(DiskCondition::Hanging);
+    test.set_disks(DiskCondition::Hanging);
     sensor.subscribe(CONFIG_TOPICS[0], QoS::AtLeastOnce).await;
     for (packet_id, topic) in (100..).zip(&CONFIG_TOPICS[1..]) {
         send_subscribe(&mut sensor, packet_id, topic).await;
@@ -256,6 +300,6 @@ async fn will_and_retained_messages_of_a_subscriber_that_has_left_survive_a_long
     assert_eq!(test.observer.next_message(Duration::from_secs(3)).await.payload, "will");
 
     sleep(Duration::from_secs(45)).await;
-    test.set_replica_disk(DiskCondition::Healthy);
+    test.set_disks(DiskCondition::Healthy);
     assert_receives(&mut test.resume_sensor().await, &CONFIG_TOPICS).await;
 }

@@ -34,6 +34,8 @@ const MAX_TAKEOVER_ATTEMPTS: usize = 4;
 /// How often the roster is asked whether a connection that looks newer really is, before it is taken over. It cannot tell
 /// from a claim that was slow to commit, as during an election.
 const MAX_ORDER_CHECKS: usize = 2;
+/// With this many replicas, a shard still has a quorum if one fails.
+const MIN_REDUNDANT_REPLICAS: usize = 3;
 /// How far log time and an age can be off together, because both are in whole milliseconds.
 const ROUNDING_MS: u64 = 2;
 /// How many takeover requests must fail immediately before the other node counts as dead.
@@ -156,7 +158,7 @@ impl Sessions {
             // The claim may be granted after a timeout. Its response is then dropped, and the guard in it releases the
             // session.
             let proposing = self.commands.proposals.propose_boxed(command);
-            let (response, is_shard_available) = if attempt.is_some() && self.may_resume_inbox(&claim) {
+            let (response, is_shard_available) = if attempt.is_some() && self.may_open_inbox_later(&claim) {
                 Box::pin(self.probe_shard_during(claim.client_id(), proposing)).await
             } else {
                 (proposing.await, false)
@@ -179,11 +181,19 @@ impl Sessions {
         }
     }
 
-    fn may_resume_inbox(&self, claim: &Claim) -> bool {
+    /// Returns whether the claim resumes an inbox that one hanging disk cannot keep from opening. A read index would not show
+    /// such a disk. Either the shard can do without it, or there is a single node, whose claim needs the same disk.
+    fn may_open_inbox_later(&self, claim: &Claim) -> bool {
+        if claim.clean_start {
+            return false;
+        }
+        let shard = self.replica.shard_of(claim.client_id());
         let roster = self.replica.roster();
-        !claim.clean_start
-            && roster.level() >= SETTLED_INBOXES
+        let replica_count = roster.shards().placement(shard).map_or(0, |placement| placement.members.len());
+        roster.level() >= SETTLED_INBOXES
             && roster.sessions().get(claim.client_id()).is_some_and(|session| session.durable)
+            && (replica_count >= MIN_REDUNDANT_REPLICAS
+                || roster.nodes().iter().filter(|node| !node.leaving).count() == 1)
     }
 
     /// Awaits `proposing`, and also returns whether the shard of the client's inbox has shown a quorum meanwhile. If not, the

@@ -192,8 +192,11 @@ impl Connection {
             Some(InboxWait::HoldsAll) => {
                 !matches!(input, ClientInput::Packet(Packet::Subscribe(subscribe)) if needs_commit(&self.client, subscribe))
             }
-            // The inbox has the packet ids by which a repetition is recognized.
-            Some(InboxWait::Abandoned) => input.is_inbound_qos2(),
+            Some(InboxWait::Abandoned) => {
+                // The inbox has the packet ids by which a repetition is recognized.
+                input.is_inbound_qos2()
+                    || matches!(input, ClientInput::Packet(packet) if self.deliveries.retained.is_changed_by(packet))
+            }
         }
     }
 

@@ -11,8 +11,8 @@ use rollcall_cluster::{
 };
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, SubscriptionIds};
-use rollcall_proto::packet::{QoS, SubscribeOptions};
-use rollcall_proto::topic::{TopicFilter, TopicName};
+use rollcall_proto::packet::{Packet, QoS, SubscribeOptions};
+use rollcall_proto::topic::{self, TopicFilter, TopicName};
 use rollcall_schema::ids::{Epoch, GroupId};
 use rollcall_state::routes::is_events_filter;
 use rollcall_state::shard_map::ShardRange;
@@ -236,6 +236,17 @@ impl RetainedScanQueue {
     /// be read, nor is answered before it.
     pub(super) fn holds_input(&self) -> bool {
         self.allowance > 0 && (self.current.is_some() || !self.waiting.is_empty())
+    }
+
+    /// Returns whether a packet of the client could replace a message that a waiting scan will read, or cancel that scan.
+    pub(super) fn is_changed_by(&self, packet: &Packet) -> bool {
+        let mut filters = self.waiting.iter().map(|scan| &scan.filter);
+        if let Packet::Publish(publish) = packet {
+            // An empty topic stands for an alias, which only the session can resolve.
+            return publish.retain
+                && filters.any(|filter| publish.topic.is_empty() || topic::matches(filter, &publish.topic));
+        }
+        matches!(packet, Packet::Unsubscribe(unsubscribe) if filters.any(|filter| unsubscribe.filters.contains(filter)))
     }
 
     /// Makes input wait for the scans that are pushed next, unless earlier ones have stopped holding it.
