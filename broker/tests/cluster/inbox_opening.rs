@@ -225,6 +225,47 @@ async fn connack_waits_for_an_inbox_with_one_replica() {
 }
 
 #[apply(simulated!)]
+async fn connack_waits_for_an_inbox_while_one_of_its_replicas_is_down() {
+    let mut test = FailingShard::start(3).await;
+    let down = test.failing.remove(0);
+    test.cluster.nodes[down].terminate();
+    test.cluster.nodes[down].wait_for_exit(HANG_TIMEOUT).await;
+    test.begin_outage();
+    let (_, connack) = RawClient::try_connect(test.address, &sensor_options()).await.unwrap();
+    assert_eq!(connack.reason, ReasonCode::ServerUnavailable);
+}
+
+#[apply(simulated!)]
+async fn publish_at_qos0_does_not_wait_for_the_inbox() {
+    let mut test = FailingShard::start(3).await;
+    test.begin_outage();
+    let mut sensor = test.resume_sensor().await;
+    sensor.publish("events/reading", b"reading", QoS::AtMostOnce).await;
+    assert_eq!(test.observer.next_message(Duration::from_millis(100)).await.payload, "reading");
+}
+
+#[apply(simulated!)]
+async fn client_that_closes_its_socket_at_once_gets_a_retained_message_before_it_clears_it() {
+    let (cluster, mut observer) = start_slow_node().await;
+    let address = cluster.nodes[0].mqtt();
+    let mut sensor = RawClient::connect(address, &sensor_options()).await;
+    sensor.subscribe("commands", QoS::AtLeastOnce).await;
+    sensor.disconnect().await;
+    observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
+    observer.retain("config", b"retained").await;
+
+    let mut sensor = RawClient::connect(address, &sensor_options()).await;
+    send_subscribe(&mut sensor, 1, "config").await;
+    sensor
+        .send(&Packet::Publish(Publish { retain: true, ..new_publish("config", "", QoS::AtMostOnce) }))
+        .await
+        .unwrap();
+    drop(sensor);
+    assert_eq!(observer.next_message(HANG_TIMEOUT).await.payload, "will");
+    assert_receives(&mut RawClient::connect(address, &sensor_options()).await, &["queued", "retained"]).await;
+}
+
+#[apply(simulated!)]
 async fn client_that_has_left_gets_a_retained_message_before_it_clears_it_or_unsubscribes() {
     let topic = CONFIG_TOPICS[0];
     let clear = Publish { retain: true, ..new_publish(topic, "", QoS::AtMostOnce) };

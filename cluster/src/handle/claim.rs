@@ -34,7 +34,7 @@ const MAX_TAKEOVER_ATTEMPTS: usize = 4;
 /// How often the roster is asked whether a connection that looks newer really is, before it is taken over. It cannot tell
 /// from a claim that was slow to commit, as during an election.
 const MAX_ORDER_CHECKS: usize = 2;
-/// With this many replicas, a shard still has a quorum if one fails.
+/// With this many running replicas, a shard still has a quorum if one fails.
 const MIN_REDUNDANT_REPLICAS: usize = 3;
 /// How far log time and an age can be off together, because both are in whole milliseconds.
 const ROUNDING_MS: u64 = 2;
@@ -189,10 +189,11 @@ impl Sessions {
         }
         let shard = self.replica.shard_of(claim.client_id());
         let roster = self.replica.roster();
-        let replica_count = roster.shards().placement(shard).map_or(0, |placement| placement.members.len());
+        let replicas = roster.shards().placement(shard).into_iter().flat_map(|placement| &placement.members);
+        let running_count = replicas.filter(|node| !roster.nodes().is_down(NodeId(**node))).count();
         roster.level() >= SETTLED_INBOXES
             && roster.sessions().get(claim.client_id()).is_some_and(|session| session.durable)
-            && (replica_count >= MIN_REDUNDANT_REPLICAS
+            && (running_count >= MIN_REDUNDANT_REPLICAS
                 || roster.nodes().iter().filter(|node| !node.leaving).count() == 1)
     }
 

@@ -33,7 +33,7 @@ use crate::accounting::drop_cause::DropCause;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum InboxWait {
     /// Nothing is delivered or answered. A client may leave as soon as it has its answers, so its queued messages must precede
-    /// them. A SUBSCRIBE can begin, because its SUBACK waits.
+    /// them. A SUBSCRIBE can begin, because its SUBACK waits, and a publish at QoS 0 passes.
     HoldsAll,
     /// The shard is slow or unavailable, and the connection is ending. The packets that the client has sent take effect without
     /// the inbox. Nothing is delivered, so no message can overtake a queued one.
@@ -82,10 +82,18 @@ impl DeliveryState {
 
     /// Returns whether nothing more can be sent until the client reads or acknowledges. Call it after a flush.
     pub(super) fn is_waiting_for_client(&self, client: &ClientState, framed: &FramedTransport) -> bool {
+        if framed.is_broken() {
+            return !self.scans_for_next_connection(framed);
+        }
         !framed.is_flushed()
-            || framed.is_broken()
             || client.session.queued() > 0
             || (self.inbox.is_some() && client.session.available_window() == 0)
+    }
+
+    /// Returns whether retained messages are read into the inbox although the socket is broken. The client's remaining input
+    /// could otherwise replace them before its next connection gets them.
+    fn scans_for_next_connection(&self, framed: &FramedTransport) -> bool {
+        framed.is_broken() && self.inbox.is_some() && self.retained.holds_input()
     }
 
     /// Sends the pending messages of the inbox and the groups' queues, and events, and requests the next page of
@@ -339,8 +347,8 @@ impl DeliveryState {
         let is_drained = |inbox: &InboxCursor| client.session.available_window() > 0 && !inbox.has_unsent();
         self.retained.has_next()
             && self.inbox_wait.is_none()
-            && self.is_caught_up(client, framed)
-            && self.inbox.as_deref().is_none_or(is_drained)
+            && (self.scans_for_next_connection(framed)
+                || (self.is_caught_up(client, framed) && self.inbox.as_deref().is_none_or(is_drained)))
     }
 
     fn request_retained_page(&mut self, client: &mut ClientState) {

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use rollcall_proto::codec::{DecodeError, OversizedPublish};
-use rollcall_proto::packet::Packet;
+use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::session::SessionClose;
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
@@ -189,9 +189,12 @@ impl Connection {
     fn waits_for_inbox(&self, input: &ClientInput) -> bool {
         match self.deliveries.inbox_wait {
             None => false,
-            Some(InboxWait::HoldsAll) => {
-                !matches!(input, ClientInput::Packet(Packet::Subscribe(subscribe)) if needs_commit(&self.client, subscribe))
-            }
+            Some(InboxWait::HoldsAll) => match input {
+                ClientInput::Packet(Packet::Subscribe(subscribe)) => !needs_commit(&self.client, subscribe),
+                // It has no answer, and the client would not send it again if the connection ended during the wait.
+                ClientInput::Packet(Packet::Publish(publish)) => publish.qos > QoS::AtMostOnce,
+                _ => true,
+            },
             Some(InboxWait::Abandoned) => {
                 // The inbox has the packet ids by which a repetition is recognized.
                 input.is_inbound_qos2()
