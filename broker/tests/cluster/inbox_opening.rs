@@ -266,6 +266,47 @@ async fn client_that_closes_its_socket_at_once_gets_a_retained_message_before_it
 }
 
 #[apply(simulated!)]
+async fn retained_messages_for_a_broken_socket_do_not_evict_queued_ones() {
+    let cluster = PROFILE.start_with(1, &["inbox.max_messages=20"]).await;
+    let address = cluster.nodes[0].mqtt();
+    let mut sensor = RawClient::connect(address, &sensor_options()).await;
+    sensor.subscribe("commands", QoS::AtLeastOnce).await;
+    sensor.disconnect().await;
+    let mut observer = RawClient::connect(address, &ClientOptions::v5("observer")).await;
+    observer.subscribe("events/#", QoS::AtMostOnce).await;
+    observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
+    for number in 0..60 {
+        observer.retain(&format!("config/{number}"), b"retained").await;
+    }
+    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Slow(Duration::from_millis(30)));
+
+    let mut sensor = RawClient::connect(address, &sensor_options()).await;
+    send_subscribe(&mut sensor, 1, "config/#").await;
+    drop(sensor);
+    assert_receives(&mut observer, &["will"]).await;
+    assert_receives(&mut RawClient::connect(address, &sensor_options()).await, &["queued"]).await;
+}
+
+#[apply(simulated!)]
+async fn client_that_is_always_disconnected_for_its_first_publish_gets_its_queued_message() {
+    let (cluster, mut observer) = start_slow_node().await;
+    let address = cluster.nodes[0].mqtt();
+    let mut sensor = RawClient::connect(address, &sensor_options()).await;
+    sensor.subscribe("commands", QoS::AtLeastOnce).await;
+    sensor.disconnect().await;
+    observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
+    let mut message_count = 0;
+    for _ in 0..2 {
+        let mut sensor = RawClient::connect(address, &sensor_options()).await;
+        sensor.publish("$SYS/forbidden", b"reading", QoS::AtMostOnce).await;
+        assert!(sensor.is_closed_within(HANG_TIMEOUT).await);
+        message_count += sensor.buffered_messages().count();
+        assert_receives(&mut observer, &["will"]).await;
+    }
+    assert!(message_count > 0);
+}
+
+#[apply(simulated!)]
 async fn client_that_has_left_gets_a_retained_message_before_it_clears_it_or_unsubscribes() {
     let topic = CONFIG_TOPICS[0];
     let clear = Publish { retain: true, ..new_publish(topic, "", QoS::AtMostOnce) };

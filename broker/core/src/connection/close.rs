@@ -207,6 +207,8 @@ impl Connection {
         let undelivered = self.take_undelivered_shared();
         self.deliveries.record_final_event_progress();
         let is_inbox_settled = owned && self.is_inbox_settled();
+        // Without its inbox, the connection is never settled. So the next one waits, and gets its messages however soon it ends.
+        let has_inbox = self.deliveries.inbox.is_some();
         let final_acks = self.deliveries.close(&self.client, close.reason);
         let inbox = final_acks.as_ref().map(|(shard, acks)| (*shard, acks.incarnation()));
         // The close of a settled inbox follows the release, because on a shared disk it would delay that by a sync.
@@ -226,7 +228,7 @@ impl Connection {
         async move {
             let releasing = async {
                 let _held_until_released = service_period;
-                let is_inbox_closed = prepare_release(&listener.cluster, has_published, final_acks).await;
+                let is_inbox_closed = prepare_release(&listener.cluster, has_published, final_acks).await && has_inbox;
                 let epoch = if is_claim_pending {
                     wait_for_granted_epoch(&mut requests).await
                 } else {

@@ -91,9 +91,12 @@ impl DeliveryState {
     }
 
     /// Returns whether retained messages are read into the inbox although the socket is broken. The client's remaining input
-    /// could otherwise replace them before its next connection gets them.
+    /// could otherwise replace them before its next connection gets them. As for any client, a drained inbox has room for one
+    /// page. A second page could evict queued messages.
     fn scans_for_next_connection(&self, framed: &FramedTransport) -> bool {
-        framed.is_broken() && self.inbox.is_some() && self.retained.holds_input()
+        framed.is_broken()
+            && self.retained.holds_input_for_first_page()
+            && self.inbox.as_ref().is_some_and(|inbox| !inbox.has_unsent())
     }
 
     /// Sends the pending messages of the inbox and the groups' queues, and events, and requests the next page of
