@@ -267,6 +267,7 @@ async fn client_that_closes_its_socket_at_once_gets_a_retained_message_before_it
 
 #[apply(simulated!)]
 async fn retained_messages_for_a_broken_socket_do_not_evict_queued_ones() {
+    const FILTER_COUNT: u16 = 6;
     let cluster = PROFILE.start_with(1, &["inbox.max_messages=20"]).await;
     let address = cluster.nodes[0].mqtt();
     let mut sensor = RawClient::connect(address, &sensor_options()).await;
@@ -276,12 +277,15 @@ async fn retained_messages_for_a_broken_socket_do_not_evict_queued_ones() {
     observer.subscribe("events/#", QoS::AtMostOnce).await;
     observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
     for number in 0..60 {
-        observer.retain(&format!("config/{number}"), b"retained").await;
+        observer.retain(&format!("config/{}/{number}", number % FILTER_COUNT), b"retained").await;
     }
     faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Slow(Duration::from_millis(30)));
 
     let mut sensor = RawClient::connect(address, &sensor_options()).await;
-    send_subscribe(&mut sensor, 1, "config/#").await;
+    for number in 0..FILTER_COUNT {
+        send_subscribe(&mut sensor, number + 1, &format!("config/{number}/#")).await;
+        sensor.publish("readings", b"between the subscriptions", QoS::AtMostOnce).await;
+    }
     drop(sensor);
     assert_receives(&mut observer, &["will"]).await;
     assert_receives(&mut RawClient::connect(address, &sensor_options()).await, &["queued"]).await;

@@ -91,12 +91,11 @@ impl DeliveryState {
     }
 
     /// Returns whether retained messages are read into the inbox although the socket is broken. The client's remaining input
-    /// could otherwise replace them before its next connection gets them. As for any client, a drained inbox has room for one
-    /// page. A second page could evict queued messages.
+    /// could otherwise replace them before its next connection gets them. More than the inbox has room for would evict queued messages.
     fn scans_for_next_connection(&self, framed: &FramedTransport) -> bool {
         framed.is_broken()
-            && self.retained.holds_input_for_first_page()
-            && self.inbox.as_ref().is_some_and(|inbox| !inbox.has_unsent())
+            && self.retained.holds_input()
+            && self.inbox.as_deref().is_some_and(InboxCursor::has_room_without_acks)
     }
 
     /// Sends the pending messages of the inbox and the groups' queues, and events, and requests the next page of
@@ -388,6 +387,7 @@ impl DeliveryState {
         self.retained.use_allowance(page.messages.len());
         let read_point = scan.read_point;
         if let Some(inbox) = &mut self.inbox {
+            inbox.record_retained_page(&page);
             inbox.retained_read_point = read_point.map(|read_point| (scan.range, read_point.index));
         }
         let (mut deliveries, rest) = scan.into_deliveries(page, client.listener.cluster.retained().watermarks());

@@ -238,11 +238,6 @@ impl RetainedScanQueue {
         self.allowance > 0 && (self.current.is_some() || !self.waiting.is_empty())
     }
 
-    /// Like [`Self::holds_input`], but only until the first message is read.
-    pub(super) fn holds_input_for_first_page(&self) -> bool {
-        self.holds_input() && self.allowance == MAX_MESSAGES_BEFORE_INPUT
-    }
-
     /// Returns whether a packet of the client could replace a message that a waiting scan will read, or cancel that scan.
     pub(super) fn is_changed_by(&self, packet: &Packet) -> bool {
         let mut filters = self.waiting.iter().map(|scan| &scan.filter);
