@@ -135,6 +135,8 @@ const showNewClient = async () => {
 const showFleetOnPhone = async () => {
   await page.setViewportSize(PHONE)
   await openView('Presence')
+  // The fleet has the same heading and a row for the same client, until this region replaces it.
+  await page.getByRole('region', { name: 'Clients in trouble' }).waitFor()
   const firstProblem = await row('twin').boundingBox()
   assert.ok(firstProblem.y < PHONE.height / 2, `the problems begin at ${firstProblem.y} px`)
   await link('Fleet').click()
