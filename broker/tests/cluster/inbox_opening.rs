@@ -268,6 +268,7 @@ async fn client_that_closes_its_socket_at_once_gets_a_retained_message_before_it
 #[apply(simulated!)]
 async fn retained_messages_for_a_broken_socket_do_not_evict_queued_ones() {
     const FILTER_COUNT: u16 = 6;
+    const QUEUED_COUNT: usize = 18;
     let cluster = PROFILE.start_with(1, &["inbox.max_messages=20"]).await;
     let address = cluster.nodes[0].mqtt();
     let mut sensor = RawClient::connect(address, &sensor_options()).await;
@@ -275,7 +276,9 @@ async fn retained_messages_for_a_broken_socket_do_not_evict_queued_ones() {
     sensor.disconnect().await;
     let mut observer = RawClient::connect(address, &ClientOptions::v5("observer")).await;
     observer.subscribe("events/#", QoS::AtMostOnce).await;
-    observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
+    for _ in 0..QUEUED_COUNT {
+        observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
+    }
     for number in 0..60 {
         observer.retain(&format!("config/{}/{number}", number % FILTER_COUNT), b"retained").await;
     }
@@ -288,7 +291,34 @@ async fn retained_messages_for_a_broken_socket_do_not_evict_queued_ones() {
     }
     drop(sensor);
     assert_receives(&mut observer, &["will"]).await;
-    assert_receives(&mut RawClient::connect(address, &sensor_options()).await, &["queued"]).await;
+    assert_receives(&mut RawClient::connect(address, &sensor_options()).await, &["queued"; QUEUED_COUNT]).await;
+}
+
+#[apply(simulated!)]
+async fn client_with_a_backlog_and_a_broken_socket_gets_the_retained_message_that_it_clears() {
+    const QUEUED_COUNT: usize = 200;
+    let cluster = PROFILE.start_with(1, &[]).await;
+    let address = cluster.nodes[0].mqtt();
+    let mut sensor = RawClient::connect(address, &sensor_options()).await;
+    sensor.subscribe("commands", QoS::AtLeastOnce).await;
+    sensor.disconnect().await;
+    let mut observer = RawClient::connect(address, &ClientOptions::v5("observer")).await;
+    observer.subscribe("events/#", QoS::AtMostOnce).await;
+    for _ in 0..QUEUED_COUNT {
+        observer.publish("commands", b"queued", QoS::AtLeastOnce).await;
+    }
+    observer.retain("config", b"retained").await;
+    faults::set_disk(&cluster.nodes[0].spec, DiskCondition::Slow(Duration::from_millis(30)));
+
+    let mut sensor = RawClient::connect(address, &sensor_options()).await;
+    send_subscribe(&mut sensor, 1, "config").await;
+    let clear = Publish { retain: true, ..new_publish("config", "", QoS::AtMostOnce) };
+    sensor.send(&Packet::Publish(clear)).await.unwrap();
+    drop(sensor);
+    assert_receives(&mut observer, &["will"]).await;
+    let mut sensor = RawClient::connect(address, &sensor_options()).await;
+    assert_receives(&mut sensor, &["queued"; QUEUED_COUNT]).await;
+    assert_receives(&mut sensor, &["retained"]).await;
 }
 
 #[apply(simulated!)]

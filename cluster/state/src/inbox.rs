@@ -239,7 +239,7 @@ impl Shard {
         use shard_command::Kind;
         match &command.kind {
             Some(Kind::Open(open)) => self.open(open, effects),
-            Some(Kind::Enqueue(enqueue)) => self.enqueue(enqueue, effects),
+            Some(Kind::Enqueue(enqueue)) => self.enqueue(enqueue, copy_index.is_some(), effects),
             Some(Kind::Acknowledge(acknowledge)) => self.acknowledge(acknowledge, effects),
             Some(Kind::ReceiveQos2(receive)) => self.receive_qos2(receive, effects),
             Some(Kind::CompleteQos2(complete)) => self.complete_qos2(complete),

@@ -87,15 +87,16 @@ impl DeliveryState {
         }
         !framed.is_flushed()
             || client.session.queued() > 0
-            || (self.inbox.is_some() && client.session.available_window() == 0)
+            || self.inbox.as_ref().is_some_and(|inbox| {
+                let limits = &client.listener.cluster.config().inbox_limits;
+                client.session.available_window() == 0 || inbox.progress.awaits_acks_for_page(limits)
+            })
     }
 
     /// Returns whether retained messages are read into the inbox although the socket is broken. The client's remaining input
-    /// could otherwise replace them before its next connection gets them. More than the inbox has room for would evict queued messages.
+    /// could otherwise replace them before its next connection gets them.
     fn scans_for_next_connection(&self, framed: &FramedTransport) -> bool {
-        framed.is_broken()
-            && self.retained.holds_input()
-            && self.inbox.as_deref().is_some_and(InboxCursor::has_room_without_acks)
+        framed.is_broken() && self.retained.holds_input() && self.inbox.is_some()
     }
 
     /// Sends the pending messages of the inbox and the groups' queues, and events, and requests the next page of
@@ -346,7 +347,10 @@ impl DeliveryState {
     /// Returns whether the next page of retained messages can be read. If the session has an inbox, that must be
     /// drained first, because a full inbox would drop messages.
     pub(super) fn may_scan_retained(&self, client: &ClientState, framed: &FramedTransport) -> bool {
-        let is_drained = |inbox: &InboxCursor| client.session.available_window() > 0 && !inbox.has_unsent();
+        let is_drained = |inbox: &InboxCursor| {
+            let limits = &client.listener.cluster.config().inbox_limits;
+            client.session.available_window() > 0 && !inbox.has_unsent() && inbox.progress.leaves_room_for_page(limits)
+        };
         self.retained.has_next()
             && self.inbox_wait.is_none()
             && (self.scans_for_next_connection(framed)
@@ -387,7 +391,6 @@ impl DeliveryState {
         self.retained.use_allowance(page.messages.len());
         let read_point = scan.read_point;
         if let Some(inbox) = &mut self.inbox {
-            inbox.record_retained_page(&page);
             inbox.retained_read_point = read_point.map(|read_point| (scan.range, read_point.index));
         }
         let (mut deliveries, rest) = scan.into_deliveries(page, client.listener.cluster.retained().watermarks());

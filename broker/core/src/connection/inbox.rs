@@ -5,7 +5,7 @@ use std::future::pending;
 use std::io;
 
 use futures_util::FutureExt as _;
-use rollcall_cluster::{InboxMessage, InboxReader, MemoryBudget, RetainedMessagePage};
+use rollcall_cluster::{InboxMessage, InboxReader, MemoryBudget};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::packet::PacketId;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
@@ -19,8 +19,6 @@ use crate::router::inbox_query::{InboxQuery, InboxQueryReply};
 
 /// The maximum number of messages read in one turn.
 const MAX_MESSAGES_PER_TURN: usize = 64;
-/// The fraction (1/n) of an inbox that retained messages may have taken when another page is read for a broken socket.
-const SPARE_SHARE_OF_INBOX: u64 = 16;
 
 /// Tracks which inbox messages have been read on this connection.
 pub(super) struct InboxCursor {
@@ -34,9 +32,6 @@ pub(super) struct InboxCursor {
     withheld: BTreeSet<u64>,
     /// The range and log index at which the last page of retained messages for this inbox was read.
     pub retained_read_point: Option<(ShardRange, LogIndex)>,
-    /// What is left of the [spare share](SPARE_SHARE_OF_INBOX) after the retained messages of this connection.
-    spare_messages: u64,
-    spare_bytes: u64,
 }
 
 impl InboxCursor {
@@ -49,21 +44,7 @@ impl InboxCursor {
             has_more: true,
             withheld: BTreeSet::new(),
             retained_read_point: None,
-            spare_messages: limits.max_messages.div_ceil(SPARE_SHARE_OF_INBOX),
-            spare_bytes: limits.max_bytes.div_ceil(SPARE_SHARE_OF_INBOX),
         }
-    }
-
-    pub(super) fn record_retained_page(&mut self, page: &RetainedMessagePage) {
-        let size_bytes: usize = page.messages.iter().map(|message| message.content_len()).sum();
-        self.spare_messages = self.spare_messages.saturating_sub(page.messages.len() as u64);
-        self.spare_bytes = self.spare_bytes.saturating_sub(size_bytes as u64);
-    }
-
-    /// Returns whether a page of retained messages fits although the client acknowledges nothing: the inbox is drained, and
-    /// this connection has added little to it.
-    pub(super) fn has_room_without_acks(&self) -> bool {
-        !self.has_unsent() && self.spare_messages > 0 && self.spare_bytes > 0
     }
 
     pub(super) fn shard(&self) -> GroupId {

@@ -11,6 +11,8 @@ use rollcall_state::inbox::{MAX_INBOX_PACKET_ID, packet_id};
 const MAX_LAZY_MESSAGES: u64 = 32;
 /// Those messages still count against the inbox's limits, and may take at most this fraction (1/n) of them.
 const LAZY_SHARE_OF_INBOX: u64 = 16;
+/// Another page of retained messages is read only while sent messages take at most this fraction (1/n) of the inbox.
+const SENT_SHARE_OF_INBOX: u64 = 4;
 
 /// How many urgent commits of one connection may be in flight. Further PUBRECs then share the next one.
 const MAX_COMMITS_IN_FLIGHT: usize = 16;
@@ -24,13 +26,22 @@ pub(super) enum InboxCommit {
     Urgent(Acknowledge),
 }
 
+#[derive(Clone, Copy)]
+struct SentMessage {
+    position: u64,
+    size_bytes: u64,
+}
+
 /// Tracks which inbox messages have been sent and acknowledged on this connection. Its commands do not name the inbox.
 #[derive(Default)]
 pub(super) struct InboxProgress {
     /// Messages up to this position may have been sent on an earlier connection.
     previously_sent: u64,
-    /// The inbox positions of unacknowledged messages, by packet id.
-    in_flight: BTreeMap<PacketId, u64>,
+    /// The unacknowledged messages, by packet id.
+    in_flight: BTreeMap<PacketId, SentMessage>,
+    /// The size of the messages in `in_flight` and `completed`, and of the latter alone.
+    sent_bytes: u64,
+    completed_bytes: u64,
     /// The positions of the messages that were acknowledged or dropped since the last commit.
     completed: Vec<u64>,
     /// Those of them that the client has not accepted.
@@ -71,19 +82,21 @@ impl InboxProgress {
 
     /// Returns the first position whose packet id is still used by the oldest unacknowledged message.
     pub(super) fn first_position_without_id(&self, next_position: u64) -> u64 {
-        let mut positions = self.in_flight.values();
+        let mut positions = self.in_flight.values().map(|sent| sent.position);
         // The map is ordered by packet id, which is also position order unless the ids have wrapped around.
         let oldest = match (positions.next(), positions.next_back()) {
-            (Some(first), Some(last)) if first > last => self.in_flight.values().min(),
+            (Some(first), Some(last)) if first > last => self.in_flight.values().map(|sent| sent.position).min(),
             (first, _) => first,
         };
-        oldest.unwrap_or(&next_position) + MAX_INBOX_PACKET_ID
+        oldest.unwrap_or(next_position) + MAX_INBOX_PACKET_ID
     }
 
     /// Notes that the message at `position` is sent, and returns its packet id. A PUBREL has no `message`.
     pub(super) fn on_send(&mut self, position: u64, message: Option<&Message>) -> PacketId {
         let id = PacketId::new(packet_id(position)).unwrap_or(PacketId::MIN);
-        self.in_flight.insert(id, position);
+        let size_bytes = message.map_or(0, |message| message.content_len() as u64);
+        self.in_flight.insert(id, SentMessage { position, size_bytes });
+        self.sent_bytes += size_bytes;
         self.has_unconfirmed = true;
         if let Some(message) = message {
             // Commit now instead of with the next acknowledgement, because a message must not expire once it was sent
@@ -96,6 +109,18 @@ impl InboxProgress {
         id
     }
 
+    /// Returns whether the sent messages leave room for a page of retained messages. Those whose commit has begun do not
+    /// count, because the shard applies that commit before the page.
+    pub(super) fn leaves_room_for_page(&self, limits: &InboxLimits) -> bool {
+        (self.in_flight.len() + self.completed.len()) as u64 <= limits.max_messages / SENT_SHARE_OF_INBOX
+            && self.sent_bytes <= limits.max_bytes / SENT_SHARE_OF_INBOX
+    }
+
+    /// Returns whether the client must acknowledge messages before there can be room for such a page.
+    pub(super) fn awaits_acks_for_page(&self, limits: &InboxLimits) -> bool {
+        self.completed.is_empty() && !self.leaves_room_for_page(limits)
+    }
+
     /// Returns whether the message at `position` may have been sent on an earlier connection.
     pub(super) fn is_redelivery(&self, position: u64) -> bool {
         position <= self.previously_sent
@@ -103,8 +128,8 @@ impl InboxProgress {
 
     /// Notes the client's PUBREC for the next commit.
     pub(super) fn on_pubrec(&mut self, id: PacketId) {
-        if let Some(position) = self.in_flight.get(&id) {
-            self.pubrec_received.push(*position);
+        if let Some(sent) = self.in_flight.get(&id) {
+            self.pubrec_received.push(sent.position);
             self.has_uncommitted = true;
         }
     }
@@ -115,7 +140,7 @@ impl InboxProgress {
 
     /// Notes why the client has not accepted a message. [`Self::on_settled`] must follow.
     pub(super) fn on_failed(&mut self, id: PacketId, kind: DeliveryEndKind, reason_code: u8) {
-        if let Some(&position) = self.in_flight.get(&id) {
+        if let Some(&SentMessage { position, .. }) = self.in_flight.get(&id) {
             let may_have_been_sent = kind == DeliveryEndKind::Refused || self.is_redelivery(position);
             let end = DeliveryEnd { kind: kind.into(), may_have_been_sent, reason_code: reason_code.into() };
             self.failed.push(FailedDelivery { position, end: Some(end) });
@@ -124,8 +149,9 @@ impl InboxProgress {
 
     /// Notes that a message was acknowledged or dropped. Returns `false` if the packet id is not from this inbox.
     pub(super) fn on_settled(&mut self, id: PacketId) -> bool {
-        let Some(position) = self.in_flight.remove(&id) else { return false };
-        self.completed.push(position);
+        let Some(sent) = self.in_flight.remove(&id) else { return false };
+        self.completed.push(sent.position);
+        self.completed_bytes += sent.size_bytes;
         self.has_uncommitted = true;
         true
     }
@@ -192,6 +218,7 @@ impl InboxProgress {
     /// Builds the command that commits the accumulated progress, and resets that.
     pub(super) fn take_acks(&mut self) -> Acknowledge {
         self.has_uncommitted = false;
+        self.sent_bytes -= std::mem::take(&mut self.completed_bytes);
         self.is_commit_urgent &= !self.in_flight.is_empty();
         Acknowledge {
             completed: std::mem::take(&mut self.completed),

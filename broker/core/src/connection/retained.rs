@@ -22,7 +22,7 @@ use super::lazy_queue::LazyQueue;
 
 /// The maximum number of messages in a page.
 const MAX_PAGE_MESSAGES: u64 = 256;
-/// A page fills at most this fraction (1/n) of an inbox, so that retained messages do not evict queued ones.
+/// A page fills at most this fraction (1/n) of an inbox, so that it fits beside the messages that are in flight.
 const PAGES_PER_INBOX: u64 = 4;
 /// When more scans than this are waiting, duplicates are removed.
 const SCAN_DEDUPLICATION_THRESHOLD: usize = 1_024;

@@ -23,6 +23,9 @@ pub(super) enum MessageOrigin {
     Accepted,
     /// It moves from a group's queue to a member. It is never dropped, and displaces no other message.
     GroupQueue,
+    /// It is a retained message for a new subscription, which can get it again by subscribing again. It displaces no
+    /// other message, and does not end the session.
+    RetainedScan,
 }
 
 /// What an inbox has decided about a new message.
@@ -56,6 +59,7 @@ impl Inbox {
         let is_accepted = match self.overflow_policy() {
             _ if self.overflowed => false,
             _ if self.has_room_for(len) => true,
+            _ if origin == MessageOrigin::RetainedScan => false,
             Overflow::Reject if origin == MessageOrigin::Refusable => return Admission::Rejected,
             Overflow::Reject => self.has_headroom(),
             Overflow::DropNewest => false,

@@ -12,6 +12,7 @@ use rollcall_schema::shard::{
 use super::Shard;
 use super::bodies::LazyBody;
 use super::effects::{ShardEffects, done, stale};
+use super::overflow::MessageOrigin;
 
 impl Shard {
     /// Applies a QoS 2 PUBLISH. The outcome counts 1 if it is new, and 0 if it is a retransmission.
@@ -53,7 +54,7 @@ impl Shard {
         let targets = regrouped.as_deref().unwrap_or(targets);
         let this_shard = self.group_id;
         for targets in targets.iter().filter(|targets| targets.shard() == this_shard) {
-            self.enqueue_for_targets(lazy_body, &targets.targets, Some(&origin), effects);
+            self.enqueue_for_targets(lazy_body, &targets.targets, MessageOrigin::Accepted, Some(&origin), effects);
         }
         let others: Vec<_> = targets.iter().filter(|targets| targets.shard() != this_shard).cloned().collect();
         if others.is_empty() {

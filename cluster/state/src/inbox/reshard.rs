@@ -143,7 +143,7 @@ fn apply_handoff(
             origin: handoff.origin.clone(),
             copy_as_of: 0,
         };
-        shard.enqueue(&enqueue, &mut effects);
+        shard.enqueue(&enqueue, false, &mut effects);
         shard.queue_new_receipts(&mut effects);
     }
     shards[index_of(source)].confirm_handoffs(&ConfirmHandoffs { up_to: handoff.number });

@@ -9,6 +9,7 @@ use rollcall_schema::shard::{SetRetained, ShardBatch};
 use super::Shard;
 use super::bodies::LazyBody;
 use super::effects::ShardEffects;
+use super::overflow::MessageOrigin;
 use super::recent_topics::RecentTopics;
 use crate::message::{with_queued_at, with_retained_index};
 use crate::page_map::fnv1a;
@@ -70,7 +71,7 @@ impl Shard {
         self.retained_order.record(&message);
         let mut body = LazyBody::new(&message, self.expiry_time(retain.expires_in_ms));
         // Only the queue of a group can reject a message, and none is among the targets.
-        self.enqueue_for_targets(&mut body, &copies.targets, None, effects);
+        self.enqueue_for_targets(&mut body, &copies.targets, MessageOrigin::Refusable, None, effects);
         body.release(&mut self.bodies);
         true
     }

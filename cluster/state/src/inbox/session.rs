@@ -53,13 +53,24 @@ impl Shard {
     }
 
     /// Adds a message to its target inboxes, unless it is a repeated handoff. The outcome counts those that accepted
-    /// it.
-    pub(super) fn enqueue(&mut self, enqueue: &Enqueue, effects: &mut ShardEffects) -> shard_outcome::Kind {
+    /// it. Unless the batch `copies_retained`, a retained message for a new subscription is treated like any other.
+    pub(super) fn enqueue(
+        &mut self,
+        enqueue: &Enqueue,
+        copies_retained: bool,
+        effects: &mut ShardEffects,
+    ) -> shard_outcome::Kind {
         if !self.origins.record_if_new(enqueue.origin.as_ref(), HandoffCommandKind::Enqueue, self.time) {
             return done(0);
         }
         let mut lazy_body = LazyBody::new(&enqueue.message, self.expiry_time(enqueue.expires_in_ms));
-        let outcome = self.enqueue_for_targets(&mut lazy_body, &enqueue.targets, enqueue.origin.as_ref(), effects);
+        let handoff = enqueue.origin.as_ref();
+        let origin = match handoff {
+            Some(_) => MessageOrigin::Accepted,
+            None if copies_retained && enqueue.copy_as_of != 0 => MessageOrigin::RetainedScan,
+            None => MessageOrigin::Refusable,
+        };
+        let outcome = self.enqueue_for_targets(&mut lazy_body, &enqueue.targets, origin, handoff, effects);
         lazy_body.release(&mut self.bodies);
         outcome
     }
@@ -70,10 +81,10 @@ impl Shard {
         &mut self,
         lazy_body: &mut LazyBody<'_>,
         targets: &[InboxTarget],
+        origin: MessageOrigin,
         handoff: Option<&HandoffOrigin>,
         effects: &mut ShardEffects,
     ) -> shard_outcome::Kind {
-        let origin = if handoff.is_none() { MessageOrigin::Refusable } else { MessageOrigin::Accepted };
         let mut accepted = 0;
         let mut is_rejected = false;
         let mut pool = (targets.len() > 1).then(BlockInterner::default);

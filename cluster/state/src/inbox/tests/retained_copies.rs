@@ -64,3 +64,17 @@ fn copied_message_outdates_the_value_that_a_new_subscription_has_read() {
     assert_eq!(run(&mut harness, shard_command::Kind::Enqueue(old_value)), done(0));
     assert_eq!(harness.describe_inbox("x"), ["1:new"]);
 }
+
+#[test]
+fn retained_message_for_a_new_subscription_displaces_nothing_from_a_full_inbox() {
+    for overflow in [Overflow::DropOldest, Overflow::DropNewest, Overflow::EndSession] {
+        let mut harness = ShardHarness::with_limited_inbox("x", inbox_limits(2, 0, overflow));
+        harness.enqueue(&["x"], "queued");
+        let outcomes = ["fits", "does not fit"].map(|payload| {
+            run(&mut harness, shard_command::Kind::Enqueue(Enqueue { copy_as_of: 49, ..enqueue(&["x"], payload) }))
+        });
+        assert_eq!(outcomes, [done(1), done(0)]);
+        assert_eq!(harness.describe_inbox("x"), ["1:queued", "2:fits"]);
+        assert_eq!(harness.shard.inbox("x").unwrap().dropped_count(), 1);
+    }
+}
