@@ -49,7 +49,7 @@ enum CliCommand {
     /// Print the effective configuration and where each value comes from
     Config(ConfigCommandOptions),
     /// Inspect or control a running cluster
-    Ctl(rollcall_commands::ctl::CtlOptions),
+    Ctl(Box<rollcall_commands::ctl::CtlOptions>),
     /// Watch the cluster live: its totals, nodes, top clients and topics, and the latest events
     #[cfg(feature = "tui")]
     Top(rollcall_commands::ctl::top::TopOptions),
@@ -212,7 +212,7 @@ pub fn run() -> ExitCode {
             }
             Err(errors) => report_invalid_config(&errors),
         },
-        CliCommand::Ctl(options) => ctl_exit_code(rollcall_commands::ctl::run(options)),
+        CliCommand::Ctl(options) => ctl_exit_code(rollcall_commands::ctl::run(*options)),
         #[cfg(feature = "tui")]
         CliCommand::Top(options) => exit_code(rollcall_commands::ctl::top::run(&options)),
         CliCommand::Bench(options) => exit_code(rollcall_commands::bench::run(options)),

@@ -9,6 +9,6 @@ fn main() -> io::Result<()> {
     let mut generator = prost_build::Config::new();
     // A broadcast has many targets, and almost none has a note.
     generator.boxed(".rollcall.shard.v1.InboxTarget.note");
-    generator.btree_map([".rollcall.node.v1.LinkReport"]);
+    generator.btree_map([".rollcall.node.v1.LinkReport", ".rollcall.node.v1.TenantStorageReply"]);
     generator.bytes(["."]).include_file("packages.rs").compile_fds(files)
 }

@@ -18,6 +18,7 @@ mod shard_layout;
 mod shared_groups;
 mod status;
 mod stopping;
+mod tenants;
 mod upgrade;
 
 use std::ops::Deref;
@@ -53,6 +54,7 @@ pub use sessions::{Sessions, SubscribeOutcome, SubscriptionLimits};
 pub use shard_layout::{ShardLayout, ShardStatus};
 pub use shared_groups::SharedQueues;
 pub use status::{ClusterStatus, PeerStatus, RaftGroupStatus, ShardTotals};
+pub use tenants::{EnableTenantsError, Tenants};
 
 /// A handle to the local node's part in the cluster. It is cheap to clone.
 #[derive(Clone)]
@@ -73,6 +75,7 @@ pub(crate) struct ClusterParts {
     pub inboxes: Inboxes,
     pub retained: RetainedStore,
     pub shared_queues: SharedQueues,
+    pub tenants: Tenants,
     pub members: Members,
     pub files: FileExchange,
     pub lifecycle: NodeLifecycle,

@@ -9,6 +9,7 @@
 //! - `recovery`: backups, rebuilding a cluster from a backup or from the disks that are left, and repairing a corrupt node
 //! - `membership`: joining and leaving, shard placement, and the roster leader's maintenance work
 //! - `presence`: keeps the local presence history up to date, and copies it between nodes
+//! - `tenants`: the quotas on storage and rates
 //! - `shared_group`: delivers the queues of shared subscriptions to their members
 //! - `shard`: commands to shards, and reads from local and remote replicas
 //! - `consensus`: batching and proposing commands, leases, and the glue to openraft
@@ -31,6 +32,7 @@ mod service;
 mod shard;
 mod shared_group;
 mod start;
+mod tenants;
 #[doc(hidden)]
 pub mod testing;
 mod transport;
@@ -41,9 +43,10 @@ pub use consensus::groups::RaftGroupError;
 pub use consensus::lease;
 pub use consensus::link_health::LinkFault;
 pub use handle::{
-    ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, EarlyReadIndexes, FileExchange, FileFetchError, GrantedInbox,
-    InboxGrant, Inboxes, Members, NodeLifecycle, NotReadyReason, OperationError, PeerStatus, RaftGroupStatus, Registry,
-    RetainedStore, Sessions, ShardLayout, ShardStatus, ShardTotals, SharedQueues, SubscribeOutcome, SubscriptionLimits,
+    ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, EarlyReadIndexes, EnableTenantsError, FileExchange,
+    FileFetchError, GrantedInbox, InboxGrant, Inboxes, Members, NodeLifecycle, NotReadyReason, OperationError,
+    PeerStatus, RaftGroupStatus, Registry, RetainedStore, Sessions, ShardLayout, ShardStatus, ShardTotals,
+    SharedQueues, SubscribeOutcome, SubscriptionLimits, Tenants,
 };
 pub use membership::balance;
 pub use membership::placement::SplitObstacle;
@@ -71,6 +74,7 @@ pub use shard::{
 };
 pub use shared_group::{QueueRoom, Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
 pub use start::{ClusterStartError, OpenedCluster};
+pub use tenants::{RateLimiter, RetainedRoom, StoragePriority, StorageRefusal, TenantRates, TenantStorage};
 pub use transport::forward;
 pub use transport::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 pub use transport::relay::{RelayError, RelayHandler, RelayResponse};

@@ -26,6 +26,7 @@ pub(crate) mod ticker;
 pub(crate) mod topology;
 
 use std::io::{self, Read, Write};
+use std::sync::atomic::AtomicU8;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -35,6 +36,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_platform::environment::simulator;
 use rollcall_proto::message::Message;
+use rollcall_proto::tenant;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_schema::roster::{RosterBatch, RosterCommand, RosterOutcome, roster_command, roster_outcome};
@@ -45,6 +47,7 @@ use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS};
 use rollcall_state::roster::{PendingWill, Roster, RosterEffects, RouteChange};
 use rollcall_state::routes::{MIN_LOGGED_SESSIONS, RouteTable};
 use rollcall_state::shared_group::SharedGroup;
+use rollcall_state::tenants::{TENANTS_SECTION, TenantMode};
 use rollcall_state::will_recipients::WillRecipients;
 use rollcall_util::clock::boottime;
 use rollcall_util::watch::WatchExt as _;
@@ -70,6 +73,10 @@ pub struct RosterReplica {
     roster: StateLock<Roster>,
     /// Written under the write lock of `roster`, so it is never behind what a reader of that has seen.
     topology: StateLock<Topology>,
+    /// The roster's [`TenantMode`], written under the same lock.
+    tenant_mode: AtomicU8,
+    /// Increases whenever the quotas of tenants or the nodes that share them may have changed.
+    tenants_generation: AtomicU64,
     clock: Arc<LogClock>,
     /// The index of the last batch that was applied to `roster`. It is written under that lock.
     last_batch_index: AtomicU64,
@@ -106,6 +113,8 @@ impl RosterReplica {
             me,
             roster: StateLock::default(),
             topology: StateLock::new(Topology::of(&Roster::default())),
+            tenant_mode: AtomicU8::new(TenantMode::Off as u8),
+            tenants_generation: AtomicU64::new(1),
             clock: Arc::default(),
             last_batch_index: AtomicU64::new(0),
             routes: StateLock::new(RouteTable::with_min_logged_sessions(me, min_logged_sessions)),
@@ -138,7 +147,30 @@ impl RosterReplica {
     fn update_topology(&self, roster: &Roster) {
         if !self.topology().matches(roster) {
             *self.topology.write() = Topology::of(roster);
+            self.tenants_generation.fetch_add(1, Ordering::AcqRel);
         }
+    }
+
+    fn update_tenants(&self, roster: &Roster) {
+        self.tenant_mode.store(roster.tenant_mode() as u8, Ordering::Release);
+        self.tenants_generation.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Like [`Roster::tenant_mode`], without a lock.
+    #[inline]
+    pub fn tenant_mode(&self) -> TenantMode {
+        [TenantMode::Off, TenantMode::Reserved, TenantMode::On][usize::from(self.tenant_mode.load(Ordering::Acquire))]
+    }
+
+    /// Returns the name of the tenant that a topic or client id belongs to.
+    #[inline]
+    pub(crate) fn tenant_of<'a>(&self, full_name: &'a str) -> Option<&'a str> {
+        tenant::name_in(full_name).filter(|_| self.tenant_mode() != TenantMode::Off)
+    }
+
+    #[inline]
+    pub(crate) fn tenants_generation(&self) -> u64 {
+        self.tenants_generation.load(Ordering::Acquire)
     }
 
     pub fn node_id(&self) -> NodeId {
@@ -244,6 +276,10 @@ impl RosterReplica {
             let effects = roster.apply(time, batch);
             check_feature_level_supported(&roster)?;
             self.update_topology(&roster);
+            let sections = [TenantMode::ENTRY.0, TENANTS_SECTION];
+            if effects.registry_changes.iter().any(|change| sections.contains(&&*change.section)) {
+                self.update_tenants(&roster);
+            }
             self.clock.observe(roster.time());
             (effects, roster.wills().delivered_up_to())
         };
@@ -273,7 +309,10 @@ impl RosterReplica {
 
     fn apply_route_changes(&self, effects: &RosterEffects) {
         let receipts = effects.registry_changes.iter().rfind(|change| &*change.section == RECEIPTS_SECTION);
+        let has_new_mode =
+            effects.registry_changes.iter().any(|change| (&*change.section, &*change.name) == TenantMode::ENTRY);
         if effects.route_changes.is_empty()
+            && !has_new_mode
             && effects.queue_changes.is_empty()
             && !effects.shard_map_changed
             && receipts.is_none()
@@ -283,6 +322,9 @@ impl RosterReplica {
         let mut routes = self.routes.write();
         if effects.shard_map_changed {
             routes.invalidate_matches();
+        }
+        if has_new_mode {
+            routes.set_has_tenants(self.tenant_mode() != TenantMode::Off);
         }
         if let Some(change) = receipts {
             routes.set_receipt_filters(parse_receipt_filters(change.after.as_ref()));
@@ -386,10 +428,12 @@ impl RosterReplica {
             // Cloning is cheap, and the observer below reads the roster, so it must not stay locked.
             *current = roster.clone();
             self.update_topology(&current);
+            self.update_tenants(&current);
             self.clock.observe(current.time());
         }
         let mut routes = self.routes.write();
         routes.clear();
+        routes.set_has_tenants(roster.has_tenants());
         routes
             .set_receipt_filters(parse_receipt_filters(roster.registry().get(RECEIPTS_SECTION, RECEIPT_TOPICS_ENTRY)));
         for change in roster.sessions().initial_route_changes() {

@@ -46,6 +46,7 @@ use crate::shard::inbox_lanes::serve_inbox_lanes;
 use crate::shard::serve::{ReplicaServer, serve_retained};
 use crate::shared_group::dispatcher::SharedGroupDispatchers;
 use crate::shared_group::inspect::{serve_group_depths, serve_group_messages};
+use crate::tenants::{TenantRates, serve_tenant_storage};
 use crate::transport::forward::InboundLinks;
 use crate::transport::identity;
 use crate::transport::log_once::LogOnce;
@@ -100,6 +101,7 @@ pub(crate) struct NodeService {
     /// Limits how many states are hashed for other nodes at the same time.
     pub hash_permits: Semaphore,
     pub shards: Arc<ShardRouter>,
+    pub tenant_rates: Arc<TenantRates>,
     pub group_dispatchers: Arc<SharedGroupDispatchers>,
 }
 
@@ -519,6 +521,21 @@ impl Node for NodeService {
         let later = tokio_stream::StreamExt::map_while(reports, Result::ok).boxed();
         let assignments = self.group_dispatchers.connect(first, later)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(assignments).map(Ok))))
+    }
+
+    async fn tenant_storage(
+        &self,
+        request: Request<wire::TenantStorageRequest>,
+    ) -> Result<Response<wire::TenantStorageReply>, Status> {
+        let request = request.into_inner();
+        serve_tenant_storage(&*self.replica_server.shard(request.shard())?, &request).await.map(Response::new)
+    }
+
+    async fn tenant_demand(
+        &self,
+        request: Request<wire::TenantDemandRequest>,
+    ) -> Result<Response<wire::TenantDemandReply>, Status> {
+        Ok(Response::new(self.tenant_rates.demands(request.get_ref())))
     }
 
     async fn group_depths(

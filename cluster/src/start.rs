@@ -36,7 +36,7 @@ use crate::consensus::vote_guard::VoteGuard;
 use crate::handle::commands::RosterCommands;
 use crate::handle::{
     Cluster, ClusterParts, ClusterStatus, FileExchange, Inboxes, Members, NodeLifecycle, Registry, RetainedStore,
-    Sessions, SharedQueues,
+    Sessions, SharedQueues, Tenants,
 };
 use crate::membership::bootstrap::{ClusterBootstrap, peers_hash};
 use crate::membership::join::JoinHandler;
@@ -75,6 +75,7 @@ use crate::shard::serve::ReplicaServer;
 use crate::shard::wills::WillPublisher;
 use crate::shared_group::dispatcher::SharedGroupDispatchers;
 use crate::shared_group::link::SharedGroupLinks;
+use crate::tenants::TenantStorage;
 use crate::transport::addresses::AddressBook;
 use crate::transport::forward::direct::serve_direct_links;
 use crate::transport::forward::{InboundLinks, OutboundLinks};
@@ -277,7 +278,7 @@ impl Cluster {
         supervisor.spawn("clock checkpoints", checkpoints);
         spawn_liveness_tasks(&node, barrier.clone());
         supervisor.spawn("maintenance", build_maintenance_task(&node, roster, &proposals).run());
-        spawn_will_publisher(&node, &proposals, &shards, &barrier);
+        spawn_will_publisher(&node, &proposals, &cluster, &barrier);
         spawn_presence_tasks(&node, &proposals);
         let shard_manager = with_components!(node, ShardManager {
             config, replica, groups, peers, leases, disk_space, admission, repair_marker, leader_access;
@@ -330,6 +331,11 @@ impl Cluster {
             group_links,
             backlog_estimates: Default::default(),
         });
+        let tenants = Tenants {
+            storage: Arc::new(TenantStorage::new(node.config.clone(), node.replica.clone(), shards.clone())),
+            rates: node.tenant_rates.clone(),
+            last_refusal: tokio::sync::Mutex::default(),
+        };
         let members = with_components!(node, Members {
             config, replica, groups, peers, disk_space, relay;
             commands: commands.clone(),
@@ -348,7 +354,7 @@ impl Cluster {
         let parts = with_components!(node, ClusterParts {
             config, replica, leases, presence, disk_space, leader_access;
             sessions: Arc::new(sessions),
-            registry, inboxes, retained, shared_queues, members, files, lifecycle, status,
+            registry, inboxes, retained, shared_queues, tenants, members, files, lifecycle, status,
             _data_dir: data_dir,
         });
         Cluster { inner: Arc::new(parts) }
@@ -366,7 +372,7 @@ fn build_node_service(
     let replica_server = with_components!(node, ReplicaServer { groups, replica, disk_health });
     with_components!(node, NodeService {
         config, replica, groups, leader_service, peers, leases, files, presence, relay, disk_space, admission,
-        local_status;
+        local_status, tenant_rates;
         peer_service: Arc::new(peer_service),
         replica_server: Arc::new(replica_server),
         peers_hash: peers_hash(&node.config.peers),
@@ -445,13 +451,14 @@ fn record_missing_end_mark(groups: &RaftGroups, had_end_mark: bool, replica: &Ro
 fn spawn_will_publisher(
     node: &ClusterComponents,
     proposals: &RosterClient,
-    shards: &Arc<ShardRouter>,
+    cluster: &Cluster,
     barrier: &watch::Sender<LogIndex>,
 ) {
     let will_publisher = with_components!(node, WillPublisher {
         config, replica, leader_service;
         proposals: proposals.clone(),
-        shards: shards.clone(),
+        shards: cluster.shards().clone(),
+        tenant_storage: cluster.tenants().storage.clone(),
         barrier: barrier.subscribe(),
     });
     node.config.supervisor.spawn("wills", will_publisher.run().instrument(group_span(GroupId::ROSTER)));
@@ -482,6 +489,7 @@ fn spawn_liveness_tasks(node: &ClusterComponents, barrier: watch::Sender<LogInde
     let heartbeats =
         HeartbeatSender::new(groups.clone(), peers.clone(), config.heartbeat_interval, config.election_timeout);
     supervisor.spawn("heartbeats", heartbeats.run());
+    supervisor.spawn("tenant rates", node.tenant_rates.clone().run());
     supervisor.spawn("pings", peer_monitor.clone().run());
     let link_monitor = LinkMonitor::new(
         config.clone(),

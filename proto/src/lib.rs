@@ -9,6 +9,7 @@ pub mod packet;
 pub mod properties;
 pub mod reason;
 pub mod session;
+pub mod tenant;
 pub mod time;
 pub mod topic;
 pub mod trie;

@@ -10,6 +10,7 @@ use crate::client_id::ClientIdBuf;
 use crate::codec::PublishParts;
 use crate::packet::{PacketId, Publish, QoS, Will};
 use crate::properties::PublishProperties;
+use crate::tenant::Tenant;
 use crate::time::BootTime;
 use crate::topic::TopicNameBuf;
 
@@ -221,27 +222,45 @@ pub struct OutgoingPublish {
     pub packet_id: Option<PacketId>,
     /// The topic alias to send, with the topic if it is new and instead of the topic otherwise.
     pub(crate) alias: Option<TopicAlias>,
-    /// For a message that expires: a copy of its properties with the remaining expiry interval.
+    /// How many bytes at the start of the topic are the prefix of the client's tenant, and are not sent.
+    prefix_len: u8,
+    /// A copy of the message's properties, if they need the remaining expiry interval or a tenant's own Response Topic.
     properties: Option<Box<PublishProperties>>,
 }
 
 impl OutgoingPublish {
-    /// Prepares `delivery` for sending at `now`.
-    pub(crate) fn new(delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) -> Self {
+    /// Prepares `delivery` for sending at `now`, to a client of `tenant`.
+    pub(crate) fn new(delivery: Delivery, packet_id: Option<PacketId>, tenant: Option<&Tenant>, now: BootTime) -> Self {
         let message = &delivery.message;
-        let properties = message.remaining_expiry_secs(now).map(|seconds| {
+        let mut properties = message.remaining_expiry_secs(now).map(|seconds| {
             let mut properties = message.properties.clone().unwrap_or_default();
             properties.message_expiry = Some(seconds);
             properties
         });
-        OutgoingPublish { delivery, packet_id, alias: None, properties }
+        let mut prefix_len = 0;
+        if let Some(tenant) = tenant {
+            prefix_len = tenant.own_name(&message.topic).map_or(0, |_| tenant.prefix().len() as u8);
+            if let Some(original) = &message.properties
+                && let Some(topic) = &original.response_topic
+            {
+                properties.get_or_insert_with(|| original.clone()).response_topic =
+                    tenant.own_response_topic(topic).map(|own_name| topic.slice_ref(own_name));
+            }
+        }
+        OutgoingPublish { delivery, packet_id, alias: None, prefix_len, properties }
+    }
+
+    /// Returns the topic as the client knows it, even if the packet has only an alias.
+    #[inline]
+    pub fn topic(&self) -> &str {
+        &self.delivery.message.topic[usize::from(self.prefix_len)..]
     }
 
     /// Returns the view to pass to [`crate::codec::encode_publish`].
     pub fn parts(&self) -> PublishParts<'_> {
         let Delivery { message, qos, retain, dup, subscription_ids, share: _ } = &self.delivery;
         PublishParts {
-            topic: if self.alias.is_some_and(|alias| alias.is_known) { "" } else { &message.topic },
+            topic: if self.alias.is_some_and(|alias| alias.is_known) { "" } else { self.topic() },
             payload: &message.payload,
             qos: *qos,
             retain: *retain,

@@ -11,6 +11,7 @@ mod inbound;
 mod outbound;
 mod request;
 mod send;
+mod tenant;
 mod timers;
 
 use std::collections::VecDeque;
@@ -25,6 +26,7 @@ pub use action::{
 pub use config::{ClientIdPolicy, KeepAliveGrace, KeepAliveOutOfRange, OverflowPolicy, SessionConfig};
 pub use detach::detach_message;
 pub use outbound::FIRST_GROUP_PACKET_ID;
+pub use tenant::FullNameTooLong;
 
 use crate::client_id::ClientIdBuf;
 use crate::packet::{Packet, Version, Will};
@@ -59,7 +61,9 @@ pub struct Session {
     version: Version,
     /// See [`crate::packet::Connect::is_bridge`].
     is_bridge: bool,
+    /// The full name, once the session is in a tenant.
     client_id: ClientIdBuf,
+    tenant: Option<Box<tenant::SessionTenant>>,
     username: Option<ByteString>,
     will: Option<Box<Will>>,
     /// The session expiry interval that the CONNECT requested.
@@ -101,6 +105,7 @@ impl Session {
             version: Version::V311,
             is_bridge: false,
             client_id: ClientIdBuf::EMPTY,
+            tenant: None,
             username: None,
             will: None,
             requested_expiry_secs: 0,

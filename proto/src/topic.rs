@@ -26,6 +26,12 @@ pub fn is_event_topic(topic: &str) -> bool {
     EVENT_TOPIC_ROOTS.into_iter().any(is_below)
 }
 
+/// Returns whether a filter matches only lifecycle events. Subscribers read those from the event log, so such filters
+/// get no route.
+pub fn is_events_filter(filter: &str) -> bool {
+    EVENT_TOPIC_ROOTS.iter().any(|root| filter.strip_prefix(root).is_some_and(|rest| rest.starts_with('/')))
+}
+
 /// Returns whether a topic or filter is for dead letters or receipts, which reveal the messages of another topic.
 pub fn is_derived(topic: &str) -> bool {
     topic.starts_with(DEAD_LETTER_PREFIX) || topic.starts_with(RECEIPT_PREFIX)
@@ -181,6 +187,15 @@ impl<'a> TopicFilter<'a> {
         }
         validate_levels(rest)?;
         Ok(TopicFilter { group: Some(group), filter: rest })
+    }
+}
+
+impl std::fmt::Display for TopicFilter<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.group {
+            Some(group) => write!(f, "{SHARE_PREFIX}{group}/{}", self.filter),
+            None => f.write_str(self.filter),
+        }
     }
 }
 

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::num::NonZero;
 
+use crate::tenant::is_hidden_from_first_wildcard;
+
 /// A map from topic filters to values that finds the filters matching a topic without scanning the others.
 ///
 /// Filters must be valid and have no share group (see [`crate::topic::TopicFilter`]). A filter can have tens of
@@ -14,11 +16,14 @@ pub struct TopicTrie<T> {
     /// The indexes of removed nodes, for reuse.
     free: Vec<NodeIndex>,
     len: usize,
+    has_tenants: bool,
 }
 
 type NodeIndex = u32;
 
 const ROOT_INDEX: NodeIndex = 0;
+/// The number of levels in `$tenant/NAME`.
+const TENANT_DEPTH: u32 = 2;
 
 /// One level of one or more filters. The layout is optimized for the common case of one child and no value.
 #[derive(Debug, Clone)]
@@ -128,7 +133,12 @@ impl<T> Default for TopicTrie<T> {
 
 impl<T> TopicTrie<T> {
     pub fn new() -> Self {
-        TopicTrie { nodes: vec![TrieNode::new(ROOT_INDEX)], free: Vec::new(), len: 0 }
+        TopicTrie { nodes: vec![TrieNode::new(ROOT_INDEX)], free: Vec::new(), len: 0, has_tenants: false }
+    }
+
+    /// Makes filters match as in [`crate::tenant::matches`].
+    pub fn set_has_tenants(&mut self, has_tenants: bool) {
+        self.has_tenants = has_tenants;
     }
 
     /// Returns the number of filters.
@@ -191,6 +201,7 @@ impl<T> TopicTrie<T> {
             depth: 0,
             next_level_offset: 0,
             skipped_children: 0,
+            is_hidden_in_tenant: self.has_tenants && is_hidden_from_first_wildcard(topic),
             deciding: DecidingLevels { read: 0, compared: 0 },
         };
         loop {
@@ -277,6 +288,7 @@ impl DecidingLevels {
             matched_levels.next().zip(other_levels.next()).is_some_and(|(first, second)| is_ignored || first == second)
         };
         matched.starts_with('$') == other.starts_with('$')
+            && is_hidden_from_first_wildcard(matched) == is_hidden_from_first_wildcard(other)
             && (0..self.read).all(is_alike)
             && matched_levels.next().is_some() == other_levels.next().is_some()
     }
@@ -294,13 +306,14 @@ struct MatchWalker<'a, 'b, T> {
     next_level_offset: usize,
     /// The number of ancestors whose `+` child has yet to be visited.
     skipped_children: usize,
+    is_hidden_in_tenant: bool,
     deciding: DecidingLevels,
 }
 
 impl<'a, T> MatchWalker<'a, '_, T> {
     fn visit_here(&self, visit: &mut impl FnMut(&'a T)) {
         let node = self.trie.node(self.index);
-        if let Some(value) = node.hash_value.as_ref().filter(|_| self.wildcards_match()) {
+        if let Some(value) = node.hash_value.as_ref().filter(|_| self.wildcards_match(self.depth)) {
             visit(value);
         }
         if let Some(value) = node.value.as_ref().filter(|_| self.next_level_offset > self.topic.len()) {
@@ -309,15 +322,20 @@ impl<'a, T> MatchWalker<'a, '_, T> {
     }
 
     /// Returns `false` at the first level of a topic that starts with `$`, which wildcards do not match [MQTT-4.7.2-1].
-    fn wildcards_match(&self) -> bool {
-        self.index != ROOT_INDEX || !self.topic.starts_with('$')
+    /// `depth` is the number of levels above the wildcard.
+    fn wildcards_match(&self, depth: u32) -> bool {
+        match depth {
+            0 => !self.topic.starts_with('$'),
+            TENANT_DEPTH => !self.is_hidden_in_tenant,
+            _ => true,
+        }
     }
 
     /// Moves to the first child that matches the next level. Returns `false` if there is none.
     fn descend(&mut self) -> bool {
         let Some(rest) = self.topic.get(self.next_level_offset..) else { return false };
         let node = self.trie.node(self.index);
-        let plus = node.plus().filter(|_| self.wildcards_match());
+        let plus = node.plus().filter(|_| self.wildcards_match(self.depth));
         let has_literals = !matches!(node.children, LiteralChildren::None);
         if plus.is_none() && !has_literals {
             return false;
@@ -346,7 +364,8 @@ impl<'a, T> MatchWalker<'a, '_, T> {
             let offset_after_child = self.next_level_offset;
             self.index = self.trie.node(child).parent;
             self.next_level_offset = self.topic[..offset_after_child - 1].rfind('/').map_or(0, |slash| slash + 1);
-            let plus = self.trie.node(self.index).plus().filter(|&plus| plus != child && self.wildcards_match());
+            let plus =
+                self.trie.node(self.index).plus().filter(|&plus| plus != child && self.wildcards_match(self.depth - 1));
             if let Some(plus) = plus {
                 self.skipped_children -= 1;
                 self.index = plus;

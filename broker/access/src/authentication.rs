@@ -26,6 +26,7 @@ use rollcall_config::{self as config, AuthenticationMethod, UnknownUsernameActio
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::Will;
 use rollcall_proto::session::ConnectRequest;
+use rollcall_proto::session::Session;
 
 use super::identity::UsernameOrigin;
 use super::{
@@ -62,6 +63,8 @@ pub struct ListenerAccessControl {
     drops_forbidden_wills: bool,
     /// The maximum number of sessions for each client in the registry, or 0 for no limit.
     pub max_sessions_per_client: u32,
+    /// `listeners.NAME.tenant`.
+    pub(crate) tenant_template: Option<String>,
     /// Whether the listener uses TLS.
     is_encrypted: bool,
 }
@@ -95,6 +98,7 @@ impl ListenerAccessControl {
             allows_by_default: config.default == config::AccessDefault::Allow && !plugins.policies_only,
             drops_forbidden_wills: config.deny_action == config::access::DenyAction::Drop,
             max_sessions_per_client: config.max_sessions_per_client,
+            tenant_template: listener.tenant.clone(),
             is_encrypted: listener.r#type.is_encrypted(),
         }
     }
@@ -122,6 +126,23 @@ impl ListenerAccessControl {
             sent_client_id: &request.client_id,
             username,
             username_origin,
+            client_id_from_username: self.client_id_from_username,
+            address,
+            certificate,
+        }
+    }
+
+    /// Like [`Self::claimed_identity`], for a client that is online and authenticates again.
+    pub fn identity_of_session<'a>(
+        &self,
+        session: &'a Session,
+        certificate: Option<&'a PeerCertificate>,
+        address: IpAddr,
+    ) -> ClaimedIdentity<'a> {
+        ClaimedIdentity {
+            sent_client_id: session.own_name(session.client_id()),
+            username: session.username().map(|name| &**name),
+            username_origin: UsernameOrigin::Connect,
             client_id_from_username: self.client_id_from_username,
             address,
             certificate,
@@ -169,7 +190,8 @@ impl ListenerAccessControl {
             }
         }
         let proof = self.authenticate_unrecognized(claimed, password, has_missing_row).await?;
-        Ok(self.verified_login(proof, self.methods.len()))
+        let is_name_only_trusted = claimed.username_origin != UsernameOrigin::Certificate;
+        Ok(VerifiedLogin { is_name_only_trusted, ..self.verified_login(proof, self.methods.len()) })
     }
 
     /// Completes a proof for which the first `asked_count` of the listener's methods were tried.
@@ -183,7 +205,7 @@ impl ListenerAccessControl {
         let was_asked = |method| self.methods.iter().take(asked_count).any(|asked| *asked == method);
         let has_skipped_backend =
             proof.is_bearer && backends.into_iter().any(|(method, is_configured)| is_configured && !was_asked(method));
-        VerifiedLogin { proof, has_skipped_backend }
+        VerifiedLogin { proof, has_skipped_backend, is_name_only_trusted: false }
     }
 
     pub(crate) fn certificate_authenticates(&self) -> bool {
@@ -367,7 +389,8 @@ impl ListenerAccessControl {
 
     /// Returns whether the client's own token or rows, or else the default, allow its will.
     pub fn allows_will_without_policy(&self, principal: Principal<'_>, will: &Will) -> bool {
-        let permissions = CompiledRules::default().permissions(principal, self.allows_unmatched_wills());
+        let no_rules = CompiledRules::default().with_tenants(self.directory.cluster.has_tenants());
+        let permissions = no_rules.permissions(principal, self.allows_unmatched_wills());
         permissions.may_publish(&will.topic, will.qos, will.retain)
     }
 

@@ -1,11 +1,14 @@
 //! Block rules, which ban clients by client id, username or address regardless of any policy.
 
+use rollcall_proto::tenant::InvalidTenantName;
+use rollcall_state::roster::level::{MIGRATION, TENANTS};
 use rollcall_util::addresses::{AddressMatcher, InvalidAddressMatcher};
 use rollcall_util::glob;
 use serde::{Deserialize, Serialize};
 
 use super::Principal;
 use super::principal::{RuleSubject, matches_name_pattern};
+use crate::principal::{check_rule_tenant, client_id_for_rule};
 
 /// Why a block rule is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -14,6 +17,8 @@ pub enum BlockRuleError {
     NotOneCriterion,
     #[error("ip: {0}")]
     InvalidIp(InvalidAddressMatcher),
+    #[error("tenant: {0}")]
+    InvalidTenant(#[from] InvalidTenantName),
 }
 
 /// A rule that bans clients. Set exactly one of `client_id`, `username` and `ip`. Each may contain the wildcards `*`
@@ -30,6 +35,9 @@ pub struct BlockRule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     ip: Option<AddressMatcher>,
+    /// Bans only clients of this tenant, or with `*` of any tenant. `client_id` is then their own id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tenant: Option<String>,
     /// Treat `*` and `?` in `username` and `client_id` as ordinary characters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     literal: bool,
@@ -43,12 +51,19 @@ impl BlockRule {
     /// clients too.
     pub fn for_client(client_id: &str) -> Option<Self> {
         let client_id = (!glob::has_wildcard(client_id)).then(|| client_id.to_owned())?;
-        Some(Self { client_id: Some(client_id), username: None, ip: None, literal: false, expires_at: None })
+        Some(Self {
+            client_id: Some(client_id),
+            username: None,
+            ip: None,
+            tenant: None,
+            literal: false,
+            expires_at: None,
+        })
     }
 
-    /// Returns whether the rule uses features that nodes below the feature level `MIGRATION` cannot read.
-    pub fn needs_migration_level(&self) -> bool {
-        self.literal
+    /// Returns the feature level that nodes need to read this rule, or `None` if all versions can.
+    pub fn required_level(&self) -> Option<u32> {
+        self.tenant.as_ref().map(|_| TENANTS).or(self.literal.then_some(MIGRATION))
     }
 
     /// Validates the rule.
@@ -63,12 +78,12 @@ impl BlockRule {
         if let Some(ip) = &self.ip {
             ip.validate().map_err(BlockRuleError::InvalidIp)?;
         }
-        Ok(())
+        Ok(check_rule_tenant(self.tenant.as_deref())?)
     }
 
     /// Returns the single user or client that the rule names, if it uses no wildcards.
     pub(super) fn exact_subject(&self) -> Option<RuleSubject<'_>> {
-        RuleSubject::from_patterns(&self.username, &self.client_id, self.literal)
+        RuleSubject::from_patterns(&self.username, &self.client_id, self.literal, self.tenant.is_some())
     }
 
     pub(super) fn is_address_rule(&self) -> bool {
@@ -80,13 +95,14 @@ impl BlockRule {
         if self.expires_at.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
             return false;
         }
+        let Some(client_id) = client_id_for_rule(self.tenant.as_deref(), principal.client_id) else { return false };
         let matches_name = |pattern: &Option<String>, text: Option<&str>| {
             pattern
                 .as_deref()
                 .zip(text)
                 .is_some_and(|(pattern, text)| matches_name_pattern(pattern, self.literal, text))
         };
-        matches_name(&self.client_id, Some(principal.client_id))
+        matches_name(&self.client_id, Some(client_id))
             || matches_name(&self.username, principal.username)
             || self.ip.as_ref().is_some_and(|ip| ip.contains(principal.address))
     }

@@ -246,6 +246,11 @@ impl AccessDirectory {
     /// An operator expects a new rule to apply to the very next client, so outdated rules are recompiled first, as far
     /// as the time budget allows.
     pub fn rules(&self) -> Arc<CompiledRules> {
+        // No budget may delay this, or a client would be judged as if the cluster had no tenants.
+        if self.rules.load().has_tenants() != self.cluster.has_tenants() {
+            self.mark_rules_outdated();
+            return self.latest_rules();
+        }
         self.compile(|last| last.budget_used_until <= Instant::now() + MAX_COMPILE_BUDGET_DEBT);
         self.rules.load_full()
     }
@@ -427,5 +432,5 @@ pub(super) fn compile_rules(roster: &Roster, files: &ActiveFiles) -> CompiledRul
     let grants = resolve_bindings(groups, spaces, parse_section(roster, PERMISSION_BINDINGS_SECTION));
     let mut policies = parse_section(roster, POLICIES_SECTION);
     policies.extend(files.policies(roster));
-    CompiledRules::new(policies, parse_section(roster, BLOCK_RULES_SECTION), grants)
+    CompiledRules::new(policies, parse_section(roster, BLOCK_RULES_SECTION), grants).with_tenants(roster.has_tenants())
 }

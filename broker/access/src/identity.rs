@@ -17,6 +17,8 @@ pub struct VerifiedLogin {
     pub proof: Proof,
     /// Whether a database or an HTTP server was not asked, although it may know the client's username.
     pub(crate) has_skipped_backend: bool,
+    /// Whether the username was taken on trust (`unknown_username`).
+    pub(crate) is_name_only_trusted: bool,
 }
 
 /// The names under which a client asks to log in. Nothing but the certificate is verified.

@@ -2,6 +2,7 @@
 //!
 //! - `authentication`: verifies passwords, tokens and signatures, or asks the operator's HTTP server or database
 //! - `identity`: the names that a client claims, and those that its login proves
+//! - `tenant`: the tenant that a login belongs to
 //! - `plugin`: the traits through which other crates add an [`Authenticator`], an [`Authorizer`] or a
 //!   [`DeviceRegistry`]
 //! - `certificate`: client certificates and the authorities that issue them
@@ -46,6 +47,7 @@ mod sections;
 mod snapshot;
 pub mod space;
 pub mod spreadsheet;
+mod tenant;
 
 pub use authentication::account::Account;
 pub use authentication::scram::ScramExchange;
@@ -67,6 +69,7 @@ pub use mosquitto::{LineError, LineErrorKind};
 pub use permissions::ClientPermissions;
 pub use plugin::{AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, DeviceIdentity, DeviceRegistry, Login};
 pub use policy::{ClientAttributes, NO_ATTRIBUTES, Policy, PolicyAction, PolicyEffect, PolicyError};
+pub use principal::ANY_TENANT;
 pub use principal::Principal;
 pub use proof::Proof;
 pub use refusal::Refusal;
@@ -76,3 +79,4 @@ pub use sections::{
     BLOCK_RULES_SECTION, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DEVICE_CERTIFICATES_SECTION,
     MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, TOPIC_SPACES_SECTION, USERS_SECTION,
 };
+pub use tenant::TenantError;

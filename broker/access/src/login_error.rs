@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
+use rollcall_proto::reason::{DisconnectReason, ReasonCode};
+use rollcall_proto::session::FullNameTooLong;
+
 use crate::Refusal;
+use crate::TenantError;
 
 /// The `detail` of an event about a client whose address is blocked. Consumers compare it as a whole.
 pub const ADDRESS_BLOCKED: &str = "address blocked";
@@ -53,6 +57,12 @@ pub enum LoginError {
     QueryFailed,
     #[error("too many logins wait for the database (access.database.max_connections)")]
     PoolOverloaded,
+    #[error(transparent)]
+    Tenant(#[from] TenantError),
+    #[error(transparent)]
+    FullNameTooLong(#[from] FullNameTooLong),
+    #[error("a client id cannot begin with $tenant/")]
+    ReservedClientId,
 }
 
 impl LoginError {
@@ -82,8 +92,27 @@ impl LoginError {
             | LoginError::HashInvalid => Refusal::NotAuthenticated,
             LoginError::Blocked { is_by_address: false, .. } => Refusal::Blocked,
             LoginError::Blocked { is_by_address: true, .. } => Refusal::AddressBlocked,
-            LoginError::UsernameRequired | LoginError::RulesInvalid => Refusal::NotAuthorized,
+            LoginError::Tenant(TenantError::NotEnabled(_)) => Refusal::Busy,
+            LoginError::UsernameRequired
+            | LoginError::RulesInvalid
+            | LoginError::Tenant(_)
+            | LoginError::FullNameTooLong(_)
+            | LoginError::ReservedClientId => Refusal::NotAuthorized,
             LoginError::QueryFailed | LoginError::PoolOverloaded => Refusal::Busy,
+        }
+    }
+
+    /// Returns the reason for the disconnect event, and the reason code for the CONNACK.
+    pub fn reason_and_code(&self) -> (DisconnectReason, ReasonCode) {
+        match self {
+            LoginError::ReservedClientId => (DisconnectReason::ClientIdInvalid, ReasonCode::ClientIdentifierNotValid),
+            LoginError::FullNameTooLong(FullNameTooLong::ClientId) => {
+                (DisconnectReason::ClientIdTooLong, ReasonCode::ClientIdentifierNotValid)
+            }
+            LoginError::FullNameTooLong(FullNameTooLong::Will) => {
+                (DisconnectReason::BadWillMessage, ReasonCode::TopicNameInvalid)
+            }
+            other => (other.refusal().disconnect_reason(), other.refusal().connack_reason_code()),
         }
     }
 

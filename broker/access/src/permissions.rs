@@ -2,6 +2,7 @@
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
+use rollcall_proto::tenant::{TENANT_PREFIX, Tenant};
 use rollcall_proto::topic::{TopicFilter, is_derived};
 
 use crate::policy::resolved::ResolvedPolicy;
@@ -14,33 +15,87 @@ pub struct ClientPermissions {
     allows_by_default: bool,
     /// True if no policy denies receiving, so that only dead letters and receipts need a check.
     receives_all: bool,
+    scope: TopicScope,
+}
+
+/// Which part of the cluster's topics a client's policies are about. Requests always have full names.
+#[derive(Clone, Debug)]
+pub(super) enum TopicScope {
+    /// All of them, because the cluster has no tenants or the client is a superuser.
+    All,
+    /// The client has no tenant. Below `$tenant/`, it may do only what a policy that names that prefix allows.
+    Platform,
+    /// The policies have the tenant's own names.
+    Tenant(Tenant),
 }
 
 impl ClientPermissions {
-    pub(super) fn new(policies: Vec<ResolvedPolicy>, allows_by_default: bool) -> Self {
+    pub(super) fn new(policies: Vec<ResolvedPolicy>, allows_by_default: bool, scope: TopicScope) -> Self {
         let receives_all = !policies.iter().any(|policy| policy.receive && policy.effect == PolicyEffect::Deny);
-        ClientPermissions { policies, allows_by_default, receives_all }
+        ClientPermissions { policies, allows_by_default, receives_all, scope }
     }
 
     /// Returns whether nothing is denied, so that publishes and subscriptions need no check.
     pub fn is_unrestricted(&self) -> bool {
+        self.denies_nothing_in_scope() && !matches!(self.scope, TopicScope::Platform)
+    }
+
+    fn denies_nothing_in_scope(&self) -> bool {
         self.allows_by_default && self.policies.iter().all(|policy| policy.effect == PolicyEffect::Allow)
+    }
+
+    /// Returns whether this is a request of the platform to publish or subscribe in a tenant.
+    fn enters_tenant(&self, request: AccessRequest<'_>) -> bool {
+        matches!(self.scope, TopicScope::Platform)
+            && !matches!(request, AccessRequest::Receive { .. })
+            && request.is_below_tenants()
+    }
+
+    /// Returns whether a client of the platform may learn about the clients of this tenant, as it may read some of its topics.
+    pub fn may_see_tenant(&self, name: &str) -> bool {
+        let TopicScope::Platform = self.scope else { return true };
+        let mut naming = self.policies.iter().filter(|policy| policy.names_tenants).peekable();
+        naming.peek().is_some() && {
+            let all_topics = format!("{TENANT_PREFIX}{name}/#");
+            naming.any(|policy| policy.allows_any_subscription_in(&all_topics))
+        }
+    }
+
+    fn own_topic<'a>(&self, topic: &'a str) -> &'a str {
+        let TopicScope::Tenant(tenant) = &self.scope else { return topic };
+        tenant.own_name(topic).unwrap_or(topic)
+    }
+
+    fn own_filter<'a>(&self, filter: &'a str) -> TopicFilter<'a> {
+        let full = split_share_prefix(filter);
+        let TopicScope::Tenant(tenant) = &self.scope else { return full };
+        tenant.own_filter(full).unwrap_or(full)
+    }
+
+    /// Returns whether a subscription is for dead letters or receipts. It takes them out of their queue, even those that the client
+    /// may not read, so a client that is denied anything needs an explicit permission.
+    fn is_derived_filter(&self, filter: &str) -> bool {
+        is_derived(self.own_filter(filter).filter)
     }
 
     /// Returns the first policy that matches the request. For a shared subscription, the first policy about its group
     /// takes precedence if it denies.
     pub(super) fn deciding_policy(&self, request: AccessRequest<'_>) -> Option<&ResolvedPolicy> {
-        let mut policies = self.policies.iter();
+        let enters_tenant = self.enters_tenant(request);
+        let counts = move |policy: &&ResolvedPolicy| {
+            !enters_tenant || policy.names_tenants || policy.effect == PolicyEffect::Deny
+        };
+        let mut policies = self.policies.iter().filter(counts);
         match request {
             AccessRequest::Connect => None,
             AccessRequest::Publish { topic, qos, retain } => {
-                policies.find(|policy| policy.matches_publish(topic, qos, retain))
+                policies.find(|policy| policy.matches_publish(self.own_topic(topic), qos, retain))
             }
             AccessRequest::Receive { topic, qos, retain } => {
-                policies.find(|policy| policy.matches_receive(topic, qos, retain))
+                policies.find(|policy| policy.matches_receive(self.own_topic(topic), qos, retain))
             }
             AccessRequest::Subscribe { filter, qos } => {
-                let subscription = split_share_prefix(filter);
+                let subscription = self.own_filter(filter);
                 let about_group = subscription
                     .group
                     .and_then(|_| policies.clone().find(|policy| policy.matches_membership(subscription, qos)));
@@ -51,16 +106,18 @@ impl ClientPermissions {
         }
     }
 
-    /// Returns whether the deciding policy allows the request, or `None` if no policy matches.
+    /// Returns whether the deciding policy allows the request, or `None` if no policy matches. Neither the default nor an
+    /// authorizer can let the platform into a tenant.
     pub fn policy_decision(&self, request: AccessRequest<'_>) -> Option<bool> {
-        self.deciding_policy(request).map(|policy| policy.effect == PolicyEffect::Allow)
+        let decision = self.deciding_policy(request).map(|policy| policy.effect == PolicyEffect::Allow);
+        decision.or_else(|| self.enters_tenant(request).then_some(false))
     }
 
     /// Returns whether publishing the message is denied, whatever the values of the unresolved variables are.
     pub(super) fn denies_for_any_attributes(&self, message: &Message) -> bool {
         let deciding = self.policies.iter().find(|policy| match policy.unresolved_resource {
             Some(_) => policy.publish && policy.effect == PolicyEffect::Allow,
-            None => policy.matches_publish(&message.topic, message.qos, message.retain),
+            None => policy.matches_publish(self.own_topic(&message.topic), message.qos, message.retain),
         });
         deciding.map_or(!self.allows_by_default, |policy| policy.effect == PolicyEffect::Deny)
     }
@@ -75,7 +132,8 @@ impl ClientPermissions {
     pub fn default_decision(&self, request: AccessRequest<'_>) -> bool {
         match request {
             AccessRequest::Receive { .. } => true,
-            AccessRequest::Subscribe { filter, .. } if is_derived_filter(filter) => self.is_unrestricted(),
+            _ if self.enters_tenant(request) => false,
+            AccessRequest::Subscribe { filter, .. } if self.is_derived_filter(filter) => self.denies_nothing_in_scope(),
             AccessRequest::Connect | AccessRequest::Publish { .. } | AccessRequest::Subscribe { .. } => {
                 self.allows_by_default
             }
@@ -86,9 +144,17 @@ impl ClientPermissions {
     pub fn describe_default(&self, request: AccessRequest<'_>) -> &'static str {
         match request {
             AccessRequest::Receive { .. } => "the subscription alone, as no policy fits",
+            _ if self.enters_tenant(request) => {
+                "the rule that only a superuser or a policy that names $tenant/ can enter a tenant"
+            }
             _ if self.default_decision(request) == self.allows_by_default => "access.default, as no policy fits",
             _ => "the rule that a client under a deny policy needs an allow policy for dead letters and receipts",
         }
+    }
+
+    /// Returns a resource with a variable that has no usable value for this client.
+    pub(super) fn unresolved_resource(&self) -> Option<&str> {
+        self.policies.iter().find_map(|policy| policy.unresolved_resource.as_deref())
     }
 
     pub fn may_receive_all(&self) -> bool {
@@ -117,10 +183,4 @@ impl ClientPermissions {
 /// Separates the `$share/GROUP/` prefix of a shared subscription from its filter.
 pub(super) fn split_share_prefix(filter: &str) -> TopicFilter<'_> {
     TopicFilter::parse(filter).unwrap_or(TopicFilter { group: None, filter })
-}
-
-/// Returns whether a subscription is for dead letters or receipts. It takes them out of their queue, even those that the client
-/// may not read, so a client that is denied anything needs an explicit permission.
-fn is_derived_filter(filter: &str) -> bool {
-    is_derived(split_share_prefix(filter).filter)
 }

@@ -9,13 +9,16 @@ pub(super) mod resolved;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rollcall_proto::tenant::InvalidTenantName;
 use rollcall_proto::topic::{self, TopicError};
+use rollcall_state::roster::level::TENANTS;
 use rollcall_state::roster::level::{LISTENER_POLICIES, MIGRATION};
 use rollcall_util::addresses::{AddressMatcher, InvalidAddressMatcher};
 use rollcall_util::template::{Segment, segments};
 use serde::{Deserialize, Serialize};
 
 use crate::files::PolicyFile;
+use crate::principal::check_rule_tenant;
 
 /// A client's values for the variables in policies, such as `Claim.site` → `berlin`.
 pub type ClientAttributes = BTreeMap<String, String>;
@@ -86,6 +89,10 @@ pub struct Policy {
     /// May contain the wildcards `*` and `?`. Clients choose their own id, unless their listener binds it to the login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client_id: Option<String>,
+    /// Matches only clients of this tenant, or with `*` of any tenant. `client_id` is then their own id. With or without it, a
+    /// tenant's client is judged by the topics as it sees them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tenant: Option<String>,
     /// Treat `*` and `?` in `username` and `client_id` as ordinary characters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) literal: bool,
@@ -129,6 +136,8 @@ pub enum PolicyError {
     InvalidQos(u8),
     #[error("listeners: {0:?} is not the name of a listener")]
     InvalidListenerName(String),
+    #[error("tenant: {0}")]
+    InvalidTenant(#[from] InvalidTenantName),
     #[error("ip: {0}")]
     InvalidIp(InvalidAddressMatcher),
     #[error("resources: {0}")]
@@ -164,6 +173,7 @@ impl Policy {
             resources,
             username: None,
             client_id: None,
+            tenant: None,
             literal: false,
             anonymous: None,
             matching: None,
@@ -183,6 +193,9 @@ impl Policy {
 
     /// Returns the feature level that nodes need to read this policy, or `None` if all versions can.
     pub fn required_level(&self) -> Option<u32> {
+        if self.tenant.is_some() {
+            return Some(TENANTS);
+        }
         if !self.listeners.is_empty() {
             return Some(LISTENER_POLICIES);
         }
@@ -214,6 +227,7 @@ impl Policy {
         if let Some(ip) = &self.ip {
             ip.validate().map_err(PolicyError::InvalidIp)?;
         }
+        check_rule_tenant(self.tenant.as_deref())?;
         for resource in &self.resources {
             check_resource(resource)?;
         }

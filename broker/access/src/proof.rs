@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::Value;
 
 use super::{ClientAttributes, DeviceIdentity, Policy};
 
@@ -29,7 +30,32 @@ pub struct Proof {
     pub expires_at_ms: Option<u64>,
 }
 
+/// The attribute that has the tenant. No variable of a policy or template can name it. It is no field, because programs that
+/// embed the broker may list all fields of a [`Proof`].
+const TENANT_ATTRIBUTE: &str = "$tenant";
+
 impl Proof {
+    /// Puts the client into a tenant. An invalid name refuses it.
+    #[must_use]
+    pub fn with_tenant(mut self, name: impl Into<String>) -> Self {
+        self.attributes.insert(TENANT_ATTRIBUTE.to_owned(), name.into());
+        self
+    }
+
+    /// Like [`Self::with_tenant`], for the field of a JSON answer. Null is invalid, so that it cannot make a client the platform's.
+    pub(crate) fn with_tenant_field(self, field: Option<Value>) -> Self {
+        match field {
+            None => self,
+            Some(Value::String(name)) => self.with_tenant(name),
+            Some(Value::Number(number)) => self.with_tenant(number.to_string()),
+            Some(_) => self.with_tenant(""),
+        }
+    }
+
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        self.attributes.get(TENANT_ATTRIBUTE).map(String::as_str)
+    }
+
     /// Creates a proof for a client that an authenticator vouches for, without a username.
     pub fn of_bearer() -> Self {
         Proof { is_bearer: true, ..Proof::default() }

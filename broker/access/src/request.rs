@@ -2,6 +2,7 @@
 
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{QoS, Will};
+use rollcall_proto::tenant;
 use rollcall_proto::topic::original_of_derived;
 
 /// An operation that a client requests and that needs authorization.
@@ -56,15 +57,28 @@ impl<'a> AccessRequest<'a> {
         }
     }
 
-    /// For receiving a dead letter or receipt, returns the requests to subscribe to its original topic and to receive from
-    /// there. All must be allowed too. The dead letter of a receipt has two original topics.
-    pub fn for_original_topics(self) -> impl Iterator<Item = Self> {
-        std::iter::successors(self.for_original_topic(), |[_, receive]| receive.for_original_topic()).take(2).flatten()
+    /// Returns whether the topic or filter is below `$tenant/`.
+    pub fn is_below_tenants(self) -> bool {
+        self.topic().is_some_and(tenant::is_below_tenants)
     }
 
-    fn for_original_topic(self) -> Option<[Self; 2]> {
-        let AccessRequest::Receive { topic, qos, retain } = self else { return None };
-        let topic = original_of_derived(topic)?;
-        Some([AccessRequest::Subscribe { filter: topic, qos }, AccessRequest::Receive { topic, qos, retain }])
+    /// For receiving a dead letter or receipt, returns its original topic. The dead letter of a receipt has two.
+    pub fn original_topics(self, has_tenants: bool) -> Vec<String> {
+        let AccessRequest::Receive { topic, .. } = self else { return Vec::new() };
+        let original_of = |topic: &str| match has_tenants {
+            true => tenant::original_of_derived(topic),
+            false => original_of_derived(topic).map(str::to_owned),
+        };
+        std::iter::successors(original_of(topic), |original| original_of(original)).take(2).collect()
+    }
+
+    /// Returns the requests to subscribe to each of the [`Self::original_topics`] and to receive from there. All must be
+    /// allowed too.
+    pub fn for_original_topics(self, originals: &'a [String]) -> impl Iterator<Item = Self> {
+        let requests_for = move |topic: &'a String| {
+            let AccessRequest::Receive { qos, retain, .. } = self else { return None };
+            Some([AccessRequest::Subscribe { filter: topic, qos }, AccessRequest::Receive { topic, qos, retain }])
+        };
+        originals.iter().filter_map(requests_for).flatten()
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use rollcall_proto::tenant::{self, Tenant};
 use rollcall_proto::topic;
 
 use super::policy::PolicyAction;
@@ -15,6 +16,8 @@ use super::{
     AccessRequest, BLOCK_RULES_SECTION, BlockRule, ClientPermissions, LoginError, Policy, PolicyEffect, Principal,
     Refusal,
 };
+use crate::permissions::TopicScope;
+use crate::principal::ANY_TENANT;
 
 /// All policies, block rules and permission bindings, prepared for evaluation.
 ///
@@ -26,13 +29,17 @@ pub struct CompiledRules {
     /// Indexes into `policies` for the policies that name one user.
     by_username: HashMap<String, Vec<usize>>,
     by_client_id: HashMap<String, Vec<usize>>,
-    /// Indexes of the policies that name no single user or client.
+    /// Indexes of the other policies that are for one tenant.
+    by_tenant: HashMap<String, Vec<usize>>,
+    /// Indexes of the policies that name no single user, client or tenant.
     general: Vec<usize>,
     /// Indexes of the policies that [rely on the client id](Policy::relies_on_client_id).
     relying_on_client_id: Vec<usize>,
     block_rules: Vec<(String, BlockRule)>,
     /// The permission bindings, which give registered clients access to topic spaces.
     bindings: Vec<ResolvedBinding>,
+    /// Whether the cluster has tenants.
+    has_tenants: bool,
     /// Whether the warning about an unresolved variable has been logged.
     has_logged_unresolved: AtomicBool,
 }
@@ -66,7 +73,10 @@ impl CompiledRules {
             match policy.exact_subject() {
                 Some(RuleSubject::User(name)) => rules.by_username.entry(name.to_owned()).or_default().push(index),
                 Some(RuleSubject::Client(name)) => rules.by_client_id.entry(name.to_owned()).or_default().push(index),
-                None => rules.general.push(index),
+                None => match policy.tenant.as_ref().filter(|name| *name != ANY_TENANT) {
+                    Some(name) => rules.by_tenant.entry(name.clone()).or_default().push(index),
+                    None => rules.general.push(index),
+                },
             }
             if policy.relies_on_client_id() {
                 rules.relying_on_client_id.push(index);
@@ -74,6 +84,32 @@ impl CompiledRules {
             rules.policies.push((name.into(), policy));
         }
         rules
+    }
+
+    /// Sets whether the cluster has tenants, so that a client id below `$tenant/` is that of a tenant's client.
+    pub fn with_tenants(self, has_tenants: bool) -> Self {
+        CompiledRules { has_tenants, ..self }
+    }
+
+    pub(super) fn has_tenants(&self) -> bool {
+        self.has_tenants
+    }
+
+    /// Resolves the policies about topics for a client.
+    fn resolve(
+        &self,
+        applicable: Vec<ApplicablePolicy<'_>>,
+        principal: Principal<'_>,
+        allows_by_default: bool,
+    ) -> ClientPermissions {
+        let tenant = self.has_tenants.then(|| Tenant::of(principal.client_id)).flatten();
+        let own_id = tenant.as_ref().and_then(|tenant| tenant.own_name(principal.client_id));
+        let principal = Principal { client_id: own_id.unwrap_or(principal.client_id), ..principal };
+        let resolved =
+            applicable.into_iter().map(|candidate| candidate.policy.resolve_for(principal, candidate.origin));
+        let policies = resolved.filter(ResolvedPolicy::has_topic_actions).collect();
+        let without_tenant = if self.has_tenants { TopicScope::Platform } else { TopicScope::All };
+        ClientPermissions::new(policies, allows_by_default, tenant.map_or(without_tenant, TopicScope::Tenant))
     }
 
     /// Suppresses the warning about unresolved variables.
@@ -101,8 +137,9 @@ impl CompiledRules {
 
     /// Returns the policies that apply to a client, in evaluation order.
     fn applicable_policies<'a>(&'a self, principal: Principal<'a>) -> Vec<ApplicablePolicy<'a>> {
+        let of_tenant = tenant::name_in(principal.client_id).and_then(|name| self.by_tenant.get(name));
         let named = principal.username.and_then(|name| self.by_username.get(name));
-        let named = named.into_iter().chain(self.by_client_id.get(principal.client_id)).flatten();
+        let named = named.into_iter().chain(self.by_client_id.get(principal.client_id)).chain(of_tenant).flatten();
         let mut indexes: Vec<usize> = named.chain(&self.general).copied().collect();
         indexes.sort_unstable();
         let registered = indexes.into_iter().map(|index| &self.policies[index]);
@@ -147,10 +184,10 @@ impl CompiledRules {
             return Err(Refusal::NotAuthorized.into());
         }
         if principal.is_superuser {
-            return Ok(ClientPermissions::new(Vec::new(), true));
+            return Ok(ClientPermissions::new(Vec::new(), true, TopicScope::All));
         }
-        let policies = resolve_policies(applicable, principal);
-        if let Some(resource) = policies.iter().find_map(|policy| policy.unresolved_resource.as_ref())
+        let permissions = self.resolve(applicable, principal, allows_by_default);
+        if let Some(resource) = permissions.unresolved_resource()
             && !self.has_logged_unresolved.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(
@@ -160,22 +197,21 @@ impl CompiledRules {
                 "unresolved policy variable: its value is missing, is too long a list, or contains /, + or #, so it allows nothing or denies all values; logged once for all clients"
             );
         }
-        Ok(ClientPermissions::new(policies, allows_by_default))
+        Ok(permissions)
     }
 
     /// Returns a client's permissions on topics, whether or not it may connect.
     pub fn permissions(&self, principal: Principal<'_>, allows_by_default: bool) -> ClientPermissions {
         if principal.is_superuser {
-            return ClientPermissions::new(Vec::new(), true);
+            return ClientPermissions::new(Vec::new(), true, TopicScope::All);
         }
-        ClientPermissions::new(resolve_policies(self.applicable_policies(principal), principal), allows_by_default)
+        self.resolve(self.applicable_policies(principal), principal, allows_by_default)
     }
 
     /// Returns whether a block rule matches the client, or a policy explicitly denies the request.
     pub fn denies(&self, principal: Principal<'_>, now_ms: u64, request: AccessRequest<'_>) -> bool {
-        let policies = resolve_policies(self.applicable_policies(principal), principal);
-        self.matching_block_rule(principal, now_ms).is_some()
-            || ClientPermissions::new(policies, true).policy_decision(request) == Some(false)
+        let permissions = self.resolve(self.applicable_policies(principal), principal, true);
+        self.matching_block_rule(principal, now_ms).is_some() || permissions.policy_decision(request) == Some(false)
     }
 
     /// Evaluates one request like [`Self::admit`] and [`ClientPermissions`] would, and also reports the deciding rule.
@@ -193,7 +229,8 @@ impl CompiledRules {
         let applicable = self.applicable_policies(principal);
         let about_connecting = connect_policy(&applicable);
         let may_connect = may_connect(about_connecting, principal, allows_by_default);
-        if matches!(request, AccessRequest::Publish { topic, .. } if topic::is_reserved(topic)) {
+        if matches!(request, AccessRequest::Publish { topic, .. } if topic::is_reserved(topic) || (self.has_tenants && tenant::is_reserved_topic(topic)))
+        {
             return RuleDecision::new(false, None, "the rule that only the broker publishes events and $SYS");
         }
         if principal.is_superuser && may_connect {
@@ -203,8 +240,9 @@ impl CompiledRules {
             let origin = about_connecting.map(|candidate| &candidate.origin);
             return RuleDecision::new(may_connect, origin, "access.default, as no policy fits");
         }
-        let permissions = ClientPermissions::new(resolve_policies(applicable, principal), allows_by_default);
-        let mut required = [request].into_iter().chain(request.for_original_topics());
+        let permissions = self.resolve(applicable, principal, allows_by_default);
+        let originals = request.original_topics(self.has_tenants);
+        let mut required = [request].into_iter().chain(request.for_original_topics(&originals));
         let deciding = required.find(|request| !permissions.allows(*request)).unwrap_or(request);
         let origin = permissions.deciding_policy(deciding).map(|policy| &policy.origin);
         RuleDecision::new(permissions.allows(deciding), origin, permissions.describe_default(deciding))
@@ -234,12 +272,6 @@ fn connect_policy<'a>(applicable: &'a [ApplicablePolicy<'a>]) -> Option<&'a Appl
 fn may_connect(first: Option<&ApplicablePolicy<'_>>, principal: Principal<'_>, allows_by_default: bool) -> bool {
     let by_default = principal.is_superuser || allows_by_default || principal.client.is_some();
     first.map_or(by_default, |candidate| candidate.policy.effect == PolicyEffect::Allow)
-}
-
-/// Resolves the policies about topics for a client.
-fn resolve_policies(applicable: Vec<ApplicablePolicy<'_>>, principal: Principal<'_>) -> Vec<ResolvedPolicy> {
-    let resolved = applicable.into_iter().map(|candidate| candidate.policy.resolve_for(principal, candidate.origin));
-    resolved.filter(ResolvedPolicy::has_topic_actions).collect()
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use rollcall_cluster::feed::{EventFeed, RecordedEvent};
 use rollcall_config::EventNodeFormat;
 use rollcall_core::events;
 use rollcall_proto::client_id::ClientId;
+use rollcall_proto::tenant;
 use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::{LifecycleEvent, lifecycle_event};
 use rollcall_util::blocking::spawn_blocking;
@@ -64,6 +65,8 @@ pub(super) struct EventsQuery {
     newest_first: bool,
     /// Only events about this client id.
     clientid: Option<String>,
+    /// Only events about clients of this tenant. The other parameters have full names.
+    tenant: Option<String>,
     /// Only events with this name, such as `client.disconnected`.
     #[param(value_type = Option<EventName>, inline)]
     event: Option<String>,
@@ -93,10 +96,11 @@ impl EventsQuery {
     }
 }
 
-/// Selects lifecycle events by time, client id, event name and disconnect reason. A field that is `None` matches every
+/// Selects lifecycle events by time, tenant, client id, event name and disconnect reason. A field that is `None` matches every
 /// event.
 struct EventFilter {
     times: EventTimeRange,
+    tenant: Option<String>,
     clientid: Option<String>,
     event: Option<String>,
     reason: Option<String>,
@@ -110,6 +114,7 @@ impl EventFilter {
             Some(_) | None => None,
         };
         self.times.contains(event.time_ms)
+            && self.tenant.as_deref().is_none_or(|name| tenant::name_in(&event.client_id) == Some(name))
             && self.clientid.as_ref().is_none_or(|client_id| *client_id == event.client_id)
             && self.event.as_ref().is_none_or(|name| name == events::name(event))
             && self.reason.as_ref().is_none_or(|name| reason() == Some(name))
@@ -117,7 +122,7 @@ impl EventFilter {
 
     /// Returns whether the filter has no conditions other than times.
     fn is_unfiltered(&self) -> bool {
-        self.clientid.is_none() && self.event.is_none() && self.reason.is_none()
+        self.tenant.is_none() && self.clientid.is_none() && self.event.is_none() && self.reason.is_none()
     }
 }
 
@@ -155,7 +160,8 @@ pub(super) async fn list_or_stream_events(
     let last = cluster.events().last().0;
     let bounds = times.locate(&cluster, last).await?;
     let after = start_position(last_id.or(query.after), &bounds, cluster.events().first())?;
-    let filter = EventFilter { times, clientid: query.clientid, event: query.event, reason: query.reason };
+    let filter =
+        EventFilter { times, tenant: query.tenant, clientid: query.clientid, event: query.event, reason: query.reason };
     if !follow {
         let before = query.before.unwrap_or(u64::MAX).min(bounds.before.unwrap_or(u64::MAX));
         let search = EventSearch { filter, after, before, last, newest_first: query.newest_first, limit };

@@ -25,6 +25,7 @@ use super::warnings::render_warning_metrics;
 use crate::deferred::Deferred;
 use crate::permits::RequestPermits;
 use crate::presence::PresenceQueries;
+use crate::tenants::metrics::render_tenant_metrics;
 use crate::warnings::sources::WarningSources;
 
 /// The body of a successful liveness or readiness probe.
@@ -123,9 +124,10 @@ pub(super) async fn get_prometheus_metrics(
     let event_streams = permits.max_event_streams.saturating_sub(permits.event_streams.available_permits());
     let counted = super::metrics::without_removed_sinks(&recorder.render(), cluster.get().ok());
     let current = super::metrics::render_scrape_time_metrics(cluster.get().ok(), event_streams);
-    let (presence, shared_groups) = tokio::join!(
+    let (presence, shared_groups, tenants) = tokio::join!(
         render_presence_metrics(&cluster, &sources.monitoring, &presence),
-        render_shared_group_metrics(&cluster, &headers)
+        render_shared_group_metrics(&cluster, &headers),
+        render_tenant_metrics(&cluster)
     );
     (
         [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
@@ -134,6 +136,7 @@ pub(super) async fn get_prometheus_metrics(
             + &render_memory_metrics(&cluster, &router)
             + &presence
             + &shared_groups
+            + &tenants
             + &render_warning_metrics(&sources),
     )
 }

@@ -46,6 +46,7 @@ mod state;
 mod stats;
 mod streaming;
 mod subscriptions;
+mod tenants;
 mod top;
 mod warnings;
 mod web_ui;
@@ -185,6 +186,7 @@ fn openapi_documented_routes(extra_routes: ApiRoutes) -> ApiRoutes {
         .merge(presence_routes())
         .merge(shared_group_routes())
         .merge(access_control_routes())
+        .merge(tenant_routes())
         .merge(sink_routes())
         .merge(document_routes())
         .merge(extra_routes)
@@ -313,6 +315,13 @@ fn access_control_routes() -> ApiRoutes {
         .route(Viewer, routes!(device_certificates::get_device_certificate))
         .route(Admin, routes!(device_certificates::remove_device_certificate))
         .route(Admin, routes!(device_certificates::set_device_certificate_status))
+}
+
+fn tenant_routes() -> ApiRoutes {
+    ApiRoutes::new()
+        .route(Viewer, routes!(tenants::list_tenants))
+        .route(Viewer, routes!(tenants::get_tenant))
+        .route(Admin, routes!(tenants::set_tenant, tenants::remove_tenant))
 }
 
 fn document_routes() -> ApiRoutes {

@@ -23,6 +23,8 @@ pub struct ListQuery {
     /// Only entries whose name or one of whose values contains this text. Case-insensitive. A page may be short or even
     /// empty, because one request scans a limited number of entries.
     pub search: Option<String>,
+    /// Only entries with this `tenant`. A page may be short, as for `search`.
+    pub tenant: Option<String>,
 }
 
 /// The query parameters of a list that cannot be searched.

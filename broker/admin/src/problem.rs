@@ -7,6 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use rollcall_api::problem::{EntryMessage, ProblemBody};
+use rollcall_cluster::EnableTenantsError;
 use rollcall_cluster::{ClusterError, HistoryError, OperationError};
 use rollcall_proto::client_id::InvalidClientId;
 use rollcall_util::text::without_quoted_value;
@@ -215,6 +216,17 @@ impl From<OperationError> for Problem {
             OperationError::Rejected(reason) => Self::conflict(reason),
             OperationError::Unreachable(_) => Self::unavailable(cause),
             OperationError::Unavailable(cause) => cause.into(),
+        }
+    }
+}
+
+impl From<EnableTenantsError> for Problem {
+    fn from(cause: EnableTenantsError) -> Self {
+        match cause {
+            EnableTenantsError::Unavailable(cause) => cause.into(),
+            EnableTenantsError::UpgradeNotFinalized
+            | EnableTenantsError::Session(_)
+            | EnableTenantsError::Retained(_) => Self::conflict(cause.to_string()),
         }
     }
 }

@@ -11,6 +11,7 @@ use rollcall_core::router::Router;
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Publish, QoS};
+use rollcall_proto::tenant;
 use rollcall_proto::topic;
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
@@ -104,6 +105,13 @@ async fn route_and_await_confirmation(
     client_id: Option<String>,
     message: Arc<Message>,
 ) -> Result<PublishResponse, Problem> {
+    let is_retained_clear = message.retain && message.payload.is_empty();
+    if router.has_tenants() && tenant::is_reserved_topic(&message.topic) && !is_retained_clear {
+        let topic = &*message.topic;
+        return Err(Problem::invalid(format!(
+            "topic: {topic:?}: give $tenant/NAME/ and a topic that its clients can publish on"
+        )));
+    }
     let recipient = client_id.as_deref().map(parse_client_id).transpose()?;
     let routed = router.publish(recipient, &message).await?;
     let mut routed = routed.ok_or_else(|| session_not_found_problem(client_id.as_deref().unwrap_or_default()))?;

@@ -31,6 +31,7 @@ use super::{
     problem::Problem,
 };
 use crate::deferred::Deferred;
+use crate::resources::tenants::tenant_of_entry;
 
 /// Returns one page of a registry section. `view` converts an entry's name and value into a list item.
 pub fn list_entries<T: Serialize>(
@@ -54,7 +55,7 @@ pub fn list_entries_with_prefix<T: Serialize>(
     let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let roster: Roster = cluster.get()?.roster().clone();
     let needle = query.search.as_ref().map(|text| text.to_lowercase());
-    let max_scanned = if needle.is_some() { MAX_ENTRIES_SCANNED_PER_SEARCH } else { limit };
+    let max_scanned = if needle.is_some() || query.tenant.is_some() { MAX_ENTRIES_SCANNED_PER_SEARCH } else { limit };
     let mut items = Vec::new();
     let mut last = None;
     for (scanned, (name, value)) in entries_with_prefix(&roster, section, prefix, query.cursor.as_deref()).enumerate() {
@@ -62,6 +63,9 @@ pub fn list_entries_with_prefix<T: Serialize>(
             return Ok(Json(List { items, next: last.map(str::to_owned) }));
         }
         last = Some(name);
+        if query.tenant.is_some() && query.tenant != tenant_of_entry(value) {
+            continue;
+        }
         let item = view(name, value)?;
         if needle.as_ref().is_none_or(|needle| any_json_string_contains(&json!(item), needle)) {
             items.push(item);

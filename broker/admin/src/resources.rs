@@ -15,6 +15,7 @@ pub(crate) mod receipts;
 pub(crate) mod services;
 pub(crate) mod shared_groups;
 pub(crate) mod sinks;
+pub(crate) mod tenants;
 pub(crate) mod users;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use rollcall_access::{
 use rollcall_api::cluster::ConnectionLimitsBody;
 use rollcall_api::messages::ReceiptSettings;
 use rollcall_api::shared_groups::SharedGroupDeclaration;
+use rollcall_api::tenants::TenantDefinition;
 use rollcall_api::users::SetUserRequest;
 use rollcall_schema::roster::SetRegistryEntry;
 use rollcall_sinks::SINKS_SECTION;
@@ -39,6 +41,7 @@ use rollcall_state::receipts::RECEIPTS_SECTION;
 use rollcall_state::roster::presence::PRESENCE_GROUPS_SECTION;
 use rollcall_state::roster::{Roster, level};
 use rollcall_state::shared_group::{SHARED_GROUPS_SECTION, SharedGroupEntry};
+use rollcall_state::tenants::TENANTS_SECTION;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -116,6 +119,8 @@ pub(crate) struct Resource {
     pub is_build_cached: bool,
     /// Returns the feature level that nodes need to read a value, unless all can.
     pub required_level: fn(&Bytes) -> Option<u32>,
+    /// Returns whether a value needs tenants to be switched on.
+    pub uses_tenants: fn(&Bytes) -> bool,
     /// Returns the likely mistakes of a valid, redacted definition.
     pub warnings: fn(EntryContext<'_>, &Value) -> Vec<String>,
     /// Refuses, in a document only, what a `PUT` has always accepted.
@@ -162,6 +167,7 @@ impl Resource {
             build,
             is_build_cached: false,
             required_level: |_| None,
+            uses_tenants: |_| false,
             warnings: |_, _| Vec::new(),
             check_declared: |_, _| Ok(()),
             blank_value: |_, _| BlankValue::Refused,
@@ -215,7 +221,8 @@ fn schema_of<T: ToSchema>(components: &mut BTreeMap<String, Value>) -> Value {
 
 /// A definition may refer to the kinds before its own. Rules come first, so that a node invalidates its compiled rules
 /// before it works through thousands of changed users.
-pub(crate) static ALL_RESOURCES: [&Resource; 13] = [
+pub(crate) static ALL_RESOURCES: [&Resource; 14] = [
+    &TENANT_RESOURCE,
     &POLICY_RESOURCE,
     &BLOCK_RULES,
     &CLIENT_GROUPS,
@@ -231,8 +238,16 @@ pub(crate) static ALL_RESOURCES: [&Resource; 13] = [
     &LIMIT_RESOURCE,
 ];
 
+pub(crate) static TENANT_RESOURCE: Resource = Resource {
+    registry_name: |name, _| tenants::validate_entry_name(name).map(|()| name.to_owned()),
+    uses_tenants: |_| true,
+    blank_value: |_, _| BlankValue::Default,
+    ..Resource::new::<TenantDefinition>("tenants", TENANTS_SECTION, conversions::read_tenant, conversions::build_tenant)
+};
+
 pub(crate) static POLICY_RESOURCE: Resource = Resource {
     required_level: |value| parse_value::<Policy>(value)?.required_level(),
+    uses_tenants: |value| tenants::tenant_of_entry(value).is_some(),
     warnings: conversions::warn_about_policy,
     blank_value: |field, policy| match field {
         "resources" if policy["actions"] == json!(["connect"]) => BlankValue::Meaningful,
@@ -243,11 +258,14 @@ pub(crate) static POLICY_RESOURCE: Resource = Resource {
 };
 
 pub(crate) static BLOCK_RULES: Resource = Resource {
-    required_level: |value| parse_value::<BlockRule>(value)?.needs_migration_level().then_some(level::MIGRATION),
+    required_level: |value| parse_value::<BlockRule>(value)?.required_level(),
+    uses_tenants: |value| tenants::tenant_of_entry(value).is_some(),
     warnings: |_, rule| Vec::from_iter(conversions::describe_expiry_in_seconds(rule)),
     check_declared: conversions::check_expiry,
     // A rule needs exactly one criterion, so the others can only be null. An empty one would block nobody.
-    blank_value: |field, rule| if rule[field].is_null() { BlankValue::Default } else { BlankValue::Refused },
+    blank_value: |field, rule| {
+        if rule[field].is_null() && field != "tenant" { BlankValue::Default } else { BlankValue::Refused }
+    },
     ..Resource::plain::<BlockRule>("block_rules", BLOCK_RULES_SECTION, |_, rule| build_checked(rule, BlockRule::check))
 };
 
@@ -298,6 +316,7 @@ pub(crate) static CLIENT_RESOURCE: Resource = Resource {
 
 pub(crate) static USER_RESOURCE: Resource = Resource {
     is_build_cached: true,
+    uses_tenants: |value| tenants::tenant_of_entry(value).is_some(),
     required_level: |value| parse_value::<Account>(value)?.required_level(),
     warnings: |context, _| Vec::from_iter(users_file_warning(&context.services.access, context.name)),
     blank_value: conversions::blank_value_of_user,
@@ -327,7 +346,9 @@ pub(crate) static SHARED_GROUPS: Resource = Resource {
         let needs_accounting = parse_value::<SharedGroupEntry>(value)?.needs_accounting();
         Some(if needs_accounting { level::GROUP_ACCOUNTING } else { level::SHARED_QUEUES })
     },
-    blank_value: |_, _| BlankValue::Default,
+    uses_tenants: |value| tenants::tenant_of_entry(value).is_some(),
+    registry_name: shared_groups::registry_name,
+    blank_value: |field, _| if field == "tenant" { BlankValue::Refused } else { BlankValue::Default },
     ..Resource::new::<SharedGroupDeclaration>(
         "shared_groups",
         SHARED_GROUPS_SECTION,

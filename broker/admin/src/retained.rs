@@ -96,14 +96,20 @@ pub(super) async fn clear_retained(
     State(router): State<Deferred<Arc<Router>>>,
     ApiQuery(query): ApiQuery<ClearRetainedQuery>,
 ) -> Result<Json<ClearRetainedResponse>, Problem> {
-    let cluster = cluster.get()?;
-    let router = router.get()?;
+    clear_matching(cluster.get()?, router.get()?, &query.filter).await.map(Json)
+}
+
+/// Clears the retained messages that match `filter`, until the time for one request is up.
+pub(super) async fn clear_matching(
+    cluster: &Cluster,
+    router: &Arc<Router>,
+    filter: &str,
+) -> Result<ClearRetainedResponse, Problem> {
     let started_at = Instant::now();
     let mut cleared = 0;
     let mut after = None;
     loop {
-        let page =
-            read_retained_page_across_shards(cluster, &query.filter, after.as_deref(), paging::MAX_PAGE_SIZE).await?;
+        let page = read_retained_page_across_shards(cluster, filter, after.as_deref(), paging::MAX_PAGE_SIZE).await?;
         let readable = page.messages.iter().map(|message| message.topic.to_string());
         let topics: Vec<String> = readable.chain(page.lost_topics).collect();
         for batch in topics.chunks(MAX_CONCURRENT_CLEARS) {
@@ -116,7 +122,7 @@ pub(super) async fn clear_retained(
         cleared += topics.len();
         after = page.next;
         if after.is_none() || started_at.elapsed() > CLEAR_REQUEST_TIME_BUDGET {
-            return Ok(Json(ClearRetainedResponse { cleared, more: after.is_some() }));
+            return Ok(ClearRetainedResponse { cleared, more: after.is_some() });
         }
     }
 }

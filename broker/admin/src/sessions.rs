@@ -32,6 +32,7 @@ use super::{
     query_time::parse_offline_for,
 };
 use crate::deferred::Deferred;
+use crate::resources::tenants::parse_tenant_parameter;
 use crate::responses::{BadRequest, ClusterUnavailable, NodeStarting, NotFound};
 use drops::{ClientDrops, denial_view};
 use search::{SessionSearch, SessionSearchPage};
@@ -42,6 +43,8 @@ use search::{SessionSearch, SessionSearchPage};
 pub(super) struct ListSessionsQuery {
     /// Only client ids that begin with this.
     prefix: Option<String>,
+    /// Only clients of this tenant. The other parameters have full names.
+    tenant: Option<String>,
     /// Only client ids that contain this.
     search: Option<String>,
     /// Only clients whose username contains this.
@@ -192,6 +195,7 @@ pub(super) async fn list_sessions(
     let offline_for_ms = query.offline_for.as_deref().map(parse_offline_for).transpose()?;
     let now = cluster.replica().clock().now();
     let filter = SessionFilter {
+        tenant: query.tenant.as_deref().map(parse_tenant_parameter).transpose()?,
         client_id_prefix: query.prefix,
         client_id_contains: query.search,
         username_contains: query.username,

@@ -7,6 +7,7 @@ use axum::extract::State;
 use rollcall_api::sessions::{ListedSubscription, SubscriptionList};
 use rollcall_cluster::Cluster;
 use rollcall_proto::client_id::ClientId;
+use rollcall_proto::tenant;
 use rollcall_proto::topic::{self, TopicFilter};
 use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
@@ -35,6 +36,8 @@ const CURSOR_SEPARATOR: char = '\0';
 pub(super) struct ListSubscriptionsQuery {
     /// Only the subscriptions of the session with this client id.
     clientid: Option<String>,
+    /// Only clients of this tenant. The other parameters have full names.
+    tenant: Option<String>,
     /// Only filters that contain this.
     search: Option<String>,
     /// Only filters that match this topic: who would get a message on it. Of each shared subscription, one member would.
@@ -98,6 +101,9 @@ impl SubscriptionSearch<'_> {
 
     /// Adds the matching subscriptions after `after_filter`. If one does not fit, it sets the cursor of the next page.
     fn add_session(&mut self, client_id: &str, session: &RosterSession, after_filter: &str) {
+        if self.query.tenant.as_deref().is_some_and(|name| tenant::name_in(client_id) != Some(name)) {
+            return;
+        }
         for (filter, options) in session.subscriptions.iter() {
             if **filter <= *after_filter || !self.matches(filter) {
                 continue;
@@ -112,8 +118,8 @@ impl SubscriptionSearch<'_> {
     }
 
     fn matches(&self, filter: &str) -> bool {
-        let matches_topic =
-            |topic: &str| TopicFilter::parse(filter).is_ok_and(|parsed| topic::matches(parsed.filter, topic));
+        let matches = if self.roster.has_tenants() { tenant::matches } else { topic::matches };
+        let matches_topic = |topic: &str| TopicFilter::parse(filter).is_ok_and(|parsed| matches(parsed.filter, topic));
         self.query.search.as_deref().is_none_or(|part| filter.contains(part))
             && self.query.topic.as_deref().is_none_or(matches_topic)
     }

@@ -28,6 +28,7 @@ pub mod sessions;
 pub mod shared_groups;
 pub mod sinks;
 pub mod stats;
+pub mod tenants;
 pub mod users;
 pub mod warnings;
 

@@ -54,6 +54,7 @@ pub struct PolicySummary {
     pub ip: Option<String>,
     pub qos: Option<Vec<u8>>,
     pub retain: Option<bool>,
+    pub tenant: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -63,6 +64,7 @@ pub struct BlockRuleSummary {
     pub username: Option<String>,
     pub ip: Option<String>,
     pub expires_at: Option<u64>,
+    pub tenant: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

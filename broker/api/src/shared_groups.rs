@@ -94,6 +94,10 @@ pub struct SharedGroupMemberView {
 pub struct SharedGroupDeclaration {
     /// The topic filter, such as `fleet/+/telemetry`. Members subscribe to `$share/NAME/FILTER`.
     pub filter: String,
+    /// The tenant whose clients are the members. The name and the filter are then as they see them, and the group is
+    /// listed as `$tenant:TENANT:NAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// `round_robin`, or the key whose messages stay in order: `client` (the publisher's client id) or `topic`.
     #[schema(value_type = Option<ShareStrategyName>)]
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -5,6 +5,10 @@ use utoipa::ToSchema;
 
 use crate::problem::ProblemBody;
 
+/// As the `tenant` of a request, this takes a user out of its tenant. An empty value does not, because a template whose variable
+/// is missing produces that.
+pub const NO_TENANT: &str = "/";
+
 /// A user that MQTT clients can authenticate as.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = UserView)]
@@ -14,6 +18,9 @@ pub struct MqttUserView {
     pub scram: bool,
     /// Whether the user may publish, subscribe and receive regardless of the policies.
     pub superuser: bool,
+    /// The tenant that the user's clients belong to, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// The algorithm of the password hash, such as `argon2id` or `bcrypt`.
     pub hash: String,
 }
@@ -38,6 +45,11 @@ pub struct SetUserRequest {
     #[schema(nullable = false)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superuser: Option<bool>,
+    /// The tenant that the user's clients belong to. Without it, they are the platform's. A request with `merge` keeps
+    /// the stored tenant, unless this is `/`.
+    #[schema(nullable = false)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
 }
 
 /// Users to create or update.

@@ -30,6 +30,8 @@ mod sinks;
 mod stats;
 mod status;
 mod subscriptions;
+mod tenant_scope;
+mod tenants;
 mod time_arg;
 #[cfg(feature = "tui")]
 pub mod top;
@@ -64,6 +66,9 @@ pub struct CtlOptions {
     /// registered clients
     #[arg(long, global = true)]
     dry_run: bool,
+    /// Work inside this tenant: list only what is its own, and give client ids and topics as its clients see them
+    #[arg(long, global = true, value_name = "NAME", value_parser = tenant_scope::parse_tenant_arg)]
+    tenant: Option<String>,
     #[command(subcommand)]
     command: CtlCommand,
 }
@@ -162,6 +167,11 @@ enum CtlCommand {
     Users {
         #[command(subcommand)]
         command: users::UserCommand,
+    },
+    /// List tenants with their use, and set their quotas
+    Tenants {
+        #[command(subcommand)]
+        command: Option<tenants::TenantCommand>,
     },
     /// Show the access settings, or check a client's permissions
     Access {
@@ -267,7 +277,10 @@ enum CtlCommand {
 pub fn run(options: CtlOptions) -> Result<(), CtlError> {
     let json = options.json;
     let dry_run = options.dry_run;
-    let node = AdminClient { json, dry_run, read_only: options.watch.is_some(), ..AdminClient::new(&options.access) };
+    let tenant = options.tenant.as_deref();
+    tenant.map_or(Ok(()), |tenant| tenant_scope::check_command(&options.command, tenant))?;
+    let node =
+        AdminClient { json, dry_run, tenant, read_only: options.watch.is_some(), ..AdminClient::new(&options.access) };
     let Some(interval) = options.watch else { return node.execute(&options.command) };
     loop {
         if !options.json {
@@ -285,11 +298,11 @@ pub fn run(options: CtlOptions) -> Result<(), CtlError> {
     }
 }
 
-impl AdminClient<'_> {
-    fn execute(&self, command: &CtlCommand) -> Result<(), CtlError> {
-        let node = self;
-        if matches!(
-            command,
+impl CtlCommand {
+    /// Returns whether its output is outdated on a node without a majority.
+    fn shows_replicated_state(&self) -> bool {
+        matches!(
+            self,
             CtlCommand::Nodes { .. }
                 | CtlCommand::Node { command: None | Some(nodes::NodeCommand::List) }
                 | CtlCommand::Sessions(_)
@@ -303,7 +316,15 @@ impl AdminClient<'_> {
                 | CtlCommand::Sinks { .. }
                 | CtlCommand::Bridges { .. }
                 | CtlCommand::Activity
-        ) {
+                | CtlCommand::Tenants { .. }
+        )
+    }
+}
+
+impl AdminClient<'_> {
+    fn execute(&self, command: &CtlCommand) -> Result<(), CtlError> {
+        let node = self;
+        if command.shows_replicated_state() {
             node.warn_if_no_majority();
         }
         match command {
@@ -315,7 +336,7 @@ impl AdminClient<'_> {
             CtlCommand::Subscriptions(args) => node.list_subscriptions(args),
             CtlCommand::Presence(args) => node.run_presence(args),
             CtlCommand::Kick(args) => node.kick_clients(args),
-            CtlCommand::Packets { client_id, time } => node.record_packets(client_id, *time),
+            CtlCommand::Packets { client_id, time } => node.record_packets(&node.full_name(client_id), *time),
             CtlCommand::Events(args) => node.run_events(args),
             CtlCommand::Audit { search, last } => node.show_audit(search.as_deref(), *last),
             CtlCommand::Reasons => node.show_reason_reference(),
@@ -332,6 +353,7 @@ impl AdminClient<'_> {
             CtlCommand::SharedGroups { command } => node.run_shared_groups(command.as_ref()),
             CtlCommand::Receipts { command } => node.run_receipts(command.as_ref()),
             CtlCommand::Users { command } => node.run_users(command),
+            CtlCommand::Tenants { command } => node.run_tenants(command.as_ref()),
             CtlCommand::Access { command } => node.run_access(command),
             CtlCommand::Policies { command } => node.run_policies(command),
             CtlCommand::BlockRules { command } => node.run_block_rules(command),

@@ -8,6 +8,7 @@ mod database;
 mod emqx;
 mod error;
 mod mosquitto;
+mod mount_point;
 mod output;
 mod pem;
 mod plan;

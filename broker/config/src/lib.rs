@@ -23,6 +23,7 @@ mod schema;
 mod sections;
 mod source;
 mod table;
+pub mod tenant_template;
 mod units;
 mod validation;
 mod value_type;

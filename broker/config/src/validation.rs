@@ -11,6 +11,8 @@ use super::{
     source::ValueOrigin,
     value_type::REDACTED,
 };
+use crate::sections::ListenerDialect;
+use crate::tenant_template;
 
 /// Checks all constraints between keys, and returns every violation.
 pub(super) fn validate(config: &Config, settings: &SettingsByName) -> Result<(), ConfigErrors> {
@@ -101,6 +103,14 @@ fn check_listeners(config: &Config, validator: &mut Validator<'_>) {
             format!("must not be above {} = {}", key("keep_alive_max"), validator.display_value(&key("keep_alive_max")))
         });
         check_transport(&key, listener, validator);
+        if let Some(template) = &listener.tenant {
+            if let Err(error) = tenant_template::expand(template, |_| Some("x".to_owned())) {
+                validator.require(false, &key("tenant"), |_| error.to_string());
+            }
+            validator.require(listener.dialect != ListenerDialect::Alibaba, &key("tenant"), |_| {
+                "the products and devices of the dialect alibaba belong to the whole cluster".to_owned()
+            });
+        }
         for (buffer_bytes, buffer_key) in [
             (config.inbox.max_bytes, "inbox.max_bytes"),
             (config.cluster.link_window_bytes, "cluster.link_window_bytes"),

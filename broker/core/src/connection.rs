@@ -285,6 +285,11 @@ impl Connection {
     /// Runs one turn: handles the wakeup and the buffered input, executes the session's actions, and flushes the
     /// output.
     fn run_turn(&mut self, wake_reason: WakeReason) -> Option<Box<SessionClose>> {
+        // This cannot wait for the usual notification: a tenant may log in as soon as this node has applied the switch.
+        if self.client.authorization.predates_tenants(&self.client.listener.cluster) && self.client.session.is_online()
+        {
+            reauthorize(&mut self.client, &mut self.deliveries);
+        }
         let mut close =
             self.handle_wakeup(wake_reason).or_else(|| self.handle_actions()).or_else(|| self.handle_input());
         if close.is_none() {

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use rollcall_cluster::Cluster;
 use rollcall_cluster::feed::RecordedEvent;
 use rollcall_config::EventNodeFormat;
+use rollcall_proto::tenant::Tenant;
+use rollcall_proto::topic::TopicFilter;
 use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::{
     CertificateEvent, CertificateStep, ClientChange, ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason,
@@ -84,6 +86,33 @@ pub async fn read(cluster: &Cluster, after: u64, limit: usize) -> io::Result<Vec
     let feed = cluster.clone();
     let read = spawn_blocking(move || feed.events().read(Seq(after), limit)).await;
     read.unwrap_or_else(|cause| Err(io::Error::other(cause)))
+}
+
+/// Returns an event about a tenant's client with the tenant's own names.
+pub(crate) fn as_seen_by(tenant: &Tenant, event: &LifecycleEvent) -> LifecycleEvent {
+    let mut own = event.clone();
+    own.client_id = tenant.own_name(&event.client_id).unwrap_or_default().to_owned();
+    match &mut own.body {
+        Some(lifecycle_event::Body::Subscribed(body) | lifecycle_event::Body::Unsubscribed(body)) => {
+            let filter = TopicFilter::parse(&body.filter).ok().and_then(|full| tenant.own_filter(full));
+            body.filter = filter.map(|filter| filter.to_string()).unwrap_or_default();
+        }
+        // A denial names the full topic.
+        Some(lifecycle_event::Body::Disconnected(body)) => {
+            body.detail = body.detail.replace(tenant.prefix(), "").replace(&tenant.full_group_name(""), "");
+        }
+        // The presence groups are the platform's.
+        Some(lifecycle_event::Body::Online(body)) => body.groups.clear(),
+        Some(lifecycle_event::Body::Offline(body)) => body.groups.clear(),
+        Some(
+            lifecycle_event::Body::Connected(_)
+            | lifecycle_event::Body::Certificate(_)
+            | lifecycle_event::Body::Client(_)
+            | lifecycle_event::Body::Erased(_),
+        )
+        | None => {}
+    }
+    own
 }
 
 /// Serializes an event as JSON. `node_format` selects whether the `node` field has the node's name or its address.

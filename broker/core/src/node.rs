@@ -119,6 +119,7 @@ impl BrokerNode {
             subscription_limits: SubscriptionLimits {
                 max_filters: listener.max_subscriptions as u32,
                 max_bytes: listener.max_subscription_bytes,
+                is_checked_for_tenants: false,
             },
             low_space_action: config.disk.low_space_action,
             drops_oversized: listener.oversize_action == config::OversizeAction::Drop,

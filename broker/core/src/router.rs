@@ -20,6 +20,7 @@ mod retained_copies;
 mod route_cache;
 mod routed;
 mod shared;
+mod tenants;
 mod topic_routes;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -78,6 +79,7 @@ pub struct Router {
     meters: Arc<BrokerMeters>,
     accounting: Arc<TrafficAccounting>,
     receipt_warnings: LogThrottle,
+    quota_warnings: LogThrottle,
 }
 
 impl Router {
@@ -90,6 +92,7 @@ impl Router {
             inbox_queries: Mutex::default(),
             session_filters: OnceLock::new(),
             receipt_warnings: LogThrottle::default(),
+            quota_warnings: LogThrottle::default(),
             meters,
             accounting,
         })
@@ -183,7 +186,7 @@ impl Router {
             || !copied.is_empty();
         // Receipts that were enabled after the copies were made would miss those, or say that no session got the message.
         if routes.has_receipts && can_have_receipts(message) && copied.is_empty() {
-            self.request_receipts(&mut destinations.inboxes);
+            self.request_receipts(message, &mut destinations.inboxes);
         }
         self.hold_back_flood(&mut batch.spill_allowance, message, &destinations.inboxes, receipt)?;
         let confirmations = self.dispatch(message, destinations, receipt)?;
@@ -223,7 +226,11 @@ impl Router {
             Backpressure::Link { .. } => &self.meters.held_link,
             Backpressure::Shard(..) | Backpressure::Spill(..) | Backpressure::InFlight(..) => &self.meters.held_shard,
             Backpressure::Disk(..) => &self.meters.held_disk,
-            Backpressure::UnknownBacklog(..) | Backpressure::QueueFull | Backpressure::Yield => return,
+            Backpressure::UnknownBacklog(..)
+            | Backpressure::UnknownTenantStorage(..)
+            | Backpressure::TenantFull(_)
+            | Backpressure::QueueFull
+            | Backpressure::Yield => return,
         };
         counter.increment(1);
     }
@@ -351,6 +358,9 @@ impl Router {
         let _in_flight = self.admit_to_shards(message, &inboxes, receipt.map(|receipt| receipt.shard))?;
         if receipt.is_some() {
             self.reserve_queue_room(message, &inboxes)?;
+        }
+        if !inboxes.is_empty() {
+            self.reserve_tenant_queues(message, &inboxes)?;
         }
         let mut confirmations = Vec::new();
         for (link, link_message) in links {

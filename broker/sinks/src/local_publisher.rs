@@ -9,6 +9,7 @@ use rollcall_core::router::internal_session::SessionFence;
 use rollcall_core::router::{PublishRefusal, Router};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
+use rollcall_proto::tenant::{self, TENANT_PREFIX};
 
 use crate::journal::has_stored_items;
 use crate::late_records::{LateRecordCheck, TopicMapping, ValueAge, record_deletion, report_outdated};
@@ -22,6 +23,8 @@ pub struct LocalPublisher {
     router: Arc<Router>,
     sink: String,
     mapping: TopicMapping,
+    /// Whether its topic template begins with `$tenant/`. The value of a variable cannot lead into a tenant.
+    names_tenants: bool,
     pub client_id: ClientIdBuf,
     /// Unset for a test message, and for a sink without a session.
     fence: OnceLock<SessionFence>,
@@ -31,13 +34,14 @@ pub struct LocalPublisher {
 }
 
 impl LocalPublisher {
-    pub fn new(cluster: Cluster, router: Arc<Router>, sink: &str, mapping: TopicMapping) -> Self {
+    pub fn new(cluster: Cluster, router: Arc<Router>, sink: &str, topic_template: Option<&str>) -> Self {
         let client_id = sink_client_id(sink);
         LocalPublisher {
             cluster,
             router,
             sink: sink.to_owned(),
-            mapping,
+            mapping: TopicMapping::of(topic_template),
+            names_tenants: topic_template.is_some_and(|template| template.starts_with(TENANT_PREFIX)),
             client_id,
             fence: OnceLock::new(),
             published: Mutex::default(),
@@ -58,14 +62,18 @@ impl LocalPublisher {
     ) -> Result<(), SendOutcome> {
         let mut new = Vec::with_capacity(records.len());
         for record in records.iter().filter(|record| !self.published.lock().contains_key(&record.id)) {
-            new.push((&**record, to_message(record)?));
+            let message = to_message(record)?;
+            self.check_tenant_topic(&message.topic)?;
+            new.push((&**record, message));
         }
         self.publish_new(new).await?;
         let mut published = self.published.lock();
         let outcome = match records.iter().find_map(|record| *published.get(&record.id)?) {
             None => Ok(()),
             Some(refusal @ PublishRefusal::QueueFull) => Err(on_full_queue(refusal)),
-            Some(refusal @ PublishRefusal::RetainedFull) => Err(SendOutcome::rejected(refusal)),
+            Some(refusal @ (PublishRefusal::RetainedFull | PublishRefusal::TenantQuota(_))) => {
+                Err(SendOutcome::rejected(refusal))
+            }
         };
         let will_be_split = matches!(outcome, Err(SendOutcome::Rejected(_))) && !is_single_input(records);
         if !will_be_split {
@@ -74,6 +82,18 @@ impl LocalPublisher {
             }
         }
         outcome
+    }
+
+    fn check_tenant_topic(&self, topic: &str) -> Result<(), SendOutcome> {
+        if !topic.starts_with(TENANT_PREFIX) || !self.cluster.has_tenants() {
+            Ok(())
+        } else if !self.names_tenants {
+            Err(SendOutcome::rejected("topic: only a template that begins with $tenant/ can publish into a tenant"))
+        } else if tenant::is_reserved_topic(topic) || tenant::is_derived(topic) {
+            Err(SendOutcome::rejected("topic: it names no tenant, or only the cluster itself publishes there"))
+        } else {
+            Ok(())
+        }
     }
 
     async fn publish_new(&self, outputs: Vec<(&SinkRecord, Message)>) -> Result<(), SendOutcome> {

@@ -28,7 +28,6 @@ use super::inbox::InboxBacklog;
 use super::journal::SinkJournal;
 #[cfg(feature = "kafka")]
 use super::kafka::{KafkaBacklog, KafkaDefinitionError, KafkaDestination, KafkaSourcePublisher, SourceTopics};
-use super::late_records::TopicMapping;
 use super::local_publisher::LocalPublisher;
 use super::log::EventLogBacklog;
 use super::messages;
@@ -173,8 +172,7 @@ impl SinkFactory {
 
     fn prepare_endpoint(&self, name: &str, sink: &Sink) -> Result<SinkEndpoint, InvalidSinkError> {
         let format = self.formatter(sink);
-        let publisher =
-            |topic| LocalPublisher::new(self.cluster.clone(), self.router.clone(), name, TopicMapping::of(topic));
+        let publisher = |topic| LocalPublisher::new(self.cluster.clone(), self.router.clone(), name, topic);
         let config = &self.config;
         Ok(match &sink.settings {
             SinkSettings::Webhook(settings) => {

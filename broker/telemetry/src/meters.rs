@@ -62,6 +62,7 @@ pub struct DropCounters {
     pub outdated: Counter,
     pub disk_low: Counter,
     pub retained_full: Counter,
+    pub tenant_quota: Counter,
     pub publisher_closed: Counter,
     pub refused: Counter,
 }
@@ -129,6 +130,7 @@ impl DropCounters {
             outdated: dropped("outdated"),
             disk_low: dropped("disk_low"),
             retained_full: dropped("retained_full"),
+            tenant_quota: dropped("tenant_quota"),
             publisher_closed: dropped("publisher_closed"),
             refused: dropped("refused"),
         }
@@ -139,6 +141,11 @@ impl Default for BrokerMeters {
     fn default() -> Self {
         BrokerMeters::new()
     }
+}
+
+/// Counts that a quota has refused something. `tenant` is empty unless it is declared.
+pub fn count_tenant_refusal(tenant: &str, quota: &str) {
+    table::TENANT_REFUSALS.counter(&[tenant, quota]).increment(1);
 }
 
 /// Registers the handles that the cluster crate updates. The certificate gauges only exist if `has_certificate`,

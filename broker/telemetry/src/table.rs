@@ -22,6 +22,8 @@ const QOS_LABEL: LabelSpec = label("qos", LabelValues::Fixed(&["0", "1", "2"]));
 const DISCONNECT_REASON_LABEL: LabelSpec = label("reason", LabelValues::DisconnectReasons);
 const SHARED_GROUP_LABEL: LabelSpec =
     label("group", LabelValues::Dynamic("share names of the first 2,000 queues, declared ones first"));
+const TENANT_LABEL: LabelSpec = label("tenant", LabelValues::Dynamic("declared tenants"));
+const TENANT_QUOTA_LABEL: LabelSpec = label("quota", LabelValues::Dynamic("[quotas](../guides/tenants.md#quotas)"));
 const SINK_LABEL: LabelSpec = label("sink", LabelValues::Dynamic("sinks"));
 const SOURCE_LABEL: LabelSpec = label("source", LabelValues::Fixed(&["client", "node"]));
 const NODE_STATE_LABEL: LabelSpec =
@@ -43,6 +45,7 @@ const DROP_REASON_LABEL: LabelSpec = label(
         "outdated",
         "disk_low",
         "retained_full",
+        "tenant_quota",
         "publisher_closed",
         "session_ended",
         "cancelled",
@@ -205,6 +208,7 @@ table! {
         `forbidden`: publishing or receiving was denied, or `access.http.acl_url` did not respond. `outdated`: \
         after a loss of contact, a retained message arrived later than a newer one. `disk_low`: refused by \
         `disk.low_space_action`. `retained_full`: refused by `retained.max_messages`. \
+        `tenant_quota`: refused by a quota of the tenant. \
         `publisher_closed`: unacknowledged, and still held back when the publisher's connection ended. \
         `session_ended`: queued at a clean start, expiry or purge. `cancelled`: by an operator. `refused`: a \
         persistent session answered with an error code. `damaged`: no replica could read it from its disk any more.";
@@ -321,6 +325,15 @@ table! {
         "When presence history was last dropped before its retention, since the Unix epoch. 0 if none was.";
     PRESENCE_LAG: "rollcall_presence_lag_events", Gauge, "events", [],
         "Events that are not in the presence history yet. They are written every five seconds, and in a burst every minute.";
+}
+"Tenants" {
+    TENANT_USAGE: "rollcall_tenant_usage", Gauge, "that of the quota", [TENANT_LABEL, TENANT_QUOTA_LABEL],
+        "What a tenant uses in the whole cluster, such as its connections for `max_connections`. Every node reports the \
+        same numbers.";
+    TENANT_QUOTA: "rollcall_tenant_quota", Gauge, "that of the quota", [TENANT_LABEL, TENANT_QUOTA_LABEL],
+        "The quota that is in force. Absent if there is none.";
+    TENANT_REFUSALS: "rollcall_tenant_refusals_total", Counter, "requests", [TENANT_LABEL, TENANT_QUOTA_LABEL],
+        "Connects, subscriptions and publishes that a quota has refused. `tenant` is empty for those that are not declared.";
 }
 "Links between nodes" {
     PEER_SILENCE: "rollcall_peer_silence_seconds", Gauge, "seconds", [NODE_LABEL],

@@ -20,6 +20,7 @@ use crate::{ClientPresence, PresenceView, RegisteredClients};
 pub struct PresenceFilter<'a> {
     /// The time at which the other criteria apply. `None` for the present.
     pub at_ms: Option<u64>,
+    pub client_id_prefix: Option<&'a str>,
     pub online: Option<bool>,
     /// The client has been offline for at least this long.
     pub offline_for_ms: Option<u64>,
@@ -137,7 +138,8 @@ impl PresenceView {
         let mut reasons = BTreeMap::new();
         let mut first_matches = FirstMatches { order, after, limit, matches: BTreeMap::new() };
         self.scan_fleet(plan_scan(filter, order.key, registered), &mut |scanned| {
-            let is_match = self.matches_state(filter, scanned)
+            let is_match = filter.client_id_prefix.is_none_or(|prefix| scanned.client.client_id.starts_with(prefix))
+                && self.matches_state(filter, scanned)
                 && search.as_deref().is_none_or(|search| matches_search(scanned, search))
                 && filter.refused.is_none_or(|wanted| self.has_refusal(scanned, &refused, filter.at_ms) == wanted);
             if is_match {

@@ -53,6 +53,7 @@ fields! {
     node::LeaseGrant { index: LogIndex }
     node::ForwardOpen { node: NodeId }
     node::GroupStreamOpen { node: NodeId }
+    node::TenantStorageRequest { shard: GroupId, index: LogIndex }
     node::GroupDepthsRequest { shard: GroupId, index: LogIndex }
     node::GroupMessagesRequest { shard: GroupId, index: LogIndex }
     roster::RosterBatch { node: NodeId, node_epoch: NodeEpoch }

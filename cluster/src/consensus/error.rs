@@ -1,5 +1,8 @@
 //! The error of commands and reads that go through the roster or a shard.
 
+use rollcall_schema::roster::TenantQuota;
+use rollcall_state::tenants::quota_name;
+
 /// Why the cluster has not carried out a request, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
@@ -38,4 +41,6 @@ pub enum ClusterError {
     TooManyRetained,
     #[error("the queue of a shared group on this topic is full: try again when its members have caught up")]
     QueueFull,
+    #[error("the tenant has reached its quota {}", quota_name(*.0))]
+    TenantQuota(TenantQuota),
 }

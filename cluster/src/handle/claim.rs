@@ -27,6 +27,7 @@ use crate::consensus::error::ClusterError;
 use crate::consensus::peer_monitor::silence_until_lease_expiry;
 use crate::replica::pending::{ClaimGuard, RosterResponse};
 use crate::shard::InboxReader;
+use crate::tenants::memory_share_bytes;
 
 /// The attempt from which a claim that keeps losing the race against other connections takes the session without
 /// closing its owner first.
@@ -117,7 +118,7 @@ impl Sessions {
         if claim.device && !self.commands.wait_for_feature_level(REGISTERED_DEVICES).await {
             return Err(ClusterError::FeatureLevelTooLow);
         }
-        if claim.will.as_ref().is_some_and(|will| self.exceeds_will_budget(will)) {
+        if claim.will.as_ref().is_some_and(|will| self.exceeds_will_budget(claim.client_id(), will)) {
             return Err(ClusterError::DiskFull);
         }
         let mut last_replaced = Epoch(0);
@@ -174,6 +175,9 @@ impl Sessions {
                 }
                 roster_outcome::Kind::Refused(reason) => {
                     return Ok(ClaimOutcome::Refused(Reason::try_from(reason).unwrap_or(Reason::ServerInternalError)));
+                }
+                roster_outcome::Kind::TenantQuotaReached(reached) => {
+                    return Err(ClusterError::TenantQuota(reached.quota()));
                 }
                 roster_outcome::Kind::Stale(_) => return Err(ClusterError::NodeNotUp),
                 other => return Err(unexpected_outcome(&other)),
@@ -232,8 +236,13 @@ impl Sessions {
 
     /// Returns whether there may be no space to store this will. It is checked at connect time, because a will cannot
     /// be rejected when it is published.
-    fn exceeds_will_budget(&self, will: &SessionWill) -> bool {
-        self.replica.roster().wills().due_bytes() > MAX_PENDING_WILL_BYTES
+    fn exceeds_will_budget(&self, client_id: &ClientId, will: &SessionWill) -> bool {
+        let roster = self.replica.roster();
+        // A device that is connected may return, because its will replaces the one that it has.
+        let is_new = || roster.sessions().get(client_id).is_none_or(|session| session.will.is_none());
+        let has_used_share = |tenant| roster.sessions().of_tenant(tenant).will_bytes > memory_share_bytes(&self.config);
+        roster.wills().due_bytes() > MAX_PENDING_WILL_BYTES
+            || (self.replica.tenant_of(client_id).is_some_and(has_used_share) && is_new())
             || will.message.len() > MAX_WILL_BYTES_ON_LOW_DISK && self.disk_space.is_low_anywhere()
     }
 

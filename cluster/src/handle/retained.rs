@@ -27,6 +27,7 @@ use crate::replica::shard::children::ANY_APPLIED_INDEX;
 use crate::shard::{
     InFlightPermit, ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardRouter, StorageBackpressure,
 };
+use crate::tenants::RetainedRoom;
 
 /// How long a failed read of retained messages waits before it returns, so that callers can retry in a loop.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -69,22 +70,35 @@ impl RetainedStore {
     ///
     /// Deliver the message to subscribers only after the response, and keep the response's ordering permit until they
     /// all have it.
-    pub fn retain(&self, message: &Message, connection: u64) -> RetainFuture {
-        self.retain_with_copies(message, connection, Vec::new())
+    ///
+    /// `room` comes from [`crate::TenantStorage::reserve_retained`].
+    pub fn retain(&self, message: &Message, connection: u64, room: RetainedRoom) -> RetainFuture {
+        self.retain_with_copies(message, connection, room, Vec::new())
     }
 
     /// Like [`Self::retain`], but the shard may also add the message to these inboxes of sessions. The response
     /// [says whether it has](crate::ShardResponse::has_copies).
-    pub fn retain_with_copies(&self, message: &Message, connection: u64, targets: Vec<InboxTarget>) -> RetainFuture {
+    pub fn retain_with_copies(
+        &self,
+        message: &Message,
+        connection: u64,
+        room: RetainedRoom,
+        targets: Vec<InboxTarget>,
+    ) -> RetainFuture {
         let shard = self.replica.shard_of(&message.topic);
         let retain = SetRetained {
             message: to_body(message),
             expires_in_ms: remaining_lifetime_ms(message),
             origin: None,
-            limits: self.replica.topology().retained_limits_of(shard, &self.config),
+            limits: self.replica.topology().retained_limits_of(shard, &self.config).map(|limits| room.restrict(limits)),
             copies: (!targets.is_empty()).then(|| RetainedCopies { targets, queued_at_ms: wall_ms() }),
         };
-        self.shards.retain(shard, retain, connection)
+        let response = self.shards.retain(shard, retain, connection);
+        let Some(quota) = room.reached_quota() else { return response };
+        Box::pin(async move {
+            let is_full = |error| error == ClusterError::TooManyRetained;
+            response.await.map_err(|error| if is_full(error) { ClusterError::TenantQuota(quota) } else { error })
+        })
     }
 
     /// Checks that the disks can take a retained message. Keep the permit until it is submitted. An empty payload, which

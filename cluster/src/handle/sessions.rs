@@ -22,6 +22,7 @@ use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::replica::RosterReplica;
 use crate::replica::pending::RosterResponse;
+use crate::tenants::effective_quotas;
 use crate::transport::peers::PeerConnections;
 
 /// The result of [`Sessions::subscribe`].
@@ -41,10 +42,13 @@ pub struct SubscriptionLimits {
     pub max_filters: u32,
     /// The maximum total memory cost of the subscriptions, as the roster computes it. 0 means no limit.
     pub max_bytes: u64,
+    /// Whether the caller has authorized the filters by the rules for tenants. If not, those below `$tenant/` are refused
+    /// once the cluster has tenants.
+    pub is_checked_for_tenants: bool,
 }
 
 impl SubscriptionLimits {
-    pub const UNLIMITED: Self = SubscriptionLimits { max_filters: 0, max_bytes: 0 };
+    pub const UNLIMITED: Self = SubscriptionLimits { max_filters: 0, max_bytes: 0, is_checked_for_tenants: true };
 }
 
 /// Claims, changes and releases sessions.
@@ -120,10 +124,20 @@ impl Sessions {
         requests: Vec<Vec<Subscription>>,
         limits: SubscriptionLimits,
     ) -> Vec<Result<SubscribeOutcome, ClusterError>> {
-        let SubscriptionLimits { max_filters, max_bytes } = limits;
+        let SubscriptionLimits { max_filters, max_bytes, is_checked_for_tenants } = limits;
+        let quotas =
+            self.replica.tenant_of(client_id).map(|tenant| effective_quotas(&self.config, &self.replica, tenant));
+        let max_tenant_bytes = quotas.and_then(|quotas| quotas.max_subscription_bytes);
         let propose = |subscriptions| {
-            let command =
-                SubscribeCommand { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters, max_bytes };
+            let command = SubscribeCommand {
+                client_id: client_id.into(),
+                epoch: epoch.0,
+                subscriptions,
+                max_filters,
+                max_bytes,
+                is_checked_for_tenants,
+                max_tenant_bytes,
+            };
             self.commands.proposals.propose(roster_command::Kind::Subscribe(command))
         };
         let responses = join_all(requests.into_iter().map(propose)).await;
@@ -141,6 +155,7 @@ impl Sessions {
             }
             roster_outcome::Kind::Subscribed(_) => Err(ClusterError::Timeout),
             roster_outcome::Kind::TooManySubscriptions(_) => Ok(SubscribeOutcome::LimitExceeded),
+            roster_outcome::Kind::TenantQuotaReached(reached) => Err(ClusterError::TenantQuota(reached.quota())),
             roster_outcome::Kind::Stale(_) => Err(ClusterError::Superseded),
             other => Err(unexpected_outcome(&other)),
         };

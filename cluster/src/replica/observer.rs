@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use rollcall_proto::message::Message;
 use rollcall_schema::ids::{GroupId, NodeEpoch};
 use rollcall_schema::node::ActivitySample;
-use rollcall_schema::roster::Release;
+use rollcall_schema::roster::{Release, TenantQuota};
 use rollcall_schema::shard::{DeadLetterReason, PendingReceipt};
 use rollcall_state::inbox::ShardEffects;
 use rollcall_state::roster::RosterEffects;
@@ -47,6 +47,8 @@ pub trait ClusterObserver: Send + Sync + 'static {
     /// Called with a will that must be delivered to the matching live sessions on this node. Every node is called at
     /// the same log entry. If a snapshot has skipped that entry, `qos0_connections` are the persistent sessions to serve.
     fn on_will(&self, _message: Arc<Message>, _qos0_connections: Option<Qos0Connections>) {}
+    /// Called on the roster's leader when a will is not queued, because its tenant is above a quota.
+    fn on_will_over_quota(&self, _will: &Message, _quota: TenantQuota) {}
     /// Called on every replica of a shard when messages have left its inboxes undelivered. It is not called again when the
     /// log is replayed.
     fn on_inbox_drops(&self, _shard: GroupId, _effects: &ShardEffects) {}

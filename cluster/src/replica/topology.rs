@@ -45,6 +45,14 @@ impl Topology {
         config.retained_limits_of(shard, &self.shard_map, self.level)
     }
 
+    pub(crate) fn up_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.current_epochs.iter().map(|(node, _)| *node)
+    }
+
+    pub(crate) fn up_node_count(&self) -> usize {
+        self.current_epochs.len()
+    }
+
     /// Returns a node's epoch, or `None` if the node is not up.
     pub(crate) fn epoch_of(&self, node: NodeId) -> Option<NodeEpoch> {
         self.current_epochs.iter().find(|(known, _)| *known == node).map(|(_, epoch)| *epoch)

@@ -16,6 +16,7 @@ use rollcall_state::message::{from_body, with_nonce, with_queued_at, with_retain
 use rollcall_state::receipts::{request_not_queued_receipt, request_receipts};
 use rollcall_state::roster::PendingWill;
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
+use rollcall_state::shared_group::tenant_of_inbox;
 use rollcall_state::targets::add_target;
 use rollcall_state::will_recipients::MatchedWill;
 use rollcall_util::clock::wall_ms;
@@ -29,6 +30,7 @@ use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::shard::nonce::nonce_for;
 use crate::shard::{ShardRouter, WILL_CONNECTION};
+use crate::tenants::{StoragePriority, StorageRefusal, TenantStorage};
 
 /// How often due wills are checked for while there are any or the roster changes.
 const WILL_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,6 +44,7 @@ pub(crate) struct WillPublisher {
     pub leader_service: Arc<LeaderService>,
     pub proposals: RosterClient,
     pub shards: Arc<ShardRouter>,
+    pub tenant_storage: Arc<TenantStorage>,
     pub barrier: watch::Receiver<LogIndex>,
 }
 
@@ -101,12 +104,17 @@ impl WillPublisher {
         let mut responses = Vec::with_capacity(firing.len());
         for will in firing {
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
+            let room = self.tenant_storage.wait_to_reserve_retained(&message, StoragePriority::Accepted).await;
             let shard = self.replica.roster().shards().shard_of(&message.topic);
             let retain = SetRetained {
                 message: will.will.message.clone(),
                 expires_in_ms: will.will.expires_in_ms,
                 origin: Some(origin_of(&will)),
-                limits: self.replica.topology().retained_limits_of(shard, &self.config),
+                limits: self
+                    .replica
+                    .topology()
+                    .retained_limits_of(shard, &self.config)
+                    .map(|limits| room.restrict(limits)),
                 copies: None,
             };
             ids.push(will.id());
@@ -148,7 +156,7 @@ impl WillPublisher {
         for matched in &wills {
             let will = &matched.will;
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
-            for ShardTargets { shard, targets } in self.inbox_targets(matched, &message) {
+            for ShardTargets { shard, targets } in self.admitted_targets(matched, &message).await {
                 let mut body = with_retained_index(&will.will.message, self.retained_index_of(will));
                 if targets.iter().any(|target| target.group_limits.is_some() || target.wants_receipt) {
                     body = with_queued_at(&body, wall_ms());
@@ -191,6 +199,26 @@ impl WillPublisher {
         self.proposals.propose(roster_command::Kind::DeliveredWills(DeliveredWills { up_to })).await.map(|_| ())
     }
 
+    /// Like [`Self::inbox_targets`], but without the inboxes of a tenant that is above its quota. Its clients could otherwise
+    /// fill the disks with wills.
+    async fn admitted_targets(&self, matched: &MatchedWill, message: &Message) -> Vec<ShardTargets> {
+        loop {
+            let mut inboxes = self.inbox_targets(matched, message);
+            match self.tenant_storage.reserve_queued(message, &inboxes, StoragePriority::Accepted) {
+                Ok(()) => return inboxes,
+                Err(StorageRefusal::Unknown) => self.tenant_storage.refresh(&message.topic).await,
+                Err(StorageRefusal::Full(quota)) => {
+                    self.replica.observer().on_will_over_quota(message, quota);
+                    for shard in &mut inboxes {
+                        shard.targets.retain(|target| tenant_of_inbox(&target.client_id).is_none());
+                    }
+                    inboxes.retain(|shard| !shard.targets.is_empty());
+                    return inboxes;
+                }
+            }
+        }
+    }
+
     /// Returns the persistent sessions and the queues of groups that should receive a will, grouped by shard.
     fn inbox_targets(&self, matched: &MatchedWill, message: &Message) -> Vec<ShardTargets> {
         let has_receipts = self.replica.routes().has_receipts(message);
@@ -205,7 +233,7 @@ impl WillPublisher {
             let limits = self.config.shared.settings_of(Some(queue)).inbox_limits();
             add_target(&mut targets, queue.shard, queue.inbox_target(message.qos, limits));
         }
-        if has_receipts && !request_receipts(&mut targets) {
+        if has_receipts && !request_receipts(&mut targets, self.replica.tenant_of(&message.topic)) {
             request_not_queued_receipt(&mut targets, roster.shards().map());
         }
         targets

@@ -23,6 +23,7 @@ pub(super) struct ClusterComponents {
     pub files: Arc<FileStore>,
     pub presence: Arc<PresenceHistory>,
     pub relay: RelayService,
+    pub tenant_rates: Arc<TenantRates>,
     pub downtime_clock: Arc<DowntimeClock>,
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub admission: Arc<ReplicaAdmission>,
@@ -80,6 +81,7 @@ impl ClusterComponents {
             local_status.clone(),
         );
         ClusterComponents {
+            tenant_rates: Arc::new(TenantRates::new(replica.clone(), peers.clone())),
             session_expiry_max: Arc::new(config.session_expiry_max.into()),
             config,
             replica,
@@ -137,6 +139,7 @@ use crate::node::downtime::DowntimeClock;
 use crate::node::low_disk::ReplicaAdmission;
 use crate::replica::RosterReplica;
 use crate::replica::presence_history::PresenceHistory;
+use crate::tenants::TenantRates;
 use crate::transport::identity::RecentCallers;
 use crate::transport::peers::PeerConnections;
 use crate::transport::relay::RelayService;

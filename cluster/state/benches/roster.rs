@@ -120,6 +120,7 @@ fn subscribe(number: usize) -> roster_command::Kind {
         subscriptions,
         max_filters: 100,
         max_bytes: 0,
+        ..SubscribeCommand::default()
     })
 }
 

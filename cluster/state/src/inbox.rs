@@ -43,6 +43,7 @@ mod session;
 mod snapshot;
 mod split;
 mod target_tables;
+mod tenant_storage;
 #[cfg(test)]
 mod tests;
 mod topic_scan;

@@ -29,4 +29,5 @@ pub mod snapshot_records;
 pub mod sorted_map;
 pub mod stable_hash;
 pub mod targets;
+pub mod tenants;
 pub mod will_recipients;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
+use rollcall_proto::tenant;
 use rollcall_schema::shard::{InboxTarget, ShardTargets};
 
 use crate::roster::INTERNAL_USERNAME;
@@ -27,7 +28,8 @@ pub fn can_have_receipts(message: &Message) -> bool {
     // A client may copy the property into a new command, so it counts only for sinks.
     let is_republished_receipt = message.publisher.starts_with(INTERNAL_USERNAME)
         && message.properties.as_ref().is_some_and(|properties| properties.user.get(RECEIPT_PROPERTY).is_some());
-    message.qos > QoS::AtMostOnce && !is_republished_receipt
+    // The filter `$tenant/#` matches the tenants' receipts too, and each would cause the next.
+    message.qos > QoS::AtMostOnce && !is_republished_receipt && !tenant::is_derived(&message.topic)
 }
 
 /// Asks for a receipt, unless the target is a sink or the queue of a group. Returns whether it did.
@@ -36,11 +38,12 @@ fn request_receipt(target: &mut InboxTarget) -> bool {
     target.wants_receipt
 }
 
-/// Asks for a receipt from each session among the targets of a message. Returns false if there is none.
-pub fn request_receipts(targets: &mut [ShardTargets]) -> bool {
+/// Asks for a receipt from each session among the targets of a message. Returns false if there is none. If the topic is a
+/// `tenant`'s, only its own sessions count, because it does not see the receipts of the platform's.
+pub fn request_receipts(targets: &mut [ShardTargets], tenant: Option<&str>) -> bool {
     let mut has_session = false;
     for target in targets.iter_mut().flat_map(|shard| &mut shard.targets) {
-        has_session |= request_receipt(target);
+        has_session |= request_receipt(target) && (tenant.is_none() || tenant::name_in(&target.client_id) == tenant);
     }
     has_session
 }

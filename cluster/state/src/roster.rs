@@ -40,6 +40,7 @@ mod shared_groups;
 mod snapshot;
 mod sorted_list;
 mod subscription_map;
+mod tenants;
 #[cfg(test)]
 mod tests;
 pub mod upgrade;
@@ -58,11 +59,12 @@ pub use peer::PeerInfo;
 pub use plan::{plan_placements, plan_placements_in_zones};
 pub use registry::Registry;
 pub use session::{NEVER_EXPIRES, OVERFLOW_DISCONNECT_DETAIL, ReplacedConnection, RosterSession, SessionOwner};
-pub use sessions::{SessionTable, is_events_filter};
+pub use sessions::{SessionTable, TenantSessions};
 pub use shards::{AUTOMATIC_SHARD_COUNT, ShardPlanner, ShardTable};
 pub use shared_groups::SharedGroupIndex;
 pub use sorted_list::{SessionOrder, SortKey, SortedPage};
 pub use subscription_map::{SubscriptionMap, subscription_cost_bytes};
+pub use tenants::NameConflict;
 pub use will::{PendingWill, WillStore};
 pub use zones::NodeZones;
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use rollcall_proto::client_id::{ClientId, SharedClientId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
+use rollcall_proto::topic::is_events_filter;
 use rollcall_proto::topic::{TopicFilter, TopicName};
 use rollcall_proto::trie::{DecidingLevels, TopicTrie};
 use rollcall_schema::ids::{Epoch, NodeId};
@@ -28,7 +29,6 @@ use crate::shared_group::GroupQueue;
 use crate::sorted_map::SortedMap;
 use change_log::ChangeLog;
 
-pub use crate::roster::is_events_filter;
 pub use change_log::MIN_LOGGED_SESSIONS;
 pub use update::{RouteCheckpoint, RouteUpdate};
 
@@ -174,6 +174,11 @@ impl RouteTable {
     pub fn invalidate_matches(&mut self) {
         self.version += 1;
         self.min_match_version = self.version;
+    }
+
+    /// See [`TopicTrie::set_has_tenants`]. [`Self::clear`] resets it.
+    pub fn set_has_tenants(&mut self, has_tenants: bool) {
+        self.trie.set_has_tenants(has_tenants);
     }
 
     /// Removes all routes. Their ids are not used again.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rollcall_proto::client_id::SharedClientId;
 use rollcall_proto::packet::QoS;
+use rollcall_proto::tenant;
 use rollcall_proto::topic::{self, SHARE_PREFIX};
 use rollcall_schema::ids::{Epoch, GroupId};
 use rollcall_schema::roster::GroupQueueRecord;
@@ -191,6 +192,14 @@ pub(crate) fn inbox_id(subscription: &str, incarnation: Epoch) -> Arc<str> {
 /// Returns the shared subscription that an inbox belongs to, or `None` for the inbox of a session.
 pub fn subscription_of_inbox(inbox_id: &str) -> Option<&str> {
     inbox_id.split_once(INBOX_ID_SEPARATOR).map(|(subscription, _)| subscription)
+}
+
+/// Returns the name of the tenant whose session or group has this inbox.
+pub fn tenant_of_inbox(inbox_id: &str) -> Option<&str> {
+    match subscription_of_inbox(inbox_id) {
+        Some(subscription) => tenant::name_in_shared_subscription(subscription),
+        None => tenant::name_in(inbox_id),
+    }
 }
 
 /// Returns the group's name and the filter of a valid shared subscription.

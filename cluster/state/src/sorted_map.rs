@@ -101,6 +101,32 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         None
     }
 
+    /// Changes the value of a key, where a missing entry stands for the default value. `to_owned` makes the key for a new entry.
+    pub fn update_or_default<Q: Ord + ?Sized>(
+        &mut self,
+        key: &Q,
+        to_owned: impl FnOnce() -> Option<K>,
+        change: impl FnOnce(&mut V),
+    ) where
+        K: Borrow<Q>,
+        V: Default + PartialEq,
+    {
+        if let Some(value) = self.get_mut(key) {
+            change(value);
+            if *value == V::default() {
+                self.remove(key);
+            }
+            return;
+        }
+        let mut value = V::default();
+        change(&mut value);
+        if value != V::default()
+            && let Some(key) = to_owned()
+        {
+            self.insert(key, value);
+        }
+    }
+
     /// Inserts a key into an empty map, or below all other keys.
     fn insert_front(&mut self, key: K, value: V) {
         self.len += 1;

@@ -153,4 +153,6 @@ pub enum DropReason {
     Congested,
     /// The message has QoS 1 or 2, and the outbound queue is full.
     QueueFull,
+    /// The topic is outside the client's tenant.
+    OutsideTenant,
 }

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use bytestring::ByteString;
 
-use super::detach::detach;
 use crate::message::{OutgoingPublish, TopicAlias};
 
 /// The encoded size of a topic alias. Only longer topics get one.
@@ -27,7 +26,7 @@ impl OutboundAliases {
     }
 
     /// Returns the topic's existing alias, or the next free one.
-    fn find(&mut self, topic: &ByteString) -> Option<TopicAlias> {
+    fn find(&mut self, topic: &str) -> Option<TopicAlias> {
         if topic.len() <= ALIAS_PROPERTY_BYTES {
             return None;
         }
@@ -41,15 +40,13 @@ impl OutboundAliases {
     /// Sets the alias of the next PUBLISH to be sent. A new alias enlarges the packet, so it is used only if `fits`
     /// accepts the result.
     pub(super) fn apply(&mut self, outgoing: &mut OutgoingPublish, fits: impl FnOnce(&OutgoingPublish) -> bool) {
-        let topic = &outgoing.delivery.message.topic;
-        let Some(alias) = self.find(topic.as_inner()) else { return };
+        let Some(alias) = self.find(outgoing.topic()) else { return };
         outgoing.alias = Some(alias);
         if alias.is_known {
             return;
         }
         if fits(outgoing) {
-            let topic = detach(outgoing.delivery.message.topic.as_inner());
-            self.numbers.insert(topic, alias.number);
+            self.numbers.insert(outgoing.topic().into(), alias.number);
         } else {
             outgoing.alias = None;
         }

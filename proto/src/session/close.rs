@@ -111,6 +111,14 @@ impl Session {
         }
     }
 
+    /// Like [`Self::refuse_connection`] with Quota Exceeded. `reason` says which quota.
+    pub fn refuse_connection_over_quota(&mut self, reason: ByteString) {
+        if self.stage == SessionStage::Claiming {
+            self.send_refusal(ReasonCode::QuotaExceeded, None, Some(reason));
+            self.close(DisconnectReason::TooManyConnections, None, CloseStage::Refused, None);
+        }
+    }
+
     /// Handles the client's DISCONNECT [MQTT 5.0 §3.14].
     pub(super) fn on_disconnect(&mut self, disconnect: Disconnect) {
         let expiry = disconnect.properties.session_expiry;

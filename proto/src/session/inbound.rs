@@ -46,7 +46,7 @@ enum AckKind {
 }
 
 /// A PUBACK, PUBREC or PUBCOMP that has not been sent yet.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct PendingAck {
     packet_id: PacketId,
     kind: AckKind,
@@ -54,6 +54,8 @@ struct PendingAck {
     is_immediate: bool,
     /// The reason code, or `None` until the caller has provided it.
     code: Option<ReasonCode>,
+    /// Which quota has refused the publish, if the caller has said so.
+    quota_reason: Option<Box<ByteString>>,
 }
 
 /// Why a well-formed PUBLISH is not allowed on this connection.
@@ -187,9 +189,8 @@ impl InboundState {
 
     /// Removes the first pending acknowledgement if its reason code is known.
     fn pop_ready_ack(&mut self) -> Option<(PendingAck, ReasonCode)> {
-        let ack = *self.pending_acks.front()?;
-        let code = ack.code?;
-        self.pending_acks.pop_front();
+        let code = self.pending_acks.front()?.code?;
+        let ack = self.pending_acks.pop_front()?;
         self.first_token += 1;
         Some((ack, code))
     }

@@ -48,6 +48,8 @@ struct SubscriptionRequest {
     filter_count: usize,
     /// The reason code for each filter, or `None` until the caller has provided it.
     reasons: Vec<Option<ReasonCode>>,
+    /// Which quota has refused it, if the caller has said so.
+    quota_reason: Option<ByteString>,
 }
 
 impl SubscriptionRequest {

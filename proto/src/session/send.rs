@@ -56,7 +56,7 @@ impl Session {
 
     /// Returns properties that name the exceeded `limit`, if `code` is Quota Exceeded and the client accepts reason
     /// strings [MQTT-3.1.2-29].
-    pub(super) fn quota_reason_properties(&self, code: ReasonCode, limit: &'static str) -> Option<AckProperties> {
+    pub(super) fn quota_reason_properties(&self, code: ReasonCode, limit: &str) -> Option<AckProperties> {
         let has_reason_string = code == ReasonCode::QuotaExceeded && self.is_v5() && self.wants_problem_information;
         has_reason_string.then(|| AckProperties { reason_string: Some(limit.into()), ..AckProperties::default() })
     }

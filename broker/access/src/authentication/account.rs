@@ -2,7 +2,7 @@
 
 use argon2::Argon2;
 use argon2::password_hash::{Error, PasswordHasher as _};
-use rollcall_state::roster::level::MIGRATION;
+use rollcall_state::roster::level::{MIGRATION, TENANTS};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::scram::ScramVerifier;
@@ -22,6 +22,8 @@ pub struct Account {
     /// Whether the user is exempt from all policies about topics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub superuser: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// The fingerprint of an imported hash that was replaced during a login. It proves that the password itself is
     /// unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,6 +48,7 @@ impl Account {
             password_hash,
             scram: scram.then(|| ScramVerifier::with_password(password)),
             superuser: false,
+            tenant: None,
             replaced_hash_fingerprint: None,
         })
     }
@@ -60,6 +63,7 @@ impl Account {
             password_hash: hash::normalize(password_hash),
             scram: None,
             superuser: false,
+            tenant: None,
             replaced_hash_fingerprint: None,
         })
     }
@@ -70,6 +74,9 @@ impl Account {
 
     /// Returns the feature level from which all nodes can read the account, unless they always could.
     pub fn required_level(&self) -> Option<u32> {
+        if self.tenant.is_some() {
+            return Some(TENANTS);
+        }
         let has_imported_fields = self.superuser || self.replaced_hash_fingerprint.is_some();
         hash::required_level(&self.password_hash).or(has_imported_fields.then_some(MIGRATION))
     }
@@ -77,6 +84,15 @@ impl Account {
     /// Returns whether a serialized account from the registry belongs to a superuser.
     pub fn is_superuser(stored: &[u8]) -> bool {
         serde_json::from_slice(stored).is_ok_and(|account: Account| account.superuser)
+    }
+
+    /// Returns the tenant of a serialized account.
+    pub fn tenant_in(stored: &[u8]) -> Option<String> {
+        #[derive(Deserialize)]
+        struct TenantField {
+            tenant: Option<String>,
+        }
+        serde_json::from_slice::<TenantField>(stored).ok()?.tenant
     }
 
     /// Returns whether this account's hash was created by rehashing the password of `earlier` during a login.

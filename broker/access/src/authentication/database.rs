@@ -240,8 +240,15 @@ impl DatabaseAuthenticator {
         let rows = self.pool.run_first(self.password_query.bind(values, "")).await?;
         let row = rows.into_iter().next().ok_or(LoginError::RowMissing)?;
         self.unknown_columns_warning.call_once(|| {
-            let columns =
-                row.columns_other_than(&["password_hash", "password", "salt", "is_superuser", "username", "clientid"]);
+            let columns = row.columns_other_than(&[
+                "password_hash",
+                "password",
+                "salt",
+                "is_superuser",
+                "username",
+                "clientid",
+                "tenant",
+            ]);
             if self.format == DatabaseFormat::Emqx && !columns.is_empty() {
                 tracing::warn!(?columns, "ignoring unknown columns of access.database.password_query");
             }
@@ -286,7 +293,12 @@ impl DatabaseAuthenticator {
             self.has_client_id_in_topics.fetch_or(from_rows.iter().any(Policy::relies_on_client_id), Ordering::Relaxed);
             policies.extend(from_rows);
         }
-        Ok(Proof { is_superuser, policies: policies.into(), ..names })
+        let proof = Proof { is_superuser, policies: policies.into(), ..names };
+        if !row.has_column("tenant") {
+            return Ok(proof);
+        }
+        // NULL becomes an invalid name. A row that lacks its tenant must not make the client one of the platform's.
+        Ok(proof.with_tenant(String::from_utf8_lossy(row.get("tenant").unwrap_or_default())))
     }
 
     async fn is_superuser(&self, client: ProvedIdentity<'_>, row: &DatabaseRow) -> Result<bool, LoginError> {

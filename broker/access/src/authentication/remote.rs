@@ -15,8 +15,8 @@ use rollcall_config::access::{GoAuthResponseMode, HttpFormat, HttpMethod};
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::trust::CaFileError;
 use rollcall_util::clock::wall_ms;
-use serde::{Deserialize, Serialize};
-use serde_json::Map;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value};
 use ureq::http::Request;
 
 use super::cache::LoginCache;
@@ -69,6 +69,13 @@ struct HttpLoginResponse {
     policies: Vec<Policy>,
     /// When the login expires, in milliseconds since the Unix epoch.
     expires_at: Option<u64>,
+    /// Null is kept, so that it can be refused.
+    #[serde(default, deserialize_with = "deserialize_present")]
+    tenant: Option<Value>,
+}
+
+fn deserialize_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
+    Value::deserialize(deserializer).map(Some)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -226,7 +233,10 @@ impl HttpAuthenticator {
             .request(URL_CONFIG_KEY, login.client_name(), request, |reply| compat::parse_emqx_response(&reply))
             .await?
         {
-            (Some(true), fields) => login.accept_proof(template, compat::build_proof(fields)),
+            (Some(true), fields) => {
+                let tenant = fields.get("tenant").cloned();
+                login.accept_proof(template, compat::build_proof(fields).map(|proof| proof.with_tenant_field(tenant)))
+            }
             (Some(false), _) => Err(Refusal::NotAuthenticated),
             (None, _) => Ok(None),
         }
@@ -310,13 +320,14 @@ fn to_login_result(response: HttpLoginResponse) -> HttpLoginResult {
             }
             let attributes =
                 response.attributes.into_iter().map(|(name, value)| (format!("Claim.{name}"), value)).collect();
-            Ok(Some(Proof {
+            let proof = Proof {
                 username: response.username,
                 attributes,
                 policies: response.policies.into(),
                 expires_at_ms: response.expires_at,
                 ..Proof::of_bearer()
-            }))
+            };
+            Ok(Some(proof.with_tenant_field(response.tenant)))
         }
     }
 }

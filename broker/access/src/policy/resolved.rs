@@ -1,6 +1,7 @@
 //! Resolves a policy for one client, and matches that client's requests against it.
 
 use rollcall_proto::packet::QoS;
+use rollcall_proto::tenant::is_below_tenants;
 use rollcall_proto::topic::{self, SHARE_PREFIX, TopicFilter};
 
 use super::lists::list_combinations;
@@ -10,6 +11,7 @@ use super::{
     expand_variables,
 };
 use crate::Principal;
+use crate::principal::client_id_for_rule;
 use crate::principal::{RuleSubject, matches_name_pattern};
 
 /// A policy with its variables replaced for one client.
@@ -22,6 +24,8 @@ pub struct ResolvedPolicy {
     pub receive: bool,
     matching: Option<ResourceMatch>,
     matches_all_topics: bool,
+    /// Whether a resource is written with `$tenant/`. The value of a variable does not count.
+    pub names_tenants: bool,
     resources: Vec<String>,
     /// A resource with a variable that has no usable value for this client, if there is one.
     pub unresolved_resource: Option<String>,
@@ -55,6 +59,14 @@ impl<'a> GroupResource<'a> {
 impl ResolvedPolicy {
     pub fn has_topic_actions(&self) -> bool {
         self.publish || self.subscribe || self.receive
+    }
+
+    /// Returns whether it allows a subscription to any topic that `filter` matches.
+    pub fn allows_any_subscription_in(&self, filter: &str) -> bool {
+        let overlaps = |resource: &String| {
+            topic::overlap(GroupResource::parse(resource).map_or(resource, |shared| shared.filter), filter)
+        };
+        self.subscribe && self.effect == PolicyEffect::Allow && self.resources.iter().any(overlaps)
     }
 
     pub fn matches_publish(&self, topic: &str, qos: QoS, retain: bool) -> bool {
@@ -126,7 +138,7 @@ impl ResolvedPolicy {
 impl Policy {
     /// Returns the single user or client that the policy names, if it uses no wildcards.
     pub fn exact_subject(&self) -> Option<RuleSubject<'_>> {
-        RuleSubject::from_patterns(&self.username, &self.client_id, self.literal)
+        RuleSubject::from_patterns(&self.username, &self.client_id, self.literal, self.tenant.is_some())
     }
 
     /// Returns the principal's username if this policy may match on it. An unproven username only counts for deny
@@ -135,15 +147,16 @@ impl Policy {
         principal.username.filter(|_| principal.is_proven || self.effect == PolicyEffect::Deny)
     }
 
-    /// Returns whether the client meets the policy's conditions on username, client id, address and listener.
+    /// Returns whether the client meets the policy's conditions on tenant, username, client id, address and listener.
     pub fn applies_to(&self, principal: Principal<'_>) -> bool {
+        let Some(client_id) = client_id_for_rule(self.tenant.as_deref(), principal.client_id) else { return false };
         let matches = |pattern: &Option<String>, text: Option<&str>| {
             pattern
                 .as_ref()
                 .is_none_or(|pattern| text.is_some_and(|text| matches_name_pattern(pattern, self.literal, text)))
         };
         matches(&self.username, self.matchable_username(principal))
-            && matches(&self.client_id, Some(principal.client_id))
+            && matches(&self.client_id, Some(client_id))
             && self.anonymous.is_none_or(|anonymous| anonymous != (principal.is_proven && principal.username.is_some()))
             && self.ip.as_ref().is_none_or(|ip| ip.contains(principal.address))
             && self.applies_on_listener(principal.listener)
@@ -211,12 +224,17 @@ impl Policy {
             receive: self.actions.contains(&PolicyAction::Receive),
             matching,
             matches_all_topics,
+            names_tenants: self.resources.iter().any(|resource| names_tenants(resource)),
             resources,
             unresolved_resource,
             qos: self.qos.clone(),
             retain: self.retain,
         }
     }
+}
+
+fn names_tenants(resource: &str) -> bool {
+    resource.contains("tenant/") && is_below_tenants(&resource.replace(ESCAPED_DOLLAR, "$"))
 }
 
 /// Returns whether the resource itself starts with `$`, like `$events/…`, regardless of the values of its variables.

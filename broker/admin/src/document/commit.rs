@@ -53,6 +53,7 @@ pub(super) async fn commit(
 struct TransactionBuilder {
     transaction: RegistryTransaction,
     required_level: u32,
+    uses_tenants: bool,
     changed_sinks: BTreeSet<String>,
     warnings: Vec<EntryMessage>,
 }
@@ -68,6 +69,7 @@ impl TransactionBuilder {
             return Ok(());
         }
         self.required_level = self.required_level.max(after.as_ref().and_then(resource.required_level).unwrap_or(0));
+        self.uses_tenants |= after.as_ref().is_some_and(resource.uses_tenants);
         commands.extend(before.as_ref().filter(|_| after.is_none()).and_then(resource.keep_after_removal));
         match (resource.storage, after) {
             (Storage::Plain, _) | (Storage::Sink, None) => {
@@ -94,6 +96,9 @@ impl TransactionBuilder {
             plan.declared_sinks.iter().map(|name| (name.clone(), epoch_if_changed(name))).collect();
         // A plan without writes was true when the roster was read, and needs no place in the log.
         if !self.transaction.entries.is_empty() {
+            if self.uses_tenants {
+                cluster.enable_tenants().await?;
+            }
             require_cluster_feature_level(cluster, self.required_level.max(REGISTRY_TRANSACTIONS)).await?;
             if commit_against_revision(cluster, &self.transaction, plan).await? == CommitOutcome::Conflict {
                 return Ok(CommitOutcome::Conflict);

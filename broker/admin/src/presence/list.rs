@@ -14,6 +14,7 @@ use rollcall_core::events::reason_name;
 use rollcall_core::router::Router;
 use rollcall_core::system_topics::emqx::format_rfc3339;
 use rollcall_presence::{ClientPresence, ListPosition, PresenceFilter};
+use rollcall_proto::tenant::Tenant;
 use rollcall_schema::roster::Reason;
 use rollcall_state::roster::{SessionOrder, SortKey};
 use serde::Deserialize;
@@ -28,6 +29,7 @@ use crate::presence::records::presence_record;
 use crate::problem::Problem;
 use crate::query_time::{QueryClock, parse_offline_for};
 use crate::reasons::parse_reason;
+use crate::resources::tenants::parse_tenant_parameter;
 use crate::responses::{BadRequest, HistoryGone, HistoryUnavailable};
 use crate::sessions::SessionSortKey;
 
@@ -51,6 +53,8 @@ pub(crate) struct ListPresenceQuery {
     reason: Option<String>,
     /// Only clients that are offline for another reason than `normal`, or with `false` only the others.
     dropped_out: Option<bool>,
+    /// Only clients of this tenant. The other parameters have full names.
+    tenant: Option<String>,
     /// Only members of this presence group.
     group: Option<String>,
     /// Only flapping clients, or with `false` only the others.
@@ -106,6 +110,7 @@ pub(crate) async fn list_presence(
     let at_ms = QueryClock::new(cluster).parse_optional("at", query.at.as_deref())?;
     let offline_for_ms = query.offline_for.as_deref().map(parse_offline_for).transpose()?;
     let reason = query.reason.as_deref().map(parse_reason).transpose()?.map(Reason::from);
+    let tenant = query.tenant.as_deref().map(parse_tenant_parameter).transpose()?;
     let listing = run_query(&presence, QueryScope::Fleet, move |view, registered| {
         check_at(view, at_ms)?;
         let find_group = |name: &str| {
@@ -115,6 +120,7 @@ pub(crate) async fn list_presence(
         };
         let filter = PresenceFilter {
             at_ms,
+            client_id_prefix: tenant.as_ref().map(Tenant::prefix),
             online: query.online,
             offline_for_ms,
             reason,

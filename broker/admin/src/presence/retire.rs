@@ -2,7 +2,10 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use futures_util::future::try_join_all;
 use rollcall_cluster::Cluster;
+use rollcall_presence::PresenceFilter;
+use rollcall_proto::tenant::Tenant;
 use rollcall_schema::roster::ErasePresence;
 
 use super::{PresenceQueries, QueryScope, run_query, unknown_client_problem};
@@ -40,4 +43,31 @@ pub(crate) async fn retire_client(
     });
     cluster.get()?.registry().erase_presence(planning.await?).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Erases the history of up to `limit` offline clients of a tenant, and returns their number.
+pub(crate) async fn retire_clients_of(
+    cluster: &Cluster,
+    presence: &PresenceQueries,
+    tenant: Tenant,
+    limit: usize,
+) -> Result<usize, Problem> {
+    let listing = run_query(presence, QueryScope::Fleet, move |view, registered| {
+        let prefix = Some(tenant.prefix());
+        // A search also finds the ids that were only ever refused.
+        let filter = PresenceFilter {
+            client_id_prefix: prefix,
+            search: prefix,
+            online: Some(false),
+            ..PresenceFilter::default()
+        };
+        Ok(view.list(&filter, registered, None, limit)?.items)
+    });
+    let clients = listing.await?;
+    let erasing = clients.iter().map(|client| {
+        cluster
+            .registry()
+            .erase_presence(ErasePresence { client_id: client.client_id.to_string(), ..ErasePresence::default() })
+    });
+    Ok(try_join_all(erasing).await?.len())
 }

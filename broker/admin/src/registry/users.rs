@@ -7,6 +7,7 @@ use bytes::Bytes;
 use rollcall_access::registry::parse_value;
 use rollcall_access::{Account, USERS_SECTION, hash};
 use rollcall_api::users::MqttUserView;
+use rollcall_api::users::NO_TENANT;
 use rollcall_sinks::definition::REDACTED_PLACEHOLDER;
 use serde::Deserialize;
 use serde_json::Value;
@@ -27,6 +28,7 @@ pub(super) fn decode_user_view(name: &str, value: &Bytes) -> Result<MqttUserView
         username: name.to_owned(),
         scram: account.is_some_and(Account::has_scram),
         superuser: account.is_some_and(|account| account.superuser),
+        tenant: account.and_then(|account| account.tenant.clone()),
         hash: hash::algorithm(account.map_or("", Account::password_hash)).to_owned(),
     })
 }
@@ -63,6 +65,9 @@ async fn validate_user(
     if secrets.iter().any(|secret| **secret == REDACTED_PLACEHOLDER) {
         return Err(Problem::invalid("this is the placeholder for a hidden secret: give the password itself"));
     }
+    if user.get("tenant").is_some_and(Value::is_null) {
+        return Err(Problem::invalid(format!("tenant: give a name, or {NO_TENANT:?} for none")));
+    }
     let stored = services.cluster.get()?.roster().registry().get(USERS_SECTION, name).and_then(parse_value::<Account>);
     if let Some(stored) = stored.filter(|_| query.merge) {
         fill_in_options(&mut user, &stored);
@@ -77,6 +82,9 @@ fn fill_in_options(user: &mut Value, stored: &Account) {
         if user[field].is_null() {
             user[field] = value.into();
         }
+    }
+    if user["tenant"].is_null() {
+        user["tenant"] = stored.tenant.clone().into();
     }
 }
 

@@ -27,6 +27,7 @@ use super::receipts::validate_filters;
 use super::services::ResourceServices;
 use super::shared_groups::validate_group_name;
 use super::sinks::validate_sink_name;
+use super::tenants::{stored_quotas, tenant_definition};
 use super::{BlankValue, BuildResult, EntryContext};
 use crate::extract::deserialize_naming_field;
 use crate::problem::Problem;
@@ -190,6 +191,9 @@ pub(super) fn read_user(_: &ResourceServices, stored: &Bytes) -> Option<Value> {
             definition[field] = true.into();
         }
     }
+    if let Some(tenant) = account.tenant {
+        definition["tenant"] = tenant.into();
+    }
     Some(definition)
 }
 
@@ -204,8 +208,17 @@ pub(super) fn build_user(context: EntryContext<'_>, definition: Value) -> BuildR
 pub(super) fn blank_value_of_user(field: &str, user: &Value) -> BlankValue {
     // With neither, the stored password would silently stay.
     let has_secret = !user["password"].is_null() || !user["password_hash"].is_null();
-    let is_harmless = has_secret || !field.starts_with("password");
+    // Without its tenant, the user would be one of the platform's.
+    let is_harmless = field != "tenant" && (has_secret || !field.starts_with("password"));
     if user[field].is_null() && is_harmless { BlankValue::Default } else { BlankValue::Refused }
+}
+
+pub(super) fn read_tenant(_: &ResourceServices, stored: &Bytes) -> Option<Value> {
+    Some(json!(tenant_definition(parse_value(stored)?)))
+}
+
+pub(super) fn build_tenant(_: EntryContext<'_>, definition: Value) -> BuildResult {
+    encode_entry(&stored_quotas(parse(definition)?)?)
 }
 
 pub(super) fn read_presence_group(_: &ResourceServices, stored: &Bytes) -> Option<Value> {

@@ -93,6 +93,9 @@ impl ValidEntry {
 
     /// See [`Resource::put`].
     pub async fn store(self, cluster: &Cluster) -> Result<(SaveOutcome, HeaderMap), Problem> {
+        if self.value.as_ref().is_some_and(self.resource.uses_tenants) {
+            cluster.enable_tenants().await?;
+        }
         if let Some(level) = self.value.as_ref().and_then(self.resource.required_level) {
             require_cluster_feature_level(cluster, level).await?;
         }

@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use rollcall_api::shared_groups::{QueueSizeLimit, SharedGroupDeclaration};
 use rollcall_config::{format_duration, parse_duration, parse_size};
+use rollcall_proto::tenant::{self, Tenant};
 use rollcall_proto::topic::{self, SHARE_PREFIX};
 use rollcall_state::shared_group::{SharedGroupEntry, can_have_queue};
+use serde_json::Value;
 
+use super::tenants::parse_tenant_field;
 use crate::problem::Problem;
 use crate::registry::validate_entry_name;
 
@@ -39,8 +42,14 @@ pub(crate) fn declared_group_entry(
 ) -> Result<SharedGroupEntry, Problem> {
     validate_group_filter(name, &declaration.filter)?;
     let max_bytes = declaration.max_bytes.map(size_limit_bytes).transpose()?;
+    let tenant = declaration.tenant.as_deref().map(parse_tenant_field).transpose()?;
+    let filter = tenant.as_ref().map_or(declaration.filter.clone(), |tenant| tenant.full_name(&declaration.filter));
+    if let Some(tenant) = &tenant {
+        validate_group_filter(&full_group_name(tenant, name)?, &filter)?;
+    }
     Ok(SharedGroupEntry {
-        filter: declaration.filter,
+        filter,
+        tenant: declaration.tenant,
         strategy: declaration.strategy,
         max_messages: check_range("max_messages", declaration.max_messages, &MAX_MESSAGES_RANGE)?,
         max_bytes: check_range("max_bytes", max_bytes, &MAX_BYTES_RANGE)?,
@@ -54,8 +63,10 @@ pub(crate) fn declared_group_entry(
 }
 
 pub(crate) fn shared_group_declaration(entry: &SharedGroupEntry) -> SharedGroupDeclaration {
+    let own_filter = entry.tenant.as_ref().and(tenant::split(&entry.filter)).map(|(_, filter)| filter);
     SharedGroupDeclaration {
-        filter: entry.filter.clone(),
+        filter: own_filter.unwrap_or(&entry.filter).to_owned(),
+        tenant: entry.tenant.clone(),
         strategy: entry.strategy,
         max_messages: entry.max_messages,
         max_bytes: entry.max_bytes.map(QueueSizeLimit::Bytes),
@@ -66,6 +77,24 @@ pub(crate) fn shared_group_declaration(entry: &SharedGroupEntry) -> SharedGroupD
         max_dead_letters: entry.max_dead_letters,
         on_error_ack: entry.on_error_ack,
     }
+}
+
+/// Returns the name under which a declared group is stored.
+pub(super) fn registry_name(name: &str, declaration: &Value) -> Result<String, Problem> {
+    match declaration["tenant"].as_str() {
+        Some(tenant) => full_group_name(&parse_tenant_field(tenant)?, name),
+        None => Ok(name.to_owned()),
+    }
+}
+
+/// `name` may be the full name already, so that one document can have groups of the same name for two tenants.
+fn full_group_name(tenant: &Tenant, name: &str) -> Result<String, Problem> {
+    let full_name = match tenant::split_group_name(name) {
+        None => tenant.full_group_name(name),
+        Some((named, _)) if named == tenant.name() => name.to_owned(),
+        Some((named, _)) => return Err(Problem::invalid(format!("tenant: the name is that of a group of {named:?}"))),
+    };
+    validate_group_name(&full_name).map(|()| full_name)
 }
 
 pub(crate) fn validate_group_name(name: &str) -> Result<(), Problem> {

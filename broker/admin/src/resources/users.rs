@@ -1,8 +1,9 @@
 //! Builds the account of an MQTT user from its definition.
 
 use rollcall_access::Account;
-use rollcall_api::users::SetUserRequest;
+use rollcall_api::users::{NO_TENANT, SetUserRequest};
 
+use super::tenants::parse_tenant_field;
 use crate::problem::Problem;
 use crate::registry::access_state::AccessState;
 
@@ -12,6 +13,8 @@ pub(crate) const NO_SECRET_MESSAGE: &str = "give either password or password_has
 ///
 /// It keeps the stored hash if the password is the same or not given, because another hash would disconnect the clients.
 pub(crate) fn requested_account(request: SetUserRequest, stored: Option<Account>) -> Result<Account, Problem> {
+    let tenant = request.tenant.filter(|name| name != NO_TENANT);
+    tenant.as_deref().map(parse_tenant_field).transpose()?;
     let has_scram = request.scram == Some(true);
     let mut account = match (request.password, request.password_hash, stored) {
         (Some(password), None, _) if password.is_empty() => {
@@ -38,6 +41,7 @@ pub(crate) fn requested_account(request: SetUserRequest, stored: Option<Account>
         return Err(Problem::invalid("scram: this needs the password itself, not its hash"));
     }
     account.superuser = request.superuser == Some(true);
+    account.tenant = tenant;
     Ok(if has_scram { account } else { account.without_scram() })
 }
 

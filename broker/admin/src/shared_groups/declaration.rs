@@ -2,9 +2,11 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use rollcall_access::registry::parse_value;
 use rollcall_api::shared_groups::SharedGroupDeclaration;
 use rollcall_cluster::Cluster;
 use rollcall_state::roster::Roster;
+use rollcall_state::shared_group::SharedGroupEntry;
 use rollcall_state::shared_group::{SHARED_GROUPS_SECTION, SharedGroup};
 use serde_json::{Map, Value};
 
@@ -65,10 +67,10 @@ pub(crate) async fn declare_shared_group(
     ApiJson(declaration): ApiJson<Map<String, Value>>,
 ) -> Result<(SaveOutcome, StatusCode), Problem> {
     let cluster = cluster.get()?;
-    let declaration = Value::from(declaration);
-    let replaced =
-        find_declared_group(&cluster.roster(), &name).filter(|group| declaration["filter"] != group.filter());
-    let entry = SHARED_GROUPS.validate(&services, &name, declaration).await?;
+    let entry = SHARED_GROUPS.validate(&services, &name, declaration.into()).await?;
+    let filter = entry.value.as_ref().and_then(parse_value::<SharedGroupEntry>).map(|entry| entry.filter);
+    let replaced = find_declared_group(&cluster.roster(), &entry.registry_name)
+        .filter(|group| filter.as_deref() != Some(group.filter()));
     if let Some(group) = replaced {
         check_filter_may_change(cluster, &group).await?;
     }

@@ -34,7 +34,7 @@ impl DemoFleet {
         let addresses: Arc<[String]> = addresses.into();
         let mut clients = JoinSet::new();
         let mut start_delay = Duration::ZERO;
-        for (index, profile) in profiles.into_iter().enumerate() {
+        for (index, profile) in profiles.into_iter().chain(catalog::tenant_client_profiles()).enumerate() {
             clients.spawn(client::run(profile, addresses.clone(), index, start_delay));
             start_delay += CONNECT_INTERVAL;
         }

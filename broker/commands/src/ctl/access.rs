@@ -225,6 +225,10 @@ impl AdminClient<'_> {
         let AccessCommand::Check { client_id, action, topic, qos, retain, username, ip, listener } = command else {
             return self.show("access/settings", print_access_settings);
         };
+        let client_id = &self.full_name(client_id);
+        let is_filter = action.starts_with("sub");
+        let topic =
+            topic.as_deref().map(|topic| if is_filter { self.full_subscription(topic) } else { self.full_name(topic) });
         let query_tail = query_suffix(&[
             ("topic", topic.as_deref()),
             ("username", username.as_deref()),
@@ -247,13 +251,12 @@ impl AdminClient<'_> {
     }
 
     pub(super) fn run_policies(&self, command: &PolicyCommand) -> Result<(), CtlError> {
-        let columns =
-            columns!(PolicySummary: name, priority, effect, actions, resources, username, client_id, ip, qos, retain);
+        let columns = columns!(PolicySummary: name, priority, effect, actions, resources, username, client_id, ip, qos, retain, tenant);
         match command {
             PolicyCommand::List => self.print_list("policies", "", &columns),
             PolicyCommand::Show { name } => self.show_entry("policies", name),
-            PolicyCommand::Set { name, from: Some(file), .. } => self.set_entry("policies", name, &read_entry(file)?),
-            PolicyCommand::Set { name, from: None, policy } => self.set_entry("policies", name, policy),
+            PolicyCommand::Set { name, from: Some(file), .. } => self.set_rule("policies", name, &read_entry(file)?),
+            PolicyCommand::Set { name, from: None, policy } => self.set_rule("policies", name, policy),
             PolicyCommand::Remove { name } => self.remove_entry("policies", name),
         }
     }
@@ -263,12 +266,12 @@ impl AdminClient<'_> {
             BlockRuleCommand::List => self.print_list(
                 "block-rules",
                 "",
-                &columns!(BlockRuleSummary: name, client_id, username, ip, expires_at),
+                &columns!(BlockRuleSummary: name, client_id, username, ip, expires_at, tenant),
             ),
             BlockRuleCommand::Show { name } => self.show_entry("block-rules", name),
             BlockRuleCommand::Set { name, blocked, lasts } => {
                 let expires_at = lasts.map(|lasts| wall_ms() + lasts.as_millis() as u64);
-                self.set_entry("block-rules", name, &BlockRuleRequest { blocked, expires_at })
+                self.set_rule("block-rules", name, &BlockRuleRequest { blocked, expires_at })
             }
             BlockRuleCommand::Remove { name } => self.remove_entry("block-rules", name),
         }

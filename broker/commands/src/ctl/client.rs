@@ -65,6 +65,8 @@ pub struct AdminClient<'a> {
     pub(super) read_only: bool,
     /// Preview which clients a change would disconnect, instead of making it.
     pub(super) dry_run: bool,
+    /// The tenant that the command works in.
+    pub(super) tenant: Option<&'a str>,
 }
 
 impl<'a> AdminClient<'a> {
@@ -78,13 +80,21 @@ impl<'a> AdminClient<'a> {
             .timeout_recv_response(Some(RESPONSE_TIMEOUT))
             .timeout_per_read(Some(READ_TIMEOUT));
         let agent = web::configured_agent(config.build(), issuer.as_deref());
-        Self { agent, connect_args, url: connect_args.url.clone(), json: false, read_only: false, dry_run: false }
+        Self {
+            agent,
+            connect_args,
+            url: connect_args.url.clone(),
+            json: false,
+            read_only: false,
+            dry_run: false,
+            tenant: None,
+        }
     }
 
     /// Returns the full URL. `path` is relative to `/api/v1/`, unless it starts with a slash.
     fn url_for(&self, path: &str) -> String {
         let prefix = if path.starts_with('/') { "" } else { "/api/v1/" };
-        format!("{}{prefix}{path}", self.url.trim_end_matches('/'))
+        format!("{}{prefix}{path}{}", self.url.trim_end_matches('/'), self.tenant_filter_for(path))
     }
 
     /// Sends a request without a body. Any status other than 2xx is an error.
@@ -399,6 +409,7 @@ impl<'a> AdminClient<'a> {
 
     /// Removes a registry entry, or previews that with `--dry-run`.
     pub(super) fn remove_entry(&self, section: &str, name: &str) -> Result<(), CtlError> {
+        self.check_entry_in_scope(section, name)?;
         if self.dry_run {
             return self.dry_run_entry(section, name, None);
         }

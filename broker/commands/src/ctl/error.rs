@@ -61,6 +61,12 @@ pub enum CtlError {
         "{file}, line {line}: {cause}\n{imported} of {total} users were imported: correct this, and import the file again"
     )]
     ImportAborted { file: String, line: usize, cause: Box<CtlError>, imported: u64, total: usize },
+    #[error(
+        "--tenant {0} does not apply to this command: leave it out, and give full names such as $tenant/NAME/TOPIC"
+    )]
+    TenantUnsupported(String),
+    #[error("{name} exists, but does not belong to the tenant {tenant}: these names are shared by all tenants")]
+    EntryOutsideTenant { name: String, tenant: String },
     #[error("not reloaded: {0}")]
     NotReloaded(String),
     #[error(transparent)]
@@ -79,7 +85,7 @@ pub enum CtlError {
 impl CtlError {
     /// Returns whether the command line is invalid regardless of the cluster, like those that clap rejects.
     pub fn is_usage_error(&self) -> bool {
-        matches!(self, Self::ArgumentBeforeCommand { .. } | Self::TooManyClientIds)
+        matches!(self, Self::ArgumentBeforeCommand { .. } | Self::TooManyClientIds | Self::TenantUnsupported(_))
     }
 }
 

@@ -61,8 +61,9 @@ pub(super) struct EventsArgs {
 
 impl EventsArgs {
     /// Returns the filters as a suffix for a query string.
-    fn filter_query(&self) -> String {
+    fn filter_query(&self, node: &AdminClient<'_>) -> String {
         let EventsArgs { client_id, event, reason, .. } = self;
+        let client_id = client_id.as_deref().map(|client_id| node.full_name(client_id));
         query_suffix(&[("clientid", client_id.as_deref()), ("event", event.as_deref()), ("reason", reason.as_deref())])
     }
 }
@@ -70,7 +71,7 @@ impl EventsArgs {
 impl AdminClient<'_> {
     pub(super) fn run_events(&self, args: &EventsArgs) -> Result<(), CtlError> {
         let print = self.event_printer();
-        let query_without_since = args.filter_query() + &TimeArg::query("until", args.until.as_ref());
+        let query_without_since = args.filter_query(self) + &TimeArg::query("until", args.until.as_ref());
         let mut query = query_without_since.clone() + &TimeArg::query("since", args.since.as_ref());
         let mut after = args.after;
         if let Some(last) = args.last {

@@ -9,7 +9,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Monitor", &["status", "top", "health", "activity", "events", "reasons", "metrics"]),
     ("Clients", &["sessions", "session", "presence", "subscriptions", "kick", "packets"]),
     ("Messages", &["publish", "messages", "retained", "receipts", "shared-groups"]),
-    ("Access", &["access", "users", "policies", "block-rules", "clients", "certs", "authorities"]),
+    ("Access", &["access", "tenants", "users", "policies", "block-rules", "clients", "certs", "authorities"]),
     ("Integrations", &["sinks", "bridges", "products", "devices", "ota", "openapi"]),
     ("Files", &["export", "diff", "apply"]),
     (

@@ -30,7 +30,7 @@ pub(super) struct WatchMessagesArgs {
 impl AdminClient<'_> {
     pub(super) fn stream_messages(&self, args: &WatchMessagesArgs) -> Result<(), CtlError> {
         let filters: String =
-            args.filters.iter().map(|filter| format!("&filter={}", percent::encode(filter))).collect();
+            args.filters.iter().map(|filter| format!("&filter={}", percent::encode(&self.full_name(filter)))).collect();
         let path = format!("messages?retained={}{filters}", args.retained);
         let response = self.send("GET", &path, "text/event-stream")?;
         let mut remaining = args.count.map_or(usize::MAX, NonZeroUsize::get);

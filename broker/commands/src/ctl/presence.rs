@@ -69,12 +69,22 @@ enum PresenceCommand {
     },
 }
 
+impl PresenceArgs {
+    /// Returns whether the command is about single clients, and not about groups or the whole fleet.
+    pub(super) fn is_about_clients(&self) -> bool {
+        !matches!(
+            self.command,
+            Some(PresenceCommand::Uptime(_) | PresenceCommand::Outages(_) | PresenceCommand::Groups { .. })
+        )
+    }
+}
+
 impl AdminClient<'_> {
     pub(super) fn run_presence(&self, args: &PresenceArgs) -> Result<(), CtlError> {
         let PresenceArgs { client_id, at, list, command } = args;
         let Some(command) = command else {
             return match client_id {
-                Some(client_id) => self.show_presence(client_id, at.as_ref()),
+                Some(client_id) => self.show_presence(&self.full_name(client_id), at.as_ref()),
                 None => self.list_presence(list, at.as_ref()),
             };
         };
@@ -84,11 +94,11 @@ impl AdminClient<'_> {
         }
         match command {
             PresenceCommand::List { at, list } => self.list_presence(list, at.as_ref()),
-            PresenceCommand::Show { client_id, at } => self.show_presence(client_id, at.as_ref()),
+            PresenceCommand::Show { client_id, at } => self.show_presence(&self.full_name(client_id), at.as_ref()),
             PresenceCommand::History(args) => self.show_presence_history(args),
             PresenceCommand::Uptime(args) => self.show_group_uptime(args),
             PresenceCommand::Outages(args) => self.list_outages(args),
-            PresenceCommand::Retire { client_id } => self.retire_client(client_id),
+            PresenceCommand::Retire { client_id } => self.retire_client(&self.full_name(client_id)),
             PresenceCommand::Groups { command } => self.run_presence_groups(command),
         }
     }

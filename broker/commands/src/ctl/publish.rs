@@ -33,8 +33,8 @@ impl AdminClient<'_> {
         };
         let (payload, encoding) = PayloadEncoding::encode(&payload);
         let request = PublishRequest {
-            topic: topic.clone(),
-            client_id: client_id.clone(),
+            topic: self.full_name(topic),
+            client_id: client_id.as_deref().map(|client_id| self.full_name(client_id)),
             payload,
             encoding,
             qos: *qos,

@@ -30,11 +30,12 @@ impl AdminClient<'_> {
     pub(super) fn run_retained(&self, command: &RetainedCommand) -> Result<(), CtlError> {
         match command {
             RetainedCommand::List { filter } => {
+                let filter = filter.as_deref().or(self.tenant.and(Some("#"))).map(|filter| self.full_name(filter));
                 let query = query_suffix(&[("filter", filter.as_deref())]);
                 let columns = columns!(MessageView: topic, qos, size, clientid, payload = |item| payload_preview(item));
                 self.print_list("retained", &query, &columns)
             }
-            RetainedCommand::Clear { filter } => self.clear_retained(filter),
+            RetainedCommand::Clear { filter } => self.clear_retained(&self.full_name(filter)),
         }
     }
 

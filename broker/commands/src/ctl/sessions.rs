@@ -110,21 +110,24 @@ impl AdminClient<'_> {
                 Err(CtlError::ArgumentBeforeCommand { example: "sessions list --online" })
             }
             Some(SessionCommand::List(filter)) => self.list_sessions(filter),
-            Some(SessionCommand::Show { client_id }) => self.show_session(client_id),
-            Some(SessionCommand::Messages { client_id, limit }) => self.list_queued_messages(client_id, *limit),
-            Some(SessionCommand::Cancel { client_id, id }) => self.cancel_message(client_id, id),
+            Some(SessionCommand::Show { client_id }) => self.show_session(&self.full_name(client_id)),
+            Some(SessionCommand::Messages { client_id, limit }) => {
+                self.list_queued_messages(&self.full_name(client_id), *limit)
+            }
+            Some(SessionCommand::Cancel { client_id, id }) => self.cancel_message(&self.full_name(client_id), id),
             Some(SessionCommand::Kick(args)) => self.kick_clients(args),
         }
     }
 
     pub(super) fn run_session(&self, args: &SessionArgs) -> Result<(), CtlError> {
-        let has_no_session = |client_id| matches!(self.get_session(client_id), Err(CtlError::NoSession { .. }));
+        let has_no_session =
+            |client_id| matches!(self.get_session(&self.full_name(client_id)), Err(CtlError::NoSession { .. }));
         match (args.client_id.as_str(), &args.client_id_after_verb) {
-            ("show" | "get" | "describe", Some(client_id)) => self.show_session(client_id),
+            ("show" | "get" | "describe", Some(client_id)) => self.show_session(&self.full_name(client_id)),
             (_, Some(_)) => Err(CtlError::TooManyClientIds),
             // A client that is really called `list` takes precedence.
             (verb @ ("list" | "ls"), None) if has_no_session(verb) => self.list_sessions(&SessionFilterArgs::default()),
-            (client_id, None) => self.show_session(client_id),
+            (client_id, None) => self.show_session(&self.full_name(client_id)),
         }
     }
 
@@ -134,8 +137,9 @@ impl AdminClient<'_> {
         }
         let online = args.online.or(args.offline.then_some(false)).map(|online| online.to_string());
         let offline_for = args.offline_for.map(|duration| format!("{}ms", duration.as_millis()));
+        let prefix = args.prefix.as_deref().map(|prefix| self.full_name(prefix));
         let query = query_suffix(&[
-            ("prefix", args.prefix.as_deref()),
+            ("prefix", prefix.as_deref()),
             ("search", args.search.as_deref()),
             ("username", args.username.as_deref()),
             ("address", args.address.as_deref()),
@@ -185,6 +189,7 @@ impl AdminClient<'_> {
 
     pub(super) fn kick_clients(&self, args: &KickArgs) -> Result<(), CtlError> {
         let KickArgs { ref client_ids, purge, block } = *args;
+        let client_ids: Vec<String> = client_ids.iter().map(|client_id| self.full_name(client_id)).collect();
         let request = |action| BulkActionRequest { action, clientids: client_ids.clone() };
         if block {
             self.send_json("POST", "sessions", &request(BulkClientAction::Block))?;

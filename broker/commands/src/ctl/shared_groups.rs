@@ -15,7 +15,7 @@ use crate::ctl::choices::api_enum;
 use crate::ctl::client::AdminClient;
 use crate::ctl::error::CtlError;
 use crate::ctl::input::validate_duration;
-use crate::terminal::{columns, format_count_were, print_items, print_scalar_fields};
+use crate::terminal::{TextTable, columns, format_count_were, print_items, print_scalar_fields};
 
 const SHARED_GROUPS_PATH: &str = "shared-groups";
 
@@ -112,9 +112,10 @@ pub(super) struct SharedGroupArgs {
 }
 
 impl SharedGroupArgs {
-    fn to_declaration(&self) -> SharedGroupDeclaration {
+    fn to_declaration(&self, tenant: Option<&str>) -> SharedGroupDeclaration {
         SharedGroupDeclaration {
             filter: self.filter.clone(),
+            tenant: tenant.map(str::to_owned),
             strategy: self.strategy,
             max_messages: self.max_messages,
             max_bytes: self.max_bytes.clone().map(QueueSizeLimit::Text),
@@ -128,41 +129,47 @@ impl SharedGroupArgs {
     }
 }
 
-fn group_path(name: &str) -> String {
-    format!("{SHARED_GROUPS_PATH}/{}", percent::encode(name))
-}
-
-impl SharedGroupSelector {
-    /// Returns the group's path followed by `suffix`. Its query has the filter and `parameter`.
-    fn path_and_query(&self, suffix: &str, parameter: Option<String>) -> String {
-        let query = self.filter_parameter().into_iter().chain(parameter).collect::<Vec<_>>().join("&");
-        let separator = if query.is_empty() { "" } else { "?" };
-        format!("{}{suffix}{separator}{query}", group_path(&self.name))
-    }
-
-    fn filter_parameter(&self) -> Option<String> {
-        self.filter.as_deref().map(|filter| format!("filter={}", percent::encode(filter)))
-    }
-}
-
 impl AdminClient<'_> {
+    fn group_path(&self, name: &str) -> String {
+        format!("{SHARED_GROUPS_PATH}/{}", percent::encode(&self.full_group_name(name)))
+    }
+
+    /// Returns the group's path followed by `suffix`. Its query has the filter and `parameter`.
+    fn group_path_and_query(&self, group: &SharedGroupSelector, suffix: &str, parameter: Option<String>) -> String {
+        let query = self.filter_parameter(group).into_iter().chain(parameter).collect::<Vec<_>>().join("&");
+        let separator = if query.is_empty() { "" } else { "?" };
+        format!("{}{suffix}{separator}{query}", self.group_path(&group.name))
+    }
+
+    fn filter_parameter(&self, group: &SharedGroupSelector) -> Option<String> {
+        group.filter.as_deref().map(|filter| format!("filter={}", percent::encode(&self.full_name(filter))))
+    }
+
+    fn list_shared_groups(&self) -> Result<(), CtlError> {
+        let mut groups = Vec::new();
+        self.visit_items(SHARED_GROUPS_PATH, "", |group| {
+            let is_listed = self.owns_group(group["name"].as_str().unwrap_or_default());
+            if is_listed { self.print(group, |group| groups.push(group)) } else { Ok(()) }
+        })?;
+        let columns = columns!(SharedGroupSummary:
+            name, filter, declared, strategy, members, online, queued, oldest_age_seconds, dead_letters
+        );
+        self.print_table(&TextTable::from_items(&groups, &columns));
+        Ok(())
+    }
+
     pub(super) fn run_shared_groups(&self, command: Option<&SharedGroupCommand>) -> Result<(), CtlError> {
         match command.unwrap_or(&SharedGroupCommand::List) {
-            SharedGroupCommand::List => {
-                let columns = columns!(SharedGroupSummary:
-                    name, filter, declared, strategy, members, online, queued, oldest_age_seconds, dead_letters
-                );
-                self.print_list(SHARED_GROUPS_PATH, "", &columns)
-            }
+            SharedGroupCommand::List => self.list_shared_groups(),
             SharedGroupCommand::Show(group) => self.show_shared_group(group),
             SharedGroupCommand::Set { name, declaration } => {
-                self.send_json("PUT", &group_path(name), &declaration.to_declaration())?;
+                self.send_json("PUT", &self.group_path(name), &declaration.to_declaration(self.tenant))?;
                 self.print_confirmation(name, "was saved");
                 Ok(())
             }
             SharedGroupCommand::Messages { group, limit } => {
                 let page: List<Value> =
-                    self.get_as(&group.path_and_query("/messages", Some(format!("limit={limit}"))))?;
+                    self.get_as(&self.group_path_and_query(group, "/messages", Some(format!("limit={limit}"))))?;
                 let columns = columns!(GroupMessageView:
                     seq,
                     queued_at,
@@ -181,21 +188,21 @@ impl AdminClient<'_> {
                     topic = |letter| letter.message.as_ref().map(|message| &message.topic),
                     payload = |letter| letter.message.as_ref().map(|message| &message.payload),
                 );
-                let query = group.filter_parameter().map(|filter| format!("&{filter}")).unwrap_or_default();
-                self.print_list(&format!("{}/dead-letters", group_path(&group.name)), &query, &columns)
+                let query = self.filter_parameter(group).map(|filter| format!("&{filter}")).unwrap_or_default();
+                self.print_list(&format!("{}/dead-letters", self.group_path(&group.name)), &query, &columns)
             }
             SharedGroupCommand::Retry(letters) => {
                 self.change_group_dead_letters("POST", "/retry", letters, "queued again")
             }
             SharedGroupCommand::Discard(letters) => self.change_group_dead_letters("DELETE", "", letters, "deleted"),
             SharedGroupCommand::Purge(group) => {
-                let result = self.request_json("POST", &group.path_and_query("/purge", None))?;
+                let result = self.request_json("POST", &self.group_path_and_query(group, "/purge", None))?;
                 self.print(&result, |SharedGroupPurgeResult { purged }| {
                     println!("{} deleted", format_count_were(purged, "message"))
                 })
             }
             SharedGroupCommand::Delete { name } => {
-                self.send("DELETE", &group_path(name), "application/json")?;
+                self.send("DELETE", &self.group_path(name), "application/json")?;
                 self.print_confirmation(name, "is no longer declared");
                 Ok(())
             }
@@ -210,15 +217,17 @@ impl AdminClient<'_> {
         action: &str,
     ) -> Result<(), CtlError> {
         let seq = letters.seq.map(|seq| format!("seq={seq}"));
-        let result =
-            self.request_json(method, &letters.group.path_and_query(&format!("/dead-letters{path_suffix}"), seq))?;
+        let result = self.request_json(
+            method,
+            &self.group_path_and_query(&letters.group, &format!("/dead-letters{path_suffix}"), seq),
+        )?;
         self.print(&result, |GroupDeadLetterChange { messages, remaining }| {
             println!("dead letters {action}: {messages}; remaining: {}", json!(remaining))
         })
     }
 
     fn show_shared_group(&self, selector: &SharedGroupSelector) -> Result<(), CtlError> {
-        let response = self.get(&selector.path_and_query("", None))?;
+        let response = self.get(&self.group_path_and_query(selector, "", None))?;
         let group: SharedGroupSummary = self.parse(&response)?;
         self.print(&response, |RawSharedGroup { effective, .. }| {
             print_scalar_fields(&effective.into());

@@ -23,9 +23,11 @@ pub(super) struct SubscriptionsArgs {
 
 impl AdminClient<'_> {
     pub(super) fn list_subscriptions(&self, args: &SubscriptionsArgs) -> Result<(), CtlError> {
+        let [topic, client_id] =
+            [&args.topic, &args.client_id].map(|name| name.as_deref().map(|name| self.full_name(name)));
         let query = query_suffix(&[
-            ("topic", args.topic.as_deref()),
-            ("clientid", args.client_id.as_deref()),
+            ("topic", topic.as_deref()),
+            ("clientid", client_id.as_deref()),
             ("search", args.search.as_deref()),
         ]);
         let columns = columns!(ListedSubscription:

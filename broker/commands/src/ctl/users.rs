@@ -13,7 +13,9 @@ use clap::{Args, Subcommand};
 use rollcall_access::spreadsheet::credentials::{ambiguous_line, is_header, name_column, secret_column};
 use rollcall_access::spreadsheet::{CsvRow, CsvTable};
 use rollcall_access::{MAX_NAME_CHARS, hash, mosquitto};
+use rollcall_api::users::NO_TENANT;
 use rollcall_api::users::{MqttUserView, SetUserRequest};
+use rollcall_proto::tenant::{InvalidTenantName, Tenant};
 use rollcall_util::percent;
 use rollcall_util::text::escape_controls;
 use serde_json::json;
@@ -43,7 +45,14 @@ impl UserLine {
         if secret.is_some_and(|secret| secret.len() > MAX_PASSWORD_BYTES) {
             return Err(UserLineError::PasswordTooLong);
         }
+        let tenant = self.credentials.tenant.as_deref().filter(|name| *name != NO_TENANT);
+        tenant.map(Tenant::parse).transpose()?;
         Ok(())
+    }
+
+    fn put_into(&mut self, tenant: &str) -> Result<(), InvalidUserLine> {
+        let is_same = self.credentials.tenant.get_or_insert_with(|| tenant.to_owned()) == tenant;
+        if is_same { Ok(()) } else { Err(InvalidUserLine { line: self.line, cause: UserLineError::OtherTenant }) }
     }
 }
 
@@ -66,12 +75,16 @@ pub(super) enum UserCommand {
         /// Allow the user to publish, subscribe and receive regardless of the policies
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         superuser: Option<bool>,
+        /// Take the user out of its tenant. --tenant puts it into one
+        #[arg(long, conflicts_with = "tenant")]
+        no_tenant: bool,
     },
     /// Remove a user, and disconnect its clients
     Remove { username: String },
     /// Create or update many users from a CSV file with lines `username,password`, or from a Mosquitto password file
     ///
-    /// A line may have a password hash instead of a password. Use `-` to read standard input.
+    /// A line may have a password hash instead of a password. Use `-` to read standard input. A column `tenant` gives each user's
+    /// tenant, or `/` for none.
     Import {
         file: PathBuf,
         #[command(flatten)]
@@ -122,13 +135,15 @@ impl HashFormatArgs {
 impl AdminClient<'_> {
     pub(super) fn run_users(&self, command: &UserCommand) -> Result<(), CtlError> {
         match command {
-            UserCommand::List => self.print_list("users", "", &columns!(MqttUserView: username)),
+            UserCommand::List => self.print_list("users", "", &columns!(MqttUserView: username, tenant)),
             UserCommand::Show { username } => self.show_entry("users", username),
-            UserCommand::Set { username, scram, superuser } => {
+            UserCommand::Set { username, scram, superuser, no_tenant } => {
                 if self.dry_run {
                     return self.dry_run_entry("users", username, None);
                 }
-                let user = SetUserRequest { scram: *scram, ..user_request(&prompt_password(username)?, *superuser) };
+                let tenant = self.tenant.or(no_tenant.then_some(NO_TENANT)).map(str::to_owned);
+                let user =
+                    SetUserRequest { scram: *scram, tenant, ..user_request(&prompt_password(username)?, *superuser) };
                 self.put_and_confirm(&merge_path(username), username, &user)
             }
             UserCommand::Remove { username } => self.remove_entry("users", username),
@@ -152,7 +167,11 @@ impl AdminClient<'_> {
             reason: cause.to_string(),
         };
         let text = read_text_file(file)?;
-        let UserFile { users, header_line } = parse_user_file(&text, hash_format, has_header).map_err(invalid_line)?;
+        let UserFile { mut users, header_line } =
+            parse_user_file(&text, hash_format, has_header).map_err(invalid_line)?;
+        if let Some(tenant) = self.tenant {
+            users.iter_mut().try_for_each(|user| user.put_into(tenant)).map_err(invalid_line)?;
+        }
         let bar = progress_bar(users.len() as u64, "{wide_bar} {pos} of {len} users, {eta} left");
         let result = self.upload_users(&users, &|| bar.inc(1));
         // Read the position first, because finishing the bar sets it to the end.
@@ -198,6 +217,7 @@ fn user_request(secret: &str, superuser: Option<bool>) -> SetUserRequest {
         password_hash: is_hash.then(|| secret.to_owned()),
         scram: None,
         superuser,
+        tenant: None,
     }
 }
 
@@ -240,6 +260,10 @@ enum UserLineError {
     InvalidName,
     #[error("a password has at most {MAX_PASSWORD_BYTES} bytes")]
     PasswordTooLong,
+    #[error("{0}; write {NO_TENANT} for a user without a tenant")]
+    InvalidTenant(#[from] InvalidTenantName),
+    #[error("its tenant is not the one in --tenant")]
+    OtherTenant,
     #[error("this user is in the file twice")]
     DuplicateUser,
     #[error("say how this hash was made: give --hash, and --salt or --iterations")]
@@ -300,6 +324,7 @@ fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<Use
         |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
     let salt_at = column_index(&table.columns, &["salt"]);
     let superuser_at = column_index(&table.columns, &["superuser", "issuperuser"]);
+    let tenant_at = column_index(&table.columns, &["tenant"]);
     let named_secret = secret_column(&table.columns);
     let name_at = name_column(&table.columns).unwrap_or(usize::from(named_secret == Some(0)));
     let secret_at = named_secret.unwrap_or(usize::from(name_at == 0));
@@ -336,7 +361,10 @@ fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<Use
         users.push(UserLine {
             line,
             name: name.clone(),
-            credentials: user_request(&secret, superuser_at.map(|_| superuser)),
+            credentials: SetUserRequest {
+                tenant: tenant_at.map(|_| cell(tenant_at).trim().to_owned()),
+                ..user_request(&secret, superuser_at.map(|_| superuser))
+            },
         });
     }
     Ok(UserFile { users, header_line: table.header_line })

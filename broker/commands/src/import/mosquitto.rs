@@ -43,7 +43,11 @@ pub fn read(file: &Path, root: &PathResolver, plan: &mut ImportPlan) -> Result<(
         plan.note(Unchanged, line, "each listener keeps its users and rules");
     }
     let shared = conf.general.split_off(ConfLine::is_security_setting);
+    let names: Vec<String> = imported.iter().map(|listener| listener.name.clone()).collect();
     security::translate(shared, imported, has_no_listener, root, plan)?;
+    for (name, (_, lines)) in names.iter().zip(&mut conf.listeners) {
+        listeners::translate_mount_point(name, lines, plan);
+    }
     limits::translate(&mut conf.general, plan)?;
     let expiry = conf.general.take("persistent_client_expiration");
     let expiry = expiry.map(|line| limits::translate_session_expiry(&line, plan)).transpose()?;

@@ -146,6 +146,13 @@ impl ImportPlan {
         self.set_unreported(&format!("listeners.{listener}.trusted_proxies"), vec!["127.0.0.1"]);
     }
 
+    /// Returns whether a policy names a topic other than `#`.
+    pub fn has_topic_rules(&self) -> bool {
+        let mut policies = self.policies.iter().chain(&self.file_policies);
+        policies
+            .any(|(_, policy)| json!(policy)["resources"].as_array().into_iter().flatten().any(|filter| filter != "#"))
+    }
+
     /// Makes a listener refuse all clients, because `subject` decides who they are and has no equivalent.
     pub fn close_listener(&mut self, subject: impl Display, listener: &str, reason: &str) {
         let result = format!(

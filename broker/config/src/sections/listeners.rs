@@ -58,6 +58,11 @@ config_section! {
         /// refused, or trusted as that user without proof.
         #[config(choice(&["anonymous", "refuse", "trust"]), default = "anonymous", change = Reload)]
         pub unknown_username: UnknownUsernameAction,
+        /// The tenant of this listener's clients: a name, or a template with `${Username}`, `${Claim.NAME}`,
+        /// `${Certificate.Subject.O}` (or `CN`, `OU` …) and `${client.attributes.NAME}`. A client is refused if it has not
+        /// proved such a value, or if its user has another tenant.
+        #[config(ValueType::OptionalText)]
+        pub tenant: Option<String>,
         /// Overrides `access.users_file`. Users in the registry still apply.
         #[config(ValueType::OptionalPath)]
         pub users_file: Option<PathBuf>,

@@ -56,6 +56,7 @@ pub enum DropCause {
     AuthorizerUnavailable,
     DiskLow,
     RetainedFull,
+    TenantQuota,
     LinkFull,
     NoMember,
     Outdated,
@@ -79,6 +80,7 @@ impl DropCause {
             DropCause::ReceiveForbidden | DropCause::PublishForbidden | DropCause::AuthorizerUnavailable => "forbidden",
             DropCause::DiskLow => "disk_low",
             DropCause::RetainedFull => "retained_full",
+            DropCause::TenantQuota => "tenant_quota",
             DropCause::LinkFull => "link_full",
             DropCause::NoMember => "no_member",
             DropCause::Outdated => "outdated",
@@ -111,6 +113,9 @@ impl DropCause {
             DropCause::AuthorizerUnavailable => "The authorization server did not respond when the client published.",
             DropCause::DiskLow => "The client published messages that had to be stored on an almost full disk.",
             DropCause::RetainedFull => "The client published retained messages beyond the cluster's limit.",
+            DropCause::TenantQuota => {
+                "The client published messages that had to be stored beyond a quota of the tenant."
+            }
             DropCause::LinkFull => "The client published QoS 0 messages for a node that did not respond.",
             DropCause::NoMember => "The client published for a shared subscription that had no member left.",
             DropCause::Outdated => "Retained messages of the client reached a node after newer ones.",
@@ -138,6 +143,7 @@ impl DropCause {
             | DropCause::TooLargeToReceive
             | DropCause::ReceiveForbidden
             | DropCause::PublishForbidden
+            | DropCause::TenantQuota
             | DropCause::NoMember
             | DropCause::Outdated => None,
         }
@@ -154,6 +160,7 @@ impl DropCause {
             | DropCause::TooLargeToReceive
             | DropCause::TooLargeToPublish
             | DropCause::AuthorizerUnavailable
+            | DropCause::TenantQuota
             | DropCause::RetainedFull => true,
             DropCause::Offline
             | DropCause::Expired
@@ -187,6 +194,7 @@ impl DropCause {
             }
             DropCause::DiskLow => Some(&counters.disk_low),
             DropCause::RetainedFull => Some(&counters.retained_full),
+            DropCause::TenantQuota => Some(&counters.tenant_quota),
             DropCause::LinkFull => Some(&counters.link_full),
             DropCause::NoMember => Some(&counters.no_member),
             DropCause::Outdated => Some(&counters.outdated),

@@ -90,5 +90,6 @@ pub(super) fn cause_of_session_drop(reason: DropReason, has_max_messages: bool) 
         DropReason::Offline => DropCause::Offline,
         DropReason::Expired => DropCause::Expired,
         DropReason::TooLarge => DropCause::TooLargeToReceive,
+        DropReason::OutsideTenant => DropCause::ReceiveForbidden,
     }
 }

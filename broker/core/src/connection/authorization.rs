@@ -12,13 +12,16 @@ use rollcall_access::{
     AccessRequest, Account, ClientAttributes, ClientPermissions, DeviceIdentity, ListenerAccessControl, LoginError,
     NO_ATTRIBUTES, NameProof, PeerCertificate, Principal, Proof, Refusal, ScramExchange, VerifiedLogin,
 };
+use rollcall_access::{ClaimedIdentity, TenantError};
 use rollcall_cluster::Cluster;
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{QoS, Will};
 use rollcall_proto::session::{ConnectRequest, Session};
+use rollcall_proto::tenant::{self, Tenant};
 use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::is_derived;
+use rollcall_state::tenants::TenantMode;
 use rollcall_util::clock::{boottime, wall_ms};
 
 use super::lazy_queue::LazyQueue;
@@ -37,6 +40,8 @@ pub(super) struct ClientAuthorization {
     enhanced_authentication: Option<Box<EnhancedAuthentication>>,
     /// The directory's generation at the time the permissions were resolved.
     directory_generation: u64,
+    /// Whether the cluster had tenants at that time.
+    pub knows_tenants: bool,
     access_loss: Option<Box<AccessLoss>>,
     /// When the credentials expire. Boxed, because most never do.
     expires_at: Option<Box<BootTime>>,
@@ -63,6 +68,35 @@ struct RegisteredClient {
 impl RegisteredClient {
     fn new(entry: ClientEntry) -> Box<Self> {
         Box::new(RegisteredClient { variables: entry.variables(), entry })
+    }
+}
+
+/// A successful login with its tenant, if it has one.
+pub(super) struct TenantLogin {
+    login: VerifiedLogin,
+    tenant: Option<Tenant>,
+}
+
+impl TenantLogin {
+    /// # Errors
+    /// Returns the reason if the login should have a tenant, but has none or two.
+    pub(super) fn resolve(
+        login: VerifiedLogin,
+        claimed: ClaimedIdentity<'_>,
+        access: &ListenerAccessControl,
+    ) -> Result<Self, LoginError> {
+        Ok(TenantLogin { tenant: access.tenant_of(claimed, &login)?, login })
+    }
+
+    /// Returns whether [`Self::enable_tenants`] must precede the admission.
+    pub(super) fn is_first_of_tenants(&self, cluster: &Cluster) -> bool {
+        self.tenant.is_some() && cluster.replica().tenant_mode() != TenantMode::On
+    }
+
+    /// Switches tenants on, and returns the login for another attempt.
+    pub(super) async fn enable_tenants(self, cluster: &Cluster) -> Result<VerifiedLogin, LoginError> {
+        let enabled = cluster.enable_tenants_for_login().await;
+        enabled.map(|()| self.login).map_err(|error| TenantError::NotEnabled(error.to_string()).into())
     }
 }
 
@@ -96,6 +130,7 @@ impl ClientAuthorization {
             restrictions: None,
             enhanced_authentication: None,
             directory_generation: 0,
+            knows_tenants: false,
             access_loss: None,
             expires_at: None,
         }
@@ -176,6 +211,7 @@ impl ClientAuthorization {
             || !restrictions.pending_deliveries.is_empty()
             || self.device().is_some()
             || is_derived(topic)
+            || (self.knows_tenants && tenant::is_derived(topic))
     }
 
     pub(super) fn has_pending_deliveries(&self) -> bool {
@@ -184,6 +220,11 @@ impl ClientAuthorization {
 
     pub(super) fn pending_deliveries_mut(&mut self) -> Option<&mut PendingDeliveries> {
         self.restrictions.as_mut().map(|restrictions| &mut restrictions.pending_deliveries)
+    }
+
+    /// Returns whether a client of the platform may get the events about the clients of this tenant.
+    pub(super) fn may_see_tenant(&self, name: &str) -> bool {
+        self.restrictions.as_ref().is_none_or(|restrictions| restrictions.permissions.may_see_tenant(name))
     }
 
     pub(super) fn is_restricted(&self) -> bool {
@@ -291,13 +332,22 @@ impl ClientAuthorization {
     /// Returns the reason if the client may not connect.
     pub(super) fn admit(
         &mut self,
-        login: VerifiedLogin,
+        login: TenantLogin,
         request: &mut ConnectRequest,
         session: &mut Session,
         access: &ListenerAccessControl,
         source: IpAddr,
     ) -> Result<NameProof, LoginError> {
+        let TenantLogin { login, tenant } = login;
         let name_proof = self.settle_identity(&login, request, session, access, source)?;
+        // This is read before the rules are, so they are never older. Tenants are on by now if the login has one.
+        self.knows_tenants = access.directory.cluster.has_tenants();
+        if self.knows_tenants && tenant::is_reserved_client_id(session.client_id()) {
+            return Err(LoginError::ReservedClientId);
+        }
+        if let Some(tenant) = tenant {
+            session.enter_tenant(tenant, request)?;
+        }
         let proof = login.proof;
         if proof.initial_message.is_some() && proof.device.is_none() {
             // The client connects only to receive that message, so it must not leave a session behind.
@@ -309,6 +359,7 @@ impl ClientAuthorization {
         let (permissions, authorizer) = self.resolve_grants(session, access, source)?;
         let is_forbidden = |will: &Will| {
             !permissions.may_publish(&will.topic, will.qos, will.retain)
+                || access.directory.cluster.is_reserved_topic(&will.topic)
                 || self.belongs_to_another_device(AccessRequest::to_publish_will(will))
         };
         let has_forbidden_will = request.will.as_ref().is_some_and(is_forbidden);
@@ -364,6 +415,12 @@ impl ClientAuthorization {
         self.directory_generation != access.directory.generation()
     }
 
+    /// Returns whether tenants have been switched on since the permissions were resolved.
+    #[inline]
+    pub(super) fn predates_tenants(&self, cluster: &Cluster) -> bool {
+        !self.knows_tenants && cluster.has_tenants()
+    }
+
     /// Checks the client again after its claim was granted. A registry change between [`Self::admit`] and the claim
     /// would otherwise be missed, because the connection could not be looked up yet.
     ///
@@ -396,8 +453,9 @@ impl ClientAuthorization {
         cluster: &Cluster,
         source: IpAddr,
     ) -> Result<LostSubscriptions, LoginError> {
-        if self.has_account_changed(session, access) && !self.adopt_changed_account(access) {
-            return Err(Refusal::NotAuthenticated.into());
+        self.knows_tenants = cluster.has_tenants();
+        if self.has_account_changed(session, access) {
+            self.adopt_changed_account(access)?;
         }
         self.check_device()?;
         let was_registered = self.is_registered();
@@ -439,18 +497,20 @@ impl ClientAuthorization {
         account.as_ref() != authenticated_account
     }
 
-    /// Adopts the user's changed account if its password is unchanged. Returns whether it did.
-    fn adopt_changed_account(&mut self, access: &ListenerAccessControl) -> bool {
-        let Some(proof) = &mut self.proof else { return false };
+    /// Adopts the user's changed account if its password and its tenant are unchanged.
+    fn adopt_changed_account(&mut self, access: &ListenerAccessControl) -> Result<(), LoginError> {
+        let proof = self.proof.as_mut().ok_or(Refusal::NotAuthenticated)?;
         let current = proof.username.as_deref().and_then(|name| access.account(name));
         let read = |account: &Option<Bytes>| account.as_ref().and_then(parse_value::<Account>);
-        let is_same = read(&current)
-            .zip(read(&proof.account))
-            .is_some_and(|(current, previous)| current.has_same_password(&previous));
-        if is_same {
-            proof.account = current;
+        let (changed, previous) = read(&current).zip(read(&proof.account)).ok_or(Refusal::NotAuthenticated)?;
+        if !changed.has_same_password(&previous) {
+            return Err(Refusal::NotAuthenticated.into());
         }
-        is_same
+        if changed.tenant != previous.tenant {
+            return Err(TenantError::Changed.into());
+        }
+        proof.account = current;
+        Ok(())
     }
 
     fn is_superuser(&self) -> bool {

@@ -4,12 +4,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rollcall_access::PeerCertificate;
+use rollcall_cluster::SubscriptionLimits;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{DeliveryOutcome, DropReason, PublishToken, Session};
+use rollcall_proto::tenant::Tenant;
 use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::TopicName;
+use rollcall_proto::topic::TopicNameBuf;
 use rollcall_schema::ids::Epoch;
 use rollcall_state::roster::presence::PresenceGroupCandidate;
 
@@ -100,6 +103,23 @@ impl ClientState {
         self.listener.cluster.replica().routes().is_subscribed(self.session.client_id(), topic)
     }
 
+    /// Returns whether the client may get an event about this client id. That is empty for an event about no client.
+    pub(super) fn may_see_events_of(&self, client_id: &str) -> bool {
+        let tenant = self.listener.cluster.tenant_of(client_id);
+        match self.session.tenant() {
+            Some(own) => tenant == Some(own.name()),
+            None => tenant.is_none_or(|name| self.authorization.may_see_tenant(name)),
+        }
+    }
+
+    /// Returns the limits for the subscriptions that the client's current permissions allow.
+    pub(super) fn subscription_limits(&self) -> SubscriptionLimits {
+        SubscriptionLimits {
+            is_checked_for_tenants: self.authorization.knows_tenants,
+            ..self.listener.subscription_limits
+        }
+    }
+
     /// Acknowledges a publish with `code`. Does nothing for QoS 0, which has no token.
     pub(super) fn acknowledge(&mut self, token: Option<PublishToken>, code: ReasonCode) {
         if let Some(token) = token {
@@ -169,5 +189,13 @@ impl ClientState {
             self.listener.meters.queued.increment(change);
             self.mailbox.set_session_queue_len(queued as u32);
         }
+    }
+}
+
+/// Returns the full name of a topic on which the server sends something to one client.
+pub(super) fn in_tenant(tenant: Option<&Tenant>, topic: TopicNameBuf) -> TopicNameBuf {
+    match tenant {
+        Some(tenant) => TopicNameBuf::from_validated(tenant.full_name(&topic)),
+        None => topic,
     }
 }

@@ -138,6 +138,6 @@ fn allowed_subscriptions(client: &ClientState, filters: Vec<String>, client_id: 
         cluster: client.listener.cluster.clone(),
         client_id,
         subscriptions: allowed.map(|filter| to_roster_subscription(filter, options, None)).collect(),
-        limits: client.listener.subscription_limits,
+        limits: client.subscription_limits(),
     }
 }

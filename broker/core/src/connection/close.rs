@@ -6,10 +6,12 @@ use std::time::Duration;
 use futures_util::future::Either;
 use rollcall_access::Refusal;
 use rollcall_cluster::{ClaimOutcome, Cluster};
+use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::session::{CloseStage, SessionClose};
+use rollcall_proto::tenant::TENANT_PREFIX;
 use rollcall_schema::ids::GroupId;
 use rollcall_schema::roster::{ConnectionRefused, Reason, Release};
 use rollcall_schema::shard::Acknowledge;
@@ -379,7 +381,7 @@ impl Connection {
             CloseStage::Claiming | CloseStage::Online => false,
         };
         is_reported.then(|| ConnectionRefused {
-            client_id: self.client.session.client_id().to_string(),
+            client_id: self.refused_client_id(),
             username: self.client.session.username().map(ToString::to_string),
             peername: self.client.peername.to_string(),
             sockname: self.sockname(),
@@ -388,6 +390,21 @@ impl Connection {
             // The reporter looks it up, and only for the refusals within its rate limit.
             registered_name: String::new(),
         })
+    }
+
+    /// Returns the client id under which a refusal is reported. It decides which tenant sees the event, so a client must not be
+    /// able to choose its prefix.
+    fn refused_client_id(&self) -> String {
+        let ClientState { listener, session, .. } = &self.client;
+        let client_id = session.client_id();
+        if session.tenant().is_some() || !listener.cluster.has_tenants() {
+            return client_id.to_string();
+        }
+        if client_id.is_empty() || client_id.starts_with(TENANT_PREFIX) {
+            return String::new();
+        }
+        let full_name = listener.access.fixed_tenant().map(|tenant| tenant.full_name(client_id));
+        full_name.filter(|name| ClientId::parse(name).is_ok()).unwrap_or_else(|| client_id.to_string())
     }
 }
 

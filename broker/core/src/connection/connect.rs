@@ -4,8 +4,10 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
+use rollcall_access::TenantError;
 use rollcall_access::{AccessRequest, EnhancedAuthStep, LoginError, NameProof, Proof, Refusal, VerifiedLogin};
 use rollcall_cluster::{ClaimOutcome, ClusterError, GrantedInbox, InboxGrant, InboxReader, NotReadyReason};
 use rollcall_proto::client_id::{ClientId, ClientIdBuf};
@@ -13,16 +15,19 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet, PacketId, QoS, Will};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
 use rollcall_proto::session::{ConnectRequest, SessionClose};
+use rollcall_proto::tenant::Tenant;
 use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::TopicNameBuf;
 use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::{self, Claim};
 use rollcall_state::message::to_body;
 use rollcall_state::roster::level::{ORDERED_CONNECTS, PROVED_SESSIONS, WILL_REVOCATION};
+use rollcall_state::tenants::describe_refusal;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, timeout};
 
 use super::attempt::PendingConnect;
+use super::authorization::TenantLogin;
 use super::authorization::{EnhancedAuthentication, rename_session};
 use super::client_handle::automatic_subscriptions;
 use super::deliver::InboxWait;
@@ -199,11 +204,19 @@ impl Connection {
         mut request: Box<ConnectRequest>,
         login: Result<VerifiedLogin, LoginError>,
     ) {
-        let login = match login {
+        let access = &self.client.listener.access;
+        let certificate = self.client.authorization.certificate();
+        let claimed = access.claimed_identity(&request, certificate.as_deref(), self.client.peername.ip());
+        let login = match login.and_then(|login| TenantLogin::resolve(login, claimed, access)) {
             Ok(login) => login,
             Err(error) => return self.refuse(error),
         };
-        let access = &self.client.listener.access;
+        if login.is_first_of_tenants(&self.client.listener.cluster) {
+            let cluster = self.client.listener.cluster.clone();
+            let enabling =
+                async move { ConnectionResponse::Authenticated(request, login.enable_tenants(&cluster).await) };
+            return self.client.requests.push(enabling);
+        }
         let claimed_client_id = self.client.session.client_id().clone();
         let admitted = self.client.authorization.admit(
             login,
@@ -286,6 +299,7 @@ impl Connection {
             assigned_id: request.client_id_assigned,
             has_proved_name: name_proof == Some(NameProof::Proved),
             is_named_without_proof: name_proof == Some(NameProof::MissingForClientId),
+            is_checked_for_tenants: self.client.authorization.knows_tenants,
             ..Claim::default()
         };
         let claiming = self.client.listener.cluster.sessions().claim_for_attempt(claim, attempt);
@@ -319,7 +333,7 @@ impl Connection {
                 if !self.continue_attempt() {
                     return;
                 }
-                if self.framed.recorder.is_off() {
+                if self.framed.recorder.is_off() || self.client.session.tenant().is_some() {
                     // Authentication may have changed the client id from the one in the CONNECT.
                     self.refresh_recordings();
                 }
@@ -347,6 +361,11 @@ impl Connection {
                     _ => ReasonCode::ServerUnavailable,
                 };
                 self.client.session.refuse_connection(reason, code, None);
+            }
+            Err(ClusterError::TenantQuota(quota)) => {
+                let tenant = self.client.session.tenant().map_or("", Tenant::name);
+                self.client.listener.router.count_quota_refusal(tenant, quota);
+                self.client.session.refuse_connection_over_quota(describe_refusal(tenant, quota).into());
             }
             Err(error) => {
                 tracing::debug!(%error, "refused connection: failed to claim session");
@@ -486,7 +505,10 @@ impl Connection {
         let source = self.client.peername.ip();
         let step = match (enhanced.exchange.take(), self.client.session.authentication_method()) {
             (Some(exchange), _) if !is_reauthentication => access.finish_enhanced_auth(*exchange, data, source),
-            (_, Some(method)) => access.begin_enhanced_auth(method, data, self.client.session.client_id(), source),
+            (_, Some(method)) => {
+                let session = &self.client.session;
+                access.begin_enhanced_auth(method, data, session.own_name(session.client_id()), source)
+            }
             (_, None) => Err(Refusal::UnsupportedMethod.into()),
         };
         self.on_authentication_step(enhanced, step);
@@ -527,16 +549,28 @@ impl Connection {
                     self.on_authenticated(request, Ok(login));
                 }
                 // An online client may re-authenticate only as the same user.
-                None if self.client.authorization.is_same_user(&proof) => {
-                    self.client.authorization.set_proof(*proof);
-                    self.client.session.complete_authentication(final_data);
-                    reauthorize(&mut self.client, &mut self.deliveries);
-                }
+                None if self.client.authorization.is_same_user(&proof) => self.on_reauthenticated(*proof, final_data),
                 None => self.client.session.disconnect(DisconnectReason::NotAuthenticated, None),
             },
             Err(error) if enhanced.request.is_some() => self.refuse(error),
             Err(error) => self.client.session.disconnect(error.refusal().disconnect_reason(), None),
         }
+    }
+
+    /// Adopts the new proof of an online client, unless it is for another tenant.
+    fn on_reauthenticated(&mut self, proof: Proof, final_data: Option<Bytes>) {
+        let access = &self.client.listener.access;
+        let login = access.enhanced_login(proof);
+        let certificate = self.client.authorization.certificate();
+        let claimed =
+            access.identity_of_session(&self.client.session, certificate.as_deref(), self.client.peername.ip());
+        if !access.tenant_of(claimed, &login).is_ok_and(|tenant| tenant.as_ref() == self.client.session.tenant()) {
+            self.client.authorization.set_refusal(TenantError::Changed.into());
+            return self.client.session.disconnect(DisconnectReason::NotAuthorized, None);
+        }
+        self.client.authorization.set_proof(login.proof);
+        self.client.session.complete_authentication(final_data);
+        reauthorize(&mut self.client, &mut self.deliveries);
     }
 
     /// Refuses the CONNECT for an authentication or authorization failure.
@@ -548,9 +582,9 @@ impl Connection {
         }
         let error = error.into();
         tracing::debug!(%error, "refused connection");
-        let refusal = error.refusal();
+        let (reason, code) = error.reason_and_code();
         self.client.authorization.set_refusal(error);
-        self.client.session.refuse_connection(refusal.disconnect_reason(), refusal.connack_reason_code(), None);
+        self.client.session.refuse_connection(reason, code, None);
     }
 
     fn refuse_not_ready(&mut self, cause: NotReadyReason) {

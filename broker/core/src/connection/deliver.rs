@@ -18,6 +18,7 @@ use rollcall_schema::shard::{Acknowledge, DeliveryEndKind};
 use rollcall_util::clock::boottime;
 
 use super::client::ClientState;
+use super::client::in_tenant;
 use super::events::EventCursor;
 use super::framed::FramedTransport;
 use super::groups::{SharedGroupMemberships, is_group_packet_id};
@@ -59,6 +60,7 @@ pub(super) struct DeliveryState {
 impl DeliveryState {
     /// Sends the client a message regardless of its subscriptions.
     pub(super) fn send_direct(&mut self, client: &mut ClientState, topic: TopicNameBuf, payload: Bytes, qos: QoS) {
+        let topic = in_tenant(client.session.tenant(), topic);
         let message = Message { recipient: Some(Box::default()), ..Message::from_server(topic, payload, qos) };
         self.deliver(client, Delivery::unsolicited(message.into(), qos), boottime());
     }
@@ -176,13 +178,7 @@ impl DeliveryState {
         let is_caught_up = self.is_caught_up(client, framed) && self.inbox_wait.is_none();
         let Some(events) = self.events.as_mut().filter(|events| is_caught_up && events.is_active()) else { return };
         let capacity = self.inbox.as_ref().map(|_| client.session.available_window());
-        let status_format = client.listener.status_format.as_deref();
-        let messages = match events.next_messages(
-            client.listener.cluster.events(),
-            client.listener.event_node_format,
-            status_format,
-            capacity,
-        ) {
+        let messages = match events.next_messages(client, capacity) {
             Ok(messages) => messages,
             Err(error) => {
                 let client_id = client.session.client_id();
@@ -234,6 +230,7 @@ impl DeliveryState {
                 let kind = match reason {
                     DropReason::Expired => DeliveryEndKind::Expired,
                     DropReason::TooLarge => DeliveryEndKind::TooLarge,
+                    DropReason::OutsideTenant => DeliveryEndKind::Forbidden,
                     // The session keeps the message for its next connection.
                     DropReason::Offline | DropReason::Congested | DropReason::QueueFull => return,
                 };

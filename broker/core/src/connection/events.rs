@@ -1,14 +1,12 @@
 //! A connection's cursor in the event log. Subscriptions to events are served by reading the log, not by the router.
 //!
-//! A device's connect or disconnect produces two messages: one on `$events/…` and one in the [`StatusFormat`].
+//! A device's connect or disconnect produces two messages: one on `$events/…` and one in the [`StatusFormat`](crate::plugin::StatusFormat).
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rollcall_cluster::feed::EventFeed;
-use rollcall_config::EventNodeFormat;
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::session::FIRST_GROUP_PACKET_ID;
@@ -19,8 +17,8 @@ use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
 use rollcall_util::watch::WatchReceiverExt as _;
 use tokio::sync::watch;
 
+use super::client::{ClientState, in_tenant};
 use crate::events;
-use crate::plugin::StatusFormat;
 use crate::system_topics::cursor::SystemCursor;
 
 /// The maximum QoS of event messages. Subscribers can detect duplicates by each event's `seq`.
@@ -197,14 +195,19 @@ impl EventCursor {
     /// the number of messages above QoS 0.
     pub(super) fn next_messages(
         &mut self,
-        feed: &EventFeed,
-        node_format: EventNodeFormat,
-        status_format: Option<&dyn StatusFormat>,
+        client: &ClientState,
         capacity: Option<usize>,
     ) -> io::Result<Vec<EventMessage>> {
+        let feed = client.listener.cluster.events();
+        let node_format = client.listener.event_node_format;
+        let tenant = client.session.tenant();
+        // Status messages are about the devices of products, which belong to no tenant.
+        let status_format = client.listener.status_format.as_deref().filter(|_| tenant.is_none());
         let mut messages = Vec::new();
         if let Some(system) = &mut self.system {
-            messages.extend(system.next_messages(MAX_EVENTS_PER_TURN)?.into_iter().map(|delivery| (None, delivery)));
+            let deliveries =
+                system.next_messages(MAX_EVENTS_PER_TURN, |event| client.may_see_events_of(&event.client_id))?;
+            messages.extend(deliveries.into_iter().map(|delivery| (None, delivery)));
         }
         if self.subscriptions.is_empty() {
             return Ok(messages);
@@ -215,10 +218,16 @@ impl EventCursor {
         self.is_out_of_window = false;
         for recorded in &events {
             let event = &recorded.event;
-            if !self.is_half_sent {
+            if !self.is_half_sent && client.may_see_events_of(&event.client_id) {
                 let topic = TopicNameBuf::from_static(events::topic(event));
-                let payload = || recorded.rendered(|event| events::render(event, node_format)).clone();
-                if !self.add_message(event.seq(), 0, topic, payload, capacity, &mut messages) {
+                let message = |topic| {
+                    let payload = match tenant {
+                        Some(tenant) => events::render(&events::as_seen_by(tenant, event), node_format),
+                        None => recorded.rendered(|event| events::render(event, node_format)).clone(),
+                    };
+                    Message::from_server(in_tenant(tenant, topic), payload, EVENT_QOS)
+                };
+                if !self.add_message(event.seq(), 0, topic, message, capacity, &mut messages) {
                     break;
                 }
             }
@@ -231,7 +240,7 @@ impl EventCursor {
                     event.seq(),
                     1,
                     TopicNameBuf::from_validated(topic),
-                    || status.payload(event),
+                    |topic| Message::from_server(topic, status.payload(event), EVENT_QOS),
                     capacity,
                     &mut messages,
                 ) {
@@ -251,7 +260,7 @@ impl EventCursor {
         seq: Seq,
         index_in_event: u64,
         topic: TopicNameBuf,
-        payload: impl FnOnce() -> Bytes,
+        message: impl FnOnce(TopicNameBuf) -> Message,
         capacity: Option<usize>,
         messages: &mut Vec<EventMessage>,
     ) -> bool {
@@ -270,7 +279,7 @@ impl EventCursor {
             self.in_flight.insert(number);
             self.sent = self.sent.max(seq);
         }
-        let message = Arc::new(Message::from_server(topic, payload(), EVENT_QOS));
+        let message = Arc::new(message(topic));
         let dup = id.is_some() && seq <= self.previously_sent;
         messages.push((id, Delivery { dup, subscription_ids, ..Delivery::unsolicited(message, qos) }));
         true
@@ -330,6 +339,10 @@ mod tests {
 
     use super::*;
 
+    fn empty_message(topic: TopicNameBuf) -> Message {
+        Message::from_server(topic, "", EVENT_QOS)
+    }
+
     #[test]
     fn cursor_without_free_packet_id_waits_for_an_ack() {
         let (_feed, latest_seq) = watch::channel(Seq(EVENT_PACKET_ID_COUNT));
@@ -337,7 +350,7 @@ mod tests {
         let mut messages = Vec::new();
         cursor.subscribe("$events/#", EVENT_QOS, None, Seq(0));
         let added = [Seq(1), Seq(EVENT_PACKET_ID_COUNT)].map(|seq| {
-            cursor.add_message(seq, 0, TopicNameBuf::from_validated("$events/a"), Bytes::new, Some(9), &mut messages)
+            cursor.add_message(seq, 0, TopicNameBuf::from_validated("$events/a"), empty_message, Some(9), &mut messages)
         });
         assert_eq!(added, [true, false]);
         assert!(cursor.changed(true).now_or_never().is_none());
@@ -354,7 +367,7 @@ mod tests {
             Seq(1),
             0,
             TopicNameBuf::from_validated("$events/a"),
-            Bytes::new,
+            empty_message,
             Some(0),
             &mut Vec::new()
         ));

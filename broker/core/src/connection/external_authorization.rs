@@ -173,12 +173,13 @@ impl DeliveryState {
 fn check_delivery(client: &mut ClientState, id: Option<PacketId>, delivery: &Delivery) -> Option<bool> {
     let request = AccessRequest::to_receive(&delivery.message);
     let is_foreign = |request| client.authorization.belongs_to_another_device(request);
-    let original = request.for_original_topics().last();
+    let originals = request.original_topics(client.authorization.knows_tenants);
+    let original = request.for_original_topics(&originals).last();
     if delivery.message.recipient.is_none() && is_foreign(original.unwrap_or(request)) {
         return Some(false);
     }
     let is_from_inbox = id.is_some_and(|id| u64::from(id.get()) <= MAX_INBOX_PACKET_ID);
-    let requests = delivery_requests(delivery);
+    let requests = delivery_requests(delivery, &originals);
     let checks: [_; MAX_DELIVERY_REQUESTS] = std::array::from_fn(|index| match index {
         0 => is_from_inbox.then(|| decide_stored_delivery(client, delivery)),
         _ => requests[index].map(|request| client.authorization.decide(request)),
@@ -191,7 +192,7 @@ fn check_delivery(client: &mut ClientState, id: Option<PacketId>, delivery: &Del
     }
     let delivery = delivery.clone();
     let authorizing = async move {
-        for (check, request) in checks.into_iter().zip(delivery_requests(&delivery)) {
+        for (check, request) in checks.into_iter().zip(delivery_requests(&delivery, &originals)) {
             if let Some((check, request)) = check.zip(request)
                 && !check.resolve(request).await?
             {
@@ -206,9 +207,13 @@ fn check_delivery(client: &mut ClientState, id: Option<PacketId>, delivery: &Del
 
 /// Returns the requests that a delivery may need: subscribing to its topic and receiving from it, and for a dead letter
 /// or receipt the same for its original topic.
-fn delivery_requests(delivery: &Delivery) -> [Option<AccessRequest<'_>>; MAX_DELIVERY_REQUESTS] {
+fn delivery_requests<'a>(
+    delivery: &'a Delivery,
+    originals: &'a [String],
+) -> [Option<AccessRequest<'a>>; MAX_DELIVERY_REQUESTS] {
     let receive = AccessRequest::to_receive(&delivery.message);
-    let mut requests =
-        [AccessRequest::subscribe_from_delivery(delivery), receive].into_iter().chain(receive.for_original_topics());
+    let mut requests = [AccessRequest::subscribe_from_delivery(delivery), receive]
+        .into_iter()
+        .chain(receive.for_original_topics(originals));
     std::array::from_fn(|_| requests.next())
 }

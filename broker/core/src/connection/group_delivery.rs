@@ -140,7 +140,7 @@ impl SharedGroupMemberships {
     fn on_dropped(&mut self, id: PacketId, reason: DropReason) {
         let settlement = match reason {
             DropReason::Expired => Settlement::Expired,
-            DropReason::TooLarge => Settlement::Refused,
+            DropReason::TooLarge | DropReason::OutsideTenant => Settlement::Refused,
             DropReason::Congested | DropReason::QueueFull | DropReason::Offline => Settlement::Returned,
         };
         self.settle(id, settlement);

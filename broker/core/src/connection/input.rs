@@ -198,7 +198,7 @@ impl Connection {
             Some(InboxWait::Abandoned) => {
                 // The inbox has the packet ids by which a repetition is recognized.
                 input.is_inbound_qos2()
-                    || matches!(input, ClientInput::Packet(packet) if self.deliveries.retained.is_changed_by(packet))
+                    || matches!(input, ClientInput::Packet(packet) if self.deliveries.retained.is_changed_by(packet, &self.client.session))
             }
         }
     }

@@ -8,13 +8,15 @@ use bytes::Bytes;
 use rollcall_access::AccessRequest;
 use rollcall_access::quota::RateQuota;
 use rollcall_cluster::{ClusterError, StorageBackpressure};
+use rollcall_cluster::{RateLimiter, StoragePriority};
 use rollcall_config::LowSpaceAction;
-use rollcall_proto::client_id::ClientId;
+use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{PacketId, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_proto::session::PublishToken;
+use rollcall_proto::tenant;
 use rollcall_schema::shard::{CompleteQos2, shard_command};
+use rollcall_state::tenants::describe_refusal;
 
 use super::ClientHandle;
 use super::client::ClientState;
@@ -38,13 +40,20 @@ const RETAINED_ALLOWANCE_BYTES: usize = 4 << 10;
 pub(super) struct PublishState {
     /// Messages routed in this turn. Allocated at the client's first publish.
     batch: Option<Box<PublishBatch>>,
+    /// Allocated at the first publish of a tenant's client.
+    tenant_limiter: Option<Box<RateLimiter>>,
     pub queue: PublishQueue,
     pub pending_acks: PendingAcks,
 }
 
 impl PublishState {
     pub(super) fn new(quota: Option<RateQuota>) -> Self {
-        PublishState { batch: None, queue: PublishQueue::new(quota), pending_acks: PendingAcks::default() }
+        PublishState {
+            batch: None,
+            tenant_limiter: None,
+            queue: PublishQueue::new(quota),
+            pending_acks: PendingAcks::default(),
+        }
     }
 
     /// Returns whether any publish has reached the router.
@@ -62,6 +71,14 @@ impl PublishState {
         has_left: bool,
     ) {
         let action = client.listener.rate_limit_action;
+        if let Some(tenant) = client.session.tenant() {
+            let limiter = self.tenant_limiter.get_or_insert_default();
+            self.queue.pause_for_at_least(client.listener.cluster.tenants().rates.charge(
+                limiter,
+                tenant,
+                &publish.message,
+            ));
+        }
         if !self.queue.charge_quotas(&publish.message, &client.listener.quotas, action, has_left) {
             client.session.disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
         } else if !may_publish(client, &publish.message) {
@@ -152,7 +169,7 @@ impl PublishState {
                 }
                 self.route(client, deliveries, InboundPublish { retained, ..publish });
             }
-            (Some(DeferredInput::Publish(publish, _)), Err(error)) => refuse_publish(client, publish.token, &error),
+            (Some(DeferredInput::Publish(publish, _)), Err(error)) => refuse_publish(client, &publish, &error),
             (Some(DeferredInput::Authorization(mut authorizing)), _) => {
                 if self.has_lost_session(client) {
                     return;
@@ -189,7 +206,7 @@ impl PublishState {
         let recipient = direct_recipient(client, message);
         let batch = self.batch.get_or_insert_default();
         let routed = match recipient {
-            Some(client_id) => router.route_to_session_in_order(batch, client_id, message, receipt),
+            Some(client_id) => router.route_to_session_in_order(batch, &client_id, message, receipt),
             None => router.route(
                 batch,
                 message,
@@ -200,9 +217,10 @@ impl PublishState {
         match routed {
             Ok(routed) => self.on_routed(client, publish, routed),
             Err(Backpressure::Disk(..)) if refuses_when_disk_low(client) => {
-                refuse_publish(client, publish.token, &ClusterError::DiskFull);
+                refuse_publish(client, &publish, &ClusterError::DiskFull);
             }
-            Err(Backpressure::QueueFull) => refuse_publish(client, publish.token, &ClusterError::QueueFull),
+            Err(Backpressure::QueueFull) => refuse_publish(client, &publish, &ClusterError::QueueFull),
+            Err(Backpressure::TenantFull(quota)) => refuse_publish(client, &publish, &ClusterError::TenantQuota(quota)),
             Err(backpressure) => {
                 client.listener.router.count_backpressure(&backpressure);
                 self.queue.block(publish, backpressure.wait_until_cleared());
@@ -300,10 +318,21 @@ fn try_submit_retained(client: &ClientState, message: &Arc<Message>, bytes_ahead
             return wait_for(Backpressure::from_storage(cluster, cause));
         }
     }
+    // Once the message is retained it can no longer be refused, so the room in its tenant's queues is checked now.
+    match client.listener.router.check_tenant_queues(message) {
+        Ok(()) => {}
+        Err(Backpressure::TenantFull(quota)) => {
+            return CommitState::Submitted(Box::pin(ready(Err(ClusterError::TenantQuota(quota)))), Vec::new());
+        }
+        Err(backpressure) => return wait_for(backpressure),
+    }
+    let Some(room) = cluster.tenants().storage.reserve_retained(&retained, StoragePriority::Refusable) else {
+        return wait_for(Backpressure::UnknownTenantStorage(cluster.clone(), message.topic.clone()));
+    };
     // Copies must not overtake the connection's earlier publishes, and meet no backpressure of their own.
     let may_copy = bytes_ahead == 0 && is_within_allowance && matches!(admitted, Ok(Some(_)));
     let targets = if may_copy { client.listener.router.inboxes_to_copy_to(message) } else { Vec::new() };
-    let response = cluster.retained().retain_with_copies(&retained, client.connection_number, targets.clone());
+    let response = cluster.retained().retain_with_copies(&retained, client.connection_number, room, targets.clone());
     CommitState::Submitted(response, targets)
 }
 
@@ -325,11 +354,19 @@ fn run_publish_hooks(
 }
 
 /// Returns the client id of the only recipient, if the dialect treats this as a direct message.
-fn direct_recipient<'a>(client: &ClientState, message: &'a Message) -> Option<&'a ClientId> {
-    client.listener.dialect.as_ref()?.direct_recipient_from_topic(&message.topic).map(ClientId::from_validated)
+fn direct_recipient(client: &ClientState, message: &Message) -> Option<ClientIdBuf> {
+    let dialect = client.listener.dialect.as_ref()?;
+    client.listener.router.direct_recipient(&message.topic, |topic| dialect.direct_recipient_from_topic(topic))
 }
 
 fn may_publish(client: &mut ClientState, message: &Message) -> bool {
+    // The session knows only the client's own reserved topics. Not even a superuser may forge a tenant's.
+    if client.authorization.knows_tenants
+        && client.session.tenant().is_none()
+        && tenant::is_reserved_topic(&message.topic)
+    {
+        return false;
+    }
     client.authorization.may_publish(message) || client.authorization.may_publish_as_gateway(message)
 }
 
@@ -387,12 +424,20 @@ fn refuses_when_disk_low(client: &ClientState) -> bool {
     client.listener.low_space_action == LowSpaceAction::Refuse && client.session.version() == Version::V5
 }
 
-fn refuse_publish(client: &mut ClientState, token: Option<PublishToken>, error: &ClusterError) {
+fn refuse_publish(client: &mut ClientState, publish: &InboundPublish, error: &ClusterError) {
     tracing::debug!(%error, "refused publish");
     match error {
         ClusterError::DiskFull => client.count_drop(DropCause::DiskLow),
         ClusterError::TooManyRetained => client.count_drop(DropCause::RetainedFull),
+        ClusterError::TenantQuota(quota) => {
+            let tenant = tenant::name_in(&publish.message.topic).unwrap_or_default();
+            client.listener.router.count_quota_refusal(tenant, *quota);
+            client.count_drop(DropCause::TenantQuota);
+            if let Some(token) = publish.token {
+                return client.session.refuse_publish_over_quota(token, describe_refusal(tenant, *quota).into());
+            }
+        }
         _ => {}
     }
-    client.acknowledge(token, error_reason_code(error));
+    client.acknowledge(publish.token, error_reason_code(error));
 }

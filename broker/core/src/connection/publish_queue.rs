@@ -19,6 +19,7 @@ use rollcall_proto::session::{PublishToken, Session, SubscribeRequest};
 use rollcall_schema::shard::InboxTarget;
 use rollcall_util::clock::boottime;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tokio::time::{Sleep, sleep};
 
 use super::lazy_queue::LazyQueue;
@@ -194,10 +195,18 @@ impl PublishQueue {
         }
         let shared_wait_ms = shared.charge_publish(message, now);
         let wait_ms = if has_left { shared_wait_ms } else { shared_wait_ms.max(client_wait_ms) };
-        if wait_ms > 0 {
-            self.pause(Duration::from_millis(wait_ms));
-        }
+        self.pause_for_at_least(Duration::from_millis(wait_ms));
         true
+    }
+
+    /// Like [`Self::pause`], but never shortens a pause, and does nothing for zero.
+    #[inline]
+    pub(super) fn pause_for_at_least(&mut self, duration: Duration) {
+        let is_longer =
+            || self.rate_limit_pause.as_ref().is_none_or(|pause| pause.deadline() < Instant::now() + duration);
+        if !duration.is_zero() && is_longer() {
+            self.pause(duration);
+        }
     }
 
     pub(super) fn pause(&mut self, duration: Duration) {
@@ -352,7 +361,10 @@ pub(super) fn ack_reason_code(routed: &RoutedPublish) -> ReasonCode {
 /// Returns the reason code for the PUBACK or PUBREC of a publish that the cluster could not store.
 pub(super) fn error_reason_code(error: &ClusterError) -> ReasonCode {
     match error {
-        ClusterError::DiskFull | ClusterError::TooManyRetained | ClusterError::QueueFull => ReasonCode::QuotaExceeded,
+        ClusterError::DiskFull
+        | ClusterError::TooManyRetained
+        | ClusterError::QueueFull
+        | ClusterError::TenantQuota(_) => ReasonCode::QuotaExceeded,
         _ => ReasonCode::UnspecifiedError,
     }
 }

@@ -15,7 +15,9 @@ pub(super) fn confirm_authorization(client: &mut ClientState, deliveries: &mut D
     let access = &client.listener.access;
     let cluster = &client.listener.cluster;
     let source = client.peername.ip();
-    if client.authorization.has_account_changed(&client.session, access) {
+    if client.authorization.has_account_changed(&client.session, access)
+        || client.authorization.predates_tenants(cluster)
+    {
         return reauthorize(client, deliveries);
     }
     let checked = client.authorization.recheck_after_claim(&mut client.session, access, cluster, source);

@@ -52,8 +52,7 @@ impl PacketRecorder {
     }
 
     pub(super) fn record_sent_publish(&mut self, outgoing: &OutgoingPublish) {
-        let topic = &outgoing.delivery.message.topic;
-        self.record("sent", PacketType::Publish, || publish_json(&outgoing.parts(), topic));
+        self.record("sent", PacketType::Publish, || publish_json(&outgoing.parts(), outgoing.topic()));
     }
 
     fn record(&mut self, direction: &str, kind: PacketType, fields: impl FnOnce() -> Value) {

@@ -12,9 +12,11 @@ use rollcall_cluster::{
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, SubscriptionIds};
 use rollcall_proto::packet::{Packet, QoS, SubscribeOptions};
+use rollcall_proto::session::Session;
+use rollcall_proto::tenant::{self, TENANT_PREFIX};
+use rollcall_proto::topic::is_events_filter;
 use rollcall_proto::topic::{self, TopicFilter, TopicName};
 use rollcall_schema::ids::{Epoch, GroupId};
-use rollcall_state::routes::is_events_filter;
 use rollcall_state::shard_map::ShardRange;
 use tokio::time::sleep;
 
@@ -157,10 +159,14 @@ impl RetainedScan {
             messages: (inbox.max_messages / PAGES_PER_INBOX).clamp(1, MAX_PAGE_MESSAGES) as usize,
             bytes: cluster.memory().read_ahead_bytes().min((inbox.max_bytes / PAGES_PER_INBOX) as usize),
         };
-        cluster
-            .retained()
-            .read_retained_page(self.range, &self.filter, self.after_topic.as_deref(), limit, read_point)
-            .await
+        let after = self.after_topic.as_deref();
+        let mut page =
+            cluster.retained().read_retained_page(self.range, &self.filter, after, limit, read_point).await?;
+        // The shards do not know that the level after `$tenant/NAME/` is a first level.
+        if self.filter.starts_with(TENANT_PREFIX) && cluster.has_tenants() {
+            page.messages.retain(|message| tenant::matches(&self.filter, &message.topic));
+        }
+        Ok(page)
     }
 
     /// Converts a page into deliveries for this subscription [MQTT-3.3.1-8], and returns the scan for the next page, if
@@ -239,14 +245,15 @@ impl RetainedScanQueue {
     }
 
     /// Returns whether a packet of the client could replace a message that a waiting scan will read, or cancel that scan.
-    pub(super) fn is_changed_by(&self, packet: &Packet) -> bool {
-        let mut filters = self.waiting.iter().map(|scan| &scan.filter);
+    pub(super) fn is_changed_by(&self, packet: &Packet, session: &Session) -> bool {
+        // The packet still has the client's own names.
+        let mut filters = self.waiting.iter().map(|scan| session.own_name(&scan.filter));
         if let Packet::Publish(publish) = packet {
             // An empty topic stands for an alias, which only the session can resolve.
             return publish.retain
                 && filters.any(|filter| publish.topic.is_empty() || topic::matches(filter, &publish.topic));
         }
-        matches!(packet, Packet::Unsubscribe(unsubscribe) if filters.any(|filter| unsubscribe.filters.contains(filter)))
+        matches!(packet, Packet::Unsubscribe(unsubscribe) if filters.any(|filter| unsubscribe.filters.iter().any(|other| other == filter)))
     }
 
     /// Makes input wait for the scans that are pushed next, unless earlier ones have stopped holding it.

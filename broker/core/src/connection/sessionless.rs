@@ -2,20 +2,27 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytestring::ByteString;
+use rollcall_access::LoginError;
 use rollcall_access::{AccessRequest, PeerCertificate, Refusal};
 use rollcall_cluster::NotReadyReason;
+use rollcall_cluster::{Cluster, RateLimiter};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet};
+use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::session::{Session, SessionAction};
-use rollcall_proto::topic;
+use rollcall_proto::tenant::Tenant;
+use rollcall_proto::topic::MAX_TOPIC_LEN;
+use rollcall_proto::topic::TopicNameBuf;
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
 use super::ListenerContext;
 use super::authorization::ClientAuthorization;
+use super::authorization::TenantLogin;
 
 /// Why a [`SessionlessClient`] was not admitted.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +45,8 @@ pub struct SessionlessClient {
     /// The name that the client has proved, or empty.
     pub username: ByteString,
     authorization: ClientAuthorization,
+    tenant: Option<Tenant>,
+    cluster: Cluster,
 }
 
 impl SessionlessClient {
@@ -66,11 +75,8 @@ impl SessionlessClient {
         let lease =
             timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().wait_for_route_lease()).await;
         lease.map_err(|_| AdmissionError::NoLease)?;
-        let login = listener
-            .access
-            .authenticate(&request, certificate.as_deref(), None, source)
-            .await
-            .map_err(|error| error.refusal())?;
+        let login =
+            log_in(listener, &request, certificate.as_deref(), source).await.map_err(|error| error.refusal())?;
         let mut authorization = ClientAuthorization::new(certificate);
         authorization
             .admit(login, &mut request, &mut session, &listener.access, source)
@@ -83,22 +89,62 @@ impl SessionlessClient {
             return Err(Refusal::NotAuthorized.into());
         }
         let username = authorization.proven_username(&session).unwrap_or_default();
-        Ok(SessionlessClient { client_id: session.client_id().clone(), username, authorization })
+        Ok(SessionlessClient {
+            client_id: session.client_id().clone(),
+            username,
+            authorization,
+            tenant: session.tenant().cloned(),
+            cluster: listener.cluster.clone(),
+        })
     }
 
     pub fn client_id(&self) -> &ClientIdBuf {
         &self.client_id
     }
 
-    /// Returns whether the client may publish the message.
+    /// Gives a message as the client has sent it its full names. Returns `false` if one of them is too long.
+    pub fn map_message(&self, message: &mut Message) -> bool {
+        let Some(tenant) = &self.tenant else { return true };
+        let Ok(topic) = TopicNameBuf::parse(tenant.full_name(&message.topic)) else { return false };
+        message.topic = topic;
+        let response_topic = message.properties.as_mut().and_then(|properties| properties.response_topic.as_mut());
+        response_topic.is_none_or(|topic| {
+            *topic = tenant.full_name(topic).into();
+            topic.len() <= MAX_TOPIC_LEN
+        })
+    }
+
+    /// Charges a message to the rates of the client's tenant, and returns how long it must wait.
+    pub fn charge_tenant(&self, message: &Message) -> Duration {
+        let charge = |tenant| self.cluster.tenants().rates.charge(&mut RateLimiter::default(), tenant, message);
+        self.tenant.as_ref().map_or(Duration::ZERO, charge)
+    }
+
+    /// Returns whether the client may publish the message, which has its full names.
     ///
     /// # Errors
     /// Returns an error if the external authorizer is unavailable.
     pub async fn may_publish(&mut self, message: &Message) -> Result<bool, Refusal> {
-        if topic::is_reserved(&message.topic) || !self.authorization.may_publish(message) {
+        if self.cluster.is_reserved_topic(&message.topic) || !self.authorization.may_publish(message) {
             return Ok(false);
         }
         let request = AccessRequest::to_publish(message);
         self.authorization.decide(request).resolve(request).await
     }
+}
+
+/// Authenticates a client, and switches tenants on if it is the first to have one.
+async fn log_in(
+    listener: &ListenerContext,
+    request: &ConnectRequest,
+    certificate: Option<&PeerCertificate>,
+    source: IpAddr,
+) -> Result<TenantLogin, LoginError> {
+    let access = &listener.access;
+    let claimed = access.claimed_identity(request, certificate, source);
+    let login = TenantLogin::resolve(access.authenticate(request, certificate, None, source).await?, claimed, access)?;
+    if !login.is_first_of_tenants(&listener.cluster) {
+        return Ok(login);
+    }
+    TenantLogin::resolve(login.enable_tenants(&listener.cluster).await?, claimed, access)
 }

@@ -8,10 +8,12 @@ use rollcall_proto::client_id::ClientId;
 use rollcall_proto::packet::{PacketId, QoS, Subscribe, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{SubscribeRequest, UnsubscribeRequest};
+use rollcall_proto::tenant::Tenant;
+use rollcall_proto::topic::is_events_filter;
 use rollcall_proto::topic::{SHARE_PREFIX, TopicFilter};
 use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::{Subscription, SubscriptionOptions};
-use rollcall_state::routes::is_events_filter;
+use rollcall_state::tenants::describe_refusal;
 use rollcall_util::future::join_optional;
 use tokio::time::Instant;
 
@@ -76,6 +78,16 @@ impl DeliveryState {
             Ok(SubscribeOutcome::LimitExceeded) => {
                 log_limit_reached(client.session.client_id(), client.listener.subscription_limits);
                 return client.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::QuotaExceeded));
+            }
+            Err(ClusterError::TenantQuota(quota)) => {
+                let tenant = client.session.tenant().map_or("", Tenant::name);
+                client.listener.router.count_quota_refusal(tenant, quota);
+                let reason = describe_refusal(tenant, quota).into();
+                return client.session.refuse_subscribe_over_quota(
+                    packet_id,
+                    &refuse_all(ReasonCode::QuotaExceeded),
+                    reason,
+                );
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to subscribe");
@@ -149,7 +161,9 @@ pub(super) fn resume_events(client: &ClientState, deliveries: &mut DeliveryState
 /// Returns whether a SUBSCRIBE is known to be submitted to the roster. One whose filters are all refused is answered at once.
 pub(super) fn needs_commit(client: &ClientState, subscribe: &Subscribe) -> bool {
     let is_accepted = |(filter, options): &(ByteString, SubscribeOptions)| {
-        TopicFilter::parse(filter).is_ok() && client.authorization.may_subscribe(filter, options.qos)
+        let Ok(own) = TopicFilter::parse(filter) else { return false };
+        let full = client.session.tenant().map(|tenant| tenant.full_filter(own));
+        client.authorization.may_subscribe(full.as_deref().unwrap_or(filter), options.qos)
     };
     !client.authorization.has_external_authorizer() && subscribe.filters.iter().any(is_accepted)
 }
@@ -182,7 +196,7 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     let cluster = client.listener.cluster.clone();
     let client_id = client.session.client_id().clone();
     let epoch = client.epoch;
-    let limits = client.listener.subscription_limits;
+    let limits = client.subscription_limits();
     client.requests.push(async move {
         let subscriptions = requests.iter().map(PendingSubscribe::roster_subscriptions).collect();
         let subscribing = cluster.sessions().subscribe_each(&client_id, epoch, subscriptions, limits);

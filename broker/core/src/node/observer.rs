@@ -14,6 +14,7 @@ use rollcall_proto::reason::DisconnectReason;
 use rollcall_schema::ids::{GroupId, NodeEpoch};
 use rollcall_schema::node::ActivitySample;
 use rollcall_schema::roster::Release;
+use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::shard::DeadLetterReason;
 use rollcall_state::inbox::ShardEffects;
 use rollcall_state::roster::{Roster, RosterEffects, SessionOwner};
@@ -22,6 +23,7 @@ use rollcall_util::throttle::LogThrottle;
 use tokio::sync::oneshot;
 
 use super::redirect::Rebalancer;
+use crate::accounting::drop_cause::DropCause;
 use crate::monitoring::NodeMonitoring;
 use crate::router::Router;
 use crate::router::mailbox::{CloseRequest, Mailbox};
@@ -113,6 +115,11 @@ impl ClusterObserver for NodeObserver {
 
     fn on_forwarded(&self, messages: Vec<LinkMessage>) -> Vec<u64> {
         self.router.deliver_forwarded(messages)
+    }
+
+    fn on_will_over_quota(&self, will: &Message, quota: TenantQuota) {
+        self.router.count_quota_refusal(self.cluster.tenant_of(&will.topic).unwrap_or_default(), quota);
+        self.router.count_drop(&will.publisher, DropCause::TenantQuota);
     }
 
     fn on_inbox_drops(&self, shard: GroupId, effects: &ShardEffects) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::Message;
+use rollcall_proto::tenant::{self, TENANT_PREFIX};
 use rollcall_proto::topic::{DEAD_LETTER_PREFIX, MAX_TOPIC_LEN, TopicNameBuf};
 use rollcall_schema::shard::DeadLetterReason;
 use rollcall_state::roster::RosterSession;
@@ -15,9 +16,22 @@ use super::shared::SharedSubscriptionGroup;
 const REASON_PROPERTY: &str = "dead-letter-reason";
 
 /// Returns the dead letter for a message, or `None` if it is one itself or its topic would be too long.
-pub(super) fn to_dead_letter(group: &str, message: Message, reason: DeadLetterReason) -> Option<Message> {
-    let topic = format!("{DEAD_LETTER_PREFIX}{group}/{}", message.topic);
-    if message.topic.starts_with(DEAD_LETTER_PREFIX) || topic.len() > MAX_TOPIC_LEN {
+/// That of a tenant's group stays in the tenant, and has its own names.
+pub(super) fn to_dead_letter(
+    group: &str,
+    message: Message,
+    reason: DeadLetterReason,
+    has_tenants: bool,
+) -> Option<Message> {
+    let in_tenant = tenant::split(&message.topic).filter(|_| has_tenants);
+    let topic = match in_tenant.zip(tenant::split_group_name(group)) {
+        Some(((name, own_topic), (owner, own_group))) if name == owner => {
+            format!("{TENANT_PREFIX}{name}/{DEAD_LETTER_PREFIX}{own_group}/{own_topic}")
+        }
+        Some(_) | None => format!("{DEAD_LETTER_PREFIX}{group}/{}", message.topic),
+    };
+    let own_topic = in_tenant.map_or(message.topic.as_str(), |(_, own_topic)| own_topic);
+    if own_topic.starts_with(DEAD_LETTER_PREFIX) || topic.len() > MAX_TOPIC_LEN {
         return None;
     }
     let mut properties = message.properties.unwrap_or_default();

@@ -74,7 +74,7 @@ impl Router {
 
     fn request_direct_receipt(&self, message: &Message, destinations: &mut PublishDestinations) {
         if self.cluster.replica().routes().has_receipts(message) {
-            self.request_receipts(&mut destinations.inboxes);
+            self.request_receipts(message, &mut destinations.inboxes);
         }
     }
 
@@ -87,6 +87,14 @@ impl Router {
     ) -> Result<Option<(Arc<Message>, PublishDestinations)>, Backpressure> {
         if !self.cluster.leases().may_route() {
             return Err(Backpressure::Lease(self.cluster.clone()));
+        }
+        // A tenant's client gets only its tenant's topics. To any other sender, its session does not exist.
+        if self
+            .cluster
+            .tenant_of(client_id)
+            .is_some_and(|tenant| self.cluster.tenant_of(&message.topic) != Some(tenant))
+        {
+            return Ok(None);
         }
         let options = SubscriptionOptions { qos: QoS::ExactlyOnce as u32, ..SubscriptionOptions::default() };
         let roster = self.cluster.roster();

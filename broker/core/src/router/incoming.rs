@@ -44,7 +44,7 @@ impl Router {
         message: Message,
         reason: DeadLetterReason,
     ) -> BoxFuture<'static, bool> {
-        let letter = to_dead_letter(queue.name(), message, reason);
+        let letter = to_dead_letter(queue.name(), message, reason, self.cluster.has_tenants());
         let router = self.weak_self.upgrade();
         Box::pin(async move {
             let Some((router, letter)) = router.zip(letter) else { return false };

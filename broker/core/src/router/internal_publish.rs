@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
+use rollcall_cluster::StoragePriority;
 use rollcall_cluster::{ClusterError, OrderingPermit, RetainFuture, StorageBackpressure};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::Message;
+use rollcall_schema::roster::TenantQuota;
+use rollcall_state::tenants::quota_name;
 
 use super::filter::yield_after_steps;
 use super::internal_session::SessionFence;
@@ -20,6 +23,9 @@ pub enum PublishRefusal {
     QueueFull,
     #[error("no more messages can be retained (retained.max_messages, retained.max_bytes)")]
     RetainedFull,
+    /// Nobody has received it, unless the quota is one for retained messages.
+    #[error("the tenant has reached its quota {}", quota_name(*.0))]
+    TenantQuota(TenantQuota),
 }
 
 /// A message that is ready to be routed once its shard has retained it.
@@ -99,6 +105,7 @@ impl Router {
             return Ok(SubmittedPublish { message, receipt, retaining: None });
         }
         self.cluster.shards().wait_for_capacity(self.cluster.shard_of(&message.topic)).await;
+        let room = self.cluster.tenants().storage.wait_to_reserve_retained(&message, StoragePriority::Refusable).await;
         let _in_flight = loop {
             self.check_fence(fence).await?;
             match self.cluster.retained().admit(&message) {
@@ -109,7 +116,7 @@ impl Router {
                 }
             }
         };
-        let retaining = self.cluster.retained().retain(&message, fence.map_or(0, |fence| fence.connection));
+        let retaining = self.cluster.retained().retain(&message, fence.map_or(0, |fence| fence.connection), room);
         Ok(SubmittedPublish { message, receipt, retaining: Some(retaining) })
     }
 
@@ -128,10 +135,16 @@ impl Router {
     ) -> Result<(RoutedPublish, Option<PublishRefusal>), ClusterError> {
         let (permit, refusal) = match publish.wait_until_retained().await {
             Err(ClusterError::TooManyRetained) => (None, Some(PublishRefusal::RetainedFull)),
+            Err(ClusterError::TenantQuota(quota)) => (None, Some(PublishRefusal::TenantQuota(quota))),
             retained => (retained?, None),
         };
-        let routed = self.route_when_possible(None, publish, permit, fence).await?;
-        Ok((routed.unwrap_or_default(), refusal))
+        match self.route_when_possible(None, publish, permit, fence).await {
+            // One full tenant must not stop a sink that serves all of them.
+            Err(ClusterError::TenantQuota(quota)) => {
+                Ok((RoutedPublish::default(), Some(PublishRefusal::TenantQuota(quota))))
+            }
+            routed => Ok((routed?.unwrap_or_default(), refusal)),
+        }
     }
 
     async fn route_when_possible(
@@ -162,6 +175,10 @@ impl Router {
                 }
                 Err(Backpressure::Disk(..)) => return Err(ClusterError::DiskFull),
                 Err(Backpressure::QueueFull) => return Err(ClusterError::QueueFull),
+                Err(Backpressure::TenantFull(quota)) => {
+                    self.count_quota_refusal(self.cluster.tenant_of(&message.topic).unwrap_or_default(), quota);
+                    return Err(ClusterError::TenantQuota(quota));
+                }
                 Err(backpressure) => {
                     self.count_backpressure(&backpressure);
                     backpressure.wait_until_cleared().await;

@@ -8,6 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use rollcall_cluster::{ClusterError, DeliveryReceipt};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
+use rollcall_proto::tenant::Tenant;
 use rollcall_proto::topic::{MAX_TOPIC_LEN, RECEIPT_PREFIX, TopicNameBuf};
 use rollcall_schema::ids::LogTime;
 use rollcall_schema::shard::{DeliveryEndKind, ShardTargets};
@@ -62,8 +63,14 @@ fn outcome_and_cause(kind: DeliveryEndKind) -> (&'static str, Option<&'static st
 fn to_message(
     DeliveryReceipt { decided, message, queued_at_ms }: &DeliveryReceipt,
     ended_at_ms: u64,
+    has_tenants: bool,
 ) -> Option<Message> {
-    let topic = Some(format!("{RECEIPT_PREFIX}{}", message.topic)).filter(|topic| topic.len() <= MAX_TOPIC_LEN)?;
+    // A tenant gets the receipts of its own sessions, with its own names. Those of the platform's sessions stay outside.
+    let is_about = |tenant: &Tenant| decided.client_id == NO_SESSION || tenant.own_name(&decided.client_id).is_some();
+    let tenant = Tenant::of(&message.topic).filter(|tenant| has_tenants && is_about(tenant));
+    let prefix = tenant.as_ref().map_or("", Tenant::prefix);
+    let own_topic = message.topic.strip_prefix(prefix)?;
+    let topic = Some([prefix, RECEIPT_PREFIX, own_topic].concat()).filter(|topic| topic.len() <= MAX_TOPIC_LEN)?;
     let end = decided.end.unwrap_or_default();
     let (outcome, cause) = outcome_and_cause(end.kind());
     let is_given_up =
@@ -77,9 +84,9 @@ fn to_message(
         reason_code: (end.kind() == DeliveryEndKind::Refused).then_some(end.reason_code),
         cause,
         may_have_been_sent: is_given_up.then_some(end.may_have_been_sent),
-        clientid: Some(&*decided.client_id).filter(|client_id| *client_id != NO_SESSION),
-        topic: &message.topic,
-        from_clientid: Some(message.publisher.as_str()).filter(|publisher| !publisher.is_empty()),
+        clientid: decided.client_id.strip_prefix(prefix).filter(|client_id| *client_id != NO_SESSION),
+        topic: own_topic,
+        from_clientid: message.publisher.strip_prefix(prefix).filter(|publisher| !publisher.is_empty()),
         correlation_data: correlation_text,
         correlation_data_base64: correlation
             .filter(|_| correlation_text.is_none())
@@ -97,8 +104,8 @@ fn to_message(
 impl Router {
     /// Makes each session among a message's inboxes yield a receipt, or else asks for `not_queued`.
     #[cold]
-    pub(super) fn request_receipts(&self, inboxes: &mut Vec<ShardTargets>) {
-        if receipts::request_receipts(inboxes) {
+    pub(super) fn request_receipts(&self, message: &Message, inboxes: &mut Vec<ShardTargets>) {
+        if receipts::request_receipts(inboxes, self.cluster.tenant_of(&message.topic)) {
             return;
         }
         // The message itself may need no disk, and must not be refused for its receipt.
@@ -117,13 +124,14 @@ impl Router {
         for receipt in receipts {
             consume_budget().await;
             let ended_at_ms = self.cluster.roster().wall_time_ms_at(LogTime(receipt.decided.ended_at_ms));
-            let Some(message) = to_message(&receipt, ended_at_ms) else {
+            let Some(message) = to_message(&receipt, ended_at_ms, self.cluster.has_tenants()) else {
                 self.count_dropped_receipt("its topic is too long");
                 continue;
             };
             match self.publish(None, &Arc::new(message)).await {
                 // A waiting receipt keeps its message stored, so emptying a queue would not free the disk.
                 Err(ClusterError::DiskFull) => self.count_dropped_receipt("a disk is almost full"),
+                Err(ClusterError::TenantQuota(_)) => self.count_dropped_receipt("its tenant is above max_queued_bytes"),
                 routed => unconfirmed.extend(routed?),
             }
         }

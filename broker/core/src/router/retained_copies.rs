@@ -19,6 +19,11 @@ impl Router {
         if message.qos != QoS::AtLeastOnce {
             return Vec::new();
         }
+        // Only the usual path counts copies towards a quota.
+        let has_quota = |tenant| self.cluster.quotas_of(tenant).max_queued_bytes.is_some();
+        if self.cluster.tenant_of(&message.topic).is_some_and(has_quota) {
+            return Vec::new();
+        }
         let routes = self.topic_routes(&message.topic);
         // The conditions of sinks and the receipts are decided once, for all targets together.
         let is_plain = routes.internal_sessions.is_empty() && !routes.has_receipts;

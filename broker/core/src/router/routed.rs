@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use rollcall_cluster::forward::NodeLink;
 use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, ShardResponseFuture, StorageBackpressure};
+use rollcall_proto::topic::TopicNameBuf;
 use rollcall_schema::ids::GroupId;
+use rollcall_schema::roster::TenantQuota;
 use tokio::time::timeout;
 
 /// How long a retained message whose publisher is not waiting may block later ones on its topic.
@@ -110,6 +112,10 @@ pub enum Backpressure {
     UnknownBacklog(Cluster, GroupId, String),
     /// The queue of a group is full, and rejects publishes. The publish must be refused instead of retried.
     QueueFull,
+    /// What the tenant of this topic has stored must be read first.
+    UnknownTenantStorage(Cluster, TopicNameBuf),
+    /// The tenant has reached this quota. The publish must be refused instead of retried.
+    TenantFull(TenantQuota),
     /// Filters have worked so long on this publisher's messages that other tasks must get a turn.
     Yield,
 }
@@ -134,7 +140,10 @@ impl Backpressure {
             Backpressure::UnknownBacklog(cluster, shard, inbox_id) => {
                 Box::pin(cluster.shared_queues().estimate_backlog(shard, inbox_id)).await
             }
-            Backpressure::QueueFull => {}
+            Backpressure::UnknownTenantStorage(cluster, topic) => {
+                Box::pin(cluster.tenants().storage.refresh(&topic)).await
+            }
+            Backpressure::QueueFull | Backpressure::TenantFull(_) => {}
             Backpressure::Yield => tokio::task::yield_now().await,
         }
     }

@@ -13,6 +13,7 @@ use rollcall_cluster::forward::NodeLink;
 use rollcall_proto::client_id::SharedClientId;
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
+use rollcall_proto::tenant::name_in_shared_subscription;
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::ShareRecipient;
 use rollcall_state::routes::{self, ShareMember};
@@ -126,6 +127,11 @@ impl DeliveryCandidate {
 }
 
 impl SharedSubscriptionGroup {
+    /// Returns whether this is a tenant's group that would store the message in its queue.
+    pub(super) fn queues_for_tenant(&self, message: &Message) -> bool {
+        self.members.queue_for(message).is_some() && name_in_shared_subscription(&self.share).is_some()
+    }
+
     pub(super) fn member_count(&self) -> usize {
         self.online.len() + self.offline.len()
     }

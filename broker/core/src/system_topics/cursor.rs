@@ -15,6 +15,7 @@ use rollcall_proto::packet::{QoS, SubscribeOptions};
 use rollcall_proto::topic::TopicFilter;
 use rollcall_proto::trie::TopicTrie;
 use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::LifecycleEvent;
 use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
@@ -146,15 +147,19 @@ impl SystemCursor {
         }
     }
 
-    /// Returns the statistics that are due, and the messages for up to `max_events` events.
-    pub fn next_messages(&mut self, max_events: usize) -> io::Result<Vec<Delivery>> {
+    /// Returns the statistics that are due, and the messages for those of up to `max_events` events that are visible.
+    pub fn next_messages(
+        &mut self,
+        max_events: usize,
+        is_visible: impl Fn(&LifecycleEvent) -> bool,
+    ) -> io::Result<Vec<Delivery>> {
         let mut deliveries = self.take_due_stats();
         let Some((position, _)) = self.events.as_mut().filter(|(position, last)| last.get() > *position) else {
             return Ok(deliveries);
         };
         let events = self.cluster.events().read(*position, max_events)?;
         *position = events.last().map_or(*position, |recorded| recorded.event.seq());
-        for event in events.iter().map(|recorded| &recorded.event) {
+        for event in events.iter().map(|recorded| &recorded.event).filter(|event| is_visible(event)) {
             if let Some(message) =
                 self.topics.client_event_message(event, |topic| self.matching(topic).next().is_some())
             {

@@ -210,7 +210,7 @@ impl BridgeConnector {
         }
         loop {
             cursor.changed().await;
-            self.mailbox.deliver_all(cursor.next_messages(MAX_SYSTEM_EVENTS_PER_READ)?.into_iter());
+            self.mailbox.deliver_all(cursor.next_messages(MAX_SYSTEM_EVENTS_PER_READ, |_| true)?.into_iter());
             // A long backlog of events must not starve the connection.
             tokio::task::yield_now().await;
         }

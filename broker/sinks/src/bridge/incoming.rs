@@ -16,6 +16,7 @@ use rollcall_proto::packet::{
 };
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
+use rollcall_proto::tenant::{self, TENANT_PREFIX};
 use rollcall_proto::topic::{self, TopicNameBuf};
 use rollcall_util::clock::boottime;
 
@@ -112,6 +113,9 @@ impl InboundForwarder {
                 PublishRefusal::RetainedFull => {
                     self.router.count_drop(self.receipts.client_id(), DropCause::RetainedFull)
                 }
+                PublishRefusal::TenantQuota(_) => {
+                    self.router.count_drop(self.receipts.client_id(), DropCause::TenantQuota)
+                }
             }
         }
         self.ingress.lock().received += count;
@@ -145,6 +149,15 @@ impl InboundForwarder {
         }
     }
 
+    /// The other broker reaches `$SYS` and tenants only through a rule that names them.
+    fn may_publish_on(&self, topic: &str) -> bool {
+        let rules = &self.remote.mapping.incoming;
+        if topic.starts_with(TENANT_PREFIX) && self.router.has_tenants() {
+            return rules.targets_explicitly(TENANT_PREFIX, topic) && !tenant::is_reserved_topic(topic);
+        }
+        !topic::is_reserved(topic) || rules.targets_explicitly("$SYS", topic)
+    }
+
     /// Converts a PUBLISH into a local message. Returns `None` if no rule maps its topic, if it has looped, or if it
     /// may not be published.
     fn to_local_message(&self, publish: Publish, remote_hop: &BridgeHop) -> Option<Message> {
@@ -162,8 +175,10 @@ impl InboundForwarder {
         } else if originated_here {
             return None;
         }
-        let is_forbidden = topic::is_reserved(&topic) && !self.remote.mapping.incoming.targets_system_topic(&topic);
-        if topic::validate_name(&topic).is_err() || is_forbidden || message.content_len() > self.max_payload_bytes {
+        if topic::validate_name(&topic).is_err()
+            || !self.may_publish_on(&topic)
+            || message.content_len() > self.max_payload_bytes
+        {
             let mut ingress = self.ingress.lock();
             if ingress.missed == 0 {
                 let bridge = self.receipts.client_id().as_str();

@@ -128,11 +128,11 @@ impl MappingRule {
 }
 
 impl DirectionRules {
-    /// Returns whether a rule explicitly maps to this `$SYS` topic on the target side. A leading wildcard does not
+    /// Returns whether a rule whose target begins with `prefix` maps to this topic. A leading wildcard does not
     /// count.
-    pub fn targets_system_topic(&self, name: &str) -> bool {
+    pub fn targets_explicitly(&self, prefix: &str, name: &str) -> bool {
         let mut targets = self.0.iter().map(MappingRule::target_filter);
-        targets.any(|filter| filter.starts_with("$SYS") && topic::matches(&filter, name))
+        targets.any(|filter| filter.starts_with(prefix) && topic::matches(&filter, name))
     }
 
     /// Returns the filters to subscribe to on the source side, each with its QoS.

@@ -33,7 +33,7 @@ pub enum DevError {
     ExitedEarly { node: String, status: ExitStatus, hint: String },
     #[error("{node} was not ready after {}s ({last_error}); {hint}", .after.as_secs())]
     NotReady { node: String, after: Duration, last_error: ReadinessProbeError, hint: String },
-    #[error("cannot create the groups and the sink of --demo: {0}")]
+    #[error("cannot create the tenants, the groups and the sink of --demo: {0}")]
     DemoSetup(CtlError),
     #[error("--demo needs anonymous access over plain TCP on the listener `tcp`: {0}")]
     DemoConnect(BenchError),

@@ -14,7 +14,7 @@ async fn report_lists_every_line_and_no_secret() {
         sys_interval 99999\npersistent_client_expiration 2w\nclientid_prefixes a-\nnever_heard_of hunter2\n\
         listener 1883 127.0.0.1\nallow_anonymous true\n\
         listener 9001\nprotocol websockets\npassword_file /config/empty\nplugin /lib/ldap.so\nplugin_opt_key hunter2\n\
-        listener 1884\nmount_point tenant/\nlistener 1885\npassword_file /config/other\n\
+        listener 1884\nmount_point two/levels/\nlistener 1885\npassword_file /config/other\n\
         connection cloud\naddress cloud.example.org\nremote_username site\nremote_password hunter2\ntopic # both 1 \"\" site/7/";
     machine.write("mosquitto.conf", lines);
     machine.write("config/empty", "");
@@ -179,5 +179,17 @@ async fn databases_of_mosquitto_1_6_and_other_architectures_are_read() {
         let database = [header, vec![format], chunk(6, &client), chunk(5, subscription)].concat();
         std::fs::write(machine.path("mosquitto.db"), database).expect("failed to write file");
         assert_contains_all(&machine.run(IMPORT_COMMAND).await, &["sessions: 1, subscriptions: 1", "stop Mosquitto"]);
+    }
+}
+
+#[tokio::test]
+async fn mount_point_becomes_a_tenant_whose_listener_is_closed_if_rules_have_that_prefix() {
+    for (access, is_closed) in [("", false), ("acl_file /config/acl", true)] {
+        let machine = LegacyHost::new();
+        machine.write("mosquitto.conf", &format!("allow_anonymous true\n{access}\nlistener 1883\nmount_point acme/"));
+        machine.write("config/acl", "topic deny acme/secret\ntopic #");
+        let printed = machine.run(IMPORT_COMMAND).await;
+        assert_contains_all(&machine.read("out/rollcall.toml"), &["tenant = \"acme\""]);
+        assert_eq!(printed.contains("refuses all clients"), is_closed, "{printed}");
     }
 }

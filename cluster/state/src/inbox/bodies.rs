@@ -11,6 +11,7 @@ use bytes::Bytes;
 use rollcall_schema::ids::LogTime;
 
 use super::entries::MemoryMeter;
+use super::tenant_storage::StorageByTenant;
 use crate::sorted_map::SortedMap;
 
 /// An allocator rounds a size up by at most this fraction (1/N) of it.
@@ -82,6 +83,8 @@ pub struct BodyStore {
     unsaved_totals: BodyTotals,
     /// Counts the memory of the inbox entries that refer to the bodies.
     entry_memory: MemoryMeter,
+    /// The size of the references that each tenant holds.
+    pub(super) tenants: StorageByTenant,
 }
 
 /// A message that is stored only once the first inbox or handoff needs it.
@@ -130,6 +133,7 @@ impl Default for BodyStore {
             memory_totals: BodyTotals::default(),
             unsaved_totals: BodyTotals::default(),
             entry_memory: MemoryMeter::default(),
+            tenants: StorageByTenant::default(),
         }
     }
 }

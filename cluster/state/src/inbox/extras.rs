@@ -1,5 +1,6 @@
 //! The state that few inboxes need. It is boxed, so that the others stay small.
 
+use rollcall_proto::tenant::Tenant;
 use rollcall_schema::shard::{RemovalCounts, ShardTargets, entry_note};
 
 use super::queue::Inbox;
@@ -16,6 +17,8 @@ pub(super) struct InboxExtras {
     pub notes: SortedMap<u64, entry_note::Kind>,
     /// Only in the inbox of a shared subscription, once a batch that accounts for groups has changed it.
     pub removal_counts: Option<RemovalCounts>,
+    /// The tenant whose storage the messages count towards. It is derived from the id of the inbox.
+    pub tenant: Option<Tenant>,
 }
 
 impl Inbox {

@@ -20,7 +20,7 @@ impl Shard {
     /// Creates an inbox of a group if this is its first message, and applies the current limits.
     pub(super) fn prepare_group_inbox(&mut self, target: &InboxTarget, mut limits: InboxLimits) {
         let Some(inbox) = self.inboxes.get_mut(&target.client_id) else {
-            self.inboxes.insert(&target.client_id, Inbox { limits, ..Inbox::new(target.incarnation()) });
+            self.insert_empty_inbox(&target.client_id, Inbox { limits, ..Inbox::new(target.incarnation()) });
             return self.start_counting_removals(&target.client_id);
         };
         if self.accounts_for_groups {

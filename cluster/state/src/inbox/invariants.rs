@@ -33,6 +33,7 @@ impl Shard {
         assert!(refs.keys().all(|id| *id < self.bodies.next_id()));
         self.bodies.check_invariants();
         self.check_retained_topics();
+        self.check_tenant_storage();
         self.check_range();
         self.target_tables.check_invariants();
         for (number, handoff) in self.handoffs.iter() {

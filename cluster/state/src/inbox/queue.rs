@@ -109,10 +109,12 @@ impl Inbox {
 
     /// Appends an entry without checking the limits or adding a reference. Its body must be stored, unless its PUBREC
     /// has arrived.
-    pub(super) fn append(&mut self, position: u64, queued: InboxEntry, bodies: &BodyStore) {
+    pub(super) fn append(&mut self, position: u64, queued: InboxEntry, bodies: &mut BodyStore) {
         let body = bodies.get(queued.body_id);
-        self.bytes += body.map_or(0, |body| u64::from(body.len));
+        let len = body.map_or(0, |body| u64::from(body.len));
         self.queue.push(position, queued, body.and_then(StoredBody::expiry), bodies.entry_memory());
+        self.bytes += len;
+        bodies.tenants.add_queued(self, len);
     }
 
     /// Removes the entry at `position` of a group's inbox, and releases its body. Returns whether it existed.
@@ -148,8 +150,9 @@ impl Inbox {
     }
 
     pub(super) fn release_body(&mut self, id: u64, bodies: &mut BodyStore) {
-        let Some(body) = bodies.get(id) else { return };
-        self.bytes -= u64::from(body.len);
+        let Some(len) = bodies.get(id).map(|body| u64::from(body.len)) else { return };
+        self.bytes -= len;
+        bodies.tenants.remove_queued(self, len);
         bodies.release(id);
     }
 
@@ -198,6 +201,7 @@ impl Inbox {
 
     /// Releases the bodies of all entries. Call it before the inbox is removed or emptied.
     pub(super) fn release_all(&self, bodies: &mut BodyStore) {
+        bodies.tenants.remove_queued(self, self.bytes);
         for (_, queued) in self.queue.iter().filter(|(_, queued)| queued.body_id != 0) {
             bodies.release(queued.body_id);
         }

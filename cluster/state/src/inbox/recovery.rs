@@ -81,7 +81,7 @@ impl Shard {
             ..self.new_session_inbox(target.incarnation())
         };
         self.remove_inbox(&target.client_id, effects);
-        self.inboxes.insert(&target.client_id, inbox);
+        self.insert_empty_inbox(&target.client_id, inbox);
         true
     }
 

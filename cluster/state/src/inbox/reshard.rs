@@ -82,7 +82,7 @@ impl Resharded {
             let mut inbox = Inbox { queue: PackedQueue::default(), bytes: 0, ..entry.value.clone() };
             for (position, mut queued) in entry.value.queue.iter() {
                 queued.body_id = shard.bodies.copy_from(&source.bodies, queued.body_id, offset);
-                inbox.append(position, queued, &shard.bodies);
+                inbox.append(position, queued, &mut shard.bodies);
                 inbox.queue.share_last_block(&mut pool);
             }
             for (position, _) in entry.value.notes() {
@@ -103,7 +103,7 @@ impl Resharded {
         for (topic, body_id) in source.retained_topics.body_ids.iter() {
             let shard = &mut self.shards[index_of(roster.shards().shard_of(topic))];
             let body_id = shard.bodies.copy_from(&source.bodies, *body_id, offset);
-            shard.retained_topics.insert(topic.clone(), body_id, &shard.bodies);
+            shard.retained_topics.insert(topic.clone(), body_id, &mut shard.bodies);
         }
     }
 }

@@ -71,7 +71,7 @@ impl Shard {
         if !removes {
             let expires_at = self.expiry_time(retain.expires_in_ms);
             let body = self.bodies.store(&retain.message, expires_at);
-            self.retained_topics.insert(topic, body, &self.bodies);
+            self.retained_topics.insert(topic, body, &mut self.bodies);
         }
         let is_copied =
             !has_predecessor && copy_index.is_some_and(|index| self.copy_to_inboxes(retain, index, effects));

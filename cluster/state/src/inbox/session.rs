@@ -32,7 +32,7 @@ impl Shard {
         if !existed {
             self.remove_inbox(&open.client_id, effects);
             let inbox = self.new_session_inbox(open.incarnation());
-            self.inboxes.insert(&open.client_id, inbox);
+            self.insert_empty_inbox(&open.client_id, inbox);
         }
         // A settled connection is released before its close is committed, so this command may overtake that. But a recovery
         // may have lost progress that was committed.

@@ -213,7 +213,7 @@ impl Shard {
         let client_id = record.client_id.clone();
         let queue = std::mem::take(&mut record.queue);
         if self.inboxes.get(&client_id).is_none() {
-            self.inboxes.insert(&client_id, Inbox::from_wire(record));
+            self.insert_empty_inbox(&client_id, Inbox::from_wire(record));
         }
         let Some(inbox) = self.inboxes.get_mut(&client_id) else { return Ok(()) };
         for mut record in queue {
@@ -226,7 +226,7 @@ impl Shard {
                 if entry.body_id != 0 {
                     add_body_ref(&mut self.bodies, entry.body_id)?;
                 }
-                inbox.append(position, entry.clone(), &self.bodies);
+                inbox.append(position, entry.clone(), &mut self.bodies);
                 inbox.queue.share_last_block(pool);
             }
         }

@@ -23,11 +23,12 @@ pub(super) struct RetainedTopics {
 
 impl RetainedTopics {
     /// Sets the retained message of a topic that has none, and takes over the caller's reference to the body.
-    pub fn insert(&mut self, topic: Arc<str>, body: u64, bodies: &BodyStore) {
-        if let Some(StoredBody { expires_at, len, .. }) = bodies.get(body) {
-            self.bytes += u64::from(*len);
-            if *expires_at != LogTime::NEVER {
-                self.expiring.insert((*expires_at, topic.clone()), ());
+    pub fn insert(&mut self, topic: Arc<str>, body: u64, bodies: &mut BodyStore) {
+        if let Some(&StoredBody { expires_at, len, .. }) = bodies.get(body) {
+            self.bytes += u64::from(len);
+            bodies.tenants.add_retained(&topic, len.into());
+            if expires_at != LogTime::NEVER {
+                self.expiring.insert((expires_at, topic.clone()), ());
             }
         }
         if topic.contains(is_disallowed_character) {
@@ -40,10 +41,11 @@ impl RetainedTopics {
     pub fn remove(&mut self, topic: &Arc<str>, bodies: &mut BodyStore) {
         let Some(body) = self.body_ids.remove(topic) else { return };
         self.with_disallowed_characters.remove(topic);
-        if let Some(StoredBody { expires_at, len, .. }) = bodies.get(body) {
-            self.bytes -= u64::from(*len);
-            if *expires_at != LogTime::NEVER {
-                self.expiring.remove(&(*expires_at, topic.clone()));
+        if let Some(&StoredBody { expires_at, len, .. }) = bodies.get(body) {
+            self.bytes -= u64::from(len);
+            bodies.tenants.remove_retained(topic, len.into());
+            if expires_at != LogTime::NEVER {
+                self.expiring.remove(&(expires_at, topic.clone()));
             }
         }
         bodies.release(body);

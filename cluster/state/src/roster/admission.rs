@@ -43,6 +43,9 @@ impl Admission<'_> {
         if counted.is_some_and(|counted| self.exceeds_limits(node, claim, &counted)) {
             return Some(Reason::TooManyConnection);
         }
+        if self.has_unchecked_tenant_name(claim) {
+            return Some(Reason::NotAuthorized);
+        }
         self.check_client(claim).or_else(|| self.presence.check_group_admission(claim, self.registry, self.sessions))
     }
 

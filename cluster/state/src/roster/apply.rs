@@ -129,9 +129,9 @@ impl Roster {
             Kind::Expire(expire) => self.expire(expire, effects),
             Kind::Overflowed(overflowed) => self.apply_inbox_overflowed(proposer, overflowed, effects),
             Kind::Reap(reap) => self.reap(proposer, reap, effects),
-            Kind::Subscribe(subscribe) => {
-                self.sessions.subscribe(proposer, subscribe, self.seq, &EVENT_TOPIC_ROOTS, effects)
-            }
+            Kind::Subscribe(subscribe) => self
+                .check_tenant_filters(subscribe)
+                .unwrap_or_else(|| self.sessions.subscribe(proposer, subscribe, self.seq, &EVENT_TOPIC_ROOTS, effects)),
             Kind::Unsubscribe(unsubscribe) => self.sessions.unsubscribe(proposer, unsubscribe, effects),
             Kind::ConnectionRefused(refused) => {
                 effects.events.push(refused_event(proposer, refused));

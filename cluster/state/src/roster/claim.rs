@@ -1,6 +1,7 @@
 //! The `Claim` command: session takeover, and creating or resuming a session.
 
 use rollcall_proto::client_id::ClientId;
+use rollcall_proto::tenant;
 use rollcall_schema::ids::{Epoch, LogTime, NodeId};
 use rollcall_schema::roster::{Claim, ClaimGranted, Reason, Release, SessionOccupied, TakeoverKind, roster_outcome};
 
@@ -8,6 +9,8 @@ use super::Roster;
 use super::effects::{ProposingNode, RosterEffects};
 use super::event::{connected_event, refused_claim_event};
 use super::session::{ConnectionEnd, ReplacedConnection, RosterSession, SessionOwner};
+use super::tenants::quota_reached;
+use crate::tenants::describe_refusal;
 
 impl Roster {
     /// Makes a connection the owner of a session, unless a limit refuses it or the previous owner must be closed first.
@@ -24,6 +27,11 @@ impl Roster {
         // This comes before the takeover, so that a connection is never closed for a claim that is then refused.
         if let Some(reason) = self.admission().check(proposer.node, claim) {
             return refuse_claim(proposer, claim, reason, effects);
+        }
+        if let Some(quota) = self.admission().reached_tenant_quota(claim) {
+            let detail = describe_refusal(tenant::name_in(&claim.client_id).unwrap_or_default(), quota);
+            effects.events.push(refused_claim_event(proposer, claim, Reason::TooManyConnection, detail));
+            return quota_reached(quota);
         }
         // The previous connection's node must first report how it ended: its client may already have sent a DISCONNECT
         // that discards the will.
@@ -153,7 +161,7 @@ pub(super) fn refuse_claim(
     reason: Reason,
     effects: &mut RosterEffects,
 ) -> roster_outcome::Kind {
-    effects.events.push(refused_claim_event(proposer, claim, reason));
+    effects.events.push(refused_claim_event(proposer, claim, reason, String::new()));
     roster_outcome::Kind::Refused(reason.into())
 }
 

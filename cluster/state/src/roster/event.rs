@@ -43,14 +43,19 @@ pub(super) fn connected_event(proposer: &ProposingNode, claim: &Claim, session: 
 }
 
 /// Builds the disconnected event for a refused claim, the same as for a connection that was refused before claiming.
-pub(super) fn refused_claim_event(proposer: &ProposingNode, claim: &Claim, reason: Reason) -> LifecycleEvent {
+pub(super) fn refused_claim_event(
+    proposer: &ProposingNode,
+    claim: &Claim,
+    reason: Reason,
+    detail: String,
+) -> LifecycleEvent {
     let refused = ConnectionRefused {
         client_id: claim.client_id.clone(),
         username: claim.username.clone(),
         peername: claim.peername.clone(),
         sockname: claim.sockname.clone(),
         reason: reason.into(),
-        detail: String::new(),
+        detail,
         registered_name: registered_name(claim.username.as_deref(), claim.registered, claim.device)
             .unwrap_or_default()
             .into_owned(),

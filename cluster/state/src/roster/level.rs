@@ -123,6 +123,8 @@ pub const RETAINED_COPIES: u32 = RECOVERY_GENERATIONS;
 pub const SETTLED_INBOXES: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which the reports for the barrier say how far each node has written retained messages.
 pub const RETAINED_REPORTS: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which tenants can be switched on.
+pub const TENANTS: u32 = RECOVERY_GENERATIONS;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_GENERATIONS;
 

@@ -1,6 +1,7 @@
 //! Filtered, paginated listing of sessions in the roster's internal order.
 
 use rollcall_proto::client_id::ClientId;
+use rollcall_proto::tenant::Tenant;
 use rollcall_schema::ids::{LogTime, NodeId, Seq};
 
 use super::Roster;
@@ -9,6 +10,7 @@ use super::session::RosterSession;
 /// The criteria for listing sessions. A session must meet all that are set, and internal sessions never match.
 #[derive(Debug, Clone, Default)]
 pub struct SessionFilter {
+    pub tenant: Option<Tenant>,
     pub client_id_prefix: Option<String>,
     pub client_id_contains: Option<String>,
     pub username_contains: Option<String>,
@@ -64,6 +66,7 @@ impl SessionFilter {
     pub(super) fn matches(&self, client_id: &ClientId, session: &RosterSession) -> bool {
         let contains = |text: &str, part: &Option<String>| part.as_deref().is_none_or(|part| text.contains(part));
         !session.is_internal()
+            && self.tenant.as_ref().is_none_or(|tenant| client_id.starts_with(tenant.prefix()))
             && self.client_id_prefix.as_deref().is_none_or(|prefix| client_id.starts_with(prefix))
             && contains(client_id, &self.client_id_contains)
             && (self.username_contains.is_none()

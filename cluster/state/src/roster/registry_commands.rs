@@ -20,7 +20,7 @@ impl Roster {
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
         let SetRegistryEntry { section, name, value, expected: _, certificate, peername, client } = command;
-        if let Some(conflict) = self.registry.conflict_of(command) {
+        if let Some(conflict) = self.registry.conflict_of(command).or_else(|| self.check_tenant_switch(command)) {
             return conflict;
         }
         let before = self.registry.set(section, name, value.clone());

@@ -6,10 +6,11 @@ mod subscribe;
 use std::sync::Arc;
 
 use rollcall_proto::client_id::{ClientId, SharedClientId};
+use rollcall_proto::tenant::Tenant;
 use rollcall_schema::ids::{Epoch, LogTime};
 use rollcall_schema::roster::{Claim, NodeRecord, RosterSnapshotHeader, SessionWill};
 
-pub use subscribe::is_events_filter;
+pub use index::TenantSessions;
 
 use super::effects::RouteChange;
 use super::session::{RosterSession, SessionEntry, SessionOwner};
@@ -55,6 +56,15 @@ impl SessionTable {
     /// Returns the number of sessions, online and offline.
     pub fn count(&self) -> usize {
         self.by_client_id.len()
+    }
+
+    pub fn of_tenant(&self, name: &str) -> TenantSessions {
+        self.counts.tenants.0.get(name).copied().unwrap_or_default()
+    }
+
+    /// Iterates over the tenants that have a session, by name.
+    pub fn tenants(&self) -> impl Iterator<Item = &Tenant> {
+        self.counts.tenants.0.keys()
     }
 
     /// Iterates over the owners of all online sessions.
@@ -157,7 +167,7 @@ impl SessionTable {
         is_inbox_settled: bool,
     ) -> Option<Arc<SessionWill>> {
         let session = self.by_client_id.get_mut(client_id)?;
-        self.counts.remove_connection(session);
+        self.counts.remove_connection(client_id, session);
         session.owner = None;
         session.is_inbox_settled = is_inbox_settled;
         session.grace_ms = 0;
@@ -169,7 +179,7 @@ impl SessionTable {
     /// Discards the will of the connection that was granted `epoch`.
     pub(super) fn revoke_will(&mut self, client_id: &ClientId, epoch: Epoch) {
         if let Some(session) = self.by_client_id.get_mut(client_id).filter(|session| session.epoch == epoch) {
-            self.counts.will_bytes -= session.will_bytes();
+            self.counts.remove_will(client_id, session);
             session.will = None;
         }
     }

@@ -7,6 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use rollcall_proto::client_id::ClientId;
+use rollcall_proto::tenant::Tenant;
 use rollcall_proto::topic::SHARE_PREFIX;
 use rollcall_schema::ids::{Epoch, LogTime};
 use rollcall_schema::roster::{GroupQueueRecord, RosterSnapshotHeader, SuspendedQueueRecord};
@@ -17,6 +18,7 @@ use super::session::RosterSession;
 use super::sessions::SessionTable;
 use crate::shared_group::{self, GroupQueue, MemberKind, SharedGroup};
 use crate::sorted_map::SortedMap;
+use crate::tenants::DEFAULT_SHARE_DIVISOR;
 use suspended::SuspendedQueues;
 
 /// While this many queues exist, only declared groups get one. Each costs tasks and streams, and any client can create
@@ -105,6 +107,14 @@ impl SharedGroupIndex {
 
     fn created_count(&self, client_id: &ClientId) -> u64 {
         self.created_counts.get(client_id.as_str()).copied().unwrap_or(0)
+    }
+
+    /// Returns whether the clients of this one's tenant have created as many queues as one tenant may.
+    fn has_tenant_used_its_share(&self, client_id: &ClientId) -> bool {
+        let Some(tenant) = Tenant::of(client_id) else { return false };
+        let creators = self.created_counts.range_from(Bound::Included(tenant.prefix()));
+        let counts = creators.take_while(|(creator, _)| creator.starts_with(tenant.prefix())).map(|(_, count)| count);
+        counts.sum::<u64>() >= MAX_GROUP_QUEUES / DEFAULT_SHARE_DIVISOR
     }
 
     /// Treats the queues as ended that only the entries lost in a recovery knew, so that their shards delete them.

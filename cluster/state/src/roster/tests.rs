@@ -148,6 +148,7 @@ impl RosterHarness {
                 subscriptions,
                 max_filters: 0,
                 max_bytes: 0,
+                ..SubscribeCommand::default()
             }),
         )
     }

@@ -17,7 +17,7 @@ use super::registry::Registry;
 
 /// The registry section with the [`UpgradeReport`] of each node name.
 const REPORTS_SECTION: &str = "upgraded-nodes";
-pub(super) const FEATURES_SECTION: &str = "features";
+pub(crate) const FEATURES_SECTION: &str = "features";
 /// The entry of [`FEATURES_SECTION`] that holds the finalized level, in decimal.
 const FINALIZED_LEVEL_ENTRY: &str = "finalized-level";
 

@@ -52,6 +52,9 @@ pub enum ErrorAckAction {
 pub struct SharedGroupEntry {
     /// The topic filter, without `$share/` and the group's name.
     pub filter: String,
+    /// The tenant that it was declared for. The name and the filter are full names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     pub strategy: Option<ShareStrategy>,
     pub max_messages: Option<u64>,
     pub max_bytes: Option<u64>,

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use bytestring::ByteString;
+
 use super::{AckKind, InboundStage, PendingAck, ProtocolViolation};
 use crate::message::Message;
 use crate::packet::{Ack, Packet, PacketId, Publish, QoS};
@@ -30,6 +32,13 @@ impl Session {
             // Without an error code, closing is the only way to signal the refusal [MQTT-3.3.5-2 of 3.1.1].
             return self.disconnect_with_reason(DisconnectReason::NotAuthorized);
         }
+        let mut refusal = denied.then_some(ReasonCode::NotAuthorized);
+        if !denied && self.tenant.as_mut().is_some_and(|tenant| !tenant.map_publish(&mut publish)) {
+            if packet_id.is_none() || !self.is_v5() {
+                return self.fail_protocol(ReasonCode::TopicNameInvalid, "a topic that is too long for a tenant");
+            }
+            refusal = Some(ReasonCode::TopicNameInvalid);
+        }
         if let Some(id) = packet_id.filter(|_| publish.qos == QoS::ExactlyOnce && !publish.dup)
             && self.inbound.stage(id) == Some(InboundStage::PossiblyCompleted)
         {
@@ -40,7 +49,7 @@ impl Session {
         }
         let token = match packet_id {
             None => None,
-            Some(id) => match self.track_publish(id, publish.qos, denied.then_some(ReasonCode::NotAuthorized)) {
+            Some(id) => match self.track_publish(id, publish.qos, refusal) {
                 Some(token) => Some(token),
                 None => return,
             },
@@ -123,6 +132,7 @@ impl Session {
             kind,
             is_immediate: immediate_code.is_some(),
             code: immediate_code,
+            quota_reason: None,
         });
         if immediate_code.is_some() {
             self.flush_acks();
@@ -137,12 +147,25 @@ impl Session {
     /// MQTT 3 has no error codes here. An unauthorized or invalid publish is acknowledged as successful [MQTT-3.3.5-2
     /// of 3.1.1]. Any other error closes the connection, so that the client resends the message.
     pub fn acknowledge_publish(&mut self, token: PublishToken, code: ReasonCode) {
+        self.complete_publish(token, code, None);
+    }
+
+    /// Like [`Self::acknowledge_publish`] with Quota Exceeded. `reason` says which quota.
+    pub fn refuse_publish_over_quota(&mut self, token: PublishToken, reason: ByteString) {
+        self.complete_publish(token, ReasonCode::QuotaExceeded, Some(Box::new(reason)));
+    }
+
+    #[inline]
+    fn complete_publish(&mut self, token: PublishToken, code: ReasonCode, quota_reason: Option<Box<ByteString>>) {
         if self.stage != SessionStage::Online {
             return;
         }
         let index = token.0.checked_sub(self.inbound.first_token).and_then(|index| usize::try_from(index).ok());
         if let Some(ack) = index.and_then(|index| self.inbound.pending_acks.get_mut(index)) {
-            ack.code.get_or_insert(code);
+            if ack.code.is_none() {
+                ack.code = Some(code);
+                ack.quota_reason = quota_reason;
+            }
             self.flush_acks();
         }
     }
@@ -165,7 +188,9 @@ impl Session {
 
     /// Sends the acknowledgements at the front of the queue whose reason codes are known.
     fn flush_acks(&mut self) {
-        while let Some((PendingAck { packet_id, kind, is_immediate, .. }, code)) = self.inbound.pop_ready_ack() {
+        while let Some((PendingAck { packet_id, kind, is_immediate, quota_reason, .. }, code)) =
+            self.inbound.pop_ready_ack()
+        {
             if code.is_error() && !self.is_v5() && !is_permanent_error(code) {
                 let detail = Some("a publish failed and MQTT 3 cannot say so");
                 let properties = DisconnectProperties::default();
@@ -177,9 +202,9 @@ impl Session {
             } else if kind == AckKind::PubRec {
                 self.inbound.set_stage(packet_id, InboundStage::AwaitPubRel);
             }
-            let properties = self
-                .quota_reason_properties(code, if is_immediate { PACKET_TOO_LARGE_REASON } else { STORAGE_FULL_REASON })
-                .map(Box::new);
+            let default_reason = if is_immediate { PACKET_TOO_LARGE_REASON } else { STORAGE_FULL_REASON };
+            let reason = quota_reason.as_deref().map_or(default_reason, |reason| reason);
+            let properties = self.quota_reason_properties(code, reason).map(Box::new);
             let ack = Ack { properties, ..Ack::new(packet_id, code) };
             self.send(match kind {
                 AckKind::PubAck => Packet::PubAck(ack),
@@ -195,7 +220,8 @@ impl Session {
             return self.send(Packet::PubComp(Ack::new(packet_id, ReasonCode::PacketIdentifierNotFound)));
         }
         self.inbound.set_stage(packet_id, InboundStage::PubCompPending);
-        let pubcomp = PendingAck { packet_id, kind: AckKind::PubComp, is_immediate: false, code: None };
+        let pubcomp =
+            PendingAck { packet_id, kind: AckKind::PubComp, is_immediate: false, code: None, quota_reason: None };
         self.inbound.pending_acks.push_back(pubcomp);
         if self.has_inbox {
             self.actions.push_back(SessionAction::CommitPubRel(packet_id));

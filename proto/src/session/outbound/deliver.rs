@@ -15,6 +15,9 @@ impl Session {
         if self.stage != SessionStage::Online {
             return DeliveryOutcome::Dropped(DropReason::Offline);
         }
+        if self.is_foreign(&delivery.message.topic) {
+            return DeliveryOutcome::Dropped(DropReason::OutsideTenant);
+        }
         if delivery.message.is_expired(now) {
             return DeliveryOutcome::Dropped(DropReason::Expired);
         }
@@ -90,6 +93,9 @@ impl Session {
         if self.stage != SessionStage::Online {
             return DeliveryOutcome::Dropped(DropReason::Offline);
         }
+        if self.is_foreign(&delivery.message.topic) {
+            return DeliveryOutcome::Dropped(DropReason::OutsideTenant);
+        }
         // A message that may have been sent before must not be dropped as expired [MQTT-4.3.3-7].
         if !delivery.dup && delivery.message.is_expired(now) {
             return DeliveryOutcome::Dropped(DropReason::Expired);
@@ -130,7 +136,7 @@ impl Session {
     pub fn accepts_size_of(&self, delivery: &Delivery, now: BootTime) -> bool {
         let Some(limit) = self.outbound.max_packet_bytes() else { return true };
         let packet_id = (delivery.qos != QoS::AtMostOnce).then_some(PacketId::MIN);
-        let outgoing = OutgoingPublish::new(delivery.clone(), packet_id, now);
+        let outgoing = OutgoingPublish::new(delivery.clone(), packet_id, self.tenant(), now);
         codec::publish_len(&outgoing.parts(), self.version).is_ok_and(|len| len <= limit)
     }
 
@@ -139,7 +145,7 @@ impl Session {
     fn emit_publish(&mut self, delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) {
         let version = self.version;
         let limit = self.outbound.max_packet_bytes().unwrap_or(usize::MAX);
-        let mut outgoing = OutgoingPublish::new(delivery, packet_id, now);
+        let mut outgoing = OutgoingPublish::new(delivery, packet_id, self.tenant(), now);
         if let Some(aliases) = &mut self.outbound.aliases {
             aliases.apply(&mut outgoing, |outgoing| {
                 codec::publish_len(&outgoing.parts(), version).is_ok_and(|len| len <= limit)

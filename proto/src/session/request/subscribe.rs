@@ -2,11 +2,15 @@
 
 use std::iter::empty;
 
+use bytestring::ByteString;
+
 use super::{ITEM_OVERHEAD_BYTES, MALFORMED_FILTER_REASON, RequestKind, SubscriptionRequest, TOO_MANY_FILTERS_REASON};
 use crate::packet::{Packet, PacketId, SubAck, Subscribe, Unsubscribe, Version};
 use crate::reason::{DisconnectReason, ReasonCode};
 use crate::session::{Session, SessionAction, SessionStage, SubscribeRequest, UnsubscribeRequest};
-use crate::topic::{SHARE_PREFIX, TopicError, TopicFilter, is_event_topic, validate_filter};
+use crate::topic::{
+    MAX_TOPIC_LEN, SHARE_PREFIX, SpecialTopic, TopicError, TopicFilter, is_event_topic, validate_filter,
+};
 
 impl Session {
     pub(in crate::session) fn on_subscribe(&mut self, subscribe: Subscribe) {
@@ -28,10 +32,17 @@ impl Session {
                 options.no_local = !filter.starts_with(SHARE_PREFIX);
                 options.retain_as_published = true;
             }
+            self.map_filter(filter);
         }
         let kind = RequestKind::Subscribe;
-        let request =
-            SubscriptionRequest { packet_id, kind, size_bytes, filter_count: filters.len(), reasons: decided };
+        let request = SubscriptionRequest {
+            packet_id,
+            kind,
+            size_bytes,
+            filter_count: filters.len(),
+            reasons: decided,
+            quota_reason: None,
+        };
         self.requests.push(request, filters.iter().map(|(filter, _)| filter.clone()));
         if filters.is_empty() {
             self.flush_request_acks();
@@ -43,15 +54,26 @@ impl Session {
     }
 
     pub(in crate::session) fn on_unsubscribe(&mut self, unsubscribe: Unsubscribe) {
-        let Unsubscribe { packet_id, filters, .. } = unsubscribe;
+        let Unsubscribe { packet_id, mut filters, .. } = unsubscribe;
         if filters.iter().any(|filter| validate_filter(filter).is_err()) {
             return self.fail_protocol(ReasonCode::MalformedPacket, MALFORMED_FILTER_REASON);
         }
+        filters.iter_mut().for_each(|filter| self.map_filter(filter));
         let reasons = vec![None; filters.len()];
         let size_bytes = request_bytes(filters.iter().map(|filter| filter.len()));
         let kind = RequestKind::Unsubscribe;
-        self.requests.push(SubscriptionRequest { packet_id, kind, size_bytes, filter_count: 0, reasons }, empty());
+        let request = SubscriptionRequest { packet_id, kind, size_bytes, filter_count: 0, reasons, quota_reason: None };
+        self.requests.push(request, empty());
         self.actions.push_back(SessionAction::Unsubscribe(Box::new(UnsubscribeRequest { packet_id, filters })));
+    }
+
+    /// Gives a valid filter of a tenant's client its full name.
+    fn map_filter(&self, filter: &mut ByteString) {
+        if let Some(tenant) = self.tenant()
+            && let Ok(own) = TopicFilter::parse(filter)
+        {
+            *filter = tenant.full_filter(own).into();
+        }
     }
 
     /// A SUBSCRIBE can join those that the caller has not polled yet.
@@ -83,6 +105,14 @@ impl Session {
         self.complete_request(packet_id, RequestKind::Subscribe, reasons);
     }
 
+    /// Like [`Self::acknowledge_subscribe`], with the reason string for the filters that have Quota Exceeded.
+    pub fn refuse_subscribe_over_quota(&mut self, packet_id: PacketId, reasons: &[ReasonCode], reason: ByteString) {
+        if let Some(request) = self.requests.find_pending(packet_id, RequestKind::Subscribe) {
+            request.quota_reason = Some(reason);
+        }
+        self.acknowledge_subscribe(packet_id, reasons);
+    }
+
     /// Sends the UNSUBACK, in response to [`SessionAction::Unsubscribe`]. `reasons` has one code per filter, in order.
     /// Missing ones become 0x80.
     pub fn acknowledge_unsubscribe(&mut self, packet_id: PacketId, reasons: &[ReasonCode]) {
@@ -108,11 +138,13 @@ impl Session {
     /// Acknowledges the requests at the front of the queue that have all their reason codes.
     fn flush_request_acks(&mut self) {
         while let Some((request, released)) = self.requests.pop_decided() {
-            let SubscriptionRequest { packet_id, kind, reasons: decided, .. } = request;
+            let SubscriptionRequest { packet_id, kind, reasons: decided, quota_reason, .. } = request;
             let reasons: Vec<ReasonCode> = decided.into_iter().flatten().collect();
             let refused = reasons.iter().copied().find(|code| *code == ReasonCode::QuotaExceeded);
             let properties = refused
-                .and_then(|code| self.quota_reason_properties(code, TOO_MANY_FILTERS_REASON))
+                .and_then(|code| {
+                    self.quota_reason_properties(code, quota_reason.as_deref().unwrap_or(TOO_MANY_FILTERS_REASON))
+                })
                 .unwrap_or_default();
             let ack = Box::new(SubAck { packet_id, reasons, properties });
             self.send(match kind {
@@ -127,7 +159,16 @@ impl Session {
     }
 
     /// Returns the error code for a filter that the listener's rules reject.
-    fn filter_rejection_code(&self, TopicFilter { group, filter }: &TopicFilter<'_>) -> Option<ReasonCode> {
+    fn filter_rejection_code(&self, parsed: &TopicFilter<'_>) -> Option<ReasonCode> {
+        let TopicFilter { group, filter } = parsed;
+        if let Some(tenant) = self.tenant() {
+            if matches!(SpecialTopic::of(filter), Some(SpecialTopic::System | SpecialTopic::BridgeState)) {
+                return Some(ReasonCode::NotAuthorized);
+            }
+            if tenant.full_filter(*parsed).len() > MAX_TOPIC_LEN {
+                return Some(ReasonCode::TopicFilterInvalid);
+            }
+        }
         if filter.split('/').count() > self.config.max_topic_levels {
             return Some(ReasonCode::TopicFilterInvalid);
         }

@@ -4,7 +4,7 @@ use axum::extract::{FromRequest as _, Request, State};
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use futures_util::{StreamExt as _, stream};
-use rollcall_api::users::{NamedUser, SetUserRequest, UserBatch, UserBatchProgress};
+use rollcall_api::users::{NamedUser, UserBatch, UserBatchProgress};
 use rollcall_util::text::without_quoted_value;
 use serde_json::json;
 use tokio::sync::watch;
@@ -79,8 +79,7 @@ async fn import_user(
     named: NamedUser,
     has_changed: &watch::Sender<bool>,
 ) -> Result<(), Problem> {
-    let SetUserRequest { password, password_hash, scram, superuser } = named.user;
-    let user = json!({ "password": password, "password_hash": password_hash, "scram": scram, "superuser": superuser });
+    let user = json!(named.user);
     let entry = validate_user(services, &named.username, user, SetUserQuery { merge: true }).await?;
     // Before the write, so that an import is in the audit trail even if the node stops during it.
     if entry.is_change() {

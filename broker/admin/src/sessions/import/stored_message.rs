@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rollcall_api::messages::{MessageProperties, PayloadEncoding};
+use rollcall_cluster::RetainedRoom;
 use rollcall_cluster::StorageBackpressure;
 use rollcall_cluster::{Cluster, ClusterError, ReadLimit};
 use rollcall_proto::client_id::ClientId;
@@ -114,6 +115,6 @@ pub(super) async fn store_retained_if_absent(
     if let Err(StorageBackpressure::NoRoom(_)) = cluster.retained().admit(&message) {
         return Err(ClusterError::DiskFull.into());
     }
-    cluster.retained().retain(&message, 0).await?;
+    cluster.retained().retain(&message, 0, RetainedRoom::default()).await?;
     Ok(ImportItemOutcome::Added)
 }

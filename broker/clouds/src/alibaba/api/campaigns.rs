@@ -242,7 +242,7 @@ pub async fn list_upgrades(
         &cluster,
         UPGRADES_SECTION,
         &prefix,
-        &ListQuery { limit, cursor, search: None },
+        &ListQuery { limit, cursor, search: None, tenant: None },
         |device_name, value| {
             Ok(UpgradeView { device_name: device_name.to_owned(), upgrade: decode_entry(device_name, value)? })
         },

@@ -10,8 +10,11 @@ use super::client::{ClientProfile, Connectivity, Telemetry};
 
 const METER_READINGS_FILTER: &str = "meters/+/reading";
 const TRAFFIC_REPORT_TOPIC: &str = "fleet/traffic";
+/// Each tenant has a user of the same name.
+const TENANTS: [&str; 2] = ["greenhouse", "orchard"];
+const TENANT_PASSWORD: &str = "demo";
 
-/// Returns the groups and sinks of the demo: for each, its path below `/api/v1/` and the body of its PUT request.
+/// Returns the tenants, groups and sinks of the demo: for each, its path below `/api/v1/` and the body of its PUT request.
 pub fn demo_resources() -> Vec<(&'static str, Value)> {
     vec![
         ("presence-groups/berlin", json!({ "client_id": "berlin-*" })),
@@ -19,6 +22,10 @@ pub fn demo_resources() -> Vec<(&'static str, Value)> {
         ("presence-groups/meters", json!({ "client_id": "meter-*" })),
         ("presence-groups/trucks", json!({ "client_id": "truck-*", "grace": "30s" })),
         ("shared-groups/billing", json!({ "filter": METER_READINGS_FILTER, "strategy": "client" })),
+        ("tenants/greenhouse", json!({ "max_connections": 10, "publish_rate": 50, "max_retained_messages": 100 })),
+        ("tenants/orchard", json!({ "max_connections": 5, "max_queued_bytes": "16MiB" })),
+        ("users/greenhouse", json!({ "password": TENANT_PASSWORD, "tenant": "greenhouse" })),
+        ("users/orchard", json!({ "password": TENANT_PASSWORD, "tenant": "orchard" })),
         ("sinks/event-archive", json!({ "type": "file" })),
     ]
 }
@@ -36,6 +43,25 @@ pub(super) fn client_profiles() -> Vec<ClientProfile> {
     profiles.extend((1..=40).map(truck));
     profiles.push(ClientProfile { client_id: "north-8".to_owned(), username: "pump".to_owned(), ..Default::default() });
     profiles
+}
+
+/// Returns the clients of the tenants, which use the same ids and topics.
+pub(super) fn tenant_client_profiles() -> Vec<ClientProfile> {
+    let sensor = |tenant: &str, number: u32| ClientProfile {
+        client_id: format!("soil-{number}"),
+        username: tenant.to_owned(),
+        password: Some(TENANT_PASSWORD),
+        status_topic: Some(format!("beds/{number}/status")),
+        subscriptions: vec![(format!("beds/{number}/set"), QoS::AtLeastOnce)],
+        telemetry: Some(Telemetry {
+            topic: format!("beds/{number}/moisture"),
+            qos: QoS::AtMostOnce,
+            interval: Duration::from_secs(3),
+            payload: || json!({ "percent": random_range(20..60) }),
+        }),
+        ..ClientProfile::default()
+    };
+    TENANTS.into_iter().flat_map(|tenant| (1..=4).map(move |number| sensor(tenant, number))).collect()
 }
 
 fn services() -> Vec<ClientProfile> {
@@ -107,7 +133,7 @@ fn machine(site: &str, kind: &str, number: u32, payload: fn() -> Value) -> Clien
             payload,
         }),
         connectivity: if number == 27 { Connectivity::MostlyOffline } else { Connectivity::Stable },
-        is_persistent: false,
+        ..ClientProfile::default()
     }
 }
 
@@ -116,6 +142,7 @@ fn truck(number: u32) -> ClientProfile {
     let client_id = format!("truck-{number:03}");
     ClientProfile {
         username: "logistics".to_owned(),
+        password: None,
         is_persistent: true,
         status_topic: Some(format!("fleet/trucks/{client_id}/status")),
         subscriptions: vec![

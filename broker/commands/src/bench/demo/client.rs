@@ -35,6 +35,7 @@ const LOAD_PERIOD_MS: u64 = 240_000;
 pub(super) struct ClientProfile {
     pub client_id: String,
     pub username: String,
+    pub password: Option<&'static str>,
     pub is_persistent: bool,
     /// The topic of a retained `online`, which the client's will replaces with `offline`.
     pub status_topic: Option<String>,
@@ -113,7 +114,7 @@ pub(super) async fn connect(profile: &ClientProfile, address: &str) -> Result<Be
     let options = ConnectOptions {
         client_id: profile.client_id.clone(),
         username: Some(&profile.username),
-        password: None,
+        password: profile.password,
         is_clean: !profile.is_persistent,
         keep_alive_secs: KEEP_ALIVE_SECS,
         will,

@@ -65,7 +65,7 @@ impl AdminClient<'_> {
     }
 
     pub(super) fn show_presence_history(&self, args: &HistoryArgs) -> Result<(), CtlError> {
-        let path = format!("presence/{}/history", percent::encode(&args.client_id));
+        let path = format!("presence/{}/history", percent::encode(&self.full_name(&args.client_id)));
         let range = range_query(args.since.as_ref(), args.until.as_ref());
         let mut history = self.get(&format!("{path}?limit={PAGE_SIZE}{range}"))?;
         let PresenceHistoryPage { since, until, truncated, .. } = self.parse(&history)?;

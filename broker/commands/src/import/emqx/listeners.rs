@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use super::identity::IDENTITY_KEYS;
 use super::section::{HoconSection, ValueFormat};
 use crate::import::error::ImportError;
+use crate::import::mount_point;
 use crate::import::plan::ImportPlan;
 use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped};
 use crate::import::source::PathResolver;
@@ -49,8 +50,8 @@ fn skip_reason(kind: &str, listener: &mut HoconSection) -> Option<&'static str> 
         (listener.take_equals("enable", "false") || listener.take_equals("enabled", "false"), "it is switched off"),
         (!["tcp", "ssl", "ws", "wss"].contains(&kind), "listeners speak TCP, TLS and WebSocket"),
         (
-            listener.take_text("mountpoint").is_some(),
-            "there are no mount points, so its clients would reach all topics",
+            listener.peek("mountpoint").is_some_and(|text| !text.is_empty() && tenant_for(text).is_none()),
+            mount_point::UNSUPPORTED_REASON,
         ),
         (!listener.take_section("authentication").is_empty(), "it has its own authentication, and a cluster has one"),
         (
@@ -59,6 +60,11 @@ fn skip_reason(kind: &str, listener: &mut HoconSection) -> Option<&'static str> 
         ),
     ];
     skip_reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+/// EMQX checks permissions before it adds the mount point, so its rules have the same meaning in a tenant.
+fn tenant_for(mount_point: &str) -> Option<&str> {
+    if mount_point == "${username}/" { Some("${Username}") } else { mount_point::fixed_tenant(mount_point) }
 }
 
 /// Adds one listener with its TLS files and options, or reports it as skipped if its address or files are unusable.
@@ -97,6 +103,9 @@ fn add_listener(
     let name = plan.add_listener(kind);
     let key = |leaf: &str| format!("listeners.{name}.{leaf}");
     plan.set(listener.path("bind"), &key("bind"), bind.to_string());
+    if let Some(tenant) = listener.take_text("mountpoint").as_deref().and_then(tenant_for) {
+        mount_point::set_tenant(listener.path("mountpoint"), &name, tenant, plan);
+    }
     for (emqx_key, leaf, file_suffix, pem) in &files {
         plan.set_pem(listener.path(emqx_key), &key(leaf), &format!("{name}{file_suffix}"), pem);
     }

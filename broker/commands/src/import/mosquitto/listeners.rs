@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use super::conf::{ConfLine, ConfLines};
 use super::tls;
 use crate::import::error::ImportError;
+use crate::import::mount_point;
 use crate::import::plan::ImportPlan;
 use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::import::source::PathResolver;
@@ -103,7 +104,10 @@ pub fn check_supported(first: &ConfLine, lines: &mut ConfLines, plan: &mut Impor
     let skip_reasons = [
         (first.first_word() == "0", "there are no Unix sockets: use a listener on 127.0.0.1"),
         (!is_mqtt, "listeners only speak MQTT; the HTTP interface is at http.bind"),
-        (has("mount_point"), "there are no mount points, so its clients would reach the topics of all others"),
+        (
+            lines.get("mount_point").is_some_and(|line| mount_point::fixed_tenant(line.value.trim()).is_none()),
+            mount_point::UNSUPPORTED_REASON,
+        ),
         (has("psk_hint") && !has("certfile"), "there is no TLS with pre-shared keys: use certificates"),
         (has("tls_engine"), "the private key must be in a file"),
         (
@@ -132,5 +136,16 @@ fn bind_address(first: &ConfLine, lines: &ConfLines) -> (IpAddr, &'static str) {
         (None, Some("ipv6")) => (Ipv6Addr::UNSPECIFIED.into(), ""),
         (None, Some(_)) => (Ipv4Addr::UNSPECIFIED.into(), ""),
         (None, None) => (Ipv4Addr::UNSPECIFIED.into(), "for IPv6 as well, write [::]"),
+    }
+}
+
+/// Gives a listener the tenant for its `mount_point`, if it has one. Call it once the access rules are in the plan.
+pub fn translate_mount_point(name: &str, lines: &mut ConfLines, plan: &mut ImportPlan) {
+    let Some(line) = lines.take("mount_point") else { return };
+    let tenant = mount_point::fixed_tenant(line.value.trim()).unwrap_or_default();
+    mount_point::set_tenant(&line, name, tenant, plan);
+    if plan.has_topic_rules() {
+        let reason = "Mosquitto's access rules have the mount point in their topics, and a tenant's rules must not: rewrite them";
+        plan.close_listener(line, name, reason);
     }
 }

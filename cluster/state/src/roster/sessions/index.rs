@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rollcall_proto::client_id::{ClientId, SharedClientId};
+use rollcall_proto::tenant::{self, Tenant};
 
 use crate::roster::internal::InternalConnections;
 use crate::roster::session::RosterSession;
@@ -19,6 +20,7 @@ pub(super) struct SessionCounts {
     pub will_bytes: u64,
     pub clients: ClientSessionCounts,
     pub devices: DeviceSessions,
+    pub tenants: SessionsByTenant,
 }
 
 impl SessionCounts {
@@ -27,20 +29,60 @@ impl SessionCounts {
         self.clients.replace(old, new);
         self.devices.replace(client_id, old, new);
         if let Some(old) = old {
-            self.remove_connection(old);
+            self.remove_connection(client_id, old);
+            self.tenants.update(client_id, |used| {
+                used.sessions -= 1;
+                used.subscription_bytes -= old.subscriptions.cost_bytes();
+            });
         }
         if let Some(new) = new {
             self.connections += u64::from(new.owner.is_some());
             self.internal_connections.add(new);
             self.will_bytes += new.will_bytes();
+            self.tenants.update(client_id, |used| {
+                used.sessions += 1;
+                used.connections += u64::from(new.owner.is_some());
+                used.subscription_bytes += new.subscriptions.cost_bytes();
+                used.will_bytes += new.will_bytes();
+            });
         }
     }
 
     /// Subtracts a session's connection and its will, if it has them.
-    pub fn remove_connection(&mut self, session: &RosterSession) {
+    pub fn remove_connection(&mut self, client_id: &ClientId, session: &RosterSession) {
         self.connections -= u64::from(session.owner.is_some());
         self.internal_connections.remove(session);
+        self.tenants.update(client_id, |used| used.connections -= u64::from(session.owner.is_some()));
+        self.remove_will(client_id, session);
+    }
+
+    pub fn remove_will(&mut self, client_id: &ClientId, session: &RosterSession) {
         self.will_bytes -= session.will_bytes();
+        self.tenants.update(client_id, |used| used.will_bytes -= session.will_bytes());
+    }
+}
+
+/// What the sessions of one tenant have in the roster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TenantSessions {
+    /// Online and offline together.
+    pub sessions: u64,
+    pub connections: u64,
+    /// The estimated memory of their subscriptions.
+    pub subscription_bytes: u64,
+    /// The size of the wills of their connections.
+    pub will_bytes: u64,
+}
+
+/// The totals of each tenant that has a session.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct SessionsByTenant(pub SortedMap<Tenant, TenantSessions>);
+
+impl SessionsByTenant {
+    /// Changes the totals of a client's tenant, if it has one.
+    pub fn update(&mut self, client_id: &ClientId, change: impl FnOnce(&mut TenantSessions)) {
+        let Some(name) = tenant::name_in(client_id) else { return };
+        self.0.update_or_default(name, || Tenant::of(client_id), change);
     }
 }
 

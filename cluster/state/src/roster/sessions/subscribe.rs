@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use rollcall_proto::client_id::{ClientId, SharedClientId};
-use rollcall_proto::topic::EVENT_TOPIC_ROOTS;
+use rollcall_proto::tenant;
 use rollcall_schema::ids::{Epoch, Seq};
+use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::roster::{
     SubscribeCommand, SubscribeResult, Subscription, SubscriptionOptions, TooManySubscriptions, UnsubscribeCommand,
     UnsubscribeResult, lifecycle_event, roster_outcome,
@@ -15,12 +16,7 @@ use crate::roster::effects::{ProposingNode, RosterEffects, RouteChange, stale};
 use crate::roster::event::session_event;
 use crate::roster::session::{RosterSession, SessionEntry, SessionOwner};
 use crate::roster::subscription_cost_bytes;
-
-/// Returns whether a filter matches only lifecycle events. Subscribers read those from the event log, so such filters
-/// get no route.
-pub fn is_events_filter(filter: &str) -> bool {
-    is_below_any(filter, &EVENT_TOPIC_ROOTS)
-}
+use crate::roster::tenants::quota_reached;
 
 fn is_below_any(filter: &str, roots: &[&str]) -> bool {
     roots.iter().any(|root| filter.strip_prefix(root).is_some_and(|rest| rest.starts_with('/')))
@@ -39,13 +35,16 @@ impl SessionTable {
         event_roots: &[&str],
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
+        let tenant_bytes =
+            tenant::name_in(&command.client_id).map_or(0, |name| self.of_tenant(name).subscription_bytes);
         let Some(entry) = self.owned_session_mut(proposer, command.client_id(), command.epoch()) else {
             return stale();
         };
         let SessionEntry { key: client_id, value: session } = entry;
-        if exceeds_subscription_limits(session, command) {
-            return roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {});
+        if let Some(refusal) = check_subscription_limits(session, tenant_bytes, command) {
+            return refusal;
         }
+        let bytes_before = session.subscriptions.cost_bytes();
         let Some(owner) = session.owner else { return stale() };
         let mut existed = Vec::with_capacity(command.subscriptions.len());
         for subscription in &command.subscriptions {
@@ -67,6 +66,8 @@ impl SessionTable {
             effects.events.push(session_event(client_id, session, proposer.into(), subscribed));
             push_route_changes(session, owner, client_id, filter, options, before, effects);
         }
+        let added_bytes = session.subscriptions.cost_bytes() - bytes_before;
+        self.counts.tenants.update(command.client_id(), |used| used.subscription_bytes += added_bytes);
         roster_outcome::Kind::Subscribed(SubscribeResult { after_seq: last_seq.0, existed })
     }
 
@@ -82,6 +83,7 @@ impl SessionTable {
         };
         let SessionEntry { key: client_id, value: session } = entry;
         let Some(owner) = session.owner else { return stale() };
+        let bytes_before = session.subscriptions.cost_bytes();
         let mut existed = Vec::with_capacity(command.filters.len());
         for filter in &command.filters {
             let removed = session.subscriptions.remove(filter.as_str());
@@ -101,6 +103,8 @@ impl SessionTable {
                 effects.route_changes.push(RouteChange::RemoveDurable { filter, client_id: client_id.clone() });
             }
         }
+        let freed_bytes = bytes_before - session.subscriptions.cost_bytes();
+        self.counts.tenants.update(command.client_id(), |used| used.subscription_bytes -= freed_bytes);
         roster_outcome::Kind::Unsubscribed(UnsubscribeResult { existed })
     }
 
@@ -120,20 +124,27 @@ fn subscription_for_event(filter: &str, options: SubscriptionOptions) -> Subscri
     Subscription { filter: filter.into(), options: Some(SubscriptionOptions { events_after_seq: 0, ..options }) }
 }
 
-/// Returns whether the command would take the session over its limit on the number or the memory of subscriptions.
-fn exceeds_subscription_limits(session: &RosterSession, command: &SubscribeCommand) -> bool {
+/// Refuses a command that would take the session over its limit on the number or the memory of subscriptions, or its tenant,
+/// which has `tenant_bytes` of them, over its quota.
+fn check_subscription_limits(
+    session: &RosterSession,
+    tenant_bytes: u64,
+    command: &SubscribeCommand,
+) -> Option<roster_outcome::Kind> {
     let mut new: Vec<&str> = command.subscriptions.iter().map(|subscription| &*subscription.filter).collect();
     new.retain(|filter| !session.subscriptions.contains_key(filter));
     new.sort_unstable();
     new.dedup();
-    if command.max_filters > 0 && session.subscriptions.len() + new.len() > command.max_filters as usize {
-        return true;
+    let has_too_many =
+        command.max_filters > 0 && session.subscriptions.len() + new.len() > command.max_filters as usize;
+    let new_bytes: u64 = new.iter().copied().map(subscription_cost_bytes).sum();
+    // A session that is already over a budget may still repeat its existing subscriptions.
+    let exceeds = |used_bytes: u64, max_bytes| !new.is_empty() && used_bytes + new_bytes > max_bytes;
+    if has_too_many || (command.max_bytes > 0 && exceeds(session.subscriptions.cost_bytes(), command.max_bytes)) {
+        return Some(roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {}));
     }
-    // A session that is already over the budget may still repeat its existing subscriptions.
-    let has_budget = command.max_bytes > 0 && !new.is_empty();
-    has_budget
-        && session.subscriptions.cost_bytes() + new.into_iter().map(subscription_cost_bytes).sum::<u64>()
-            > command.max_bytes
+    let is_over_quota = command.max_tenant_bytes.is_some_and(|max_bytes| exceeds(tenant_bytes, max_bytes));
+    is_over_quota.then(|| quota_reached(TenantQuota::SubscriptionBytes))
 }
 
 /// Adds the live route of a subscription to the effects, and its durable route if the session has an inbox.

@@ -18,6 +18,7 @@ use crate::shared_group::{
     self, GroupQueue, MemberKind, NoQueueReason, SHARED_GROUPS_SECTION, SharedGroup, SharedGroupEntry, can_have_queue,
     split_subscription,
 };
+use crate::tenants::TenantMode;
 
 /// How many members are searched for a persistent one, each time that a group without a queue changes.
 const MAX_CREATOR_CANDIDATES: usize = 1_000;
@@ -164,14 +165,16 @@ impl GroupQueues<'_> {
         Some(GroupQueueRecord { creator, ..record })
     }
 
-    /// Returns the persistent member that a new queue is charged to, if it is below its limit.
+    /// Returns the persistent member that a new queue is charged to, if it and its tenant are below their limits.
     fn find_creator(&self, subscription: &str, cause: GroupChange<'_>) -> Option<String> {
         let members = &self.index.get(subscription)?.members;
         let is_persistent = |client_id: &&ClientId| members.get(*client_id) == Some(&MemberKind::Persistent);
         let changed = if let GroupChange::Member(client_id) = cause { Some(client_id) } else { None };
         let candidates = changed.into_iter().chain(members.iter().map(|(client_id, _)| &**client_id));
         let creator = candidates.take(MAX_CREATOR_CANDIDATES).find(is_persistent)?;
-        (self.index.created_count(creator) < MAX_QUEUES_PER_CLIENT).then(|| creator.into())
+        let is_tenant_full =
+            self.index.has_tenant_used_its_share(creator) && TenantMode::of(self.builder.registry) != TenantMode::Off;
+        (self.index.created_count(creator) < MAX_QUEUES_PER_CLIENT && !is_tenant_full).then(|| creator.into())
     }
 
     /// Suspends a queue whose last member has unsubscribed, if its session is persistent.

@@ -200,7 +200,7 @@ fn to_command(roster: &Roster, action: &RosterAction) -> roster_command::Kind {
             epoch: epoch(id, lag),
             subscriptions: filters.iter().map(|(filter, qos)| subscription(FILTERS[*filter], *qos)).collect(),
             max_filters: MAX_FILTERS,
-            max_bytes: 0,
+            ..SubscribeCommand::default()
         }),
         RosterAction::Unsubscribe { id, lag, filters } => roster_command::Kind::Unsubscribe(UnsubscribeCommand {
             client_id: CLIENT_IDS[*id].into(),

@@ -48,6 +48,7 @@ fn resubscribe_emits_event_only_if_options_differ() {
         subscriptions: vec![subscription("a", 2)],
         max_filters: 0,
         max_bytes: 0,
+        ..SubscribeCommand::default()
     };
     let (_, effects) = harness.run(A, roster_command::Kind::Subscribe(other));
     assert_eq!(describe_events(&effects), ["x 1 subscribed a on node-1"]);
@@ -109,6 +110,7 @@ fn duplicate_filter_in_subscribe_keeps_last_options() {
             subscriptions,
             max_filters: 0,
             max_bytes: 0,
+            ..SubscribeCommand::default()
         }),
     );
     assert_eq!(effects.events.len(), 2);
@@ -153,6 +155,7 @@ fn subscribe_over_filter_limit_changes_nothing() {
                 subscriptions,
                 max_filters,
                 max_bytes: 0,
+                ..SubscribeCommand::default()
             }),
         )
     };
@@ -199,6 +202,7 @@ fn events_subscription_records_start_seq() {
         }],
         max_filters: 0,
         max_bytes: 0,
+        ..SubscribeCommand::default()
     };
     harness.run(A, roster_command::Kind::Subscribe(again));
     assert_eq!(since(&harness, "$events/#"), 1, "subscribing again keeps the start");

@@ -1,0 +1,76 @@
+//! What routing must know about tenants: the quota on their queues, and who can get their direct messages.
+
+use std::time::Duration;
+
+use rollcall_cluster::{StoragePriority, StorageRefusal};
+use rollcall_proto::client_id::ClientIdBuf;
+use rollcall_proto::message::Message;
+use rollcall_proto::tenant::{self, TENANT_PREFIX};
+use rollcall_schema::roster::TenantQuota;
+use rollcall_schema::shard::ShardTargets;
+use rollcall_state::tenants::{TENANTS_SECTION, quota_name};
+
+use super::{Backpressure, Router};
+
+/// The minimum time between two log lines about reached quotas.
+const QUOTA_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Router {
+    pub fn has_tenants(&self) -> bool {
+        self.cluster.has_tenants()
+    }
+
+    /// Counts a message towards the queues of its tenant, if it has one.
+    pub(super) fn reserve_tenant_queues(
+        &self,
+        message: &Message,
+        inboxes: &[ShardTargets],
+    ) -> Result<(), Backpressure> {
+        let is_accepted = message.retained_index != 0 || tenant::is_derived(&message.topic);
+        let priority = if is_accepted { StoragePriority::Accepted } else { StoragePriority::Refusable };
+        let reserved = self.cluster.tenants().storage.reserve_queued(message, inboxes, priority);
+        reserved.map_err(|refusal| self.to_backpressure(message, refusal))
+    }
+
+    /// Checks that the tenant of a message has room to queue it, if any of its inboxes would get it. Nothing is counted.
+    pub(crate) fn check_tenant_queues(&self, message: &Message) -> Result<(), Backpressure> {
+        let Err(refusal) = self.cluster.tenants().storage.check_queued(message) else { return Ok(()) };
+        let routes = self.topic_routes(&message.topic);
+        let inboxes = routes.inbox_targets.for_message(message);
+        let mut targets = inboxes.iter().flat_map(|shard| &shard.targets);
+        let is_queued = targets.any(|target| tenant::name_in(&target.client_id).is_some())
+            || routes.shared_groups.iter().any(|group| group.queues_for_tenant(message));
+        if is_queued { Err(self.to_backpressure(message, refusal)) } else { Ok(()) }
+    }
+
+    fn to_backpressure(&self, message: &Message, refusal: StorageRefusal) -> Backpressure {
+        match refusal {
+            StorageRefusal::Full(quota) => Backpressure::TenantFull(quota),
+            StorageRefusal::Unknown => Backpressure::UnknownTenantStorage(self.cluster.clone(), message.topic.clone()),
+        }
+    }
+
+    /// Returns the full id of the client that a topic addresses. `find` gets the topic, and returns the id, as their tenant sees them.
+    pub fn direct_recipient<'a>(
+        &self,
+        topic: &'a str,
+        find: impl FnOnce(&'a str) -> Option<&'a str>,
+    ) -> Option<ClientIdBuf> {
+        match tenant::split(topic).filter(|_| self.cluster.has_tenants()) {
+            Some((name, own_topic)) => Some([TENANT_PREFIX, name, "/", find(own_topic)?].concat()),
+            None => find(topic).map(str::to_owned),
+        }
+        .map(ClientIdBuf::from_validated)
+    }
+
+    /// Counts and logs that a quota has refused something.
+    pub fn count_quota_refusal(&self, tenant: &str, quota: TenantQuota) {
+        // Logins can make up any number of tenants, and each label is a time series.
+        let is_declared = self.cluster.roster().registry().get(TENANTS_SECTION, tenant).is_some();
+        let quota = quota_name(quota);
+        rollcall_telemetry::meters::count_tenant_refusal(if is_declared { tenant } else { "" }, quota);
+        if self.quota_warnings.allows(QUOTA_LOG_INTERVAL) {
+            tracing::warn!(tenant, quota, "a tenant has reached a quota, and possibly others have too");
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! Keeps the retained and queued messages of each tenant within its quotas.
+//!
+//! Each node reads a tenant's totals from all shards, and then admits one *step* of messages on its own: a small part of the
+//! quota. After that, publishers wait for the next reading. No node admits more than its reading has left room for, so the
+//! total can exceed the quota only by the steps of the other nodes.
+
+mod account;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use rollcall_proto::message::Message;
+use rollcall_schema::ids::{GroupId, LogIndex};
+use rollcall_schema::node::{StoredByTenant, TenantStorageReply, TenantStorageRequest};
+use rollcall_schema::roster::TenantQuota;
+use rollcall_schema::shard::{RetainedLimits, ShardTargets, SweepExpired, shard_command};
+use rollcall_state::shared_group::tenant_of_inbox;
+use rollcall_state::tenants::TenantQuotas;
+use rollcall_util::clock::boottime;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::effective_quotas;
+use crate::consensus::error::ClusterError;
+use crate::node::config::ClusterNodeConfig;
+use crate::node::task::spawn_boxed;
+use crate::replica::RosterReplica;
+use crate::shard::serve::replica_unavailable;
+use crate::shard::{ShardReplica, ShardRouter};
+use account::{Allowance, StorageAccount};
+
+/// The steps of all nodes together are this fraction (1/N) of a quota. The room for [`StoragePriority::Accepted`] is as large.
+const MARGIN_DIVISOR: u64 = 16;
+/// How long a reading waits for a shard that this node has not written to. Then it uses that shard's previous figures.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+/// The delay after a failed reading, so that publishers can retry in a loop.
+const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Idle accounts are kept until there are this many, or twice as many as after the last cleanup.
+const MIN_ACCOUNTS_FOR_CLEANUP: usize = 1_024;
+/// About what the encoding adds to the names and the content of a stored message.
+const ENCODING_OVERHEAD_BYTES: usize = 24;
+
+/// Whether the sender of a message can be told that it was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoragePriority {
+    Refusable,
+    /// A will, a receipt, a dead letter or a message that is retained already. It may exceed the quota a little.
+    Accepted,
+}
+
+/// Why a tenant's message cannot be stored now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StorageRefusal {
+    Full(TenantQuota),
+    /// Call [`TenantStorage::refresh`], and try again.
+    Unknown,
+}
+
+/// The retained quota that a tenant has reached, if any. Its messages can then still replace others, which only the shard can
+/// tell.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RetainedRoom {
+    is_count_reached: bool,
+    are_bytes_reached: bool,
+}
+
+impl RetainedRoom {
+    /// Returns the limits with which the shard refuses whatever would take more of a quota that is reached.
+    pub(crate) fn restrict(self, limits: RetainedLimits) -> RetainedLimits {
+        RetainedLimits {
+            max_messages: if self.is_count_reached { 0 } else { limits.max_messages },
+            max_bytes: if self.are_bytes_reached { 0 } else { limits.max_bytes },
+        }
+    }
+
+    pub(crate) fn reached_quota(self) -> Option<TenantQuota> {
+        let bytes = self.are_bytes_reached.then_some(TenantQuota::RetainedBytes);
+        self.is_count_reached.then_some(TenantQuota::RetainedMessages).or(bytes)
+    }
+}
+
+/// Admits the messages that tenants store through this node.
+pub struct TenantStorage {
+    config: Arc<ClusterNodeConfig>,
+    replica: Arc<RosterReplica>,
+    shards: Arc<ShardRouter>,
+    accounts: Mutex<Accounts>,
+}
+
+#[derive(Default)]
+struct Accounts {
+    by_tenant: BTreeMap<Box<str>, Arc<Mutex<StorageAccount>>>,
+    len_after_cleanup: usize,
+}
+
+impl TenantStorage {
+    pub(crate) fn new(config: Arc<ClusterNodeConfig>, replica: Arc<RosterReplica>, shards: Arc<ShardRouter>) -> Self {
+        TenantStorage { config, replica, shards, accounts: Mutex::default() }
+    }
+
+    /// Counts a message towards the queues of its tenant. Submit it to the shards right afterwards.
+    ///
+    /// # Errors
+    /// If it must be refused, or has to wait.
+    pub fn reserve_queued(
+        &self,
+        message: &Message,
+        inboxes: &[ShardTargets],
+        priority: StoragePriority,
+    ) -> Result<(), StorageRefusal> {
+        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
+        let targets = inboxes.iter().flat_map(|shard| &shard.targets);
+        let copies = targets.filter(|target| tenant_of_inbox(&target.client_id) == Some(tenant)).count() as u64;
+        if copies == 0 {
+            return Ok(());
+        }
+        let (account, quotas) = self.account_of(tenant);
+        let Some(max_bytes) = quotas.max_queued_bytes else { return Ok(()) };
+        let cost = StoredByTenant { queued_bytes: copies * stored_bytes(message), ..StoredByTenant::default() };
+        let allowance = self.allowance(max_bytes, priority);
+        let mut account = account.lock();
+        if !account.has_room(|stored| stored.queued_bytes, cost, allowance, boottime())? {
+            return Err(StorageRefusal::Full(TenantQuota::QueuedBytes));
+        }
+        account.charge(cost, inboxes.iter().map(ShardTargets::shard));
+        Ok(())
+    }
+
+    /// Like [`Self::reserve_queued`] for one copy, but counts nothing.
+    ///
+    /// # Errors
+    /// As [`Self::reserve_queued`].
+    pub fn check_queued(&self, message: &Message) -> Result<(), StorageRefusal> {
+        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
+        let (account, quotas) = self.account_of(tenant);
+        let Some(max_bytes) = quotas.max_queued_bytes else { return Ok(()) };
+        let cost = StoredByTenant { queued_bytes: stored_bytes(message), ..StoredByTenant::default() };
+        let allowance = self.allowance(max_bytes, StoragePriority::Refusable);
+        let has_room = account.lock().has_room(|stored| stored.queued_bytes, cost, allowance, boottime())?;
+        has_room.then_some(()).ok_or(StorageRefusal::Full(TenantQuota::QueuedBytes))
+    }
+
+    /// Counts a message towards the retained quotas of its tenant. Submit it to its shard right afterwards. Returns `None` if
+    /// [`Self::refresh`] must be called first.
+    pub fn reserve_retained(&self, message: &Message, priority: StoragePriority) -> Option<RetainedRoom> {
+        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Some(RetainedRoom::default()) };
+        let (account, quotas) = self.account_of(tenant);
+        let shard = self.replica.shard_of(&message.topic);
+        let [count, bytes] = [quotas.max_retained_messages, quotas.max_retained_bytes]
+            .map(|quota| self.allowance(quota.unwrap_or(u64::MAX), priority));
+        let mut account = account.lock();
+        if message.payload.is_empty() {
+            // Whoever makes room expects the next message to fit.
+            account.record_removal(shard);
+            return Some(RetainedRoom::default());
+        }
+        let mut cost = StoredByTenant { retained_messages: 1, retained_bytes: stored_bytes(message), queued_bytes: 0 };
+        let now = boottime();
+        let room = RetainedRoom {
+            is_count_reached: !account.has_room(|stored| stored.retained_messages, cost, count, now).ok()?,
+            are_bytes_reached: !account.has_room(|stored| stored.retained_bytes, cost, bytes, now).ok()?,
+        };
+        if room.reached_quota().is_some() {
+            cost.retained_messages = 0;
+        }
+        if !room.are_bytes_reached {
+            account.charge(cost, [shard]);
+        }
+        Some(room)
+    }
+
+    /// Like [`Self::reserve_retained`], and waits for the readings that it needs.
+    pub async fn wait_to_reserve_retained(
+        self: &Arc<Self>,
+        message: &Message,
+        priority: StoragePriority,
+    ) -> RetainedRoom {
+        loop {
+            match self.reserve_retained(message, priority) {
+                Some(room) => return room,
+                None => self.refresh(&message.topic).await,
+            }
+        }
+    }
+
+    fn allowance(&self, quota: u64, priority: StoragePriority) -> Allowance {
+        let margin = quota / MARGIN_DIVISOR;
+        let limit = match priority {
+            StoragePriority::Refusable => quota,
+            StoragePriority::Accepted => quota.saturating_add(margin),
+        };
+        Allowance { limit, step: margin / self.replica.topology().up_node_count().max(1) as u64 }
+    }
+
+    fn account_of(&self, tenant: &str) -> (Arc<Mutex<StorageAccount>>, TenantQuotas) {
+        let account = {
+            let mut accounts = self.accounts.lock();
+            accounts.by_tenant.get(tenant).cloned().unwrap_or_else(|| accounts.open(tenant))
+        };
+        // The generation is read first, so that a concurrent change makes the cached quotas look outdated.
+        let generation = self.replica.tenants_generation();
+        let cached = account.lock().quotas.filter(|(known, _)| *known == generation);
+        let (_, quotas) = cached.unwrap_or_else(|| {
+            let current = (generation, effective_quotas(&self.config, &self.replica, tenant));
+            *account.lock().quotas.insert(current)
+        });
+        (account, quotas)
+    }
+
+    /// Waits for a reading of what the tenant of `topic` has stored. Concurrent callers share one.
+    pub async fn refresh(self: &Arc<Self>, topic: &str) {
+        let Some(tenant) = self.replica.tenant_of(topic) else { return };
+        let (account, _) = self.account_of(tenant);
+        let (mut finished, written) = account.lock().join_reading();
+        if let Some(written) = written {
+            // A task of its own, because the publisher that has begun it may leave before the others.
+            let storage = self.clone();
+            let tenant = tenant.to_owned();
+            spawn_boxed(async move {
+                let figures = storage.read_after_writes(&tenant, &written).await;
+                if figures.is_err() {
+                    sleep(READ_RETRY_DELAY).await;
+                }
+                account.lock().finish_reading(figures.ok(), written, boottime());
+            });
+        }
+        // The channel closes when the reading has ended.
+        let _ = finished.changed().await;
+    }
+
+    /// Reads a tenant's figures from all shards. They include all that this node has submitted to the `written` ones so far.
+    async fn read_after_writes(
+        &self,
+        tenant: &str,
+        written: &BTreeSet<GroupId>,
+    ) -> Result<Vec<(GroupId, StoredByTenant)>, ClusterError> {
+        let read = async |shard| {
+            let reply = if written.contains(&shard) {
+                // Commands are applied in order, so this empty one follows the messages. It usually shares their entry.
+                let response = self.shards.submit(shard, shard_command::Kind::Sweep(SweepExpired::default())).await?;
+                let reading = timeout(self.config.rpc_timeout, self.read_at(shard, response.index, Some(tenant)));
+                Some(reading.await.ok().flatten().ok_or(ClusterError::Unreachable)?)
+            } else {
+                self.read_latest(shard, Some(tenant)).await
+            };
+            Ok(reply.map(|mut reply| (shard, reply.tenants.remove(tenant).unwrap_or_default())))
+        };
+        join_all(self.all_shards().map(read)).await.into_iter().filter_map(Result::transpose).collect()
+    }
+
+    /// Returns what one tenant has stored in the whole cluster or, without a name, each tenant. `None` if a shard cannot be read.
+    pub async fn totals(&self, tenant: Option<&str>) -> Option<BTreeMap<String, StoredByTenant>> {
+        let mut totals = BTreeMap::<String, StoredByTenant>::new();
+        for reply in join_all(self.all_shards().map(|shard| self.read_latest(shard, tenant))).await {
+            for (name, stored) in reply?.tenants {
+                let total = totals.entry(name).or_default();
+                *total = account::sum([*total, stored]);
+            }
+        }
+        Some(totals)
+    }
+
+    fn all_shards(&self) -> impl Iterator<Item = GroupId> + use<> {
+        (1..=self.replica.topology().shard_map.shard_count()).map(GroupId)
+    }
+
+    /// Reads what is committed or, from a shard without a leader, what a replica has.
+    async fn read_latest(&self, shard: GroupId, tenant: Option<&str>) -> Option<TenantStorageReply> {
+        let index = timeout(READ_TIMEOUT, self.shards.read_index(shard)).await.ok().and_then(Result::ok);
+        timeout(READ_TIMEOUT, self.read_at(shard, index.unwrap_or(LogIndex(0)), tenant)).await.ok()?
+    }
+
+    /// Reads from the local replica if there is one, and otherwise from another node.
+    async fn read_at(&self, shard: GroupId, index: LogIndex, tenant: Option<&str>) -> Option<TenantStorageReply> {
+        let request = TenantStorageRequest { shard: shard.0, index: index.0, tenant: tenant.map(str::to_owned) };
+        if let Some(replica) = self.shards.replica(shard)
+            && let Ok(reply) = serve_tenant_storage(&replica, &request).await
+        {
+            return Some(reply);
+        }
+        for (replica, mut client) in self.shards.replica_clients(shard) {
+            match client.tenant_storage(request.clone()).await {
+                Ok(reply) => return Some(reply.into_inner()),
+                Err(error) => tracing::debug!(%error, %replica, "failed to read the storage of tenants from replica"),
+            }
+        }
+        None
+    }
+}
+
+impl Accounts {
+    fn open(&mut self, tenant: &str) -> Arc<Mutex<StorageAccount>> {
+        if self.by_tenant.len() >= MIN_ACCOUNTS_FOR_CLEANUP.max(2 * self.len_after_cleanup) {
+            // A new account begins with a reading, so dropping an idle one loses nothing.
+            let now = boottime();
+            self.by_tenant.retain(|_, account| !account.lock().is_idle(now));
+            self.len_after_cleanup = self.by_tenant.len();
+        }
+        self.by_tenant.entry(tenant.into()).or_insert_with(|| Arc::new(StorageAccount::new(boottime()).into())).clone()
+    }
+}
+
+fn stored_bytes(message: &Message) -> u64 {
+    (message.content_len() + message.publisher.len() + message.username.len() + ENCODING_OVERHEAD_BYTES) as u64
+}
+
+/// Returns what tenants have stored in a shard, once the replica has applied the requested index.
+///
+/// # Errors
+/// If the shard has moved away.
+pub(crate) async fn serve_tenant_storage(
+    replica: &ShardReplica,
+    request: &TenantStorageRequest,
+) -> Result<TenantStorageReply, Status> {
+    if !replica.wait_until_readable(request.index()).await {
+        return Err(replica_unavailable());
+    }
+    Ok(TenantStorageReply { tenants: replica.shard().stored_by_tenants(request.tenant.as_deref()) })
+}
