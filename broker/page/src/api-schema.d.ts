@@ -250,6 +250,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -375,6 +376,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -603,6 +605,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -842,6 +845,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -967,6 +971,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -1129,6 +1134,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -1454,6 +1460,7 @@ export interface paths {
                     limit?: number;
                     newest_first?: boolean;
                     clientid?: string;
+                    tenant?: string;
                     event?: "client.connected" | "client.disconnected" | "client.subscribed" | "client.unsubscribed" | "certificate.registered" | "certificate.changed" | "certificate.rejected" | "client.updated" | "client.deleted" | "client.online" | "client.offline" | "presence.erased" | "unknown";
                     reason?: "normal" | "takeovered" | "kicked" | "keepalive_timeout" | "not_authenticated" | "authentication_expired" | "not_authorized" | "tcp_closed" | "ping_without_connect" | "too_many_connection" | "go_away" | "client_id_too_long" | "client_id_invalid" | "client_id_required" | "bad_will_message" | "server_internal_error";
                 };
@@ -1858,6 +1865,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -1983,6 +1991,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -2110,6 +2119,7 @@ export interface paths {
                     offline_for?: string;
                     reason?: "normal" | "takeovered" | "kicked" | "keepalive_timeout" | "not_authenticated" | "authentication_expired" | "not_authorized" | "tcp_closed" | "ping_without_connect" | "too_many_connection" | "go_away" | "client_id_too_long" | "client_id_invalid" | "client_id_required" | "bad_will_message" | "server_internal_error";
                     dropped_out?: boolean;
+                    tenant?: string;
                     group?: string;
                     flapping?: boolean;
                     conflict?: boolean;
@@ -2160,6 +2170,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -2461,6 +2472,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -2586,6 +2598,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path: {
@@ -2759,6 +2772,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path: {
@@ -3223,6 +3237,7 @@ export interface paths {
             parameters: {
                 query?: {
                     prefix?: string;
+                    tenant?: string;
                     search?: string;
                     username?: string;
                     address?: string;
@@ -3979,6 +3994,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -4508,6 +4524,7 @@ export interface paths {
             parameters: {
                 query?: {
                     clientid?: string;
+                    tenant?: string;
                     search?: string;
                     topic?: string;
                     limit?: number;
@@ -4533,6 +4550,127 @@ export interface paths {
         put?: never;
         post?: never;
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: {
+                    limit?: number;
+                    cursor?: string;
+                };
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description One page of the list */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["List_TenantView"];
+                    };
+                };
+            };
+        };
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path: {
+                    name: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The tenant */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["TenantView"];
+                    };
+                };
+            };
+        };
+        put: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path: {
+                    name: string;
+                };
+                cookie?: never;
+            };
+            requestBody: {
+                content: {
+                    "application/json": components["schemas"]["TenantDefinition"];
+                };
+            };
+            responses: {
+                /** @description The quotas are in force on all nodes */
+                204: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content?: never;
+                };
+            };
+        };
+        post?: never;
+        delete: {
+            parameters: {
+                query?: {
+                    purge?: boolean;
+                };
+                header?: never;
+                path: {
+                    name: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description What was deleted */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["TenantRemoval"];
+                    };
+                };
+            };
+        };
         options?: never;
         head?: never;
         patch?: never;
@@ -4627,6 +4765,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -4787,6 +4926,7 @@ export interface paths {
                     limit?: number;
                     cursor?: string;
                     search?: string;
+                    tenant?: string;
                 };
                 header?: never;
                 path?: never;
@@ -5172,6 +5312,8 @@ export interface components {
             ip?: string | null;
             /** @description Treat `*` and `?` in `username` and `client_id` as ordinary characters. */
             literal?: boolean;
+            /** @description Bans only clients of this tenant, or with `*` of any tenant. `client_id` is then their own id. */
+            tenant?: string | null;
             username?: string | null;
         };
         /**
@@ -6327,6 +6469,12 @@ export interface components {
             next?: string | null;
         };
         /** @description One page of a list, sorted by name. */
+        List_TenantView: {
+            items: components["schemas"]["TenantView"][];
+            /** @description Send it as `cursor` to get the next page; null on the last page. */
+            next?: string | null;
+        };
+        /** @description One page of a list, sorted by name. */
         List_UpgradeView: {
             items: components["schemas"]["UpgradeView"][];
             /** @description Send it as `cursor` to get the next page; null on the last page. */
@@ -6492,6 +6640,8 @@ export interface components {
             ip?: string | null;
             /** @description Treat `*` and `?` in `username` and `client_id` as ordinary characters. */
             literal?: boolean;
+            /** @description Bans only clients of this tenant, or with `*` of any tenant. `client_id` is then their own id. */
+            tenant?: string | null;
             username?: string | null;
         };
         /** @description A registry entry with its name. */
@@ -6541,6 +6691,11 @@ export interface components {
             resources?: string[];
             /** @description Matches only publishes with this RETAIN flag. */
             retain?: boolean | null;
+            /**
+             * @description Matches only clients of this tenant, or with `*` of any tenant. `client_id` is then their own id. With or without it, a
+             *     tenant's client is judged by the topics as it sees them.
+             */
+            tenant?: string | null;
             /**
              * @description May contain the wildcards `*` and `?`. An allow policy only matches clients that have authenticated as this
              *     user.
@@ -6605,6 +6760,11 @@ export interface components {
             scram?: boolean;
             /** @description Whether the user may publish, subscribe and receive regardless of the policies. */
             superuser?: boolean;
+            /**
+             * @description The tenant that the user's clients belong to. Without it, they are the platform's. A request with `merge` keeps
+             *     the stored tenant, unless this is `/`.
+             */
+            tenant?: string;
         };
         /**
          * @description Why a group with a persistent member has no queue.
@@ -6909,6 +7069,11 @@ export interface components {
             resources?: string[];
             /** @description Matches only publishes with this RETAIN flag. */
             retain?: boolean | null;
+            /**
+             * @description Matches only clients of this tenant, or with `*` of any tenant. `client_id` is then their own id. With or without it, a
+             *     tenant's client is judged by the topics as it sees them.
+             */
+            tenant?: string | null;
             /**
              * @description May contain the wildcards `*` and `?`. An allow policy only matches clients that have authenticated as this
              *     user.
@@ -7419,6 +7584,23 @@ export interface components {
              */
             raise?: string | null;
         };
+        /** @description A number of bytes, or a size such as `512MiB`. */
+        QuotaSize: number | string;
+        /** @description What a tenant uses of one quota. */
+        QuotaUse: {
+            /**
+             * Format: int64
+             * @description The limit that is in force, including the defaults. Null if there is none.
+             */
+            limit?: number | null;
+            /** @description The field of the definition, such as `max_connections`. */
+            name: string;
+            /**
+             * Format: int64
+             * @description Null if it is not known: a shard cannot be read, or this is a rate without a limit, which is not measured.
+             */
+            used?: number | null;
+        };
         /** @description The explanations of all disconnect reasons. */
         ReasonList: {
             items: components["schemas"]["Remedy"][];
@@ -7605,7 +7787,7 @@ export interface components {
              * @description The `reason` label of `rollcall_messages_dropped_total`.
              * @enum {string}
              */
-            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full" | "publisher_closed" | "session_ended" | "cancelled" | "refused" | "damaged";
+            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full" | "tenant_quota" | "publisher_closed" | "session_ended" | "cancelled" | "refused" | "damaged";
             /** @description The configuration key to change. Null if none would help. */
             setting?: string | null;
         };
@@ -7834,6 +8016,11 @@ export interface components {
             /** @description The delay after a message's first failed delivery, such as `1s`. It doubles with each, up to 60 times this. */
             retry_backoff?: string | null;
             strategy?: null | components["schemas"]["ShareStrategyName"];
+            /**
+             * @description The tenant whose clients are the members. The name and the filter are then as they see them, and the group is
+             *     listed as `$tenant:TENANT:NAME`.
+             */
+            tenant?: string | null;
         };
         /** @description The group of a shared subscription with its members. */
         SharedGroupDetails: {
@@ -8484,6 +8671,56 @@ export interface components {
              */
             subscription_id?: number | null;
         };
+        /** @description The quotas of a tenant, for the whole cluster. One that is left out comes from the tenant `*`. */
+        TenantDefinition: {
+            /**
+             * Format: int64
+             * @description How many of its clients may be connected.
+             */
+            max_connections?: number | null;
+            max_queued_bytes?: null | components["schemas"]["QuotaSize"];
+            max_retained_bytes?: null | components["schemas"]["QuotaSize"];
+            /**
+             * Format: int64
+             * @description By default an eighth of `retained.max_messages`.
+             */
+            max_retained_messages?: number | null;
+            /**
+             * Format: int64
+             * @description How many sessions it may have, online and offline together.
+             */
+            max_sessions?: number | null;
+            max_subscription_bytes?: null | components["schemas"]["QuotaSize"];
+            publish_byte_rate?: null | components["schemas"]["QuotaSize"];
+            /**
+             * Format: int64
+             * @description How many messages its clients may publish each second. Beyond that they are throttled.
+             */
+            publish_rate?: number | null;
+        };
+        /** @description What one request has deleted of a tenant. */
+        TenantRemoval: {
+            /** @description Users, policies, block rules and declared groups. */
+            entries: number;
+            /** @description Clients whose presence history was erased. */
+            histories: number;
+            /** @description Whether the request ran out of time. Repeat it. */
+            more: boolean;
+            retained_messages: number;
+            sessions: number;
+        };
+        /** @description A tenant, or with the name `*` the default quotas. */
+        TenantView: {
+            definition?: null | components["schemas"]["TenantDefinition"];
+            name: string;
+            /**
+             * Format: int64
+             * @description How many of its clients are connected.
+             */
+            online: number;
+            /** @description Its use of each quota, in a fixed order. */
+            quotas: components["schemas"]["QuotaUse"][];
+        };
         /** @description The topic and payload of a message that is sent to a sink to test it. */
         TestMessage: {
             /** @description The payload, `{"test":true}` by default. */
@@ -8652,6 +8889,8 @@ export interface components {
             scram: boolean;
             /** @description Whether the user may publish, subscribe and receive regardless of the policies. */
             superuser: boolean;
+            /** @description The tenant that the user's clients belong to, if any. */
+            tenant?: string | null;
             username: string;
         };
         /**

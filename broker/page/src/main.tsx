@@ -1,13 +1,14 @@
 // The entry point of the live page.
 import { Lock } from 'lucide-preact'
 import { Fragment, render } from 'preact'
-import { useEffect } from 'preact/hooks'
+import { useEffect, useRef } from 'preact/hooks'
 import { useApi } from './api/polling'
 import { ClusterContext, SignInContext, useHasRole } from './shell/context'
 import { WarningsCard } from './shell/health'
 import { Layout } from './shell/layout'
 import { type Route, useRoute } from './shell/route'
 import { restoreRouteAfterSignIn, SignInView } from './shell/sign-in'
+import { TenantChooser, TenantContext } from './shell/tenant'
 import { findView, type View } from './shell/views'
 import { escapeAllRenderedText, escapeDirectionControls } from './ui/bidi'
 import { Card } from './ui/card'
@@ -17,6 +18,9 @@ import './styles/index.css'
 
 const CLUSTER_POLL_INTERVAL_MS = 500
 const SIGN_IN_POLL_INTERVAL_MS = 60_000
+const TENANTS_POLL_INTERVAL_MS = 30_000
+/** The API's largest page. Further tenants are chosen through their links in the tenant list. */
+const MAX_TENANT_OPTIONS = 1_000
 
 const ViewContent = ({ view, route }: { view: View; route: Route }) => {
   if (!useHasRole(view.role ?? 'metrics')) {
@@ -38,11 +42,27 @@ const ViewContent = ({ view, route }: { view: View; route: Route }) => {
   )
 }
 
+/** Returns the state of the tenant chooser. `scope` is undefined in a view that cannot be filtered. */
+const useTenantChoice = (view: View, route: Route, isSignedIn: boolean) => {
+  const scope = view.tenantScope?.(route)
+  const current = (scope && route.parameters.get('tenant')) ?? ''
+  const last = useRef('')
+  if (scope) last.current = current
+  const { data } = useApi(
+    'tenants',
+    { limit: MAX_TENANT_OPTIONS },
+    // Leaving the tenant list reloads the names, which may have been changed there.
+    { intervalMs: TENANTS_POLL_INTERVAL_MS, enabled: isSignedIn, version: view.path === 'tenants' },
+  )
+  return { scope, current, last: last.current, names: data?.items.map(({ name }) => name) ?? [] }
+}
+
 const App = () => {
   const route = useRoute()
   const view = findView(route)
   const cluster = useApi('cluster', { hash: false }, { intervalMs: CLUSTER_POLL_INTERVAL_MS })
   const signIn = useApi('signin', {}, { intervalMs: SIGN_IN_POLL_INTERVAL_MS })
+  const tenants = useTenantChoice(view, route, cluster.data !== undefined && cluster.error?.status !== 401)
   const title = (view.renderItem && route.item) || view.title
   useEffect(() => {
     document.title = `${escapeDirectionControls(title)} – Rollcall`
@@ -62,11 +82,14 @@ const App = () => {
   return (
     <SignInContext.Provider value={signIn.data}>
       <ClusterContext.Provider value={status}>
-        <Layout view={view} onSignOut={refresh}>
-          <ErrorAlert error={cluster.error} />
-          {showsOutage && status && <WarningsCard cluster={status} />}
-          <ViewContent view={view} route={route} />
-        </Layout>
+        <TenantContext.Provider value={tenants}>
+          <Layout view={view} onSignOut={refresh}>
+            <ErrorAlert error={cluster.error} />
+            {showsOutage && status && <WarningsCard cluster={status} />}
+            {tenants.scope && <TenantChooser scope={tenants.scope} names={tenants.names} />}
+            <ViewContent view={view} route={route} />
+          </Layout>
+        </TenantContext.Provider>
       </ClusterContext.Provider>
     </SignInContext.Provider>
   )

@@ -16,6 +16,7 @@ mod page_presence;
 mod page_queue;
 mod page_shared_groups;
 mod page_signin;
+mod page_tenants;
 
 use rollcall_testkit::profile::TestProfile;
 

@@ -66,5 +66,6 @@ export type PresenceHistory = GetResponse<'presence/{clientid}/history'>
 export type PresenceOutage = ListItem<'presence-outages'>
 export type PresenceGroup = ListItem<'presence-groups'>
 export type GroupUptime = GetResponse<'presence-groups/{name}/uptime'>
+export type Tenant = ListItem<'tenants'>
 export type SharedGroup = ListItem<'shared-groups'>
 export type SharedGroupDetails = GetResponse<'shared-groups/{name}'>

@@ -27,7 +27,7 @@ export interface EditableResource {
   /** Response fields that must not be sent back. */
   readOnlyFields?: string[]
   /** Whether saving under this name would replace an entry. By default, whether a GET finds it. */
-  exists?: (name: string) => Promise<boolean>
+  exists?: (name: string, body: FormValues) => Promise<boolean>
   /** Replaces the `PUT`. */
   save?: (name: string, body: FormValues) => Promise<unknown>
   /** Whether `POST PATH/NAME/check` tests an entry without saving it. */

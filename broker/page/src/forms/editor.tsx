@@ -23,9 +23,9 @@ const withFieldLabel = ({ sections }: EditableResource, error?: ApiError) => {
 }
 
 /** Saving is an upsert, so a new entry would silently replace one with the same name. */
-const rejectExistingName = async (resource: EditableResource, name: string) => {
+const rejectExistingName = async (resource: EditableResource, name: string, body: FormValues) => {
   const exists = resource.exists
-    ? await resource.exists(name)
+    ? await resource.exists(name, body)
     : await request(entryPath(resource, name)).catch(ignoreNotFound)
   if (exists) throw new ApiError(409, `The name ${name} is already in use. Edit that entry, or choose another name.`)
 }
@@ -218,7 +218,7 @@ export const Editor = ({ resource, entry, isNew, onClose, onSaved }: EditorProps
   }
   const checkAndPut = async () => {
     wasSent.current = false
-    if (isNew) await rejectExistingName(resource, name)
+    if (isNew) await rejectExistingName(resource, name, body ?? {})
     const preview = await previewImpact(resource.path, name, body)
     if (needsConfirmation(preview)) setImpact(preview)
     else await put()

@@ -6,6 +6,7 @@ import { request } from '../api/client'
 import { useFullPage } from '../api/paging'
 import type { GetParameters, GetRoute, ListItem } from '../api/types'
 import { useHasRole } from '../shell/context'
+import { useTenant } from '../shell/tenant'
 import { Card } from '../ui/card'
 import { SearchInput } from '../ui/controls'
 import { ConfirmButton } from '../ui/dialog'
@@ -113,8 +114,11 @@ export const ResourceTable = <Route extends GetRoute>({ resource }: { resource: 
   const [search, setSearch] = useState('')
   const [editTarget, setEditTarget] = useState<EditTarget>()
   const [created, setCreated] = useState<CreatedEntry>()
-  const pagination = usePagination(search)
-  const { data, error, refresh } = useFullPage(path, { search } as GetParameters<Route>, pagination.cursor, {
+  const tenant = useTenant()
+  const filters = { search, tenant }
+  const initialValues = { ...creation?.initialValues, ...(tenant !== '' && { tenant }) }
+  const pagination = usePagination(filters)
+  const { data, error, refresh } = useFullPage(path, filters as GetParameters<Route>, pagination.cursor, {
     intervalMs: POLL_INTERVAL_MS,
   })
   const actionColumn: Column<ListItem<Route>> = {
@@ -135,11 +139,7 @@ export const ResourceTable = <Route extends GetRoute>({ resource }: { resource: 
         <SearchInput label={`Search ${plural}`} placeholder="Search" value={search} onChange={setSearch} />
       )}
       {isAdmin && sections && (
-        <button
-          type="button"
-          class="primary"
-          onClick={() => setEditTarget({ entry: creation?.initialValues ?? {}, isNew: true })}
-        >
+        <button type="button" class="primary" onClick={() => setEditTarget({ entry: initialValues, isNew: true })}>
           <Plus />
           New {resource.noun}
         </button>
@@ -161,7 +161,7 @@ export const ResourceTable = <Route extends GetRoute>({ resource }: { resource: 
           rowKey={(entry) => entryName(resource, entry as FormValues)}
           error={error}
           columns={isAdmin ? [...resource.columns, actionColumn] : resource.columns}
-          empty={search === '' ? empty : <NoMatches noun={plural} />}
+          empty={search === '' && tenant === '' ? empty : <NoMatches noun={plural} />}
         />
         <Pagination pagination={pagination} next={data?.next} />
       </Card>

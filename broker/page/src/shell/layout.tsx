@@ -8,12 +8,14 @@ import { SearchInput } from '../ui/controls'
 import { useCluster } from './context'
 import { HealthIndicator } from './health'
 import { Account } from './sign-in'
+import { useTenantLink } from './tenant'
 import { VIEW_GROUPS, type View } from './views'
 
 const PRODUCTS_POLL_INTERVAL_MS = 60_000
 
 const Navigation = ({ current, onNavigate }: { current: View; onNavigate: () => void }) => {
   const products = useApi('products', { limit: 1 }, { intervalMs: PRODUCTS_POLL_INTERVAL_MS, version: current.needsProducts })
+  const tenantLink = useTenantLink()
   const usesProducts = current.needsProducts || Boolean(products.data?.items.length)
   return (
   <nav aria-label="Views">
@@ -23,10 +25,10 @@ const Navigation = ({ current, onNavigate }: { current: View; onNavigate: () => 
         <ul aria-labelledby={`group-${group.title}`}>
           {group.views
             .filter((view) => view.parent === undefined && (usesProducts || !view.needsProducts))
-            .map(({ path, title, icon: Icon }) => (
+            .map(({ path, title, icon: Icon, tenantScope }) => (
               <li key={path}>
                 <a
-                  href={`#/${path}`}
+                  href={tenantScope ? tenantLink(`#/${path}`) : `#/${path}`}
                   aria-current={path === (current.parent ?? current.path) ? 'page' : undefined}
                   onClick={onNavigate}
                 >

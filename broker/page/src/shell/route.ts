@@ -44,7 +44,7 @@ export const useRoute = () => {
   return route
 }
 
-/** Holds a list's filters, and mirrors them in the URL of `link` so that the list can be bookmarked. */
+/** Holds a list's filters, and mirrors them in the URL of `link` so that the list can be bookmarked. The tenant stays there. */
 export const useUrlFilters = <Name extends string>(
   link: string,
   names: readonly Name[],
@@ -57,7 +57,7 @@ export const useUrlFilters = <Name extends string>(
   const update = (change: Partial<Filters>) => {
     const next = { ...filters, ...change }
     setFilters(next)
-    history.replaceState(null, '', withQuery(link, next))
+    history.replaceState(null, '', withQuery(link, { ...next, tenant: parameters.get('tenant') }))
   }
   return [filters, update] as const
 }

@@ -4,6 +4,7 @@ import {
   Archive,
   BadgeCheck,
   Boxes,
+  Building2,
   Cable,
   ChartBarDecreasing,
   CloudDownload,
@@ -20,8 +21,9 @@ import {
   Wifi,
 } from 'lucide-preact'
 import type { ComponentChildren } from 'preact'
-import { AccessView } from '../views/access/access'
+import { AccessView, accessTenantScope } from '../views/access/access'
 import { CertificatesView } from '../views/access/certificates'
+import { TenantsView } from '../views/access/tenants'
 import { ClientView } from '../views/clients/client'
 import { ClientListView } from '../views/clients/list'
 import { SubscriptionsView } from '../views/clients/subscriptions'
@@ -41,6 +43,7 @@ import { SharedGroupListView, SharedGroupView } from '../views/shared-groups/vie
 import { SinkListView } from '../views/sinks/list'
 import { SinkView } from '../views/sinks/sink'
 import type { Route } from './route'
+import type { TenantScope } from './tenant'
 
 export interface View {
   /** The first segment of its route. */
@@ -56,6 +59,14 @@ export interface View {
   role?: 'operator'
   /** Set for the views of Alibaba Cloud IoT, which are in the sidebar only while they are in use. */
   needsProducts?: boolean
+  /** Set for a view that filters by `useTenant()`. The tenant chooser is shown only on routes for which it returns a scope. */
+  tenantScope?: (route: Route) => TenantScope | undefined
+}
+
+const FULL_NAMES_NOTE = 'Enter client IDs and topics with their full names.'
+const TOPIC_NOTES = {
+  note: 'Topic filters apply within the tenant.',
+  unfilteredNote: '`#` matches no topic of a tenant. Choose one, or use the filter `$tenant/#`.',
 }
 
 const OVERVIEW: View = {
@@ -87,6 +98,7 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
         path: 'events',
         title: 'Events',
         icon: Activity,
+        tenantScope: () => ({ noun: 'events', note: FULL_NAMES_NOTE }),
         render: ({ parameters, visit }) => <EventsView key={visit} parameters={parameters} />,
       },
     ],
@@ -98,6 +110,7 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
         path: 'clients',
         title: 'Clients',
         icon: MonitorSmartphone,
+        tenantScope: ({ item }) => (item === undefined ? { noun: 'clients' } : undefined),
         render: ({ parameters, visit }) => <ClientListView key={visit} parameters={parameters} />,
         renderItem: (clientId, { parameters }) => (
           <ClientView key={clientId} clientId={clientId} parameters={parameters} />
@@ -107,6 +120,7 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
         path: 'presence',
         title: 'Presence',
         icon: Wifi,
+        tenantScope: () => ({ noun: 'clients' }),
         render: ({ parameters, visit }) => <FleetView key={visit} parameters={parameters} />,
       },
       {
@@ -121,6 +135,7 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
         path: 'subscriptions',
         title: 'Subscriptions',
         icon: Rss,
+        tenantScope: () => ({ noun: 'subscriptions', note: FULL_NAMES_NOTE }),
         render: ({ parameters, visit }) => <SubscriptionsView key={visit} parameters={parameters} />,
       },
       { path: 'products', title: 'Products', icon: Boxes, needsProducts: true, render: () => <ProductsView /> },
@@ -136,11 +151,19 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
   {
     title: 'Messages',
     views: [
-      { path: 'messages', title: 'Live messages', icon: Radio, role: 'operator', render: () => <LiveMessagesView /> },
+      {
+        path: 'messages',
+        title: 'Live messages',
+        icon: Radio,
+        tenantScope: () => ({ noun: 'messages', ...TOPIC_NOTES }),
+        role: 'operator',
+        render: ({ parameters }) => <LiveMessagesView key={parameters.get('tenant')} />,
+      },
       {
         path: 'retained',
         title: 'Retained',
         icon: Archive,
+        tenantScope: () => ({ noun: 'retained messages', ...TOPIC_NOTES }),
         role: 'operator',
         render: ({ parameters, visit }) => <RetainedView key={visit} parameters={parameters} />,
       },
@@ -148,6 +171,7 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
         path: 'shared-groups',
         title: 'Shared groups',
         icon: Split,
+        tenantScope: ({ item }) => (item === undefined ? { noun: 'shared groups' } : undefined),
         render: () => <SharedGroupListView />,
         renderItem: (name, { parameters }) => (
           <SharedGroupView key={name} name={name} filter={parameters.get('filter')} />
@@ -158,7 +182,14 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
   {
     title: 'Access',
     views: [
-      { path: 'access', title: 'Access control', icon: ShieldCheck, render: ({ item }) => <AccessView tab={item} /> },
+      {
+        path: 'access',
+        title: 'Access control',
+        icon: ShieldCheck,
+        tenantScope: ({ item }) => accessTenantScope(item),
+        render: ({ item }) => <AccessView tab={item} />,
+      },
+      { path: 'tenants', title: 'Tenants', icon: Building2, render: () => <TenantsView /> },
       {
         path: 'certificates',
         title: 'Certificates',

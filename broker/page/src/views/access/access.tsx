@@ -3,6 +3,7 @@ import type { ComponentChildren } from 'preact'
 import { useApi } from '../../api/polling'
 import type { GetRoute } from '../../api/types'
 import { type Resource, ResourceTable } from '../../forms/resource-table'
+import { type TenantScope, useTenantLink } from '../../shell/tenant'
 import { PageHeader, Tabs } from '../../ui/navigation'
 import { AccessCheck } from './check'
 import { NEW_USER } from './new-user'
@@ -14,7 +15,10 @@ interface AccessTab {
   path: string
   title: string
   render: () => ComponentChildren
+  tenantScope?: TenantScope
 }
+
+const RULES_NOTE = 'Those with the tenant `*` or without a tenant may also apply to its clients.'
 
 const resourceTab = <Route extends GetRoute>(resource: Resource<Route>): AccessTab => ({
   path: resource.path,
@@ -33,9 +37,14 @@ const Policies = () => {
 }
 
 const TABS: AccessTab[] = [
-  { path: POLICIES.path, title: POLICIES.title, render: () => <Policies /> },
-  resourceTab({ ...USERS, creation: NEW_USER }),
-  resourceTab(BLOCK_RULES),
+  {
+    path: POLICIES.path,
+    title: POLICIES.title,
+    render: () => <Policies />,
+    tenantScope: { noun: POLICIES.plural, note: RULES_NOTE },
+  },
+  { ...resourceTab({ ...USERS, creation: NEW_USER }), tenantScope: { noun: USERS.plural } },
+  { ...resourceTab(BLOCK_RULES), tenantScope: { noun: BLOCK_RULES.plural, note: RULES_NOTE } },
   resourceTab(REGISTERED_CLIENTS),
   resourceTab(CLIENT_GROUPS),
   resourceTab(TOPIC_SPACES),
@@ -43,8 +52,18 @@ const TABS: AccessTab[] = [
   { path: 'check', title: 'Check access', render: () => <AccessCheck /> },
 ]
 
+const findTab = (tab?: string) => TABS.find(({ path }) => path === tab) ?? TABS[0]
+
+export const accessTenantScope = (tab?: string) => findTab(tab).tenantScope
+
 export const AccessView = ({ tab }: { tab?: string }) => {
-  const current = TABS.find(({ path }) => path === tab) ?? TABS[0]
+  const current = findTab(tab)
+  const tenantLink = useTenantLink()
+  const options = TABS.map(({ path, title, tenantScope }) => ({
+    title,
+    href: tenantScope ? tenantLink(`#/access/${path}`) : `#/access/${path}`,
+    isCurrent: path === current.path,
+  }))
   return (
     <>
       <PageHeader
@@ -54,10 +73,7 @@ export const AccessView = ({ tab }: { tab?: string }) => {
         <a href="#/products">Manage Alibaba Cloud IoT products</a>
       </PageHeader>
       <AccessSettings />
-      <Tabs
-        label="Access control"
-        options={TABS.map(({ path, title }) => ({ title, href: `#/access/${path}`, isCurrent: path === current.path }))}
-      />
+      <Tabs label="Access control" options={options} />
       {current.render()}
     </>
   )

@@ -7,6 +7,7 @@ import { entryPath } from '../../forms/editor'
 import { asList, type FormSection, type FormValues } from '../../forms/model'
 import type { CreatedEntry, CreationForm } from '../../forms/resource-table'
 import { useCluster } from '../../shell/context'
+import { tenantPrefix } from '../../shell/tenant'
 import { CopyButton } from '../../ui/controls'
 import { Dialog } from '../../ui/dialog'
 import { Alert, ErrorAlert, Loading } from '../../ui/feedback'
@@ -30,7 +31,7 @@ const TOPICS_SECTION: FormSection = {
 }
 
 /** Returns the policy's path in the API. */
-const savePolicy = async (username: string, resources: unknown) => {
+const savePolicy = async (username: string, tenant: unknown, resources: unknown) => {
   if (/[/+#]/.test(username) && String(resources).includes('${Username}'))
     throw new ApiError(
       422,
@@ -43,7 +44,7 @@ const savePolicy = async (username: string, resources: unknown) => {
   if (existing && (existing.username !== username || existing.effect !== 'allow'))
     throw new ApiError(409, `The policy ${name} already exists. Delete it, or remove the topic filters here.`)
   const literal = /[*?]/.test(username) || undefined
-  const body = { effect: 'allow', actions: ['connect', 'pub', 'sub'], username, literal, resources }
+  const body = { effect: 'allow', actions: ['connect', 'pub', 'sub'], tenant, username, literal, resources }
   await request(path, { method: 'PUT', body }).catch((cause) => {
     // The editor would wait for an undecided change, and then take it for the user's.
     throw cause instanceof ApiError ? new ApiError(cause.status, cause.message) : cause
@@ -55,7 +56,7 @@ const savePolicy = async (username: string, resources: unknown) => {
 const saveUserAndPolicy = async (username: string, { resources, ...user }: FormValues) => {
   const saveUser = () => request(entryPath(USERS, username), { method: 'PUT', body: user })
   if (asList(resources).length === 0) return saveUser()
-  const policyPath = await savePolicy(username, resources)
+  const policyPath = await savePolicy(username, user.tenant, resources)
   return saveUser().catch(async (cause) => {
     // A later user with this name must not inherit the policy.
     if (cause instanceof ApiError && cause.status >= 400 && cause.status < 500)
@@ -86,7 +87,8 @@ const FirstPublish = ({ name, body, onClose }: CreatedEntry & { onClose: () => v
   const settings = useApi('access/settings', {})
   const filter = String(asList(body.resources).at(0) ?? EXAMPLE_LEVEL)
   const topic = exampleTopic(filter, name)
-  const decision = useApi('access/check', { clientid: name, username: name, action: 'pub', topic }).data
+  const clientid = tenantPrefix(String(body.tenant ?? '')) + name
+  const decision = useApi('access/check', { clientid, username: name, action: 'pub', topic }).data
   const address = nodes.data?.items.find((node) => node.name === nodeName)?.mqtt_address
   const command =
     address !== undefined &&

@@ -6,6 +6,7 @@ import { useContext } from 'preact/hooks'
 import type { ListItem } from '../../api/types'
 import { asList, type FieldHint, type FormField, type FormSection, type FormValues } from '../../forms/model'
 import type { Resource } from '../../forms/resource-table'
+import { tenantSection } from '../../forms/tenant'
 import { Badge, StatusBadge } from '../../ui/feedback'
 import { formatNumber, NO_VALUE } from '../../ui/format'
 import { CodeList, Time } from '../../ui/text'
@@ -26,6 +27,10 @@ const ADDRESS_FIELD: FormField = {
   kind: 'text',
   help: 'An address, a network such as `10.0.0.0/8`, or a pattern such as `10.0.*`.',
 }
+
+const RULE_TENANT_SECTION = tenantSection(
+  'Limits the rule to the clients of this tenant, or with `*` of any tenant. Write IDs and topics as they see them. Without a tenant, it applies to every client.',
+)
 
 /** Detects Mosquitto's `%c` and `%u`, which a policy would match as ordinary characters. */
 export const mosquittoPlaceholderHint = (value: unknown): FieldHint | undefined => {
@@ -69,6 +74,7 @@ const POLICY_FORM: FormSection[] = [
       },
     ],
   },
+  RULE_TENANT_SECTION,
   {
     title: 'Clients',
     matchAllLabel: 'All clients',
@@ -149,11 +155,12 @@ const POLICY_FORM: FormSection[] = [
   },
 ]
 
-type ClientSelector = Pick<ListItem<'policies'>, 'client_id' | 'username' | 'ip'> &
+type ClientSelector = Pick<ListItem<'policies'>, 'client_id' | 'username' | 'ip' | 'tenant'> &
   Partial<Pick<ListItem<'policies'>, 'anonymous' | 'listeners'>>
 
 const MatchedClients = ({ rule }: { rule: ClientSelector }) => {
   const conditions = [
+    ['Tenant', rule.tenant],
     ['Client ID', rule.client_id],
     ['Username', rule.username],
     ['IP address', rule.ip],
@@ -242,6 +249,7 @@ export const BLOCK_RULES: Resource<'block-rules'> = {
   deleteConsequence: 'The blocked clients may connect again.',
   sections: [
     { title: 'Block by', isExclusive: true, fields: [CLIENT_ID_FIELD, USERNAME_FIELD, ADDRESS_FIELD] },
+    RULE_TENANT_SECTION,
     {
       title: 'Duration',
       fields: [
@@ -292,6 +300,7 @@ export const USERS: Resource<'users'> = {
         },
       ],
     },
+    tenantSection('Its clients see only the topics of this tenant. Without one, they belong to the platform.'),
     {
       title: 'Options',
       fields: [
@@ -312,7 +321,14 @@ export const USERS: Resource<'users'> = {
     },
   ],
   columns: [
-    { header: 'Username', cell: (user) => <strong>{user.username}</strong> },
+    {
+      header: 'Username',
+      cell: (user) => (
+        <>
+          <strong>{user.username}</strong> {user.tenant && <small>Tenant {user.tenant}</small>}
+        </>
+      ),
+    },
     { header: 'Type', cell: (user) => (user.superuser ? <Badge tone="warning">Superuser</Badge> : 'User') },
     { header: 'Password hash', desktopOnly: true, cell: (user) => user.hash },
     { header: 'SCRAM-SHA-256', desktopOnly: true, cell: (user) => (user.scram ? 'Yes' : 'No') },

@@ -12,7 +12,7 @@ const BATCH_SIZE = 1_000
 const MAX_CLIENTS = 100_000
 const EXAMPLE_COUNT = 5
 
-export type SessionFilters = Record<'text' | 'online' | 'node', string>
+export type SessionFilters = Record<'text' | 'online' | 'node' | 'tenant', string>
 
 interface BulkAction {
   label: string

@@ -6,6 +6,7 @@ import { usePolling } from '../../api/polling'
 import type { GetResponse, Session } from '../../api/types'
 import { useCluster } from '../../shell/context'
 import { useUrlFilters } from '../../shell/route'
+import { fullName, useTenant } from '../../shell/tenant'
 import { Card } from '../../ui/card'
 import { FilterSelect, ONLINE_OPTIONS, SearchInput, toOptions } from '../../ui/controls'
 import { EmptyState, NoMatches, OnlineBadge } from '../../ui/feedback'
@@ -65,7 +66,8 @@ const loadSessions = async (
     query.sort === DEFAULT_SORT &&
     !query.descending
   const findExact = async () => {
-    const session = await get('sessions/{clientid}', { clientid: query.text }, signal).catch(ignoreNotFound)
+    const clientid = fullName(query.tenant, query.text)
+    const session = await get('sessions/{clientid}', { clientid }, signal).catch(ignoreNotFound)
     if (session) showPartial({ items: [session] })
     return session
   }
@@ -90,7 +92,8 @@ export const ClientListView = ({ parameters }: { parameters: URLSearchParams }) 
   // Links of earlier versions have `search` instead of `text`.
   const initial = new URLSearchParams({ text: parameters.get('search') ?? '', ...Object.fromEntries(parameters) })
   const [state, update] = useUrlFilters('#/clients', URL_PARAMETERS, initial)
-  const { sort, descending, ...filters } = state
+  const tenant = useTenant()
+  const { sort, descending, ...filters } = { ...state, tenant }
   const order = { sort: sort || DEFAULT_SORT, descending: descending === 'true' }
   const pagination = usePagination(state)
   const query = { ...filters, ...order, cursor: pagination.cursor }

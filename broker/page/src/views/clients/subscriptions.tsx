@@ -3,6 +3,7 @@ import { Rss } from 'lucide-preact'
 import { useFullPage } from '../../api/paging'
 import type { ListItem, SessionDetails } from '../../api/types'
 import { useUrlFilters } from '../../shell/route'
+import { tenantPrefix, useTenant } from '../../shell/tenant'
 import { Card } from '../../ui/card'
 import { TextInput } from '../../ui/controls'
 import { EmptyState, NoMatches, OnlineBadge } from '../../ui/feedback'
@@ -34,7 +35,8 @@ const COLUMNS: Column<ListItem<'subscriptions'>>[] = [
 ]
 
 const NoSubscriptions = ({ topic, search, clientid }: Record<'topic' | 'search' | 'clientid', string>) => {
-  if (search !== '' || clientid !== '') return <NoMatches noun="subscriptions" />
+  const tenant = useTenant()
+  if (search !== '' || clientid !== '' || tenant !== '') return <NoMatches noun="subscriptions" />
   if (topic !== '')
     return (
       <EmptyState icon={Rss} title="No client would receive this message">
@@ -50,8 +52,10 @@ const NoSubscriptions = ({ topic, search, clientid }: Record<'topic' | 'search' 
 
 export const SubscriptionsView = ({ parameters }: { parameters: URLSearchParams }) => {
   const [filters, update] = useUrlFilters('#/subscriptions', ['topic', 'search', 'clientid'], parameters)
-  const pagination = usePagination(filters)
-  const { data, error } = useFullPage('subscriptions', filters, pagination.cursor, { debounceMs: DEBOUNCE_MS })
+  const tenant = useTenant()
+  const query = { ...filters, tenant }
+  const pagination = usePagination(query)
+  const { data, error } = useFullPage('subscriptions', query, pagination.cursor, { debounceMs: DEBOUNCE_MS })
   return (
     <>
       <PageHeader title="Subscriptions" description="The topic filters of all clients, online or offline." />
@@ -59,7 +63,7 @@ export const SubscriptionsView = ({ parameters }: { parameters: URLSearchParams 
         <div class="field-row card-body">
           <TextInput
             label="Who would get a message on this topic?"
-            placeholder="plant/7/temperature"
+            placeholder={`${tenantPrefix(tenant)}plant/7/temperature`}
             isWide
             value={filters.topic}
             onChange={(topic) => update({ topic })}

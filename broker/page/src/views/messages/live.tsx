@@ -2,6 +2,7 @@
 import { Eraser, MousePointerClick, Pause, Play, Radio, Send, X } from 'lucide-preact'
 import { useEffect, useReducer, useState } from 'preact/hooks'
 import { useMutation } from '../../api/mutation'
+import { fullName, tenantPrefix, useTenant } from '../../shell/tenant'
 import { Card } from '../../ui/card'
 import { Checkbox, QosSelect, SearchInput, TextInput } from '../../ui/controls'
 import { Alert, EmptyState, ErrorAlert, NoMatches } from '../../ui/feedback'
@@ -17,7 +18,7 @@ const RENDER_INTERVAL_MS = 250
 const RATE_INTERVAL_MS = 1_000
 
 /** Keeps the stream open, and renders when it has changed, at most once per interval. */
-const useMessageStream = () => {
+const useMessageStream = (tenant: string) => {
   const [, rerender] = useReducer<number, void>((count) => count + 1, 0)
   const [rate, setRate] = useState(0)
   useEffect(() => {
@@ -33,12 +34,13 @@ const useMessageStream = () => {
       if (renderedVersion !== messageStream.version) rerender()
       renderedVersion = messageStream.version
     }, RENDER_INTERVAL_MS)
+    messageStream.setTenant(tenant)
     messageStream.reconnect()
     return () => {
       clearInterval(timer)
       messageStream.close()
     }
-  }, [])
+  }, [tenant])
   /** Applies a change to the stream, and renders it at once. */
   const update = (change: () => void) => {
     change()
@@ -75,7 +77,8 @@ const SubscribeForm = ({ update }: Pick<StreamView, 'update'>) => {
       <ul class="chips" aria-label="Active subscriptions">
         {messageStream.subscriptions.map((subscription) => (
           <li key={subscription.filter}>
-            <code>{subscription.filter}</code> <span class="muted nowrap">QoS {subscription.qos}</span>
+            <code>{fullName(messageStream.tenant, subscription.filter)}</code>{' '}
+            <span class="muted nowrap">QoS {subscription.qos}</span>
             <button
               type="button"
               class="icon-button"
@@ -164,9 +167,10 @@ const TopicBrowser = ({ rate, update, onRepublish }: StreamView & { onRepublish:
 }
 
 export const LiveMessagesView = () => {
-  const stream = useMessageStream()
+  const tenant = useTenant()
+  const stream = useMessageStream(tenant)
   // The draft outlives the dialog, so that a message can be changed and published again.
-  const [draft, setDraft] = useState(EMPTY_DRAFT)
+  const [draft, setDraft] = useState({ ...EMPTY_DRAFT, topic: tenantPrefix(tenant) })
   const [isPublishing, setPublishing] = useState(false)
   const openDraft = (next: PublishDraft) => {
     setDraft(next)

@@ -6,6 +6,7 @@ import { PAGE_SIZE } from '../../api/paging'
 import { useApi } from '../../api/polling'
 import type { DeleteResponse, RetainedMessage } from '../../api/types'
 import { useUrlFilters } from '../../shell/route'
+import { fullName, tenantPrefix, useTenant } from '../../shell/tenant'
 import { Card } from '../../ui/card'
 import { SearchInput } from '../../ui/controls'
 import { ConfirmButton } from '../../ui/dialog'
@@ -68,8 +69,14 @@ const COLUMNS: Column<RetainedMessage>[] = [
 export const RetainedView = ({ parameters }: { parameters: URLSearchParams }) => {
   const [{ filter }, update] = useUrlFilters('#/retained', ['filter'], parameters)
   const [draft, setDraft] = useState<PublishDraft>()
-  const pagination = usePagination(filter)
-  const { data, error, refresh } = useApi('retained', { filter, limit: PAGE_SIZE, cursor: pagination.cursor })
+  const tenant = useTenant()
+  const fullFilter = tenant === '' ? filter : fullName(tenant, filter || '#')
+  const pagination = usePagination(fullFilter)
+  const { data, error, refresh } = useApi('retained', {
+    filter: fullFilter,
+    limit: PAGE_SIZE,
+    cursor: pagination.cursor,
+  })
   const count = data?.items.length ?? 0
   const actionColumn: Column<RetainedMessage> = {
     header: 'Actions',
@@ -94,7 +101,7 @@ export const RetainedView = ({ parameters }: { parameters: URLSearchParams }) =>
         title="Retained"
         description="The last retained message of each topic, which new subscribers receive."
       >
-        <button type="button" onClick={() => setDraft({ ...EMPTY_DRAFT, retain: true })}>
+        <button type="button" onClick={() => setDraft({ ...EMPTY_DRAFT, topic: tenantPrefix(tenant), retain: true })}>
           <Send />
           Publish message
         </button>
@@ -113,8 +120,8 @@ export const RetainedView = ({ parameters }: { parameters: URLSearchParams }) =>
                 label="Delete all"
                 requires="operator"
                 isDestructive
-                question={`Delete all retained messages matching ${filter}?`}
-                action={() => deleteRetained(filter)}
+                question={`Delete all retained messages matching ${fullFilter}?`}
+                action={() => deleteRetained(fullFilter)}
                 onDone={refresh}
               >
                 Deletes {data?.next || pagination.cursor ? 'more than ' : ''}
@@ -129,7 +136,7 @@ export const RetainedView = ({ parameters }: { parameters: URLSearchParams }) =>
           rowKey={(message) => message.topic}
           error={error}
           columns={[...COLUMNS, actionColumn]}
-          empty={filter === '' ? empty : <NoMatches noun="messages" />}
+          empty={fullFilter === '' ? empty : <NoMatches noun="messages" />}
         />
         <Pagination pagination={pagination} next={data?.next} />
       </Card>

@@ -2,6 +2,7 @@
 import { type ApiError, sleep, toApiError } from '../../api/client'
 import { RECONNECT_DELAY_MS, readEventStream, type ServerEvent } from '../../api/stream'
 import type { StreamedMessage } from '../../api/types'
+import { fullName } from '../../shell/tenant'
 import { TopicStore } from './topic-store'
 
 export interface StreamSubscription {
@@ -14,6 +15,8 @@ const MAX_MESSAGES_WHILE_PAUSED = 20_000
 class MessageStream {
   topics = new TopicStore()
   subscriptions: StreamSubscription[] = []
+  /** The tenant within which the filters apply, if any. */
+  tenant = ''
   includesRetained = true
   isPaused = false
   /** The messages that have arrived during a pause. */
@@ -53,6 +56,15 @@ class MessageStream {
     })
   }
 
+  /** Discards the messages of another tenant, and keeps the subscriptions. Call `reconnect` afterwards. */
+  setTenant(tenant: string) {
+    if (tenant === this.tenant) return
+    this.close()
+    this.clear()
+    this.tenant = tenant
+    this.version += 1
+  }
+
   setPaused(isPaused: boolean) {
     this.isPaused = isPaused
     if (isPaused) return
@@ -89,7 +101,7 @@ class MessageStream {
     this.opening = connection
     const query = new URLSearchParams({ retained: String(this.includesRetained) })
     for (const { filter, qos } of this.subscriptions) {
-      query.append('filter', filter)
+      query.append('filter', fullName(this.tenant, filter))
       query.append('qos', String(qos))
     }
     await new Promise<void>((resolve, reject) => {

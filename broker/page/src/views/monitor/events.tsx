@@ -6,6 +6,7 @@ import { ApiError, get, sleep, UNREACHABLE_MESSAGE, withQuery } from '../../api/
 import { RECONNECT_DELAY_MS, readEventStream } from '../../api/stream'
 import type { LifecycleEvent } from '../../api/types'
 import { useUrlFilters } from '../../shell/route'
+import { useTenant } from '../../shell/tenant'
 import { Card } from '../../ui/card'
 import { FilterSelect, TextInput, toOptions } from '../../ui/controls'
 import { Badge, EmptyState, type Tone } from '../../ui/feedback'
@@ -89,7 +90,7 @@ export const EventTable = ({ events, isOneClient, ...table }: EventTableProps) =
 )
 
 /** Returns the newest matching events, newest first. After an interruption, the stream continues without a gap. */
-const useLiveEvents = (filters: EventFilters) => {
+const useLiveEvents = (filters: EventFilters, tenant: string) => {
   const [events, setEvents] = useState<LifecycleEvent[]>()
   const [error, setError] = useState<ApiError>()
   useEffect(() => {
@@ -98,11 +99,11 @@ const useLiveEvents = (filters: EventFilters) => {
     let lastSeq: number | undefined
     const follow = async () => {
       if (lastSeq === undefined) {
-        const page = await get('events', { ...filters, newest_first: true, limit: MAX_ROWS }, signal)
+        const page = await get('events', { ...filters, tenant, newest_first: true, limit: MAX_ROWS }, signal)
         lastSeq = page.seq
         setEvents(page.items)
       }
-      for await (const batch of readEventStream(withQuery('events', { ...filters, after: lastSeq }), signal)) {
+      for await (const batch of readEventStream(withQuery('events', { ...filters, tenant, after: lastSeq }), signal)) {
         setError(undefined)
         const newest = batch
           .filter(({ type }) => type !== 'error')
@@ -125,14 +126,14 @@ const useLiveEvents = (filters: EventFilters) => {
     setEvents(undefined)
     void followWithRetries()
     return () => controller.abort()
-  }, [filters])
+  }, [filters, tenant])
   return { events, error }
 }
 
 export const EventsView = ({ parameters }: { parameters: URLSearchParams }) => {
   const reasons = useReasons()
   const [filters, setFilters] = useUrlFilters('#/events', FILTER_NAMES, parameters)
-  const { events, error } = useLiveEvents(filters)
+  const { events, error } = useLiveEvents(filters, useTenant())
   const [pausedEvents, setPausedEvents] = useState<LifecycleEvent[]>()
   const newCount = events?.filter((event) => event.seq > (pausedEvents?.[0]?.seq ?? 0)).length ?? 0
   const filterBy = (name: keyof EventFilters) => (value: string) => {

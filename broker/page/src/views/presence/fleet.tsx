@@ -4,6 +4,7 @@ import { useState } from 'preact/hooks'
 import { withQuery } from '../../api/client'
 import { useApi } from '../../api/polling'
 import { useUrlFilters } from '../../shell/route'
+import { useTenant, useTenantLink } from '../../shell/tenant'
 import { Card } from '../../ui/card'
 import {
   Checkbox,
@@ -67,22 +68,25 @@ const SORT_OPTIONS: SelectOption[] = [
   ['address', 'Address'],
 ]
 
-export const PresenceHeader = ({ current }: { current: 'problems' | 'fleet' | 'groups' }) => (
-  <>
-    <PageHeader
-      title="Presence"
-      description="Which clients are online, now or at any earlier time, and why the others left."
-    />
-    <Tabs
-      label="Presence"
-      options={[
-        { title: 'In trouble', href: '#/presence', isCurrent: current === 'problems' },
-        { title: 'Fleet', href: '#/presence?show=all', isCurrent: current === 'fleet' },
-        { title: 'Groups', href: '#/presence-groups', isCurrent: current === 'groups' },
-      ]}
-    />
-  </>
-)
+export const PresenceHeader = ({ current }: { current: 'problems' | 'fleet' | 'groups' }) => {
+  const tenantLink = useTenantLink()
+  return (
+    <>
+      <PageHeader
+        title="Presence"
+        description="Which clients are online, now or at any earlier time, and why the others left."
+      />
+      <Tabs
+        label="Presence"
+        options={[
+          { title: 'In trouble', href: tenantLink('#/presence'), isCurrent: current === 'problems' },
+          { title: 'Fleet', href: tenantLink('#/presence', { show: 'all' }), isCurrent: current === 'fleet' },
+          { title: 'Groups', href: '#/presence-groups', isCurrent: current === 'groups' },
+        ]}
+      />
+    </>
+  )
+}
 
 const FleetFilterInputs = ({ filters, update }: FilterProps) => {
   const reasons = useReasons()
@@ -141,8 +145,9 @@ const ReasonCounts = ({ counts, onSelect }: { counts: Record<string, number>; on
 }
 
 const FleetList = ({ filters, update }: FilterProps) => {
+  const tenant = useTenant()
   const pagination = usePagination(filters)
-  const { data, error } = usePresenceList({ ...filters, cursor: pagination.cursor })
+  const { data, error } = usePresenceList({ ...filters, tenant, cursor: pagination.cursor })
   const list = error?.status === HISTORY_GONE_STATUS ? undefined : data
   const empty = (
     <EmptyState icon={Wifi} title="No clients yet">
@@ -172,7 +177,7 @@ const FleetList = ({ filters, update }: FilterProps) => {
           label="Fleet"
           records={list?.items}
           at={list?.at}
-          empty={isFiltered(filters) ? <NoMatches noun="clients" /> : empty}
+          empty={isFiltered(filters) || tenant !== '' ? <NoMatches noun="clients" /> : empty}
         />
       )}
       <Pagination pagination={pagination} next={list?.next} />
@@ -183,6 +188,7 @@ const FleetList = ({ filters, update }: FilterProps) => {
 /** Shows the clients in trouble, unless the URL has a filter or `show=all`. */
 export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
   const [{ show, ...filters }, update] = useUrlFilters('#/presence', ['show', ...FILTER_NAMES], parameters)
+  const tenant = useTenant()
   const showsFleet = show === 'all' || isFiltered(filters)
   const [areFiltersOpen, setFiltersOpen] = useState(false)
   const foldedFilterCount = FOLDED_FILTER_NAMES.filter((name) => filters[name] !== '').length
@@ -205,7 +211,7 @@ export const FleetView = ({ parameters }: { parameters: URLSearchParams }) => {
           </button>
           {showsFleet && (
             <div class="actions">
-              <a class="button" href={withQuery('/api/v1/presence', { ...filters, format: 'csv' })} download>
+              <a class="button" href={withQuery('/api/v1/presence', { ...filters, tenant, format: 'csv' })} download>
                 <Download />
                 Export CSV
               </a>

@@ -2,6 +2,7 @@
 import { get } from '../../api/client'
 import { usePolling } from '../../api/polling'
 import type { GetParameters, PresenceRecord } from '../../api/types'
+import { useTenant } from '../../shell/tenant'
 import { currentRefusal } from './table'
 
 const MAX_RECORDS_PER_QUERY = 25
@@ -25,22 +26,25 @@ const query = async (criteria: GetParameters<'presence'>, signal: AbortSignal) =
   return { filters, records: items, count, at }
 }
 
-const queryRefused = async (signal: AbortSignal) => {
-  const list = await query({ refused: true, online: false }, signal)
+const queryRefused = async (tenant: string, signal: AbortSignal) => {
+  const list = await query({ tenant, refused: true, online: false }, signal)
   // The filter also matches clients that have connected since their refusal.
   const records = list.records.filter(currentRefusal)
   return { ...list, records, count: list.count - (list.records.length - records.length) }
 }
 
 /** The queries run one after another, because a node runs only two scans at once. */
-const loadProblems = async (signal: AbortSignal): Promise<ProblemList[]> => [
-  { label: 'Shared ID', ...(await query({ conflict: true }, signal)) },
-  { label: 'Refused', ...(await queryRefused(signal)) },
-  { label: 'Flapping', ...(await query({ flapping: true }, signal)) },
-  { label: 'Dropped out', ...(await query({ dropped_out: true }, signal)) },
+const loadProblems = async (tenant: string, signal: AbortSignal): Promise<ProblemList[]> => [
+  { label: 'Shared ID', ...(await query({ tenant, conflict: true }, signal)) },
+  { label: 'Refused', ...(await queryRefused(tenant, signal)) },
+  { label: 'Flapping', ...(await query({ tenant, flapping: true }, signal)) },
+  { label: 'Dropped out', ...(await query({ tenant, dropped_out: true }, signal)) },
 ]
 
-export const useProblems = () => usePolling('problems', loadProblems, { isScan: true })
+export const useProblems = () => {
+  const tenant = useTenant()
+  return usePolling(`problems ${tenant}`, (signal) => loadProblems(tenant, signal), { isScan: true })
+}
 
 /** Returns up to `limit` distinct clients in the order of the lists. It takes from each in turn, so that all are shown. */
 export const selectRecords = (lists: ProblemList[], limit: number) => {

@@ -4,6 +4,7 @@ import { PAGE_SIZE } from '../../api/paging'
 import { useApi } from '../../api/polling'
 import type { GetParameters, PresenceRecord } from '../../api/types'
 import { fleetLink, presenceGroupLink } from '../../shell/route'
+import { useTenant } from '../../shell/tenant'
 import { Card } from '../../ui/card'
 import { ErrorAlert, OnlineBadge, StatusBadge } from '../../ui/feedback'
 import { formatDuration, formatNumber, NO_VALUE } from '../../ui/format'
@@ -101,7 +102,7 @@ export const PresenceTable = ({ label, records, at, error, empty }: PresenceTabl
 
 /** Lists the offline and refused clients that match a search, except those in `listedIds`. */
 export const OfflineMatches = ({ search, listedIds }: { search: string; listedIds?: string[] }) => {
-  const filters = { search, online: false }
+  const filters = { search, online: false, tenant: useTenant() }
   const { data: list, error } = usePresenceList(filters)
   if (list === undefined || listedIds === undefined) return <ErrorAlert error={error} />
   const records = list.items.filter((record) => !listedIds.includes(record.clientid))

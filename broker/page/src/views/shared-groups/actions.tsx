@@ -1,14 +1,24 @@
 // Changes to a shared group: the form that declares or edits it, and the confirmations for purging and deleting.
 import { useState } from 'preact/hooks'
-import { get, hasStatus, request, withQuery } from '../../api/client'
+import { ApiError, get, hasStatus, request, withQuery } from '../../api/client'
 import type { PostResponse, SharedGroup, SharedGroupDetails } from '../../api/types'
 import type { EditableResource } from '../../forms/draft'
 import { Editor, type EditTarget } from '../../forms/editor'
 import type { FormSection, FormValues } from '../../forms/model'
+import { tenantSection } from '../../forms/tenant'
 import { useHasRole } from '../../shell/context'
+import { tenantPrefix, useTenant } from '../../shell/tenant'
 import { ConfirmButton } from '../../ui/dialog'
 import { formatCount } from '../../ui/format'
-import { SHARED_GROUPS_LINK, SHARED_GROUPS_PATH, sharedGroupLink, sharedGroupPath, sharedSubscription } from './links'
+import {
+  fullGroupName,
+  SHARED_GROUPS_LINK,
+  SHARED_GROUPS_PATH,
+  sharedGroupLink,
+  sharedGroupPath,
+  sharedSubscription,
+  splitTenant,
+} from './links'
 
 const SHARED_GROUP_FORM: FormSection[] = [
   {
@@ -34,6 +44,7 @@ const SHARED_GROUP_FORM: FormSection[] = [
       },
     ],
   },
+  tenantSection('The members are clients of this tenant. Write the filter as they see it.'),
   {
     title: 'Limits',
     isCollapsed: true,
@@ -113,22 +124,38 @@ const isDeclared = (name: string) =>
     },
   )
 
+const tenantOf = (values: FormValues) => String(values.tenant ?? '')
+
 const DECLARED_GROUPS: EditableResource = {
   path: SHARED_GROUPS_PATH,
   noun: 'declared group',
   sections: SHARED_GROUP_FORM,
-  exists: isDeclared,
+  exists: (name, body) => isDeclared(fullGroupName(tenantOf(body), name)),
 }
+
+/** The tenant is part of a group's name, so saving with another one would not change this group, or would break it. */
+const withFixedTenant = (tenant: string): EditableResource => ({
+  ...DECLARED_GROUPS,
+  save: async (name, body) => {
+    if (tenantOf(body) !== tenant) throw new ApiError(422, 'tenant: it cannot be changed. Declare a new group instead.')
+    return request(sharedGroupPath(name), { method: 'PUT', body })
+  },
+})
 
 /** Opens the form for a new group, or for `group`. Saving leads to the saved group, whose name or filter may differ from `group`'s. */
 export const DeclareButton = ({ group, onDone }: { group?: SharedGroupDetails; onDone: () => void }) => {
   // Copied when the form opens, so that polling does not change what is being edited.
   const [target, setTarget] = useState<EditTarget>()
+  const chosenTenant = useTenant()
   if (!useHasRole('admin')) return null
-  const open = () =>
-    setTarget({ entry: { name: group?.name, filter: group?.filter, ...group?.declaration }, isNew: !group?.declared })
-  const showSaved = (name: string, { filter }: FormValues) => {
-    location.hash = sharedGroupLink({ name, filter: String(filter) })
+  const open = () => {
+    const entry = group ? { ...splitTenant(group), name: group.name, ...group.declaration } : { tenant: chosenTenant }
+    setTarget({ entry, isNew: !group?.declared })
+  }
+  const resource = group && target ? withFixedTenant(tenantOf(target.entry)) : DECLARED_GROUPS
+  const showSaved = (name: string, body: FormValues) => {
+    const tenant = tenantOf(body)
+    location.hash = sharedGroupLink({ name: fullGroupName(tenant, name), filter: tenantPrefix(tenant) + body.filter })
     onDone()
   }
   return (
@@ -136,9 +163,7 @@ export const DeclareButton = ({ group, onDone }: { group?: SharedGroupDetails; o
       <button type="button" class={group ? undefined : 'primary'} onClick={open}>
         {group?.declared ? 'Edit' : 'Declare group'}
       </button>
-      {target && (
-        <Editor resource={DECLARED_GROUPS} {...target} onClose={() => setTarget(undefined)} onSaved={showSaved} />
-      )}
+      {target && <Editor resource={resource} {...target} onClose={() => setTarget(undefined)} onSaved={showSaved} />}
     </>
   )
 }

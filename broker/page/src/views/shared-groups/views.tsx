@@ -1,20 +1,23 @@
 // Shared groups: their list, and the queue, settings and members of one group.
 import { Split } from 'lucide-preact'
 import { useState } from 'preact/hooks'
+import { get } from '../../api/client'
 import { PAGE_SIZE } from '../../api/paging'
-import { useApi } from '../../api/polling'
-import type { SharedGroup, SharedGroupDetails } from '../../api/types'
+import { useApi, usePolling } from '../../api/polling'
+import type { GetResponse, SharedGroup, SharedGroupDetails } from '../../api/types'
+import { useTenant } from '../../shell/tenant'
 import { Card, type Property, PropertyList, Stat } from '../../ui/card'
-import { Alert, EmptyState, ErrorAlert, OnlineBadge, ReadOnlyNotice, StatusBadge } from '../../ui/feedback'
+import { Alert, EmptyState, ErrorAlert, NoMatches, OnlineBadge, ReadOnlyNotice, StatusBadge } from '../../ui/feedback'
 import { formatBytes, formatCount, formatDuration, formatNumber, formatOptional, NO_VALUE } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { type Column, Pagination, Table, usePagination } from '../../ui/table'
 import { ClientLink, Code, NodeLink } from '../../ui/text'
 import { DeclareButton, DeleteButton, PurgeButton } from './actions'
-import { SHARED_GROUPS_LINK, sharedGroupLink, sharedSubscription } from './links'
+import { groupPrefix, SHARED_GROUPS_LINK, sharedGroupLink, sharedSubscription, splitTenant } from './links'
 import { DeadLettersCard, MessagesCard } from './messages'
 
 const POLL_INTERVAL_MS = 2_000
+const SCAN_PAGE_SIZE = 1_000
 
 /** Formats a value that only groups with a queue have. Null means that the queue cannot be read. */
 const formatQueueValue = (group: SharedGroup, value?: number | null, format = formatNumber) => {
@@ -66,11 +69,25 @@ const GROUP_COLUMNS: Column<SharedGroup>[] = [
   { header: 'Dropped', desktopOnly: true, alignRight: true, cell: (group) => formatQueueValue(group, group.dropped) },
 ]
 
+/** The API cannot filter groups by tenant, so this reads on until it has a page of the tenant's groups. */
+const loadGroups = async (tenant: string, cursor: string | undefined, signal: AbortSignal) => {
+  if (tenant === '') return get('shared-groups', { limit: PAGE_SIZE, cursor }, signal)
+  const items: SharedGroup[] = []
+  let next: string | null | undefined = cursor
+  do {
+    const page: GetResponse<'shared-groups'> = await get('shared-groups', { limit: SCAN_PAGE_SIZE, cursor: next }, signal)
+    items.push(...page.items.filter(({ name }) => name.startsWith(groupPrefix(tenant))))
+    next = page.next
+  } while (next && items.length < PAGE_SIZE)
+  return { items, next }
+}
+
 export const SharedGroupListView = () => {
-  const pagination = usePagination()
-  const { data, error, refresh } = useApi(
-    'shared-groups',
-    { limit: PAGE_SIZE, cursor: pagination.cursor },
+  const tenant = useTenant()
+  const pagination = usePagination(tenant)
+  const { data, error, refresh } = usePolling(
+    JSON.stringify([tenant, pagination.cursor]),
+    (signal) => loadGroups(tenant, pagination.cursor, signal),
     { intervalMs: POLL_INTERVAL_MS },
   )
   const empty = (
@@ -95,7 +112,7 @@ export const SharedGroupListView = () => {
           rowKey={sharedSubscription}
           error={error}
           columns={GROUP_COLUMNS}
-          empty={empty}
+          empty={tenant === '' ? empty : <NoMatches noun="groups" />}
         />
         <Pagination pagination={pagination} next={data?.next} />
       </Card>
@@ -162,7 +179,7 @@ const MembersCard = ({ group }: { group: SharedGroupDetails }) => (
       columns={MEMBER_COLUMNS}
       empty={
         <EmptyState icon={Split} title="No members">
-          Subscribe a consumer to <Code text={sharedSubscription(group)} /> at QoS 1 to read the queue.
+          Subscribe a consumer to <Code text={sharedSubscription(splitTenant(group))} /> at QoS 1 to read the queue.
         </EmptyState>
       }
     />
