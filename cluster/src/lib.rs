@@ -74,7 +74,9 @@ pub use shard::{
 };
 pub use shared_group::{QueueRoom, Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
 pub use start::{ClusterStartError, OpenedCluster};
-pub use tenants::{RateLimiter, RetainedRoom, StoragePriority, StorageRefusal, TenantRates, TenantStorage};
+pub use tenants::{
+    RateAdmission, RateLimiter, RetainedRoom, StoragePriority, StorageRefusal, TenantRates, TenantStorage,
+};
 pub use transport::forward;
 pub use transport::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 pub use transport::relay::{RelayError, RelayHandler, RelayResponse};

@@ -334,6 +334,7 @@ impl Cluster {
         let tenants = Tenants {
             storage: Arc::new(TenantStorage::new(node.config.clone(), node.replica.clone(), shards.clone())),
             rates: node.tenant_rates.clone(),
+            event_budgets: parking_lot::Mutex::default(),
             last_refusal: tokio::sync::Mutex::default(),
         };
         let members = with_components!(node, Members {

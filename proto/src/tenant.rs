@@ -20,6 +20,8 @@ pub const TENANT_PREFIX: &str = "$tenant/";
 /// The start of the full name of a shared subscription's group, which cannot contain a slash.
 const GROUP_PREFIX: &str = "$tenant:";
 const MAX_NAME_LEN: usize = 64;
+/// How much longer a full name can be. A shared subscription names its tenant twice.
+pub(crate) const MAX_ADDED_LEN: usize = 2 * (TENANT_PREFIX.len() + MAX_NAME_LEN + 1);
 
 /// One customer of a shared cluster. It is compared, ordered and printed as its name.
 #[derive(Clone, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use bytestring::ByteString;
 
 use crate::name::{borrowed_name, owned_name};
+use crate::tenant;
 
 /// The maximum length in bytes of a topic name or filter, which has a two-byte length on the wire.
 pub const MAX_TOPIC_LEN: usize = 65_535;
@@ -256,6 +257,8 @@ fn check_length(topic: &str) -> Result<(), TopicError> {
     match topic.len() {
         0 => Err(TopicError::Empty),
         1..=MAX_TOPIC_LEN => Ok(()),
+        // A tenant's names may be as long as any others before they are mapped.
+        len if len <= MAX_TOPIC_LEN + tenant::MAX_ADDED_LEN && tenant::is_below_tenants(topic) => Ok(()),
         _ => Err(TopicError::TooLong),
     }
 }

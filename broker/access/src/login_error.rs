@@ -106,12 +106,7 @@ impl LoginError {
     pub fn reason_and_code(&self) -> (DisconnectReason, ReasonCode) {
         match self {
             LoginError::ReservedClientId => (DisconnectReason::ClientIdInvalid, ReasonCode::ClientIdentifierNotValid),
-            LoginError::FullNameTooLong(FullNameTooLong::ClientId) => {
-                (DisconnectReason::ClientIdTooLong, ReasonCode::ClientIdentifierNotValid)
-            }
-            LoginError::FullNameTooLong(FullNameTooLong::Will) => {
-                (DisconnectReason::BadWillMessage, ReasonCode::TopicNameInvalid)
-            }
+            LoginError::FullNameTooLong(_) => (DisconnectReason::ClientIdTooLong, ReasonCode::ClientIdentifierNotValid),
             other => (other.refusal().disconnect_reason(), other.refusal().connack_reason_code()),
         }
     }

@@ -54,10 +54,10 @@ impl ClientPermissions {
     /// Returns whether a client of the platform may learn about the clients of this tenant, as it may read some of its topics.
     pub fn may_see_tenant(&self, name: &str) -> bool {
         let TopicScope::Platform = self.scope else { return true };
-        let mut naming = self.policies.iter().filter(|policy| policy.names_tenants).peekable();
-        naming.peek().is_some() && {
+        self.policies.iter().any(|policy| policy.names_tenants) && {
             let all_topics = format!("{TENANT_PREFIX}{name}/#");
-            naming.any(|policy| policy.allows_any_subscription_in(&all_topics))
+            let mut decisions = self.policies.iter().filter_map(|policy| policy.decides_about_reading(&all_topics));
+            decisions.next() == Some(PolicyEffect::Allow)
         }
     }
 

@@ -61,6 +61,9 @@ impl ListenerAccessControl {
         }
         let in_certificate = claimed.certificate.and_then(|certificate| certificate.attributes.get(variable));
         let value = in_certificate.or_else(|| login.proof.attributes.get(variable)).cloned();
+        // A token's `false` means that it has none, and must not become a tenant that all such tokens share.
+        let value =
+            value.filter(|value| !(variable.starts_with("Claim.") && ["true", "false"].contains(&value.as_str())));
         value.or_else(|| registered()?.variables().remove(variable))
     }
 }

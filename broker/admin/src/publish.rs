@@ -7,12 +7,15 @@ use axum::Json;
 use axum::extract::State;
 use rollcall_api::messages::{PublishRequest, PublishResponse};
 use rollcall_cluster::Cluster;
+use rollcall_cluster::ClusterError;
 use rollcall_core::router::Router;
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::tenant;
 use rollcall_proto::topic;
+use rollcall_proto::topic::{MAX_TOPIC_LEN, TopicError};
+use rollcall_state::tenants::describe_refusal;
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
@@ -112,8 +115,16 @@ async fn route_and_await_confirmation(
             "topic: {topic:?}: give $tenant/NAME/ and a topic that its clients can publish on"
         )));
     }
+    if message.topic.len() > MAX_TOPIC_LEN && !router.has_tenants() {
+        return Err(Problem::invalid(format!("topic: {}", TopicError::TooLong)));
+    }
     let recipient = client_id.as_deref().map(parse_client_id).transpose()?;
-    let routed = router.publish(recipient, &message).await?;
+    let routed = router.publish(recipient, &message).await.map_err(|error| match error {
+        ClusterError::TenantQuota(quota) => {
+            Problem::unavailable(describe_refusal(tenant::name_in(&message.topic).unwrap_or_default(), quota))
+        }
+        other => other.into(),
+    })?;
     let mut routed = routed.ok_or_else(|| session_not_found_problem(client_id.as_deref().unwrap_or_default()))?;
     routed.wait_for_confirmation().await?;
     Ok(PublishResponse { matched: routed.matched })

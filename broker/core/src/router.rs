@@ -419,11 +419,17 @@ impl Router {
                 continue;
             };
             let bytes = (message.topic.len() + message.payload.len()) as u64;
-            match self.cluster.shared_queues().reserve_queue_room(&target.client_id, limits, bytes) {
+            let tenant = self.cluster.tenant_of(&message.topic).unwrap_or_default();
+            match self.cluster.shared_queues().reserve_queue_room(&target.client_id, tenant, limits, bytes) {
                 QueueRoom::Available => {}
                 QueueRoom::Full => return Err(Backpressure::QueueFull),
                 QueueRoom::Unknown => {
-                    return Err(Backpressure::UnknownBacklog(self.cluster.clone(), shard, target.client_id.clone()));
+                    return Err(Backpressure::UnknownBacklog(
+                        self.cluster.clone(),
+                        shard,
+                        target.client_id.clone(),
+                        tenant.to_owned(),
+                    ));
                 }
             }
         }

@@ -419,3 +419,30 @@ async fn will_and_retained_messages_of_a_subscriber_that_has_left_survive_a_long
     test.set_disks(DiskCondition::Healthy);
     assert_receives(&mut test.resume_sensor().await, &CONFIG_TOPICS).await;
 }
+
+#[apply(simulated!)]
+async fn retained_messages_wait_for_room_only_if_they_do_not_fit() {
+    let cluster = PROFILE.start_with(1, &["inbox.max_bytes=256KiB", "listeners.tcp.max_packet=256KiB"]).await;
+    let address = cluster.nodes[0].mqtt();
+    let mut observer = RawClient::connect(address, &ClientOptions::v5("observer")).await;
+    for (topic, size) in [("config/0", 50_000), ("config/1", 230_000), ("small", 1)] {
+        observer.retain(topic, &vec![0; size]).await;
+    }
+    let mut sensor = RawClient::connect(address, &sensor_options()).await;
+    sensor.subscribe("config/#", QoS::AtLeastOnce).await;
+    for topic in ["config/0", "config/1"] {
+        assert_eq!(sensor.next_message(HANG_TIMEOUT).await.topic, topic);
+    }
+
+    sensor.subscribe("config/0", QoS::AtLeastOnce).await;
+    sensor.next_message_without_ack().await;
+    sensor.subscribe("config/0", QoS::AtLeastOnce).await;
+    sensor.next_message_without_ack().await;
+    send_subscribe(&mut sensor, 99, "small").await;
+    sensor.send(&Packet::Publish(Publish { retain: true, ..new_publish("small", "", QoS::AtMostOnce) })).await.unwrap();
+    assert_eq!(
+        sensor.next_message(HANG_TIMEOUT).await.payload.len(),
+        1,
+        "the clear has overtaken the retained message"
+    );
+}

@@ -107,18 +107,19 @@ impl SharedQueues {
     }
 
     /// Reserves room for a message of `bytes` in a queue, by this node's estimate of its backlog. If that is
-    /// [`QueueRoom::Unknown`], call [`Self::estimate_backlog`] and try again.
-    pub fn reserve_queue_room(&self, inbox_id: &str, limits: InboxLimits, bytes: u64) -> QueueRoom {
-        let room = self.backlog_estimates.reserve(inbox_id, limits, bytes);
+    /// [`QueueRoom::Unknown`], call [`Self::estimate_backlog`] and try again. `tenant` is that of the message, or empty.
+    pub fn reserve_queue_room(&self, inbox_id: &str, tenant: &str, limits: InboxLimits, bytes: u64) -> QueueRoom {
+        let room = self.backlog_estimates.reserve(inbox_id, tenant, limits, bytes);
         self.config.meters.group_rejections.increment((room == QueueRoom::Full).into());
         room
     }
 
     /// Reads the backlog of a queue for [`Self::reserve_queue_room`].
-    pub async fn estimate_backlog(&self, shard: GroupId, inbox_id: String) {
-        let read = timeout(self.config.rpc_timeout, self.read_group_depths(shard, vec![inbox_id.clone()])).await;
+    pub async fn estimate_backlog(&self, shard: GroupId, inbox_id: String, tenant: String) {
+        let read =
+            timeout(self.config.rpc_timeout, self.read_group_depths(shard, vec![inbox_id.clone()], &tenant)).await;
         match read.ok().flatten().and_then(|mut depths| depths.pop()) {
-            Some(depth) => self.backlog_estimates.update(inbox_id, depth),
+            Some(depth) => self.backlog_estimates.update(inbox_id, tenant, depth),
             None => sleep(READ_RETRY_DELAY).await,
         }
     }
@@ -131,7 +132,7 @@ impl SharedQueues {
         }
         let reads = indexes_by_shard.iter().map(|(shard, indexes)| {
             let inbox_ids = indexes.iter().map(|index| queues[*index].inbox_id.to_string()).collect();
-            timeout(self.config.rpc_timeout, self.read_group_depths(*shard, inbox_ids))
+            timeout(self.config.rpc_timeout, self.read_group_depths(*shard, inbox_ids, ""))
         });
         let mut depths = vec![None; queues.len()];
         for (indexes, read) in indexes_by_shard.values().zip(join_all(reads).await) {
@@ -144,14 +145,19 @@ impl SharedQueues {
 
     /// Like [`Self::group_queue_depths`], for one session's queue.
     pub async fn session_queue_depth(&self, client_id: &ClientId) -> Option<GroupDepth> {
-        let reading = self.read_group_depths(self.replica.shard_of(client_id), vec![client_id.into()]);
+        let reading = self.read_group_depths(self.replica.shard_of(client_id), vec![client_id.into()], "");
         timeout(self.config.rpc_timeout, reading).await.ok()??.pop()
     }
 
     /// Reads backlogs from the local replica if there is one, and otherwise from another node.
-    async fn read_group_depths(&self, shard: GroupId, inbox_ids: Vec<String>) -> Option<Vec<GroupDepth>> {
+    async fn read_group_depths(&self, shard: GroupId, inbox_ids: Vec<String>, tenant: &str) -> Option<Vec<GroupDepth>> {
         let index = timeout(READ_INDEX_TIMEOUT, self.shards.read_index(shard)).await.ok().and_then(Result::ok);
-        let request = GroupDepthsRequest { shard: shard.0, inbox_ids, index: index.map_or(0, |index| index.0) };
+        let request = GroupDepthsRequest {
+            shard: shard.0,
+            inbox_ids,
+            index: index.map_or(0, |index| index.0),
+            tenant: tenant.to_owned(),
+        };
         if let Some(replica) = self.shards.replica(shard)
             && let Ok(reply) = serve_group_depths(&replica, &request).await
         {

@@ -4,15 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_proto::tenant;
+use rollcall_proto::tenant::Tenant;
 use rollcall_proto::topic;
 use rollcall_state::roster::NameConflict;
 use rollcall_state::roster::level::{TENANTS, upgrade_advice};
+use rollcall_state::tenants::DEFAULT_SHARE_DIVISOR;
 use rollcall_state::tenants::{TenantMode, TenantQuotas};
+use rollcall_util::clock::boottime;
 use tokio::time::Instant;
 
 use super::{Cluster, OperationError};
 use crate::consensus::error::ClusterError;
 use crate::shard::ReadLimit;
+use crate::tenants::EventBudgets;
 use crate::tenants::{TenantRates, TenantStorage, effective_quotas};
 
 /// Matches every topic that begins with `$tenant/`.
@@ -39,6 +43,7 @@ pub enum EnableTenantsError {
 pub struct Tenants {
     pub storage: Arc<TenantStorage>,
     pub rates: Arc<TenantRates>,
+    pub(crate) event_budgets: parking_lot::Mutex<EventBudgets>,
     /// Held during an attempt to switch tenants on.
     pub(crate) last_refusal: tokio::sync::Mutex<Option<(Instant, EnableTenantsError)>>,
 }
@@ -69,6 +74,14 @@ impl Cluster {
     /// Returns the quotas that are in force for a tenant, including the default shares.
     pub fn quotas_of(&self, tenant: &str) -> TenantQuotas {
         effective_quotas(self.config(), self.replica(), tenant)
+    }
+
+    /// Charges lifecycle events to a tenant's share of the event log, and returns how long it is until it may cause more.
+    pub fn charge_events(&self, tenant: &Tenant, count: usize) -> Duration {
+        let node_count = self.replica().topology().up_node_count().max(1) as u64;
+        let share_of_log = self.config().max_stored_events / DEFAULT_SHARE_DIVISOR / node_count;
+        let size = EventBudgets::size(share_of_log, self.roster().sessions().of_tenant(tenant.name()).sessions);
+        self.tenants().event_budgets.lock().charge(tenant, count, size, boottime())
     }
 
     /// Switches tenants on, unless they are. That cannot be undone.

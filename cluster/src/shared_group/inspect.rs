@@ -28,14 +28,15 @@ pub(crate) async fn serve_group_depths(
     if !replica.wait_until_readable(request.index()).await {
         return Err(replica_unavailable());
     }
-    let depths = request.inbox_ids.iter().map(|inbox_id| read_depth(replica, inbox_id)).collect::<Option<_>>();
+    let depths =
+        request.inbox_ids.iter().map(|inbox_id| read_depth(replica, inbox_id, &request.tenant)).collect::<Option<_>>();
     if request.inbox_ids.iter().any(|inbox_id| replica.shard().has_split_off(inbox_id)) {
         return Err(replica_unavailable());
     }
     Ok(GroupDepthsReply { depths: depths.ok_or_else(|| Status::data_loss("failed to read the oldest message"))? })
 }
 
-fn read_depth(replica: &ShardReplica, inbox_id: &str) -> Option<GroupDepth> {
+fn read_depth(replica: &ShardReplica, inbox_id: &str, tenant: &str) -> Option<GroupDepth> {
     let mut depth = GroupDepth::default();
     {
         // One lock for all figures, so that a message that moves is counted exactly once.
@@ -45,6 +46,9 @@ fn read_depth(replica: &ShardReplica, inbox_id: &str) -> Option<GroupDepth> {
         let dead_letters = shard.inbox(&dead_letter_inbox_id(inbox_id));
         depth.messages = queue.map_or(0, |inbox| inbox.len() as u64);
         depth.bytes = queue.map_or(0, |inbox| inbox.bytes());
+        let held = queue.map(|inbox| inbox.held_by(tenant)).unwrap_or_default();
+        depth.tenant_messages = held.messages;
+        depth.tenant_bytes = held.bytes;
         depth.next_position = queue.map_or(0, |inbox| inbox.next_position());
         depth.dead_letters = dead_letters.map_or(0, |inbox| inbox.len() as u64);
         for inbox in queue.into_iter().chain(dead_letters) {

@@ -9,6 +9,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rollcall_schema::node::GroupDepth;
 use rollcall_schema::shard::InboxLimits;
+use rollcall_state::inbox::QueueUse;
+use rollcall_state::shared_group::tenant_of_inbox;
 use tokio::time::Instant;
 
 /// How long an estimate is used before the backlog is read again.
@@ -24,8 +26,9 @@ pub enum QueueRoom {
 }
 
 struct BacklogEstimate {
-    messages: u64,
-    bytes: u64,
+    total: QueueUse,
+    /// The shares that have been asked for.
+    by_tenant: HashMap<String, QueueUse>,
     read_at: Instant,
 }
 
@@ -35,25 +38,42 @@ pub(crate) struct BacklogEstimates(Mutex<HashMap<String, BacklogEstimate>>);
 
 impl BacklogEstimates {
     /// Adds a message of `bytes` to the estimate, if it fits.
-    pub(crate) fn reserve(&self, inbox_id: &str, limits: InboxLimits, bytes: u64) -> QueueRoom {
+    pub(crate) fn reserve(&self, inbox_id: &str, tenant: &str, limits: InboxLimits, bytes: u64) -> QueueRoom {
         let mut estimates = self.0.lock();
         let Some(estimate) = estimates.get_mut(inbox_id).filter(|estimate| estimate.read_at.elapsed() < ESTIMATE_TTL)
         else {
             return QueueRoom::Unknown;
         };
-        if estimate.messages >= limits.max_messages || estimate.bytes + bytes > limits.max_bytes {
+        let Some(held) = estimate.by_tenant.get_mut(tenant) else { return QueueRoom::Unknown };
+        let total = &mut estimate.total;
+        // Only the queues of the platform have shares.
+        let has_share = !tenant.is_empty() && tenant_of_inbox(inbox_id).is_none();
+        if total.messages >= limits.max_messages
+            || total.bytes + bytes > limits.max_bytes
+            || (has_share && !held.is_within_share(bytes, *total, limits))
+        {
             return QueueRoom::Full;
         }
-        estimate.messages += 1;
-        estimate.bytes += bytes;
+        for used in [held, total] {
+            used.messages += 1;
+            used.bytes += bytes;
+        }
         QueueRoom::Available
     }
 
     /// Stores a backlog that was just read, unless another publisher has done so meanwhile.
-    pub(crate) fn update(&self, inbox_id: String, depth: GroupDepth) {
+    pub(crate) fn update(&self, inbox_id: String, tenant: String, depth: GroupDepth) {
         let mut estimates = self.0.lock();
         estimates.retain(|_, estimate| estimate.read_at.elapsed() < ESTIMATE_TTL);
-        let estimate = BacklogEstimate { messages: depth.messages, bytes: depth.bytes, read_at: Instant::now() };
-        estimates.entry(inbox_id).or_insert(estimate);
+        let total = QueueUse { messages: depth.messages, bytes: depth.bytes };
+        let estimate = estimates.entry(inbox_id).or_insert(BacklogEstimate {
+            total,
+            by_tenant: HashMap::new(),
+            read_at: Instant::now(),
+        });
+        estimate
+            .by_tenant
+            .entry(tenant)
+            .or_insert(QueueUse { messages: depth.tenant_messages, bytes: depth.tenant_bytes });
     }
 }

@@ -29,8 +29,19 @@ use meter::{RateMeter, share_beside};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A node that does not respond within this time counts as needing all that it can get.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Turns are given out this far ahead. That bounds what publishers who leave can waste, and how late a changed quota applies.
+const MAX_RESERVATION: Duration = Duration::from_secs(1);
 /// Unused meters are kept until there are this many, or twice as many as after the last cleanup.
 const MIN_METERS_FOR_CLEANUP: usize = 1_024;
+
+/// When a message of a tenant may be published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RateAdmission {
+    /// It is charged, and its turn comes after this time.
+    After(Duration),
+    /// It is not charged.
+    AskAgainAfter(Duration),
+}
 
 /// The use of both rates of one tenant on this node.
 #[derive(Debug, Default)]
@@ -42,6 +53,11 @@ struct TenantMeters {
 }
 
 impl TenantMeters {
+    /// Returns how long it is until both debts are repaid.
+    fn charge(&mut self, messages: usize, bytes: usize, equal_share: f64, now: BootTime) -> Duration {
+        self.messages.charge(messages, equal_share, now).max(self.bytes.charge(bytes, equal_share, now))
+    }
+
     fn demand(&self, now: BootTime) -> RateDemand {
         RateDemand {
             messages: self.messages.demand(now),
@@ -86,8 +102,6 @@ pub struct RateLimiter {
 
 #[derive(Debug)]
 struct RateLimits {
-    messages_per_second: Option<u64>,
-    bytes_per_second: Option<u64>,
     equal_share: f64,
     meters: SharedMeters,
 }
@@ -97,30 +111,29 @@ impl TenantRates {
         TenantRates { replica, peers, table: Mutex::default(), has_polled: Notify::new() }
     }
 
-    /// Charges a message, and returns for how long to stop reading from its publisher.
-    pub fn charge(&self, limiter: &mut RateLimiter, tenant: &Tenant, message: &Message) -> Duration {
+    /// Decides when a message may be published, and charges it unless it must ask again.
+    pub fn admit(&self, limiter: &mut RateLimiter, tenant: &Tenant, message: &Message) -> RateAdmission {
         let generation = self.replica.tenants_generation();
         if limiter.generation != generation {
             *limiter = RateLimiter { generation, limits: self.limits_of(tenant) };
         }
-        let Some(limits) = &limiter.limits else { return Duration::ZERO };
+        let Some(limits) = &limiter.limits else { return RateAdmission::After(Duration::ZERO) };
         let now = boottime();
-        let charge = |meter: &mut RateMeter, amount: usize, rate: Option<u64>| {
-            rate.map_or(Duration::ZERO, |rate| {
-                meter.charge(amount as f64 / rate.max(1) as f64, limits.equal_share, now)
-            })
-        };
         let mut meters = limits.meters.lock();
-        let for_message = charge(&mut meters.messages, 1, limits.messages_per_second);
-        let own_bytes = message.content_len().saturating_sub(tenant.prefix().len());
-        let for_bytes = charge(&mut meters.bytes, own_bytes, limits.bytes_per_second);
+        let wait = meters.charge(0, 0, limits.equal_share, now);
+        let admission = if wait > MAX_RESERVATION {
+            RateAdmission::AskAgainAfter(MAX_RESERVATION)
+        } else {
+            meters.charge(1, message.content_len().saturating_sub(tenant.prefix().len()), limits.equal_share, now);
+            RateAdmission::After(wait)
+        };
         if !meters.is_polled && meters.needs_larger_share(limits.equal_share, now) {
             meters.is_polled = true;
             drop(meters);
             self.table.lock().polled.insert(tenant.clone(), limits.meters.clone());
             self.has_polled.notify_one();
         }
-        for_message.max(for_bytes)
+        admission
     }
 
     fn limits_of(&self, tenant: &Tenant) -> Option<RateLimits> {
@@ -137,12 +150,10 @@ impl TenantRates {
             });
             table.len_after_cleanup = table.by_tenant.len();
         }
-        Some(RateLimits {
-            messages_per_second: quotas.publish_rate,
-            bytes_per_second: quotas.publish_byte_rate,
-            equal_share,
-            meters: table.by_tenant.entry(tenant.clone()).or_default().clone(),
-        })
+        let meters = table.by_tenant.entry(tenant.clone()).or_default().clone();
+        meters.lock().messages.set_rate(quotas.publish_rate);
+        meters.lock().bytes.set_rate(quotas.publish_byte_rate);
+        Some(RateLimits { equal_share, meters })
     }
 
     fn equal_share(&self) -> f64 {

@@ -16,6 +16,7 @@ use rollcall_proto::message::Message;
 use rollcall_schema::ids::{GroupId, LogIndex};
 use rollcall_schema::node::{StoredByTenant, TenantStorageReply, TenantStorageRequest};
 use rollcall_schema::roster::TenantQuota;
+use rollcall_schema::shard::InboxTarget;
 use rollcall_schema::shard::{RetainedLimits, ShardTargets, SweepExpired, shard_command};
 use rollcall_state::shared_group::tenant_of_inbox;
 use rollcall_state::tenants::TenantQuotas;
@@ -114,33 +115,56 @@ impl TenantStorage {
         let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
         let targets = inboxes.iter().flat_map(|shard| &shard.targets);
         let copies = targets.filter(|target| tenant_of_inbox(&target.client_id) == Some(tenant)).count() as u64;
-        if copies == 0 {
+        let Some((account, cost, allowance)) = self.queue_cost(tenant, message, copies, priority) else {
             return Ok(());
-        }
-        let (account, quotas) = self.account_of(tenant);
-        let Some(max_bytes) = quotas.max_queued_bytes else { return Ok(()) };
-        let cost = StoredByTenant { queued_bytes: copies * stored_bytes(message), ..StoredByTenant::default() };
-        let allowance = self.allowance(max_bytes, priority);
+        };
         let mut account = account.lock();
-        if !account.has_room(|stored| stored.queued_bytes, cost, allowance, boottime())? {
-            return Err(StorageRefusal::Full(TenantQuota::QueuedBytes));
-        }
+        check_queue_room(&mut account, cost, allowance)?;
         account.charge(cost, inboxes.iter().map(ShardTargets::shard));
         Ok(())
     }
 
-    /// Like [`Self::reserve_queued`] for one copy, but counts nothing.
+    /// Like [`Self::reserve_queued`], but counts nothing. `count_copies` is called only if the tenant has that quota.
     ///
     /// # Errors
     /// As [`Self::reserve_queued`].
-    pub fn check_queued(&self, message: &Message) -> Result<(), StorageRefusal> {
-        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
-        let (account, quotas) = self.account_of(tenant);
-        let Some(max_bytes) = quotas.max_queued_bytes else { return Ok(()) };
-        let cost = StoredByTenant { queued_bytes: stored_bytes(message), ..StoredByTenant::default() };
-        let allowance = self.allowance(max_bytes, StoragePriority::Refusable);
-        let has_room = account.lock().has_room(|stored| stored.queued_bytes, cost, allowance, boottime())?;
-        has_room.then_some(()).ok_or(StorageRefusal::Full(TenantQuota::QueuedBytes))
+    pub fn check_queued(&self, message: &Message, count_copies: impl FnOnce() -> u64) -> Result<(), StorageRefusal> {
+        let tenant = self.replica.tenant_of(&message.topic);
+        let Some(tenant) = tenant.filter(|tenant| self.account_of(tenant).1.max_queued_bytes.is_some()) else {
+            return Ok(());
+        };
+        let cost = self.queue_cost(tenant, message, count_copies(), StoragePriority::Refusable);
+        cost.map_or(Ok(()), |(account, cost, allowance)| check_queue_room(&mut account.lock(), cost, allowance))
+    }
+
+    /// Like [`Self::reserve_queued`], for the copy of a retained message in the inbox of `client_id`. It waits for the readings
+    /// that it needs, and returns whether there is room.
+    pub async fn wait_to_reserve_copy(self: &Arc<Self>, message: &Message, client_id: &str, shard: GroupId) -> bool {
+        if self.replica.tenant_of(client_id).is_none() {
+            return true;
+        }
+        let targets = vec![InboxTarget { client_id: client_id.to_owned(), ..InboxTarget::default() }];
+        let inboxes = [ShardTargets { shard: shard.0, targets }];
+        loop {
+            match self.reserve_queued(message, &inboxes, StoragePriority::Refusable) {
+                Ok(()) => return true,
+                Err(StorageRefusal::Full(_)) => return false,
+                Err(StorageRefusal::Unknown) => self.refresh(&message.topic).await,
+            }
+        }
+    }
+
+    /// Returns `None` if the copies count towards no quota.
+    fn queue_cost(
+        &self,
+        tenant: &str,
+        message: &Message,
+        copies: u64,
+        priority: StoragePriority,
+    ) -> Option<(Arc<Mutex<StorageAccount>>, StoredByTenant, Allowance)> {
+        let (account, quotas) = (copies > 0).then(|| self.account_of(tenant))?;
+        let cost = StoredByTenant { queued_bytes: copies * stored_bytes(message), ..StoredByTenant::default() };
+        Some((account, cost, self.allowance(quotas.max_queued_bytes?, priority)))
     }
 
     /// Counts a message towards the retained quotas of its tenant. Submit it to its shard right afterwards. Returns `None` if
@@ -319,4 +343,13 @@ pub(crate) async fn serve_tenant_storage(
         return Err(replica_unavailable());
     }
     Ok(TenantStorageReply { tenants: replica.shard().stored_by_tenants(request.tenant.as_deref()) })
+}
+
+fn check_queue_room(
+    account: &mut StorageAccount,
+    cost: StoredByTenant,
+    allowance: Allowance,
+) -> Result<(), StorageRefusal> {
+    let has_room = account.has_room(|stored| stored.queued_bytes, cost, allowance, boottime())?;
+    has_room.then_some(()).ok_or(StorageRefusal::Full(TenantQuota::QueuedBytes))
 }

@@ -43,6 +43,7 @@ mod session;
 mod snapshot;
 mod split;
 mod target_tables;
+mod tenant_shares;
 mod tenant_storage;
 #[cfg(test)]
 mod tests;
@@ -67,6 +68,7 @@ pub use reshard::Resharded;
 pub use retained::{RetainedItem, RetainedPage};
 pub use split::ChildShard;
 pub use target_tables::target_lists_mut;
+pub use tenant_shares::QueueUse;
 
 use effects::{done, stale, wrap_outcome};
 use origins::HandoffDeduplicator;
@@ -114,6 +116,8 @@ pub struct Shard {
     recent_writes: RecentRetainedWrites,
     /// The flag of this name in the batch that is being applied. It is not part of the replicated state.
     accounts_for_groups: bool,
+    /// Whether the batch that is being applied says so.
+    has_tenants: bool,
 }
 
 impl Shard {
@@ -136,6 +140,7 @@ impl Shard {
             retained_order: OutdatedRetainedDetector::default(),
             recent_writes: RecentRetainedWrites::default(),
             accounts_for_groups: false,
+            has_tenants: false,
         }
     }
 
@@ -184,6 +189,7 @@ impl Shard {
         // This follows the check for a retry: a batch that was applied before a split must not be routed again.
         let is_misrouted = self.map.splits_since(batch.map_version, self.group_id).next().is_some();
         self.accounts_for_groups = batch.accounts_for_groups;
+        self.has_tenants = batch.has_tenants;
         if batch.orders_retained {
             self.retained_order.indexes.rotate_if_due(self.time);
         }

@@ -148,6 +148,17 @@ pub fn placeholder_for(damaged: Option<Bytes>) -> Bytes {
     to_stamped_body(&Message { payload: Bytes::new(), retain: false, retained_index: 0, ..message }, stamp)
 }
 
+/// Returns the topic of an encoded message, without copying the rest.
+pub(crate) fn topic_of_body(body: &[u8]) -> Option<String> {
+    /// The first field of a `WireMessage`.
+    #[derive(prost::Message)]
+    struct WireTopic {
+        #[prost(string, tag = "1")]
+        topic: String,
+    }
+    WireTopic::decode(body).ok().map(|message| message.topic)
+}
+
 /// Returns whether these bytes can be the body of a stored message.
 pub fn is_valid_body(body: Bytes) -> bool {
     from_body(body, None).is_some_and(|message| !message.topic.is_empty())

@@ -102,6 +102,8 @@ pub fn quota_name(quota: TenantQuota) -> &'static str {
         TenantQuota::RetainedMessages => "max_retained_messages",
         TenantQuota::RetainedBytes => "max_retained_bytes",
         TenantQuota::QueuedBytes => "max_queued_bytes",
+        // This one has no field: it follows from `events.max_stored`.
+        TenantQuota::Events => "lifecycle_events",
     }
 }
 

@@ -8,16 +8,11 @@ use super::{ConnectRequest, Session};
 use crate::client_id::{ClientId, ClientIdBuf};
 use crate::packet::Publish;
 use crate::tenant::Tenant;
-use crate::topic::MAX_TOPIC_LEN;
 
-/// A name in a CONNECT whose full name would not fit into a packet for the platform.
+/// The full name of a client id would be longer than any client id may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum FullNameTooLong {
-    #[error("the client id is too long for a tenant")]
-    ClientId,
-    #[error("a topic of the will is too long for a tenant")]
-    Will,
-}
+#[error("the client id is too long for a tenant")]
+pub struct FullNameTooLong;
 
 /// The tenant of a session.
 #[derive(Debug)]
@@ -28,25 +23,16 @@ pub(super) struct SessionTenant {
 }
 
 impl SessionTenant {
-    /// Gives a publish its full names. Returns `false` if one of them is too long.
-    pub(super) fn map_publish(&mut self, publish: &mut Publish) -> bool {
+    /// Gives a publish its full names.
+    pub(super) fn map_publish(&mut self, publish: &mut Publish) {
         if self.tenant.own_name(&self.last_topic) != Some(&publish.topic) {
-            let Some(topic) = full_topic(&self.tenant, &publish.topic) else { return false };
-            self.last_topic = topic;
+            self.last_topic = self.tenant.full_name(&publish.topic).into();
         }
         publish.topic = self.last_topic.clone();
-        let response_topic = publish.properties.as_mut().and_then(|properties| properties.response_topic.as_mut());
-        response_topic.is_none_or(|topic| map_topic(&self.tenant, topic))
+        if let Some(topic) = publish.properties.as_mut().and_then(|properties| properties.response_topic.as_mut()) {
+            *topic = self.tenant.full_name(topic).into();
+        }
     }
-}
-
-fn full_topic(tenant: &Tenant, topic: &str) -> Option<ByteString> {
-    (tenant.prefix().len() + topic.len() <= MAX_TOPIC_LEN).then(|| tenant.full_name(topic).into())
-}
-
-/// Returns `false` if the full name is too long.
-fn map_topic(tenant: &Tenant, topic: &mut ByteString) -> bool {
-    full_topic(tenant, topic).map(|full_name| *topic = full_name).is_some()
 }
 
 impl Session {
@@ -56,13 +42,12 @@ impl Session {
     /// If the client must be refused.
     pub fn enter_tenant(&mut self, tenant: Tenant, request: &mut ConnectRequest) -> Result<(), FullNameTooLong> {
         let client_id = tenant.full_name(&self.client_id);
-        self.client_id = ClientIdBuf::from(ClientId::parse(&client_id).map_err(|_| FullNameTooLong::ClientId)?);
+        self.client_id = ClientIdBuf::from(ClientId::parse(&client_id).map_err(|_| FullNameTooLong)?);
         request.client_id = self.client_id.clone().into_inner();
         let tenant = &self.tenant.insert(Box::new(SessionTenant { tenant, last_topic: ByteString::new() })).tenant;
         if let Some(will) = &mut request.will {
-            let mut topics = [&mut will.topic].into_iter().chain(&mut will.properties.response_topic);
-            if !topics.all(|topic| map_topic(tenant, topic)) {
-                return Err(FullNameTooLong::Will);
+            for topic in [&mut will.topic].into_iter().chain(&mut will.properties.response_topic) {
+                *topic = tenant.full_name(topic).into();
             }
         }
         Ok(())

@@ -61,12 +61,23 @@ impl ResolvedPolicy {
         self.publish || self.subscribe || self.receive
     }
 
-    /// Returns whether it allows a subscription to any topic that `filter` matches.
-    pub fn allows_any_subscription_in(&self, filter: &str) -> bool {
-        let overlaps = |resource: &String| {
-            topic::overlap(GroupResource::parse(resource).map_or(resource, |shared| shared.filter), filter)
+    /// Returns its effect if it allows a subscription to any of a tenant's topics, or denies reading all of them.
+    pub fn decides_about_reading(&self, all_topics: &str) -> Option<PolicyEffect> {
+        let is_deciding = match self.effect {
+            PolicyEffect::Allow => {
+                let mut filters = self
+                    .resources
+                    .iter()
+                    .map(|resource| GroupResource::parse(resource).map_or(&**resource, |shared| shared.filter));
+                self.subscribe && self.names_tenants && filters.any(|filter| topic::overlap(filter, all_topics))
+            }
+            PolicyEffect::Deny => {
+                let covers_all =
+                    self.matches_all_topics || self.resources.iter().any(|filter| topic::covers(filter, all_topics));
+                (self.subscribe || self.receive) && covers_all && self.qos.is_empty() && self.retain.is_none()
+            }
         };
-        self.subscribe && self.effect == PolicyEffect::Allow && self.resources.iter().any(overlaps)
+        is_deciding.then_some(self.effect)
     }
 
     pub fn matches_publish(&self, topic: &str, qos: QoS, retain: bool) -> bool {

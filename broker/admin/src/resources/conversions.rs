@@ -10,6 +10,7 @@ use rollcall_access::registry::parse_value;
 use rollcall_access::space::PermissionBinding;
 use rollcall_access::{Account, CLIENT_GROUPS_SECTION, TOPIC_SPACES_SECTION};
 use rollcall_api::users::SetUserRequest;
+use rollcall_proto::tenant;
 use rollcall_sinks::SinkEntry;
 use rollcall_sinks::definition::{REDACTED_PLACEHOLDER, SinkDefinition};
 use rollcall_state::receipts::RECEIPT_TOPICS_ENTRY;
@@ -235,6 +236,10 @@ pub(super) fn read_shared_group(_: &ResourceServices, stored: &Bytes) -> Option<
 
 pub(super) fn build_shared_group(context: EntryContext<'_>, definition: Value) -> BuildResult {
     validate_group_name(context.name)?;
+    let named_tenant = tenant::split_group_name(context.name).filter(|_| context.roster.has_tenants());
+    if let Some((name, _)) = named_tenant.filter(|_| definition["tenant"].is_null()) {
+        return Err(Problem::invalid(format!("tenant: this is a group of {name:?}, so give that")));
+    }
     encode_entry(&declared_group_entry(parse(definition)?, context.name)?)
 }
 

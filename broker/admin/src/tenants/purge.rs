@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
+use rollcall_access::registry::parse_value;
 use rollcall_access::{BLOCK_RULES_SECTION, POLICIES_SECTION, USERS_SECTION};
 use rollcall_api::tenants::TenantRemoval;
 use rollcall_cluster::Cluster;
@@ -13,13 +15,13 @@ use rollcall_state::roster::SessionFilter;
 use rollcall_state::shared_group::SHARED_GROUPS_SECTION;
 use rollcall_state::tenants::{TENANTS_SECTION, TenantQuotas};
 use rollcall_util::blocking::spawn_blocking;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use crate::presence::PresenceQueries;
 use crate::presence::retire::retire_clients_of;
 use crate::problem::Problem;
 use crate::registry::{encode_entry, write_entries, write_entry};
-use crate::resources::tenants::tenant_of_entry;
 use crate::retained::clear_matching;
 
 /// How long one request begins further steps.
@@ -110,9 +112,18 @@ impl TenantPurge<'_> {
         let tenant = self.tenant.clone();
         let scanning = spawn_blocking(move || {
             let entries = roster.registry().entries(section, None);
-            let own = entries.filter(|(_, value)| tenant_of_entry(value).as_deref() == Some(tenant.name()));
+            let own = entries.filter(|(_, value)| belongs_to(&tenant, value));
             own.map(|(name, _)| name.to_owned()).collect()
         });
         scanning.await.map_err(Problem::internal)
+    }
+}
+
+/// A rule without a tenant belongs to one if it names the full id of its clients, as the rule for a blocked client does.
+fn belongs_to(tenant: &Tenant, entry: &Bytes) -> bool {
+    let entry = parse_value::<Value>(entry).unwrap_or_default();
+    match entry["tenant"].as_str() {
+        Some(name) => name == tenant.name(),
+        None => entry["client_id"].as_str().is_some_and(|pattern| pattern.starts_with(tenant.prefix())),
     }
 }

@@ -140,9 +140,7 @@ impl HttpPublisher {
         let mut message =
             query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
         message.username = client.username.clone();
-        if !client.map_message(&mut message) {
-            return Err(invalid_parameter("topic", "it is too long for a tenant"));
-        }
+        client.map_message(&mut message);
         if !client
             .may_publish(&message)
             .await
@@ -154,8 +152,8 @@ impl HttpPublisher {
         let connection_delay_ms =
             self.quota.lock().as_mut().map_or(0, |quota| quota.charge_publish(&message, boottime()));
         let listener_delay_ms = self.listener.quotas.charge_publish(&message, boottime());
-        sleep(Duration::from_millis(connection_delay_ms.max(listener_delay_ms)).max(client.charge_tenant(&message)))
-            .await;
+        sleep(Duration::from_millis(connection_delay_ms.max(listener_delay_ms))).await;
+        client.wait_for_tenant_rates(&message).await;
         let client_id = self.listener.router.direct_recipient(&message.topic, p2p_recipient);
         message.retain &= client_id.is_none();
         let router = self.listener.router.clone();

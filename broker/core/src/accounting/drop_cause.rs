@@ -113,9 +113,7 @@ impl DropCause {
             DropCause::AuthorizerUnavailable => "The authorization server did not respond when the client published.",
             DropCause::DiskLow => "The client published messages that had to be stored on an almost full disk.",
             DropCause::RetainedFull => "The client published retained messages beyond the cluster's limit.",
-            DropCause::TenantQuota => {
-                "The client published messages that had to be stored beyond a quota of the tenant."
-            }
+            DropCause::TenantQuota => "Messages from or for the client had to be stored beyond a quota of the tenant.",
             DropCause::LinkFull => "The client published QoS 0 messages for a node that did not respond.",
             DropCause::NoMember => "The client published for a shared subscription that had no member left.",
             DropCause::Outdated => "Retained messages of the client reached a node after newer ones.",

@@ -19,6 +19,7 @@ use rollcall_state::roster::level::SETTLED_INBOXES;
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use super::ListenerContext;
 use super::backlog::ClientInput;
 use super::client::ClientState;
 use super::framed::FramedTransport;
@@ -276,7 +277,7 @@ impl Connection {
                 listener.router.redeliver(undelivered.into_iter().chain(mailbox.close()).collect());
                 if let Some((shard, incarnation)) = inbox {
                     let session = OfflineSession { client_id: &client_id, shard, incarnation };
-                    Box::pin(finish_inbox(&listener.cluster, session, late_close, subscribing, retained)).await;
+                    Box::pin(finish_inbox(&listener, session, late_close, subscribing, retained)).await;
                 }
             };
             tokio::join!(socket.close(), cleaning_up);
@@ -427,7 +428,7 @@ async fn prepare_release(cluster: &Cluster, has_published: bool, final_acks: Opt
 /// Completes what is left to do in the inbox of a released session. `subscribing` may have SUBSCRIBEs that are committed,
 /// but whose retained messages are not planned yet.
 async fn finish_inbox(
-    cluster: &Cluster,
+    ListenerContext { cluster, router, .. }: &ListenerContext,
     session: OfflineSession<'_>,
     late_close: Option<(GroupId, Acknowledge)>,
     mut subscribing: PendingRequests,
@@ -449,7 +450,7 @@ async fn finish_inbox(
                     .for_each(|scan| retained.push(scan));
             }
         }
-        retained.finish_offline(cluster, session).await;
+        retained.finish_offline(cluster, router, session).await;
     };
     if timeout(OFFLINE_RETAINED_TIMEOUT, enqueuing).await.is_err() {
         tracing::warn!(%client_id, "timed out enqueuing retained messages for offline session");

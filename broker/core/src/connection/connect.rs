@@ -2,6 +2,7 @@
 //!
 //! Re-authentication is also here.
 
+use std::future::ready;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use rollcall_proto::tenant::Tenant;
 use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::TopicNameBuf;
 use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::roster::{self, Claim};
 use rollcall_state::message::to_body;
 use rollcall_state::roster::level::{ORDERED_CONNECTS, PROVED_SESSIONS, WILL_REVOCATION};
@@ -259,9 +261,15 @@ impl Connection {
         let Some(pending) = self.pending_connect_mut() else { return };
         pending.is_claiming = true;
         let attempt = pending.attempt.clone();
+        let name_proof = pending.name_proof;
+        if !self.client.charge_connection_events() {
+            return self
+                .client
+                .requests
+                .push(ready(ConnectionResponse::Claimed(Err(ClusterError::TenantQuota(TenantQuota::Events)))));
+        }
         // Older nodes would drop these fields, and their rosters would differ.
-        let name_proof =
-            Some(pending.name_proof).filter(|_| self.client.listener.cluster.roster().level() >= PROVED_SESSIONS);
+        let name_proof = Some(name_proof).filter(|_| self.client.listener.cluster.roster().level() >= PROVED_SESSIONS);
         if request.username.is_some() && !self.client.authorization.is_proven() {
             self.client.mailbox.mark_username_unproven();
         }

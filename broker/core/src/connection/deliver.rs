@@ -28,6 +28,7 @@ use super::lazy_queue::LazyQueue;
 use super::requests::{CommittedSubscribe, ConnectionResponse};
 use super::restrictions::PermissionCheck;
 use super::retained::{RetainedScan, RetainedScanQueue, wait_to_enqueue};
+use super::retained::{fit_to_tenant, shorten_page};
 use crate::accounting::drop_cause::DropCause;
 
 /// What a persistent session can do while its inbox is not open yet.
@@ -358,11 +359,17 @@ impl DeliveryState {
         let Some(mut scan) = self.retained.next() else { return };
         let cluster = client.listener.cluster.clone();
         let inbox_shard = self.inbox.as_ref().filter(|_| scan.qos > QoS::AtMostOnce).map(|inbox| inbox.shard());
+        let client_id = client.session.client_id().clone();
         client.requests.push(async move {
-            let page = scan.read_page(&cluster).await;
-            if let (Some(shard), Ok(page)) = (inbox_shard, &page) {
-                wait_to_enqueue(&cluster, shard, page).await;
-            }
+            let reading = async {
+                let mut page = scan.read_page(&cluster).await?;
+                if let Some(shard) = inbox_shard {
+                    fit_to_tenant(&cluster, &client_id, shard, &mut page).await?;
+                    wait_to_enqueue(&cluster, shard, &page).await;
+                }
+                Ok(page)
+            };
+            let page = reading.await;
             ConnectionResponse::RetainedPage(Box::new(scan), page)
         });
     }
@@ -371,10 +378,11 @@ impl DeliveryState {
     pub(super) fn on_retained_page(
         &mut self,
         client: &mut ClientState,
+        framed: &FramedTransport,
         scan: RetainedScan,
         page: Result<RetainedMessagePage, ClusterError>,
     ) {
-        let page = match page {
+        let mut page = match page {
             Ok(page) => page,
             Err(error) => {
                 tracing::debug!(%error, shard = scan.range.shard.0, "failed to read retained messages, retrying");
@@ -384,6 +392,13 @@ impl DeliveryState {
         };
         if self.retained.is_current_cancelled() {
             return self.retained.on_page_delivered();
+        }
+        // A client whose socket is broken makes no more room, so it gets what the shard can take.
+        if let Some(inbox) = self.inbox.as_mut().filter(|_| scan.qos > QoS::AtMostOnce && !framed.is_broken()) {
+            let count = inbox.progress.count_fitting(&page.messages, &client.listener.cluster.config().inbox_limits);
+            if !shorten_page(&mut page, count) {
+                return self.retained.on_page_delivered();
+            }
         }
         self.retained.use_allowance(page.messages.len());
         let read_point = scan.read_point;

@@ -1,6 +1,7 @@
 //! What a client has been sent from its inbox and has acknowledged, and when that is committed.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
@@ -11,8 +12,10 @@ use rollcall_state::inbox::{MAX_INBOX_PACKET_ID, packet_id};
 const MAX_LAZY_MESSAGES: u64 = 32;
 /// Those messages still count against the inbox's limits, and may take at most this fraction (1/n) of them.
 const LAZY_SHARE_OF_INBOX: u64 = 16;
-/// Another page of retained messages is read only while sent messages take at most this fraction (1/n) of the inbox.
-const SENT_SHARE_OF_INBOX: u64 = 4;
+/// Sent messages and a page of retained ones leave this fraction (1/n) of the inbox free for live messages.
+const FREE_SHARE_OF_INBOX: u64 = 4;
+/// About what the stored form of a message adds to its content and its publisher's names.
+const STORED_OVERHEAD_BYTES: usize = 32;
 
 /// How many urgent commits of one connection may be in flight. Further PUBRECs then share the next one.
 const MAX_COMMITS_IN_FLIGHT: usize = 16;
@@ -42,6 +45,8 @@ pub(super) struct InboxProgress {
     /// The size of the messages in `in_flight` and `completed`, and of the latter alone.
     sent_bytes: u64,
     completed_bytes: u64,
+    /// The size of the retained message that did not fit last.
+    awaited_bytes: u64,
     /// The positions of the messages that were acknowledged or dropped since the last commit.
     completed: Vec<u64>,
     /// Those of them that the client has not accepted.
@@ -94,7 +99,7 @@ impl InboxProgress {
     /// Notes that the message at `position` is sent, and returns its packet id. A PUBREL has no `message`.
     pub(super) fn on_send(&mut self, position: u64, message: Option<&Message>) -> PacketId {
         let id = PacketId::new(packet_id(position)).unwrap_or(PacketId::MIN);
-        let size_bytes = message.map_or(0, |message| message.content_len() as u64);
+        let size_bytes = message.map_or(0, stored_bytes);
         self.in_flight.insert(id, SentMessage { position, size_bytes });
         self.sent_bytes += size_bytes;
         self.has_unconfirmed = true;
@@ -109,11 +114,29 @@ impl InboxProgress {
         id
     }
 
-    /// Returns whether the sent messages leave room for a page of retained messages. Those whose commit has begun do not
-    /// count, because the shard applies that commit before the page.
+    /// Returns whether `count` more messages of `bytes` fit beside the sent ones. Those whose commit has begun do not count,
+    /// because the shard applies that commit first. One message always fits into an empty inbox.
+    fn has_room_for(&self, count: usize, bytes: u64, limits: &InboxLimits) -> bool {
+        let usable = |limit: u64| limit - limit / FREE_SHARE_OF_INBOX;
+        let count = (self.in_flight.len() + self.completed.len() + count) as u64;
+        count == 1 || (count <= usable(limits.max_messages) && self.sent_bytes + bytes <= usable(limits.max_bytes))
+    }
+
+    /// Returns how many of the first retained messages of a page fit. The shard would drop the others.
+    pub(super) fn count_fitting(&mut self, messages: &[Arc<Message>], limits: &InboxLimits) -> usize {
+        let mut bytes = 0;
+        let is_too_much = |(index, message): (usize, &Arc<Message>)| {
+            bytes += stored_bytes(message);
+            !self.has_room_for(index + 1, bytes, limits)
+        };
+        let count = messages.iter().enumerate().position(is_too_much).unwrap_or(messages.len());
+        self.awaited_bytes = messages.get(count).map_or(0, |next| stored_bytes(next));
+        count
+    }
+
+    /// Returns whether the next retained message fits, as far as its size is known.
     pub(super) fn leaves_room_for_page(&self, limits: &InboxLimits) -> bool {
-        (self.in_flight.len() + self.completed.len()) as u64 <= limits.max_messages / SENT_SHARE_OF_INBOX
-            && self.sent_bytes <= limits.max_bytes / SENT_SHARE_OF_INBOX
+        self.has_room_for(1, self.awaited_bytes, limits)
     }
 
     /// Returns whether the client must acknowledge messages before there can be room for such a page.
@@ -230,6 +253,11 @@ impl InboxProgress {
             ..Acknowledge::default()
         }
     }
+}
+
+fn stored_bytes(message: &Message) -> u64 {
+    let names_len = message.publisher.len() + message.username.len();
+    (message.content_len() + names_len + STORED_OVERHEAD_BYTES) as u64
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rollcall_access::AccessRequest;
 use rollcall_access::quota::RateQuota;
+use rollcall_cluster::StoragePriority;
 use rollcall_cluster::{ClusterError, StorageBackpressure};
-use rollcall_cluster::{RateLimiter, StoragePriority};
 use rollcall_config::LowSpaceAction;
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
@@ -40,20 +40,13 @@ const RETAINED_ALLOWANCE_BYTES: usize = 4 << 10;
 pub(super) struct PublishState {
     /// Messages routed in this turn. Allocated at the client's first publish.
     batch: Option<Box<PublishBatch>>,
-    /// Allocated at the first publish of a tenant's client.
-    tenant_limiter: Option<Box<RateLimiter>>,
     pub queue: PublishQueue,
     pub pending_acks: PendingAcks,
 }
 
 impl PublishState {
     pub(super) fn new(quota: Option<RateQuota>) -> Self {
-        PublishState {
-            batch: None,
-            tenant_limiter: None,
-            queue: PublishQueue::new(quota),
-            pending_acks: PendingAcks::default(),
-        }
+        PublishState { batch: None, queue: PublishQueue::new(quota), pending_acks: PendingAcks::default() }
     }
 
     /// Returns whether any publish has reached the router.
@@ -70,15 +63,37 @@ impl PublishState {
         publish: InboundPublish,
         has_left: bool,
     ) {
-        let action = client.listener.rate_limit_action;
-        if let Some(tenant) = client.session.tenant() {
-            let limiter = self.tenant_limiter.get_or_insert_default();
-            self.queue.pause_for_at_least(client.listener.cluster.tenants().rates.charge(
-                limiter,
-                tenant,
-                &publish.message,
-            ));
+        let publish = match client.session.tenant() {
+            Some(tenant) => self.queue.throttle(publish, &client.listener.cluster.tenants().rates, tenant),
+            None => Some(publish),
+        };
+        if let Some(publish) = publish {
+            self.handle_unthrottled_publish(client, deliveries, publish, has_left);
         }
+    }
+
+    /// Ends a pause, and continues the publish that has waited for its tenant's rates, if any.
+    fn end_pause(&mut self, client: &mut ClientState, deliveries: &mut DeliveryState) {
+        self.queue.end_pause();
+        let Some((publish, is_charged)) = self.queue.take_throttled() else { return };
+        if self.has_lost_session(client) {
+            client.count_discarded_publishes(1);
+        } else if is_charged {
+            self.handle_unthrottled_publish(client, deliveries, publish, false);
+        } else {
+            self.handle_publish(client, deliveries, publish, false);
+        }
+    }
+
+    #[inline]
+    fn handle_unthrottled_publish(
+        &mut self,
+        client: &mut ClientState,
+        deliveries: &mut DeliveryState,
+        publish: InboundPublish,
+        has_left: bool,
+    ) {
+        let action = client.listener.rate_limit_action;
         if !self.queue.charge_quotas(&publish.message, &client.listener.quotas, action, has_left) {
             client.session.disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
         } else if !may_publish(client, &publish.message) {
@@ -141,7 +156,7 @@ impl PublishState {
         let waiting_before = self.queue.len();
         match unblocked {
             Unblocked::BlockedPublish => self.retry_blocked_publish(client, deliveries),
-            Unblocked::PauseElapsed => self.queue.end_pause(),
+            Unblocked::PauseElapsed => self.end_pause(client, deliveries),
             Unblocked::Deferred(result) => self.handle_first_deferred(client, deliveries, result),
         }
         self.queue.len() < waiting_before

@@ -11,11 +11,13 @@ use futures_util::future::{BoxFuture, MaybeDone, OptionFuture};
 use rollcall_access::quota::RateQuota;
 use rollcall_access::{Refusal, quota};
 use rollcall_cluster::{ClusterError, OrderingPermit, RetainFuture};
+use rollcall_cluster::{RateAdmission, RateLimiter, TenantRates};
 use rollcall_config::RateLimitAction;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{PublishToken, Session, SubscribeRequest};
+use rollcall_proto::tenant::Tenant;
 use rollcall_schema::shard::InboxTarget;
 use rollcall_util::clock::boottime;
 use tokio::sync::oneshot;
@@ -101,6 +103,14 @@ struct BlockedPublish {
     routable: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
+/// Applies the rates of a tenant to one of its clients.
+#[derive(Default)]
+struct TenantThrottle {
+    limiter: RateLimiter,
+    /// The publish that waits for the pause to end, and whether it is charged. It is newer than the blocked and deferred ones.
+    waiting: Option<(InboundPublish, bool)>,
+}
+
 /// Keeps a client's input in order while one of its publishes has to wait, and enforces its rate limits.
 pub(super) struct PublishQueue {
     deferred: LazyQueue<DeferredInput>,
@@ -110,6 +120,8 @@ pub(super) struct PublishQueue {
     quota: Option<Box<RateQuota>>,
     /// Set while input is paused because a rate limit was exceeded.
     rate_limit_pause: Option<Pin<Box<Sleep>>>,
+    /// Allocated at the first publish of a tenant's client.
+    throttle: Option<Box<TenantThrottle>>,
 }
 
 impl PublishQueue {
@@ -120,17 +132,45 @@ impl PublishQueue {
             blocked: None,
             quota: quota.map(Box::new),
             rate_limit_pause: None,
+            throttle: None,
         }
     }
 
-    /// Returns whether no input is blocked or deferred.
+    /// Returns whether no input is blocked, deferred or throttled.
     pub(super) fn is_idle(&self) -> bool {
-        self.blocked.is_none() && self.deferred.is_empty()
+        self.blocked.is_none() && self.deferred.is_empty() && !self.has_throttled()
     }
 
-    /// Returns the number of blocked and deferred items.
+    fn has_throttled(&self) -> bool {
+        self.throttle.as_ref().is_some_and(|throttle| throttle.waiting.is_some())
+    }
+
+    /// Returns the publish if the rates of its tenant let it pass now. Otherwise it is kept, and input is paused.
+    pub(super) fn throttle(
+        &mut self,
+        publish: InboundPublish,
+        rates: &TenantRates,
+        tenant: &Tenant,
+    ) -> Option<InboundPublish> {
+        let throttle = self.throttle.get_or_insert_default();
+        let (wait, is_charged) = match rates.admit(&mut throttle.limiter, tenant, &publish.message) {
+            RateAdmission::After(Duration::ZERO) => return Some(publish),
+            RateAdmission::After(wait) => (wait, true),
+            RateAdmission::AskAgainAfter(wait) => (wait, false),
+        };
+        throttle.waiting = Some((publish, is_charged));
+        self.pause_for_at_least(wait);
+        None
+    }
+
+    /// Returns the publish that [`Self::throttle`] has kept, and whether its turn has come.
+    pub(super) fn take_throttled(&mut self) -> Option<(InboundPublish, bool)> {
+        self.throttle.as_mut()?.waiting.take()
+    }
+
+    /// Returns the number of blocked, deferred and throttled items.
     pub(super) fn len(&self) -> usize {
-        usize::from(self.blocked.is_some()) + self.deferred.len()
+        usize::from(self.blocked.is_some()) + self.deferred.len() + usize::from(self.has_throttled())
     }
 
     /// Returns the size of the blocked and deferred messages.
@@ -273,8 +313,9 @@ impl PublishQueue {
         }
     }
 
-    /// Discards the blocked and the deferred items.
+    /// Discards the blocked, deferred and throttled items.
     pub(super) fn clear(&mut self) {
+        self.take_throttled();
         self.blocked = None;
         self.deferred = LazyQueue::default();
         self.deferred_bytes = 0;

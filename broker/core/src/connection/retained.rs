@@ -17,10 +17,13 @@ use rollcall_proto::tenant::{self, TENANT_PREFIX};
 use rollcall_proto::topic::is_events_filter;
 use rollcall_proto::topic::{self, TopicFilter, TopicName};
 use rollcall_schema::ids::{Epoch, GroupId};
+use rollcall_schema::roster::TenantQuota;
 use rollcall_state::shard_map::ShardRange;
 use tokio::time::sleep;
 
 use super::lazy_queue::LazyQueue;
+use crate::accounting::drop_cause::DropCause;
+use crate::router::Router;
 
 /// The maximum number of messages in a page.
 const MAX_PAGE_MESSAGES: u64 = 256;
@@ -32,6 +35,8 @@ const SCAN_DEDUPLICATION_THRESHOLD: usize = 1_024;
 const MAX_MESSAGES_BEFORE_INPUT: u16 = 1_000;
 /// The delay before a failed request is retried.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The delay before a page is read again whose first message did not fit into its tenant's queues.
+const FULL_TENANT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A scan of one shard's retained messages for one subscription.
 #[derive(Debug, Clone)]
@@ -126,6 +131,42 @@ pub(super) async fn wait_to_enqueue(cluster: &Cluster, shard: GroupId, page: &Re
         }
         sleep(HELD_READER_POLL_INTERVAL).await;
     }
+}
+
+/// Shortens a page to the messages that fit into the queues of the client's tenant.
+///
+/// # Errors
+/// If none does. That is returned after a delay, so the caller may retry immediately.
+pub(super) async fn fit_to_tenant(
+    cluster: &Cluster,
+    client_id: &str,
+    shard: GroupId,
+    page: &mut RetainedMessagePage,
+) -> Result<(), ClusterError> {
+    let mut count = 0;
+    for message in &page.messages {
+        if message.qos > QoS::AtMostOnce
+            && !cluster.tenants().storage.wait_to_reserve_copy(message, client_id, shard).await
+        {
+            break;
+        }
+        count += 1;
+    }
+    if shorten_page(page, count) {
+        return Ok(());
+    }
+    sleep(FULL_TENANT_RETRY_DELAY).await;
+    Err(ClusterError::TenantQuota(TenantQuota::QueuedBytes))
+}
+
+/// Leaves all but the first `count` messages to the next page. Returns `false` instead if the page would make no progress.
+pub(super) fn shorten_page(page: &mut RetainedMessagePage, count: usize) -> bool {
+    if count < page.messages.len() {
+        page.messages.truncate(count);
+        let Some(last) = page.messages.last() else { return false };
+        page.next = Some(last.topic.to_string());
+    }
+    true
 }
 
 impl RetainedScan {
@@ -320,7 +361,7 @@ impl RetainedScanQueue {
 
     /// Finishes all scans after the connection has closed, and stores their QoS 1 and 2 messages in the session's
     /// inbox.
-    pub(super) async fn finish_offline(self, cluster: &Cluster, session: OfflineSession<'_>) {
+    pub(super) async fn finish_offline(self, cluster: &Cluster, router: &Router, session: OfflineSession<'_>) {
         let scans = self.current.map(|scan| *scan).into_iter().chain(self.waiting);
         let mut scans: VecDeque<RetainedScan> =
             scans.filter(|scan| scan.qos > QoS::AtMostOnce && !scan.is_finished()).collect();
@@ -340,6 +381,10 @@ impl RetainedScanQueue {
             let OfflineSession { client_id, shard, incarnation } = session;
             // No page waits for the commit of the previous one, because the shard's queue outlasts an outage and this task does not.
             for delivery in deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce) {
+                if !cluster.tenants().storage.wait_to_reserve_copy(&delivery.message, client_id, shard).await {
+                    router.count_drop(client_id, DropCause::TenantQuota);
+                    continue;
+                }
                 last_response =
                     Some(cluster.inboxes().enqueue_for_session(shard, client_id, incarnation, delivery, read_point));
             }

@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytestring::ByteString;
 use rollcall_access::LoginError;
 use rollcall_access::{AccessRequest, PeerCertificate, Refusal};
 use rollcall_cluster::NotReadyReason;
+use rollcall_cluster::RateAdmission;
 use rollcall_cluster::{Cluster, RateLimiter};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
@@ -15,9 +15,9 @@ use rollcall_proto::packet::{Connect, Packet};
 use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::session::{Session, SessionAction};
 use rollcall_proto::tenant::Tenant;
-use rollcall_proto::topic::MAX_TOPIC_LEN;
 use rollcall_proto::topic::TopicNameBuf;
 use rollcall_util::clock::boottime;
+use tokio::time::sleep;
 use tokio::time::timeout;
 
 use super::ListenerContext;
@@ -102,22 +102,24 @@ impl SessionlessClient {
         &self.client_id
     }
 
-    /// Gives a message as the client has sent it its full names. Returns `false` if one of them is too long.
-    pub fn map_message(&self, message: &mut Message) -> bool {
-        let Some(tenant) = &self.tenant else { return true };
-        let Ok(topic) = TopicNameBuf::parse(tenant.full_name(&message.topic)) else { return false };
-        message.topic = topic;
-        let response_topic = message.properties.as_mut().and_then(|properties| properties.response_topic.as_mut());
-        response_topic.is_none_or(|topic| {
+    /// Gives a message as the client has sent it its full names.
+    pub fn map_message(&self, message: &mut Message) {
+        let Some(tenant) = &self.tenant else { return };
+        message.topic = TopicNameBuf::from_validated(tenant.full_name(&message.topic));
+        if let Some(topic) = message.properties.as_mut().and_then(|properties| properties.response_topic.as_mut()) {
             *topic = tenant.full_name(topic).into();
-            topic.len() <= MAX_TOPIC_LEN
-        })
+        }
     }
 
-    /// Charges a message to the rates of the client's tenant, and returns how long it must wait.
-    pub fn charge_tenant(&self, message: &Message) -> Duration {
-        let charge = |tenant| self.cluster.tenants().rates.charge(&mut RateLimiter::default(), tenant, message);
-        self.tenant.as_ref().map_or(Duration::ZERO, charge)
+    /// Charges a message to the rates of the client's tenant, and waits for its turn.
+    pub async fn wait_for_tenant_rates(&self, message: &Message) {
+        let Some(tenant) = &self.tenant else { return };
+        loop {
+            match self.cluster.tenants().rates.admit(&mut RateLimiter::default(), tenant, message) {
+                RateAdmission::After(wait) => return sleep(wait).await,
+                RateAdmission::AskAgainAfter(wait) => sleep(wait).await,
+            }
+        }
     }
 
     /// Returns whether the client may publish the message, which has its full names.

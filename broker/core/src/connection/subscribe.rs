@@ -169,12 +169,15 @@ pub(super) fn needs_commit(client: &ClientState, subscribe: &Subscribe) -> bool 
 }
 
 /// Handles a SUBSCRIBE and those that directly follow it.
-pub(super) fn handle_subscribe(client: &mut ClientState, first: SubscribeRequest) {
+/// Returns the number of filters that were allowed.
+pub(super) fn handle_subscribe(client: &mut ClientState, first: SubscribeRequest) -> usize {
     let mut requests = vec![PendingSubscribe::new(allowed_filters(client, &first.filters), first)];
     while let Some(request) = client.session.poll_subscribe() {
         requests.push(PendingSubscribe::new(allowed_filters(client, &request.filters), *request));
     }
+    let filter_count = requests.iter().map(|pending| pending.allowed_filters().count()).sum();
     subscribe_allowed(client, requests);
+    filter_count
 }
 
 /// Submits the authorized filters of SUBSCRIBEs to the roster.

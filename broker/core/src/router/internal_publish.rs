@@ -1,5 +1,6 @@
 //! Publishes messages from inside the broker, in the same steps as a connection does: retain, route, await confirmation.
 
+use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -105,6 +106,14 @@ impl Router {
             return Ok(SubmittedPublish { message, receipt, retaining: None });
         }
         self.cluster.shards().wait_for_capacity(self.cluster.shard_of(&message.topic)).await;
+        // Once the message is retained it can no longer be refused, so the room in its tenant's queues is checked now.
+        while let Err(backpressure) = self.check_tenant_queues(&message) {
+            if let Backpressure::TenantFull(quota) = backpressure {
+                let refusal = Box::pin(ready(Err(ClusterError::TenantQuota(quota))));
+                return Ok(SubmittedPublish { message, receipt, retaining: Some(refusal) });
+            }
+            backpressure.wait_until_cleared().await;
+        }
         let room = self.cluster.tenants().storage.wait_to_reserve_retained(&message, StoragePriority::Refusable).await;
         let _in_flight = loop {
             self.check_fence(fence).await?;

@@ -108,8 +108,8 @@ pub enum Backpressure {
     InFlight(Cluster, u64),
     /// The shard needs a replica whose disk is almost full, or has too little room for this message.
     Disk(Cluster, GroupId),
-    /// The backlog of the group's queue with this inbox must be read first.
-    UnknownBacklog(Cluster, GroupId, String),
+    /// The backlog of the group's queue with this inbox must be read first, with the share of this tenant, if any.
+    UnknownBacklog(Cluster, GroupId, String, String),
     /// The queue of a group is full, and rejects publishes. The publish must be refused instead of retried.
     QueueFull,
     /// What the tenant of this topic has stored must be read first.
@@ -137,8 +137,8 @@ impl Backpressure {
             Backpressure::Spill(cluster, shard) => cluster.shards().wait_for_spill(shard).await,
             Backpressure::InFlight(cluster, max_bytes) => cluster.shards().wait_for_in_flight_messages(max_bytes).await,
             Backpressure::Disk(cluster, shard) => cluster.shards().wait_for_disk_space(shard).await,
-            Backpressure::UnknownBacklog(cluster, shard, inbox_id) => {
-                Box::pin(cluster.shared_queues().estimate_backlog(shard, inbox_id)).await
+            Backpressure::UnknownBacklog(cluster, shard, inbox_id, tenant) => {
+                Box::pin(cluster.shared_queues().estimate_backlog(shard, inbox_id, tenant)).await
             }
             Backpressure::UnknownTenantStorage(cluster, topic) => {
                 Box::pin(cluster.tenants().storage.refresh(&topic)).await

@@ -32,15 +32,21 @@ impl Router {
         reserved.map_err(|refusal| self.to_backpressure(message, refusal))
     }
 
-    /// Checks that the tenant of a message has room to queue it, if any of its inboxes would get it. Nothing is counted.
+    /// Checks that the tenant of a retained message has room to queue it. Nothing is counted. One that clears its topic always
+    /// passes, so that a tenant can make room.
     pub(crate) fn check_tenant_queues(&self, message: &Message) -> Result<(), Backpressure> {
-        let Err(refusal) = self.cluster.tenants().storage.check_queued(message) else { return Ok(()) };
-        let routes = self.topic_routes(&message.topic);
-        let inboxes = routes.inbox_targets.for_message(message);
-        let mut targets = inboxes.iter().flat_map(|shard| &shard.targets);
-        let is_queued = targets.any(|target| tenant::name_in(&target.client_id).is_some())
-            || routes.shared_groups.iter().any(|group| group.queues_for_tenant(message));
-        if is_queued { Err(self.to_backpressure(message, refusal)) } else { Ok(()) }
+        if message.payload.is_empty() {
+            return Ok(());
+        }
+        let count_copies = || {
+            let routes = self.topic_routes(&message.topic);
+            let inboxes = routes.inbox_targets.for_message(message);
+            let targets = inboxes.iter().flat_map(|shard| &shard.targets);
+            let sessions = targets.filter(|target| tenant::name_in(&target.client_id).is_some()).count();
+            (sessions + routes.shared_groups.iter().filter(|group| group.queues_for_tenant(message)).count()) as u64
+        };
+        let checked = self.cluster.tenants().storage.check_queued(message, count_copies);
+        checked.map_err(|refusal| self.to_backpressure(message, refusal))
     }
 
     fn to_backpressure(&self, message: &Message, refusal: StorageRefusal) -> Backpressure {

@@ -15,6 +15,7 @@ use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
 use rollcall_state::roster::level::{ORDERED_TAKEOVER, PACKED_TARGETS};
 use rollcall_state::shard_map::ShardMap;
+use rollcall_state::tenants::TenantMode;
 use rollcall_util::watch::WatchExt as _;
 use tokio::time::timeout;
 
@@ -178,6 +179,7 @@ impl ShardProposalSource {
             orders_retained: true,
             accounts_for_groups: true,
             copies_retained: true,
+            has_tenants: client.env.replica.tenant_mode() == TenantMode::On,
             packed_targets: None,
             // The local roster may lag. A shard that has split since this version refuses the whole batch.
             map_version: self.map.version(),

@@ -13,6 +13,7 @@ const AVERAGING_SECS: f64 = 0.5;
 
 #[derive(Debug, Default)]
 pub(super) struct RateMeter {
+    per_second: Option<u64>,
     /// What was spent and is not refilled yet. A burst of one second's share is free, and anything above that is a debt.
     spent: f64,
     updated_at: BootTime,
@@ -24,8 +25,23 @@ pub(super) struct RateMeter {
 }
 
 impl RateMeter {
-    /// Takes `amount`, and returns how long the caller must wait before it takes more.
-    pub fn charge(&mut self, amount: f64, equal_share: f64, now: BootTime) -> Duration {
+    /// Converts the debt to a changed rate, which then applies at once.
+    pub fn set_rate(&mut self, per_second: Option<u64>) {
+        let scale = self.per_second.zip(per_second).map_or(0.0, |(old, new)| old as f64 / new.max(1) as f64);
+        if per_second != self.per_second {
+            *self = RateMeter {
+                per_second,
+                spent: self.spent * scale,
+                updated_at: self.updated_at,
+                ..RateMeter::default()
+            };
+        }
+    }
+
+    /// Takes `units` messages or bytes, and returns how long it is until the debt is repaid.
+    pub fn charge(&mut self, units: usize, equal_share: f64, now: BootTime) -> Duration {
+        let Some(per_second) = self.per_second else { return Duration::ZERO };
+        let amount = units as f64 / per_second.max(1) as f64;
         let share = if now < self.share_expires_at { self.share.max(equal_share) } else { equal_share };
         self.average_use = self.average_use_at(now) + amount / AVERAGING_SECS;
         self.spent = (self.spent - share * now.since(self.updated_at).as_secs_f64()).max(0.0) + amount;
@@ -86,6 +102,7 @@ mod tests {
     #[test]
     fn flood_gets_its_share_until_that_lapses() {
         let mut meter = RateMeter::default();
+        meter.set_rate(Some(1_000));
         let start = BootTime::default() + Duration::from_secs(100);
         let mut now = start;
         let mut taken_per_second = [0_i32; 6];
@@ -94,7 +111,7 @@ mod tests {
                 meter.set_share(1.0, now);
             }
             *taken += 1;
-            now = now + meter.charge(0.001, 0.25, now);
+            now = now + meter.charge(1, 0.25, now);
         }
         assert!((taken_per_second[2] - 1_000).abs() <= 1, "{taken_per_second:?}");
         assert!(taken_per_second[4] + taken_per_second[5] <= 500, "{taken_per_second:?}");

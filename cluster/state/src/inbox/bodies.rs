@@ -5,13 +5,16 @@
 //! A new body is *unsaved*: only memory and the log have it. The node later saves bodies to files, oldest first, and may
 //! then evict them from memory. How far that has come is local to the node, and is not part of the replicated state.
 
+use std::cell::OnceCell;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
+use rollcall_proto::tenant::Tenant;
 use rollcall_schema::ids::LogTime;
 
 use super::entries::MemoryMeter;
 use super::tenant_storage::StorageByTenant;
+use crate::message::topic_of_body;
 use crate::sorted_map::SortedMap;
 
 /// An allocator rounds a size up by at most this fraction (1/N) of it.
@@ -95,17 +98,23 @@ pub(super) struct LazyBody<'a> {
     message: &'a [u8],
     expires_at: LogTime,
     body_id: Option<u64>,
+    tenant: OnceCell<Option<Tenant>>,
 }
 
 impl<'a> LazyBody<'a> {
     pub fn new(message: &'a [u8], expires_at: LogTime) -> Self {
-        LazyBody { message, expires_at, body_id: None }
+        LazyBody { message, expires_at, body_id: None, tenant: OnceCell::new() }
     }
 
     /// Wraps a body that is stored already, and adds the temporary reference.
     pub fn of_stored(body_id: u64, bodies: &mut BodyStore) -> Self {
         bodies.add_ref(body_id);
-        LazyBody { message: &[], expires_at: LogTime::NEVER, body_id: Some(body_id) }
+        LazyBody { message: &[], expires_at: LogTime::NEVER, body_id: Some(body_id), tenant: OnceCell::new() }
+    }
+
+    /// Returns the tenant of the message's topic. A body that was stored already has none, because it may be in a file.
+    pub fn tenant(&self) -> Option<&Tenant> {
+        self.tenant.get_or_init(|| Tenant::of(&topic_of_body(self.message)?)).as_ref()
     }
 
     /// Returns the id of the body, storing it on the first call.

@@ -4,6 +4,7 @@ use rollcall_proto::tenant::Tenant;
 use rollcall_schema::shard::{RemovalCounts, ShardTargets, entry_note};
 
 use super::queue::Inbox;
+use super::tenant_shares::TenantShares;
 use crate::sorted_map::SortedMap;
 
 /// The rarely used part of an [`Inbox`].
@@ -19,6 +20,8 @@ pub(super) struct InboxExtras {
     pub removal_counts: Option<RemovalCounts>,
     /// The tenant whose storage the messages count towards. It is derived from the id of the inbox.
     pub tenant: Option<Tenant>,
+    /// Only in an inbox without a tenant.
+    pub shares: TenantShares,
 }
 
 impl Inbox {

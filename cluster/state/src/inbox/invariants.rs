@@ -61,6 +61,7 @@ impl Shard {
             "{client_id}"
         );
         assert!(!inbox.overflowed || inbox.len() == inbox.notes().count(), "{client_id}");
+        inbox.check_shares();
         for (position, _) in inbox.notes() {
             assert!(inbox.queue.get(position).is_some_and(|queued| queued.body_id != 0), "{client_id} {position}");
         }

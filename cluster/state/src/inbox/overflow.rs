@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rollcall_proto::tenant::Tenant;
 use rollcall_schema::ids::LogTime;
 use rollcall_schema::shard::{DeliveryEndKind, InboxLimits, Overflow};
 
@@ -28,6 +29,15 @@ pub(super) enum MessageOrigin {
     RetainedScan,
 }
 
+/// A message that is offered to an inbox.
+#[derive(Clone, Copy)]
+pub(super) struct NewMessage<'a> {
+    pub len: u64,
+    pub origin: MessageOrigin,
+    /// Set if it counts towards [this tenant's share](super::tenant_shares).
+    pub tenant: Option<&'a Tenant>,
+}
+
 /// What an inbox has decided about a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Admission {
@@ -39,13 +49,12 @@ pub(super) enum Admission {
 }
 
 impl Inbox {
-    /// Decides about a message of `len` bytes. To make room, it first drops expired messages, and then applies the
+    /// Decides about a message. To make room, it first drops expired messages, and then applies the
     /// overflow policy.
     pub(super) fn admit(
         &mut self,
         client_id: &Arc<str>,
-        len: u64,
-        origin: MessageOrigin,
+        NewMessage { len, origin, tenant }: NewMessage<'_>,
         now: LogTime,
         bodies: &mut BodyStore,
         effects: &mut ShardEffects,
@@ -53,17 +62,21 @@ impl Inbox {
         if origin == MessageOrigin::GroupQueue {
             return if !self.overflowed && self.has_headroom() { Admission::Accepted } else { Admission::Rejected };
         }
-        if !self.overflowed && !self.has_room_for(len) {
+        // Whoever has chosen to end the session must not lose messages before that.
+        let tenant = tenant.filter(|_| self.overflow_policy() != Overflow::EndSession);
+        let fits =
+            |inbox: &Inbox| inbox.has_room_for(len) && tenant.is_none_or(|tenant| inbox.is_within_share(tenant, len));
+        if !self.overflowed && !fits(self) {
             self.drop_expired(client_id, now, bodies, effects);
         }
         let is_accepted = match self.overflow_policy() {
             _ if self.overflowed => false,
-            _ if self.has_room_for(len) => true,
+            _ if fits(self) => true,
             _ if origin == MessageOrigin::RetainedScan => false,
             Overflow::Reject if origin == MessageOrigin::Refusable => return Admission::Rejected,
             Overflow::Reject => self.has_headroom(),
             Overflow::DropNewest => false,
-            Overflow::DropOldest => self.drop_oldest_until_fits(client_id, len, bodies, effects),
+            Overflow::DropOldest => self.drop_oldest_until_fits(client_id, len, tenant, bodies, effects),
             Overflow::EndSession => {
                 self.mark_overflowed(client_id, bodies, effects);
                 effects.overflowed_sessions.push((client_id.clone(), self.incarnation));
@@ -99,16 +112,22 @@ impl Inbox {
             && is_below(self.bytes, self.limits.max_bytes, HEADROOM_BYTES)
     }
 
-    /// Drops old messages until one of `len` bytes fits. Returns false if it cannot fit.
+    /// Drops old messages until one of `len` bytes fits, first those of its own `tenant`. Returns false if it cannot fit.
     fn drop_oldest_until_fits(
         &mut self,
         client_id: &str,
         len: u64,
+        tenant: Option<&Tenant>,
         bodies: &mut BodyStore,
         effects: &mut ShardEffects,
     ) -> bool {
         if self.limits.max_bytes != 0 && len > self.limits.max_bytes {
             return false;
+        }
+        while let Some(tenant) = tenant.filter(|tenant| !self.is_within_share(tenant, len))
+            && let Some(position) = self.oldest_in_share(tenant)
+        {
+            self.drop_entry(client_id, position, bodies, effects);
         }
         while !self.has_room_for(len) {
             let Some(position) = self.oldest_to_drop() else { return false };

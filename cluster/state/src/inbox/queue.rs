@@ -9,6 +9,7 @@ use super::bodies::{BodyStore, StoredBody};
 use super::effects::ShardEffects;
 use super::entries::PackedQueue;
 use super::extras::InboxExtras;
+use super::tenant_shares::TenantShares;
 
 /// The highest packet id for messages from an inbox. Higher ids are reserved for messages that bypass the inbox.
 pub const MAX_INBOX_PACKET_ID: u64 = 32_767;
@@ -121,6 +122,7 @@ impl Inbox {
     pub(super) fn remove_entry(&mut self, position: u64, bodies: &mut BodyStore) -> bool {
         let Some(queued) = self.queue.remove(position) else { return false };
         self.remove_note(position);
+        self.remove_from_share(position);
         self.release_body(queued.body_id, bodies);
         true
     }
@@ -146,6 +148,7 @@ impl Inbox {
         }
         self.queue.mark_pubrec_received(position);
         self.remove_note(position);
+        self.remove_from_share(position);
         self.release_body(queued.body_id, bodies);
     }
 
@@ -214,6 +217,7 @@ impl Inbox {
         self.bytes = 0;
         if let Some(extras) = &mut self.extras {
             extras.notes.clear();
+            extras.shares = TenantShares::default();
         }
     }
 

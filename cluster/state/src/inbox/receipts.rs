@@ -130,6 +130,7 @@ impl Inbox {
             effects.add_receipt(client_id, queued.body_id, end, bodies);
         }
         self.remove_note(position);
+        self.remove_from_share(position);
         self.release_body(queued.body_id, bodies);
         true
     }

@@ -42,6 +42,7 @@ impl Resharded {
             }
             shard.time = time;
             shard.accounts_for_groups = roster.level() >= GROUP_ACCOUNTING;
+            shard.has_tenants = roster.has_tenants();
         }
         // A handoff that finds no inbox can cause another, which returns the message to its group.
         while let Some((source, pending)) = first_pending_handoff(&old) {

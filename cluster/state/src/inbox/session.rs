@@ -11,6 +11,7 @@ use super::bodies::LazyBody;
 use super::effects::{ShardEffects, done, stale};
 use super::entries::BlockInterner;
 use super::origins::HandoffCommandKind;
+use super::overflow::NewMessage;
 use super::overflow::{Admission, MessageOrigin};
 use super::queue::InboxEntry;
 use crate::page_map::PageEntry;
@@ -148,13 +149,19 @@ impl Shard {
         let body_id = lazy_body.get_or_store(&mut self.bodies);
         let len = self.bodies.get(body_id)?.len.into();
         let dropped_before = effects.dropped_messages;
-        let admission = inbox.admit(client_id, len, origin, self.time, &mut self.bodies, effects);
+        let has_shares = self.has_tenants && origin != MessageOrigin::GroupQueue && inbox.tenant_name().is_none();
+        let tenant = if has_shares { lazy_body.tenant() } else { None };
+        let admission =
+            inbox.admit(client_id, NewMessage { len, origin, tenant }, self.time, &mut self.bodies, effects);
         if effects.dropped_messages > dropped_before {
             let messages = effects.dropped_messages - dropped_before;
             effects.add_full_inbox(client_id, messages);
         }
         if admission == Admission::Accepted {
             let note = target.note.as_ref().and_then(|note| note.kind.as_ref());
+            if let Some(tenant) = tenant {
+                inbox.add_to_share(inbox.next_position, tenant, len);
+            }
             inbox.push(InboxEntry::new(target, body_id), note, self.time, &mut self.bodies);
             if let Some(pool) = pool {
                 inbox.queue.share_last_block(pool);

@@ -8,6 +8,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rollcall_proto::tenant::Tenant;
 use rollcall_schema::ids::{GroupId, LogTime};
 use rollcall_schema::shard::{self as wire, ShardSnapshotHeader};
 
@@ -220,6 +221,9 @@ impl Shard {
             if let Some(note) = record.note.take().and_then(|note| note.kind) {
                 inbox.extras_mut().notes.insert(record.position, note);
             }
+            if let Some((tenant, body)) = Tenant::parse(&record.tenant).ok().zip(self.bodies.get(record.body_id)) {
+                inbox.add_to_share(record.position, &tenant, body.len.into());
+            }
             let mut entry = InboxEntry::from_wire(&record);
             for (position, body_step) in (record.position..).zip([0].into_iter().chain(record.body_id_steps)) {
                 entry.body_id = entry.body_id.wrapping_add_signed(body_step);
@@ -303,14 +307,16 @@ impl Inbox {
         let mut previous: Option<(u64, InboxEntry)> = None;
         for (position, entry) in entries {
             let note = self.note(position);
-            let may_join_run = encoding == EntryEncoding::Runs && note.is_none();
+            let tenant = self.share_of(position).map(Tenant::to_string).unwrap_or_default();
+            let has_tenant = !tenant.is_empty() || records.last().is_some_and(|run| !run.tenant.is_empty());
+            let may_join_run = encoding == EntryEncoding::Runs && note.is_none() && !has_tenant;
             match records.last_mut().zip(previous) {
                 Some((run, (last_position, last)))
                     if may_join_run && position == last_position + 1 && entry.differs_only_in_body(&last) =>
                 {
                     run.body_id_steps.push(entry.body_id.wrapping_sub(last.body_id) as i64);
                 }
-                Some(_) | None => records.push(entry.to_wire(position, note)),
+                Some(_) | None => records.push(wire::InboxEntryRecord { tenant, ..entry.to_wire(position, note) }),
             }
             previous = Some((position, entry));
         }
@@ -390,6 +396,7 @@ impl InboxEntry {
             subscription_ids: self.subscription_ids.as_slice().to_vec(),
             note: note.map(|note| wire::EntryNote { kind: Some(note.clone()) }),
             body_id_steps: Vec::new(),
+            tenant: String::new(),
         }
     }
 

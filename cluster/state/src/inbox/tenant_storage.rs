@@ -47,7 +47,7 @@ impl StorageByTenant {
 
 impl Inbox {
     #[inline]
-    fn tenant_name(&self) -> Option<&str> {
+    pub(super) fn tenant_name(&self) -> Option<&str> {
         self.extras.as_ref()?.tenant.as_ref().map(Tenant::name)
     }
 }

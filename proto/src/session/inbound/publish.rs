@@ -32,12 +32,8 @@ impl Session {
             // Without an error code, closing is the only way to signal the refusal [MQTT-3.3.5-2 of 3.1.1].
             return self.disconnect_with_reason(DisconnectReason::NotAuthorized);
         }
-        let mut refusal = denied.then_some(ReasonCode::NotAuthorized);
-        if !denied && self.tenant.as_mut().is_some_and(|tenant| !tenant.map_publish(&mut publish)) {
-            if packet_id.is_none() || !self.is_v5() {
-                return self.fail_protocol(ReasonCode::TopicNameInvalid, "a topic that is too long for a tenant");
-            }
-            refusal = Some(ReasonCode::TopicNameInvalid);
+        if let Some(tenant) = &mut self.tenant {
+            tenant.map_publish(&mut publish);
         }
         if let Some(id) = packet_id.filter(|_| publish.qos == QoS::ExactlyOnce && !publish.dup)
             && self.inbound.stage(id) == Some(InboundStage::PossiblyCompleted)
@@ -49,7 +45,7 @@ impl Session {
         }
         let token = match packet_id {
             None => None,
-            Some(id) => match self.track_publish(id, publish.qos, refusal) {
+            Some(id) => match self.track_publish(id, publish.qos, denied.then_some(ReasonCode::NotAuthorized)) {
                 Some(token) => Some(token),
                 None => return,
             },

@@ -7,6 +7,7 @@ use crate::packet::{Ack, Packet, PacketId, QoS};
 use crate::reason::ReasonCode;
 use crate::session::{DeliveryOutcome, DropReason, OverflowPolicy, Session, SessionAction, SessionStage};
 use crate::time::BootTime;
+use crate::topic::MAX_TOPIC_LEN;
 
 impl Session {
     /// Sends or queues a message for the client. QoS 0 is sent immediately, and QoS 1 and 2 when the send window has
@@ -134,7 +135,15 @@ impl Session {
 
     /// Returns whether the encoded message is within the client's maximum packet size [MQTT-3.1.2-24].
     pub fn accepts_size_of(&self, delivery: &Delivery, now: BootTime) -> bool {
-        let Some(limit) = self.outbound.max_packet_bytes() else { return true };
+        // The full name of a tenant's topic can be too long for a packet to the platform.
+        let has_long_name = || {
+            let response_topic =
+                delivery.message.properties.as_ref().and_then(|properties| properties.response_topic.as_ref());
+            delivery.message.topic.len().max(response_topic.map_or(0, |topic| topic.len())) > MAX_TOPIC_LEN
+        };
+        let Some(limit) = self.outbound.max_packet_bytes().or_else(|| has_long_name().then_some(usize::MAX)) else {
+            return true;
+        };
         let packet_id = (delivery.qos != QoS::AtMostOnce).then_some(PacketId::MIN);
         let outgoing = OutgoingPublish::new(delivery.clone(), packet_id, self.tenant(), now);
         codec::publish_len(&outgoing.parts(), self.version).is_ok_and(|len| len <= limit)

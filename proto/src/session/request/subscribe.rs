@@ -8,9 +8,7 @@ use super::{ITEM_OVERHEAD_BYTES, MALFORMED_FILTER_REASON, RequestKind, Subscript
 use crate::packet::{Packet, PacketId, SubAck, Subscribe, Unsubscribe, Version};
 use crate::reason::{DisconnectReason, ReasonCode};
 use crate::session::{Session, SessionAction, SessionStage, SubscribeRequest, UnsubscribeRequest};
-use crate::topic::{
-    MAX_TOPIC_LEN, SHARE_PREFIX, SpecialTopic, TopicError, TopicFilter, is_event_topic, validate_filter,
-};
+use crate::topic::{SHARE_PREFIX, SpecialTopic, TopicError, TopicFilter, is_event_topic, validate_filter};
 
 impl Session {
     pub(in crate::session) fn on_subscribe(&mut self, subscribe: Subscribe) {
@@ -161,13 +159,10 @@ impl Session {
     /// Returns the error code for a filter that the listener's rules reject.
     fn filter_rejection_code(&self, parsed: &TopicFilter<'_>) -> Option<ReasonCode> {
         let TopicFilter { group, filter } = parsed;
-        if let Some(tenant) = self.tenant() {
-            if matches!(SpecialTopic::of(filter), Some(SpecialTopic::System | SpecialTopic::BridgeState)) {
-                return Some(ReasonCode::NotAuthorized);
-            }
-            if tenant.full_filter(*parsed).len() > MAX_TOPIC_LEN {
-                return Some(ReasonCode::TopicFilterInvalid);
-            }
+        if self.tenant().is_some()
+            && matches!(SpecialTopic::of(filter), Some(SpecialTopic::System | SpecialTopic::BridgeState))
+        {
+            return Some(ReasonCode::NotAuthorized);
         }
         if filter.split('/').count() > self.config.max_topic_levels {
             return Some(ReasonCode::TopicFilterInvalid);

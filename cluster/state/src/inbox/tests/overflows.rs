@@ -146,3 +146,23 @@ fn lowered_limits_apply_from_next_message() {
     harness.enqueue(&["x"], "e");
     assert_eq!(harness.describe_inbox("x"), ["4:d", "5:e"]);
 }
+
+#[test]
+fn tenant_that_floods_an_inbox_of_the_platform_neither_displaces_nor_locks_out_another() {
+    for overflow in [Overflow::DropOldest, Overflow::DropNewest] {
+        let mut shard = ShardHarness::with_limited_inbox("x", inbox_limits(16, 0, overflow)).shard;
+        let senders = [&["quiet"][..], &["noisy"; 40], &["quiet"], &["noisy"; 40]].concat();
+        for (number, tenant) in (1..).zip(senders) {
+            let command = Enqueue { message: message(&format!("$tenant/{tenant}/t"), tenant), ..enqueue(&["x"], "") };
+            let batch =
+                ShardBatch { has_tenants: true, ..batch(2, Epoch(1), number, [shard_command::Kind::Enqueue(command)]) };
+            shard.apply(LogIndex(1), LogTime(1_000_000), &batch);
+            shard.check_invariants();
+            shard = super::round_trip::round_trip(&shard);
+        }
+        let inbox = shard.inbox("x").unwrap();
+        let held_by = |name| inbox.queue.iter().filter(|(at, _)| inbox.share_of(*at).unwrap().name() == name).count();
+        assert_eq!(held_by("quiet"), 2, "{overflow:?}");
+        assert!(held_by("noisy") >= 12, "{overflow:?}");
+    }
+}

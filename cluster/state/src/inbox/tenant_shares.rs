@@ -1,0 +1,111 @@
+//! Divides an inbox of the platform among the tenants whose messages it gets, so that one cannot displace or lock out the others.
+//!
+//! A tenant may hold a multiple of the room that is still free. So one alone can use most of the inbox, and however many flood
+//! it, some room is left for a tenant that has little in it.
+
+use std::ops::Bound;
+
+use rollcall_proto::tenant::Tenant;
+use rollcall_schema::shard::InboxLimits;
+
+use super::queue::Inbox;
+use crate::sorted_map::SortedMap;
+
+/// How many times the free room one tenant may hold.
+const FREE_ROOM_MULTIPLE: u64 = 7;
+
+/// The entries of an inbox that have a tenant's message. An entry leaves it with its body.
+#[derive(Debug, Clone, Default)]
+pub(super) struct TenantShares {
+    /// The tenant and the size of each entry, by position.
+    entries: SortedMap<u64, (Tenant, u64)>,
+    positions: SortedMap<(Tenant, u64), ()>,
+    totals: SortedMap<Tenant, QueueUse>,
+}
+
+/// A number of messages with their size.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct QueueUse {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+impl QueueUse {
+    /// Returns whether a tenant that holds this much of the `total` may add a message of `len` bytes. Its first one always fits.
+    pub fn is_within_share(self, len: u64, total: QueueUse, limits: InboxLimits) -> bool {
+        let fits = |held: u64, used: u64, added: u64, limit: u64| {
+            limit == 0 || held + added <= limit.saturating_sub(used + added).saturating_mul(FREE_ROOM_MULTIPLE)
+        };
+        self.messages == 0
+            || (fits(self.messages, total.messages, 1, limits.max_messages)
+                && fits(self.bytes, total.bytes, len, limits.max_bytes))
+    }
+}
+
+impl Inbox {
+    pub(super) fn add_to_share(&mut self, position: u64, tenant: &Tenant, len: u64) {
+        let shares = &mut self.extras_mut().shares;
+        shares.entries.insert(position, (tenant.clone(), len));
+        shares.positions.insert((tenant.clone(), position), ());
+        shares.totals.update_or_default(
+            tenant.name(),
+            || Some(tenant.clone()),
+            |total| {
+                total.messages += 1;
+                total.bytes += len;
+            },
+        );
+    }
+
+    pub(super) fn remove_from_share(&mut self, position: u64) {
+        let Some(shares) = self.extras.as_mut().map(|extras| &mut extras.shares) else { return };
+        let Some((tenant, len)) = shares.entries.remove(&position) else { return };
+        shares.totals.update_or_default(
+            tenant.name(),
+            || None,
+            |total| {
+                total.messages -= 1;
+                total.bytes -= len;
+            },
+        );
+        shares.positions.remove(&(tenant, position));
+    }
+
+    /// Returns the tenant whose share an entry counts towards.
+    pub(super) fn share_of(&self, position: u64) -> Option<&Tenant> {
+        self.extras.as_ref()?.shares.entries.get(&position).map(|(tenant, _)| tenant)
+    }
+
+    /// Returns how much of the inbox counts towards a tenant's share.
+    pub fn held_by(&self, tenant: &str) -> QueueUse {
+        self.extras.as_ref().and_then(|extras| extras.shares.totals.get(tenant)).copied().unwrap_or_default()
+    }
+
+    pub(super) fn is_within_share(&self, tenant: &Tenant, len: u64) -> bool {
+        self.held_by(tenant.name()).is_within_share(
+            len,
+            QueueUse { messages: self.len() as u64, bytes: self.bytes },
+            self.limits,
+        )
+    }
+
+    /// Returns the position of a tenant's oldest unsent message, or else of its oldest one.
+    pub(super) fn oldest_in_share(&self, tenant: &Tenant) -> Option<u64> {
+        let positions = &self.extras.as_ref()?.shares.positions;
+        [self.sent_up_to + 1, 0].into_iter().find_map(|from| {
+            let start = (tenant.clone(), from);
+            let ((owner, position), ()) = positions.range_from(Bound::Included(&start)).next()?;
+            (owner == tenant).then_some(*position)
+        })
+    }
+
+    /// Panics if the shares disagree with the queue.
+    pub(super) fn check_shares(&self) {
+        let Some(shares) = self.extras.as_ref().map(|extras| &extras.shares) else { return };
+        assert!(
+            shares.entries.keys().all(|position| self.queue.get(*position).is_some_and(|entry| entry.body_id != 0))
+        );
+        assert_eq!(shares.entries.len(), shares.positions.len());
+        assert_eq!(shares.entries.len() as u64, shares.totals.values().map(|total| total.messages).sum::<u64>());
+    }
+}
