@@ -4,7 +4,7 @@
 //! alternate, because the speed of the machine drifts.
 
 mod clients;
-mod registry;
+pub(crate) mod registry;
 
 use clap::Args;
 use rollcall_harness::statistics::median;
@@ -27,6 +27,9 @@ pub struct AccessArgs {
     /// Number of policies.
     #[arg(long, default_value_t = 10_000)]
     policies: u32,
+    /// Instead, give both clusters this many users with a session, and on one put each into a tenant with all quotas.
+    #[arg(long, conflicts_with_all = ["users", "policies"], value_parser = clap::value_parser!(u32).range(200..))]
+    tenants: Option<u32>,
     /// How many times each cluster is measured.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
@@ -51,7 +54,14 @@ pub async fn run(arguments: &AccessArgs) -> anyhow::Result<()> {
 }
 
 async fn compare(baseline: &ProcessCluster, populated: &ProcessCluster, arguments: &AccessArgs) -> anyhow::Result<()> {
-    registry::populate(populated, arguments.users, arguments.policies).await?;
+    let description = if let Some(count) = arguments.tenants {
+        registry::populate_customers(baseline, count, false).await?;
+        registry::populate_customers(populated, count, true).await?;
+        format!("{count} tenants")
+    } else {
+        registry::populate(populated, arguments.users, arguments.policies).await?;
+        format!("{} users, {} policies", arguments.users, arguments.policies)
+    };
     let mut rounds = Vec::new();
     for round in 0..=arguments.rounds {
         // Alternate the order, because the second measurement of a round runs under different conditions.
@@ -68,7 +78,7 @@ async fn compare(baseline: &ProcessCluster, populated: &ProcessCluster, argument
             rounds.push(measured);
         }
     }
-    println!("{} users, {} policies, {} rounds", arguments.users, arguments.policies, arguments.rounds);
+    println!("{description}, {} rounds", arguments.rounds);
     check_overhead(&rounds, arguments.max_ratio)
 }
 

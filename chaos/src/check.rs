@@ -13,6 +13,7 @@ pub mod p15_presence;
 pub mod p16_group_loses_nothing;
 pub mod p17_packets_in_order;
 pub mod p18_receipts;
+pub mod p19_tenants;
 pub mod p1_one_owner;
 pub mod p2_exact_limits;
 pub mod p3_suback;
@@ -49,6 +50,7 @@ pub fn check_all(history: &RunHistory) -> Vec<Verdict> {
         p16_group_loses_nothing::check(history),
         p17_packets_in_order::check(history),
         p18_receipts::check(history),
+        p19_tenants::check(history),
     ]
 }
 

@@ -9,6 +9,7 @@ pub mod pipeline;
 pub mod presence;
 mod revocation;
 pub mod shared_group;
+pub mod tenant;
 mod value;
 mod will;
 
@@ -30,6 +31,7 @@ use crate::history::command::CommandRecord;
 use crate::history::pipeline::PipelineRound;
 use crate::history::presence::PresenceHistory;
 use crate::history::shared_group::SharedGroupHistory;
+use crate::history::tenant::TenantObservation;
 use crate::load::rule::RuleHistory;
 use crate::load::state_rule::StateRuleHistory;
 use crate::run::schedule::{CriticalMoment, FaultKind};
@@ -263,6 +265,8 @@ pub struct RunHistory {
     pub pipelines: Vec<PipelineRound>,
     /// The messages that have receipts, by their unique topics (P18).
     pub commands: BTreeMap<String, CommandRecord>,
+    /// What the clients of tenants, and strangers to them, have observed (P19).
+    pub tenants: Vec<TenantObservation>,
     /// Descriptions of violations that clients detected on their own.
     pub findings: Vec<String>,
     /// The `seq` of each event that the file sink has written, if the run has one.

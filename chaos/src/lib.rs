@@ -18,6 +18,7 @@ pub mod load;
 pub mod mass;
 pub mod mqtt;
 pub mod net;
+pub mod noisy_tenant;
 pub mod options;
 pub mod presence;
 pub mod rolling;

@@ -34,6 +34,7 @@ pub mod shared;
 pub mod sleeper;
 pub mod state_rule;
 pub mod takeover;
+pub mod tenants;
 pub mod value_observer;
 pub mod value_writer;
 pub mod will_observer;

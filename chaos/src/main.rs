@@ -6,7 +6,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use rollcall_chaos::{access, failover, flood, mass, rolling, run, sinks};
+use rollcall_chaos::{access, failover, flood, mass, noisy_tenant, rolling, run, sinks};
 
 #[derive(Debug, Parser)]
 #[command(about = "Breaks a cluster for a while and checks its promises afterwards.")]
@@ -32,6 +32,8 @@ enum ChaosCommand {
     /// Sends thousands of invalid logins per second from one address, and checks the effect on other clients and on the
     /// event log.
     Flood(flood::FloodArgs),
+    /// Lets one tenant flood and fill all that it can, and checks that another is neither refused nor slowed down.
+    NoisyTenant(noisy_tenant::NoisyTenantArgs),
     /// Checks that lifecycle events reach a failing webhook while the delivering nodes are killed.
     Sinks(sinks::SinksArgs),
     /// Runs the clients of `mass` in a separate process that can be killed.
@@ -49,6 +51,7 @@ async fn main() -> ExitCode {
         ChaosCommand::Mass(arguments) => mass::run(arguments).await,
         ChaosCommand::Access(arguments) => access::run(arguments).await,
         ChaosCommand::Flood(arguments) => flood::run(arguments).await,
+        ChaosCommand::NoisyTenant(arguments) => noisy_tenant::run(arguments).await,
         ChaosCommand::Sinks(arguments) => sinks::run(arguments).await,
         ChaosCommand::MassClients(arguments) => mass::clients::run(arguments).await,
     };

@@ -138,6 +138,10 @@ SECTIONS = [
         ctl("clients bindings remove may"), ctl("clients spaces remove own"), ctl("clients groups remove pumps"),
         ctl("clients remove pump-7"),
     ]),
+    ("Tenants", [
+        ctl("tenants set acme --max-connections 100 --max-queued-bytes 64MiB"), ctl("tenants"), ctl("tenants show acme", max_lines=3),
+        ctl("--tenant acme publish --retain state on"), ctl("--tenant acme retained list"), ctl("tenants remove acme --purge"),
+    ]),
     ("Device certificates", [
         ctl("authorities code"),
         ctl("authorities add plant-ca.pem --proof proof.pem", before=lambda: registration_proof(CODE["code"])),

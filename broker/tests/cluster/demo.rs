@@ -77,8 +77,14 @@ async fn assert_presence_guide_runs(dir: &Path, http_port: u16) {
 async fn assert_export_applies_to_an_empty_cluster(demo: &ApiClient) {
     let export = demo.get("document").await.expect("failed to export");
     assert!(["presence_groups", "shared_groups", "sinks"].iter().all(|kind| export[kind].is_object()), "{export}");
+    assert_eq!(export["tenants"].as_object().map(|tenants| tenants.len()), Some(2), "{export}");
+    // An export leaves out the passwords.
+    let mut document = export.clone();
+    for user in document["users"].as_object_mut().expect("no users").values_mut() {
+        user["password"] = "demo".into();
+    }
     let empty = crate::PROFILE.start(1).await;
-    let output = empty.ctl(0, &["apply", "-f", "-"], &export.to_string()).await;
+    let output = empty.ctl(0, &["apply", "-f", "-"], &document.to_string()).await;
     assert!(output.status.success(), "{output:?}");
     assert_eq!(empty.nodes[0].api().get("document").await.expect("failed to export"), export);
 }

@@ -133,6 +133,7 @@ mod snapshot_install;
 mod startup_errors;
 mod suback;
 mod subscription_list;
+mod tenants;
 mod tencent;
 mod tls_handshakes;
 mod top_clients;

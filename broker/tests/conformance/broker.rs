@@ -65,48 +65,65 @@ const LISTENER_NAMES: [&str; LISTENERS.len()] = ["tcp", "narrow", "small"];
 /// How long the nodes may take to start. It only catches hangs.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The addresses of each node, by listener.
+type NodeAddresses = Arc<Vec<[SocketAddr; LISTENERS.len()]>>;
+
 /// A cluster in this process that all cases share.
 pub struct SharedCluster {
     _cluster: ClusterHandle,
     _data_dir: TempDir,
-    /// The addresses of each node, by listener.
-    addresses: Arc<Vec<[SocketAddr; LISTENERS.len()]>>,
+    addresses_by_tenant: Vec<NodeAddresses>,
 }
 
 impl SharedCluster {
-    pub async fn start(count: u16) -> Self {
+    /// Each tenant gets listeners of its own.
+    pub async fn start(count: u16, tenants: &'static [Option<&str>]) -> Self {
         let data_dir = tempfile::tempdir().expect("failed to create temp dir");
-        let starting =
-            node_builder().start_cluster_with(count.into(), data_dir.path(), |_, node| with_reserved_ports(node));
+        let starting = node_builder(tenants)
+            .start_cluster_with(count.into(), data_dir.path(), |_, node| with_reserved_ports(node, tenants.len()));
         let cluster =
             timeout(START_TIMEOUT, starting).await.expect("timed out starting nodes").expect("failed to start nodes");
         let api = ApiClient::new(cluster.nodes[0].http_address().port());
         let user = json!({ "password": SCRAM_PASSWORD, "scram": true });
         let response = api.request(Method::PUT, &format!("/api/v1/users/{SCRAM_USER}"), Some(&user)).await;
         assert!(response.expect("HTTP request failed").status().is_success());
-        let listener_addresses =
-            |node: &NodeHandle| LISTENER_NAMES.map(|name| node.listener_address(name).expect("listener not found"));
-        let addresses = Arc::new(cluster.nodes.iter().map(listener_addresses).collect());
-        Self { _cluster: cluster, _data_dir: data_dir, addresses }
+        let addresses_of = |tenant_index| {
+            let of_node = |node: &NodeHandle| {
+                listener_names(tenant_index).map(|name| node.listener_address(&name).expect("listener not found"))
+            };
+            Arc::new(cluster.nodes.iter().map(of_node).collect())
+        };
+        let addresses_by_tenant = (0..tenants.len()).map(addresses_of).collect();
+        Self { _cluster: cluster, _data_dir: data_dir, addresses_by_tenant }
     }
 
-    /// Returns the handle for the case with this number.
-    pub fn broker(&self, case: usize) -> Broker {
-        let next_node = Arc::new(AtomicUsize::new(case));
-        Broker { addresses: self.addresses.clone(), listener: ListenerPreset::Default, case, next_node }
+    /// Returns each tenant's handle for the case with this number.
+    pub fn brokers(&self, case: usize) -> impl Iterator<Item = Broker> {
+        self.addresses_by_tenant.iter().map(move |addresses| {
+            let next_node = Arc::new(AtomicUsize::new(case));
+            Broker { addresses: addresses.clone(), listener: ListenerPreset::Default, case, next_node }
+        })
     }
 }
 
-fn node_builder() -> Builder {
+fn listener_names(tenant_index: usize) -> [String; LISTENERS.len()] {
+    LISTENER_NAMES.map(|name| if tenant_index == 0 { name.to_owned() } else { format!("{name}{tenant_index}") })
+}
+
+fn node_builder(tenants: &[Option<&str>]) -> Builder {
     let mut builder = rollcall::builder();
     // The connect timeout must not close a connection that the broker should have closed for its bytes.
     for setting in TestProfile::Functional.prepare(&["session.connect_timeout=10m"]) {
         let (key, value) = setting.split_once('=').expect("expected key=value");
         builder = builder.set(key, value);
     }
-    for (name, settings) in [("narrow", RESTRICTED_SETTINGS), ("small", SMALL_LIMITS_SETTINGS)] {
-        for (key, value) in settings {
-            builder = builder.set(&format!("listeners.{name}.{key}"), value);
+    for (index, tenant) in tenants.iter().enumerate() {
+        for (name, settings) in
+            listener_names(index).iter().zip([&[][..], &RESTRICTED_SETTINGS, &SMALL_LIMITS_SETTINGS])
+        {
+            for (key, value) in settings.iter().copied().chain(tenant.map(|tenant| ("tenant", tenant))) {
+                builder = builder.set(&format!("listeners.{name}.{key}"), value);
+            }
         }
     }
     builder
@@ -114,8 +131,9 @@ fn node_builder() -> Builder {
 
 /// Binds all of a node's listeners to ports outside the ephemeral range, which the clients of the other cluster cannot
 /// take.
-fn with_reserved_ports(node: Builder) -> Builder {
-    let listeners = LISTENER_NAMES.map(|name| format!("listeners.{name}.bind"));
+fn with_reserved_ports(node: Builder, tenant_count: usize) -> Builder {
+    let listeners: Vec<_> =
+        (0..tenant_count).flat_map(listener_names).map(|name| format!("listeners.{name}.bind")).collect();
     let keys = listeners.iter().map(String::as_str).chain(["http.bind", "cluster.rpc_bind"]);
     keys.fold(node, |node, key| node.set(key, format!("127.0.0.1:{}", ports::reserve_consecutive(1))))
 }
@@ -124,7 +142,7 @@ fn with_reserved_ports(node: Builder) -> Builder {
 /// interfere.
 #[derive(Clone)]
 pub struct Broker {
-    addresses: Arc<Vec<[SocketAddr; LISTENERS.len()]>>,
+    addresses: NodeAddresses,
     listener: ListenerPreset,
     case: usize,
     next_node: Arc<AtomicUsize>,

@@ -2,7 +2,7 @@
 //!
 //! Every case runs against a shared cluster of one node (`one_node::`) and of three (`three_nodes::`), with the same
 //! expectations. Each connection of a case goes to the next node, so with three nodes consecutive connections are never
-//! on the same node.
+//! on the same node. In `two_tenants::`, two tenants of a third cluster run the case at the same time, with the same names.
 //!
 //! The nodes run in this process. Set `RUST_LOG` to see their logs.
 //!
@@ -43,6 +43,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use futures_util::future::join_all;
 use libtest_mimic::{Arguments, Trial};
 use tokio::runtime::Builder;
 
@@ -55,6 +56,8 @@ const DEFAULT_TEST_THREADS: usize = 16;
 struct TargetCluster {
     name: &'static str,
     nodes: u16,
+    /// The tenants that run each case together. `None` is the platform.
+    tenants: &'static [Option<&'static str>],
     cluster: OnceLock<SharedCluster>,
 }
 
@@ -69,16 +72,18 @@ fn main() -> ExitCode {
     arguments.test_threads.get_or_insert(DEFAULT_TEST_THREADS);
     let runtime =
         Arc::new(Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("failed to build runtime"));
-    let targets = [("one_node", 1), ("three_nodes", 3)]
-        .map(|(name, nodes)| Arc::new(TargetCluster { name, nodes, cluster: OnceLock::new() }));
+    let targets =
+        [("one_node", 1, &[None][..]), ("three_nodes", 3, &[None]), ("two_tenants", 3, &[Some("red"), Some("blue")])]
+            .map(|(name, nodes, tenants)| Arc::new(TargetCluster { name, nodes, tenants, cluster: OnceLock::new() }));
     let mut trials = Vec::new();
     for (number, case) in cases().into_iter().enumerate() {
         for target in &targets {
             let target = target.clone();
             let runtime = runtime.clone();
             trials.push(Trial::test(format!("{}::{}", target.name, case.name), move || {
-                let cluster = target.cluster.get_or_init(|| runtime.block_on(SharedCluster::start(target.nodes)));
-                runtime.block_on((case.run)(cluster.broker(number)));
+                let cluster =
+                    target.cluster.get_or_init(|| runtime.block_on(SharedCluster::start(target.nodes, target.tenants)));
+                runtime.block_on(join_all(cluster.brokers(number).map(case.run)));
                 Ok(())
             }));
         }

@@ -8,14 +8,16 @@ use tokio::task::JoinSet;
 
 use crate::cluster::ProcessCluster;
 use crate::load::recorded::clean_connect;
+use crate::mqtt::link::MqttConnection;
+use crate::mqtt::wire;
 use crate::mqtt::wire::{ConnectPacket, Login, MqttVersion};
 
 /// The number of policies with a wildcard client id. Each client matches one of them, and one policy that names only
 /// that client.
 const WILDCARD_POLICY_COUNT: u32 = 50;
-const PASSWORD: &str = "password";
+pub const PASSWORD: &str = "password";
 /// The argon2id hash of the password, with the lowest cost parameters, because hashing is not what is measured.
-const PASSWORD_HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$cm9sbGNhbGw$iv20eeHj4edF4eY4I01uOLPEVdV97qHMjp7oKfr9THg";
+pub const PASSWORD_HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$cm9sbGNhbGw$iv20eeHj4edF4eY4I01uOLPEVdV97qHMjp7oKfr9THg";
 const MAX_CONCURRENT_REQUESTS: usize = 64;
 const PROGRESS_EVERY_ENTRIES: u32 = 10_000;
 
@@ -84,5 +86,53 @@ pub async fn populate(cluster: &ProcessCluster, users: u32, policies: u32) -> an
     while let Some(result) = tasks.join_next().await {
         result??;
     }
+    Ok(())
+}
+
+/// Creates `count` users, each with an offline session that has a subscription. `as_tenants` puts each into a tenant with quotas
+/// that are never reached.
+///
+/// # Errors
+/// Fails if a request or a connection fails.
+pub async fn populate_customers(cluster: &ProcessCluster, count: u32, as_tenants: bool) -> anyhow::Result<()> {
+    let mut tasks = JoinSet::new();
+    for first in 0..MAX_CONCURRENT_REQUESTS {
+        let api = cluster.api.clone();
+        let node = first % cluster.size();
+        let port = cluster.mqtt_ports()[node];
+        tasks.spawn(async move {
+            for number in (first as u32..count).step_by(MAX_CONCURRENT_REQUESTS) {
+                let name = username(number);
+                let mut user = json!({ "password_hash": PASSWORD_HASH });
+                if as_tenants {
+                    api.put(node, &format!("tenants/{name}"), &generous_quotas()).await?;
+                    user["tenant"] = name.clone().into();
+                }
+                api.put(node, &format!("users/{name}"), &user).await?;
+                leave_session(port, name).await?;
+            }
+            anyhow::Ok(())
+        });
+    }
+    tasks.join_all().await.into_iter().collect()
+}
+
+fn generous_quotas() -> Value {
+    json!({
+        "max_connections": 1_000, "max_sessions": 1_000, "publish_rate": 100_000_000, "publish_byte_rate": "100GiB",
+        "max_retained_messages": 1_000, "max_queued_bytes": "1GiB",
+    })
+}
+
+async fn leave_session(port: u16, username: String) -> anyhow::Result<()> {
+    let filter = format!("orders/{username}");
+    let connect =
+        ConnectPacket { session_expiry_secs: 86_400, ..clean_connect(format!("asleep-{username}"), MqttVersion::V5) };
+    let connect = ConnectPacket { login: Some(Login { username, password: PASSWORD.into() }), ..connect };
+    let mut link = MqttConnection::connect(port, &connect).await?;
+    wire::subscribe(link.output(), MqttVersion::V5, 1, &filter, 1);
+    link.flush().await?;
+    link.receive().await?;
+    link.disconnect().await;
     Ok(())
 }

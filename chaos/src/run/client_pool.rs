@@ -15,6 +15,7 @@ use crate::cluster::ChaosCluster;
 use crate::durable::workload::DurableWorkload;
 use crate::history::{EventWatch, RunRecorder};
 use crate::load::listener::PersistentSubscriber;
+use crate::load::tenants;
 use crate::load::{
     LoadContext, commands, event_sink, event_stream, rule, state_rule, value_observer, will_observer, wills,
 };
@@ -110,18 +111,7 @@ impl ClientPool {
         } else {
             None
         };
-        if scenario.clients.contains(&ClientKind::EventSink) {
-            event_sink::create(cluster).await?;
-        }
-        if scenario.clients.contains(&ClientKind::Rules) {
-            state_rule::create(&context).await?;
-            listeners.spawn(rule::create(&context, stop_listeners.subscribe(), SmallRng::from_rng(&mut rng)).await?);
-        }
-        if scenario.clients.contains(&ClientKind::Commands) {
-            listeners.spawn(
-                commands::enable_receipts(&context, stop_listeners.subscribe(), SmallRng::from_rng(&mut rng)).await?,
-            );
-        }
+        create_resources(cluster, &scenario.clients, &context, &stop_listeners, &mut listeners, &mut rng).await?;
         let workers = clients::start(&scenario.clients, &context, &mut rng);
         durable.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
         let last_progress = Mutex::default();
@@ -190,6 +180,31 @@ impl ClientPool {
         let mqtt_watch = std::mem::take(&mut *self.mqtt_watch.lock());
         Ok(EventWatchers { mqtt_watch, event_streams: self.event_streams, stop: self.stop_event_streams })
     }
+}
+
+/// Creates the sinks, settings and users that these kinds of clients need, and starts the subscribers of their output.
+async fn create_resources(
+    cluster: &ChaosCluster,
+    kinds: &[ClientKind],
+    context: &LoadContext,
+    stop: &watch::Sender<bool>,
+    listeners: &mut JoinSet<()>,
+    rng: &mut SmallRng,
+) -> anyhow::Result<()> {
+    if kinds.contains(&ClientKind::EventSink) {
+        event_sink::create(cluster).await?;
+    }
+    if kinds.contains(&ClientKind::Rules) {
+        state_rule::create(context).await?;
+        listeners.spawn(rule::create(context, stop.subscribe(), SmallRng::from_rng(rng)).await?);
+    }
+    if kinds.contains(&ClientKind::Commands) {
+        listeners.spawn(commands::enable_receipts(context, stop.subscribe(), SmallRng::from_rng(rng)).await?);
+    }
+    if kinds.contains(&ClientKind::Tenants) {
+        tenants::create(context).await?;
+    }
+    Ok(())
 }
 
 /// Starts the subscribers that only observe: one for the retained values on each node, one for the wills, and one for

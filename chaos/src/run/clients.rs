@@ -5,6 +5,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
+use crate::load::tenants;
 use crate::load::{
     LoadContext, absentee, appliance, barrier, bystander, collector, commands, crowd, devices, filler, firmware, held,
     impatient, limited_group, limits, list, meter, one_shot, operator, presence_reader, probe, retained, rivals, rule,
@@ -71,6 +72,8 @@ pub enum ClientKind {
     Commands,
     /// Stay connected to one node, and measure how long live and stored messages take.
     Bystanders,
+    /// Use the same client ids and topics in two tenants, while a stranger tries to get in.
+    Tenants,
 }
 
 impl ClientKind {
@@ -84,6 +87,7 @@ impl ClientKind {
                 | Self::EventSink
                 | Self::Rules
                 | Self::Commands
+                | Self::Tenants
         )
     }
 
@@ -106,6 +110,7 @@ impl ClientKind {
             Self::Consumers => Some("P16"),
             Self::Firmware => Some("P17"),
             Self::Commands => Some("P18"),
+            Self::Tenants => Some("P19"),
             // Every run checks the promises of these, or one fault can excuse all their rounds.
             Self::Devices | Self::Takeovers | Self::Crowd | Self::EventSink | Self::Rules => None,
             Self::Shared | Self::Collectors | Self::Limits | Self::Impatient | Self::Held | Self::Bystanders => None,
@@ -125,7 +130,7 @@ impl ClientKind {
             Self::Retained => 3,
             Self::Meters | Self::Rivals | Self::Operators => 4,
             Self::OneShots | Self::Shared | Self::Firmware => 2,
-            Self::Collectors | Self::Fillers => 1,
+            Self::Collectors | Self::Fillers | Self::Tenants => 1,
             Self::Limits | Self::Rules | Self::Bystanders => return nodes,
             Self::Crowd => 50,
             Self::Commands => return 2,
@@ -148,6 +153,7 @@ impl ClientKind {
             Self::Held | Self::Rules | Self::Bystanders => 2,
             Self::Shared => 3,
             Self::Commands => 4,
+            Self::Tenants => 5,
             Self::Consumers => shared_groups::AVERAGE_CONNECTIONS,
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
             Self::Operators => operator::CLIENTS_PER_OPERATOR,
@@ -200,6 +206,10 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
             ClientKind::Bystanders => {
                 start!(count, bystander::run_writer);
                 start!(count, bystander::run_listener);
+            }
+            ClientKind::Tenants => {
+                start!(2 * tenants::TENANTS.len(), tenants::run_twin);
+                start!(count, tenants::run_stranger);
             }
             ClientKind::Shared => start!(count, shared::run),
             ClientKind::Collectors => start!(count, collector::run),

@@ -31,6 +31,8 @@ const SEEDS_PER_FIRMWARE: u64 = 3;
 const SEEDS_PER_RULE: u64 = 4;
 /// One in this many seeds has commands with receipts.
 const SEEDS_PER_RECEIPTS: u64 = 4;
+/// One in this many seeds has tenants.
+const SEEDS_PER_TENANTS: u64 = 5;
 /// Every second seed has clients that give up a slow login, whichever other kinds it draws.
 const SEEDS_PER_SLOW_LOGIN: u64 = 2;
 /// In one of this many seeds, an authorizer holds publishes back. So do full disks.
@@ -105,6 +107,7 @@ impl SeedPlan {
         scenario.clients.extend(seed.is_multiple_of(SEEDS_PER_SLOW_LOGIN).then_some(ClientKind::Impatient));
         scenario.clients.extend((seed % SEEDS_PER_RULE == 1).then_some(ClientKind::Rules));
         scenario.clients.extend((seed % SEEDS_PER_RECEIPTS == 2).then_some(ClientKind::Commands));
+        scenario.clients.extend((seed % SEEDS_PER_TENANTS == 1).then_some(ClientKind::Tenants));
         for witness in scenario.faults.iter().flat_map(|fault| witnesses(*fault)) {
             if !scenario.clients.contains(witness) {
                 scenario.clients.push(*witness);
@@ -167,6 +170,7 @@ impl SeedPlan {
         scenario.duration = SPLIT_FAULT_PHASE;
         scenario.nodes = pick(&SPLIT_CLUSTER_SIZES, rng);
         scenario.clients = [&SPLIT_CLIENTS[..], &[pick(&EXTRA_SPLIT_CLIENTS, rng)]].concat();
+        scenario.clients.extend((seed % SEEDS_PER_TENANTS == 1).then_some(ClientKind::Tenants));
         scenario.faults = SPLIT_FAULTS.into_iter().filter(|fault| can_inject(*fault, scenario.nodes)).collect();
         scenario.streams.plan.publishers = 4;
         scenario.streams.plan.subscribers = 4;
@@ -237,7 +241,8 @@ fn pick<T: Copy>(values: &[T], rng: &mut SmallRng) -> T {
 fn pick_scenario(fills_disks: bool, rng: &mut SmallRng) -> Scenario {
     let nodes = pick(&CLUSTER_SIZES, rng);
     let is_drawn = |kind: &&ClientKind| {
-        ![ClientKind::Firmware, ClientKind::Rules, ClientKind::Commands, ClientKind::Bystanders].contains(kind)
+        ![ClientKind::Firmware, ClientKind::Rules, ClientKind::Commands, ClientKind::Bystanders, ClientKind::Tenants]
+            .contains(kind)
             && !kind.needs_slow_access_control()
     };
     let kinds: Vec<_> = ClientKind::value_variants().iter().filter(is_drawn).collect();
