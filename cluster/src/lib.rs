@@ -9,9 +9,9 @@
 //! - `recovery`: backups, rebuilding a cluster from a backup or from the disks that are left, and repairing a corrupt node
 //! - `membership`: joining and leaving, shard placement, and the roster leader's maintenance work
 //! - `presence`: keeps the local presence history up to date, and copies it between nodes
-//! - `tenants`: the quotas on storage and rates
 //! - `shared_group`: delivers the queues of shared subscriptions to their members
 //! - `shard`: commands to shards, and reads from local and remote replicas
+//! - `tenants`: the quotas that are in force, and the limits on rates and events
 //! - `consensus`: batching and proposing commands, leases, and the glue to openraft
 //! - `transport`: connections, streams and links between nodes
 //! - `replica`: the local copies of the roster and the shards, and the event log
@@ -68,15 +68,14 @@ pub use replica::ticker::AdaptiveTicker;
 pub use rollcall_storage::{
     DiskSpace, FileStore, FileStoreError, PendingFile, RaftLogStats, is_data_dir_empty, is_sha256, node_entries,
 };
+pub use shard::tenant_storage::{RetainedRoom, StoragePriority, StorageRefusal, TenantStorage};
 pub use shard::{
     InFlightPermit, InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, ReadLimit, RetainFuture,
     RetainedMessagePage, RetainedReadPoint, ShardResponse, ShardResponseFuture, SpillAllowance, StorageBackpressure,
 };
 pub use shared_group::{QueueRoom, Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
 pub use start::{ClusterStartError, OpenedCluster};
-pub use tenants::{
-    RateAdmission, RateLimiter, RetainedRoom, StoragePriority, StorageRefusal, TenantRates, TenantStorage,
-};
+pub use tenants::{RateAdmission, RateLimiter, TenantRates};
 pub use transport::forward;
 pub use transport::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 pub use transport::relay::{RelayError, RelayHandler, RelayResponse};

@@ -24,6 +24,7 @@ mod response;
 mod routing;
 pub(crate) mod serve;
 mod target_packer;
+pub(crate) mod tenant_storage;
 pub(crate) mod wills;
 
 use std::collections::BTreeMap;

@@ -1,16 +1,13 @@
-//! The quotas of tenants that no single log can enforce: stored messages are spread over the shards, and publishers over the
-//! nodes. The roster enforces the others.
+//! The quotas of tenants, and the limits on rates, which no single log can enforce. Those on stored messages are in
+//! `shard::tenant_storage`, and the roster enforces the others.
 
 mod events;
 mod rates;
-mod storage;
 
 use rollcall_state::tenants::{DEFAULT_SHARE_DIVISOR, TenantQuotas};
 
 pub(crate) use events::EventBudgets;
 pub use rates::{RateAdmission, RateLimiter, TenantRates};
-pub(crate) use storage::serve_tenant_storage;
-pub use storage::{RetainedRoom, StoragePriority, StorageRefusal, TenantStorage};
 
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;

@@ -247,7 +247,8 @@ mod tests {
             trie.set_has_tenants(true);
             trie.get_or_insert_with(&full, || ());
             let full_topics = topics.iter().flat_map(|name| [acme.full_name(name), format!("$tenant/aa/{name}")]);
-            for name in full_topics.chain(topics.clone()) {
+            // Nobody can publish on a tenant's prefix alone.
+            for name in full_topics.chain(topics.clone()).filter(|name| name != acme.prefix()) {
                 let is_expected = acme.own_name(&name).is_some_and(|name| topic::matches(&own, name));
                 let mut is_found = false;
                 trie.for_each_match(&name, |()| is_found = true);

@@ -182,7 +182,7 @@ async fn changed_tenant_disconnects_the_client_and_a_new_password_keeps_the_tena
     save(&cluster, "users/acme?merge=true", json!({ "tenant": "globex" })).await;
     client.wait_for_close(HANG_TIMEOUT).await;
     save(&cluster, "users/acme?merge=true", json!({ "password": "other" })).await;
-    assert_eq!(cluster.nodes[0].api().get("/api/v1/users/acme").await.unwrap()["tenant"], "globex");
+    assert_eq!(cluster.nodes[0].api().get("users/acme").await.unwrap()["tenant"], "globex");
     for blank in [json!(""), Value::Null] {
         assert!(put(&cluster, "users/acme?merge=true", json!({ "tenant": blank })).await.is_client_error());
     }

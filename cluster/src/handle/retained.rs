@@ -24,10 +24,10 @@ use crate::node::payload_pool::PayloadPool;
 use crate::replica::RosterReplica;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::replica::shard::children::ANY_APPLIED_INDEX;
+use crate::shard::tenant_storage::RetainedRoom;
 use crate::shard::{
     InFlightPermit, ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardRouter, StorageBackpressure,
 };
-use crate::tenants::RetainedRoom;
 
 /// How long a failed read of retained messages waits before it returns, so that callers can retry in a loop.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);

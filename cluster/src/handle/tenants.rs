@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use super::{Cluster, OperationError};
 use crate::consensus::error::ClusterError;
 use crate::shard::ReadLimit;
-use crate::tenants::EventBudgets;
-use crate::tenants::{TenantRates, TenantStorage, effective_quotas};
+use crate::shard::tenant_storage::TenantStorage;
+use crate::tenants::{EventBudgets, TenantRates, effective_quotas};
 
 /// Matches every topic that begins with `$tenant/`.
 const ALL_TENANT_TOPICS: &str = "$tenant/+/#";

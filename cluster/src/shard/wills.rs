@@ -29,8 +29,8 @@ use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::shard::nonce::nonce_for;
+use crate::shard::tenant_storage::{StoragePriority, StorageRefusal, TenantStorage};
 use crate::shard::{ShardRouter, WILL_CONNECTION};
-use crate::tenants::{StoragePriority, StorageRefusal, TenantStorage};
 
 /// How often due wills are checked for while there are any or the roster changes.
 const WILL_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -39,7 +39,8 @@ pub(super) struct ClientAuthorization {
     restrictions: Option<Box<AuthorizationState>>,
     enhanced_authentication: Option<Box<EnhancedAuthentication>>,
     /// The directory's generation at the time the permissions were resolved.
-    directory_generation: u64,
+    /// Only its low bits are kept, which is enough to see that it has changed.
+    directory_generation: u32,
     /// Whether the cluster had tenants at that time.
     pub knows_tenants: bool,
     access_loss: Option<Box<AccessLoss>>,
@@ -355,7 +356,7 @@ impl ClientAuthorization {
             request.session_expiry_secs = 0;
         }
         self.set_proof(proof);
-        self.directory_generation = access.directory.generation();
+        self.directory_generation = access.directory.generation() as u32;
         let (permissions, authorizer) = self.resolve_grants(session, access, source)?;
         let is_forbidden = |will: &Will| {
             !permissions.may_publish(&will.topic, will.qos, will.retain)
@@ -412,7 +413,7 @@ impl ClientAuthorization {
 
     /// Returns whether the rules have changed since [`Self::admit`].
     pub(super) fn have_rules_changed(&self, access: &ListenerAccessControl) -> bool {
-        self.directory_generation != access.directory.generation()
+        self.directory_generation != access.directory.generation() as u32
     }
 
     /// Returns whether tenants have been switched on since the permissions were resolved.

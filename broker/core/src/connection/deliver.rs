@@ -364,8 +364,8 @@ impl DeliveryState {
             let reading = async {
                 let mut page = scan.read_page(&cluster).await?;
                 if let Some(shard) = inbox_shard {
-                    fit_to_tenant(&cluster, &client_id, shard, &mut page).await?;
                     wait_to_enqueue(&cluster, shard, &page).await;
+                    fit_to_tenant(&cluster, &client_id, shard, &mut page).await?;
                 }
                 Ok(page)
             };

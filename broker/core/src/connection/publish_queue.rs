@@ -103,12 +103,17 @@ struct BlockedPublish {
     routable: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
-/// Applies the rates of a tenant to one of its clients.
+/// The state of a client's rate limits.
 #[derive(Default)]
-struct TenantThrottle {
-    limiter: RateLimiter,
-    /// The publish that waits for the pause to end, and whether it is charged. It is newer than the blocked and deferred ones.
-    waiting: Option<(InboundPublish, bool)>,
+struct RateLimits {
+    /// The client's own rate limit, if the listener sets one.
+    quota: Option<RateQuota>,
+    tenant_limiter: RateLimiter,
+    /// Set while input is paused because a rate limit was exceeded.
+    pause: Option<Pin<Box<Sleep>>>,
+    /// The publish that waits for the pause to end, and whether it is charged to its tenant. It is newer than the blocked and
+    /// deferred ones.
+    throttled: Option<(InboundPublish, bool)>,
 }
 
 /// Keeps a client's input in order while one of its publishes has to wait, and enforces its rate limits.
@@ -116,12 +121,8 @@ pub(super) struct PublishQueue {
     deferred: LazyQueue<DeferredInput>,
     deferred_bytes: usize,
     blocked: Option<Box<BlockedPublish>>,
-    /// The client's own rate limit, if the listener sets one.
-    quota: Option<Box<RateQuota>>,
-    /// Set while input is paused because a rate limit was exceeded.
-    rate_limit_pause: Option<Pin<Box<Sleep>>>,
-    /// Allocated at the first publish of a tenant's client.
-    throttle: Option<Box<TenantThrottle>>,
+    /// Allocated once any rate limit concerns the client.
+    rates: Option<Box<RateLimits>>,
 }
 
 impl PublishQueue {
@@ -130,9 +131,7 @@ impl PublishQueue {
             deferred: LazyQueue::default(),
             deferred_bytes: 0,
             blocked: None,
-            quota: quota.map(Box::new),
-            rate_limit_pause: None,
-            throttle: None,
+            rates: quota.is_some().then(|| Box::new(RateLimits { quota, ..RateLimits::default() })),
         }
     }
 
@@ -142,7 +141,7 @@ impl PublishQueue {
     }
 
     fn has_throttled(&self) -> bool {
-        self.throttle.as_ref().is_some_and(|throttle| throttle.waiting.is_some())
+        self.rates.as_ref().is_some_and(|rates| rates.throttled.is_some())
     }
 
     /// Returns the publish if the rates of its tenant let it pass now. Otherwise it is kept, and input is paused.
@@ -152,20 +151,20 @@ impl PublishQueue {
         rates: &TenantRates,
         tenant: &Tenant,
     ) -> Option<InboundPublish> {
-        let throttle = self.throttle.get_or_insert_default();
-        let (wait, is_charged) = match rates.admit(&mut throttle.limiter, tenant, &publish.message) {
+        let limits = self.rates.get_or_insert_default();
+        let (wait, is_charged) = match rates.admit(&mut limits.tenant_limiter, tenant, &publish.message) {
             RateAdmission::After(Duration::ZERO) => return Some(publish),
             RateAdmission::After(wait) => (wait, true),
             RateAdmission::AskAgainAfter(wait) => (wait, false),
         };
-        throttle.waiting = Some((publish, is_charged));
+        limits.throttled = Some((publish, is_charged));
         self.pause_for_at_least(wait);
         None
     }
 
     /// Returns the publish that [`Self::throttle`] has kept, and whether its turn has come.
     pub(super) fn take_throttled(&mut self) -> Option<(InboundPublish, bool)> {
-        self.throttle.as_mut()?.waiting.take()
+        self.rates.as_mut()?.throttled.take()
     }
 
     /// Returns the number of blocked, deferred and throttled items.
@@ -184,7 +183,7 @@ impl PublishQueue {
     }
 
     pub(super) fn is_rate_limited(&self) -> bool {
-        self.rate_limit_pause.is_some()
+        self.rates.as_ref().is_some_and(|rates| rates.pause.is_some())
     }
 
     /// Returns whether no more input may be deferred: a limit is reached, or the last item is an authorizer request.
@@ -196,14 +195,14 @@ impl PublishQueue {
 
     /// Returns whether [`Self::wait_until_unblocked`] has anything to wait for.
     pub(super) fn is_waiting(&self) -> bool {
-        self.rate_limit_pause.is_some() || !self.is_idle()
+        self.is_rate_limited() || !self.is_idle()
     }
 
     /// Waits until something becomes unblocked, or forever if nothing is blocked. Cancel safe.
     pub(super) async fn wait_until_unblocked(&mut self) -> Unblocked {
         let is_blocked = self.blocked.is_some();
         let blocked = OptionFuture::from(self.blocked.as_mut().map(|blocked| blocked.routable.as_mut()));
-        let pause = OptionFuture::from(self.rate_limit_pause.as_mut().map(|pause| pause.as_mut()));
+        let pause = OptionFuture::from(self.rates.as_mut().and_then(|rates| rates.pause.as_mut()));
         let deferred = wait_for_first_deferred(self.deferred.front_mut());
         tokio::select! {
             Some(()) = blocked => Unblocked::BlockedPublish,
@@ -225,11 +224,12 @@ impl PublishQueue {
         rate_limit_action: RateLimitAction,
         has_left: bool,
     ) -> bool {
-        if self.quota.is_none() && shared.is_unlimited() {
+        let quota = self.rates.as_mut().and_then(|rates| rates.quota.as_mut());
+        if quota.is_none() && shared.is_unlimited() {
             return true;
         }
         let now = boottime();
-        let client_wait_ms = self.quota.as_mut().map_or(0, |quota| quota.charge_publish(message, now));
+        let client_wait_ms = quota.map_or(0, |quota| quota.charge_publish(message, now));
         if client_wait_ms > 0 && rate_limit_action == RateLimitAction::Disconnect {
             return false;
         }
@@ -242,19 +242,25 @@ impl PublishQueue {
     /// Like [`Self::pause`], but never shortens a pause, and does nothing for zero.
     #[inline]
     pub(super) fn pause_for_at_least(&mut self, duration: Duration) {
-        let is_longer =
-            || self.rate_limit_pause.as_ref().is_none_or(|pause| pause.deadline() < Instant::now() + duration);
+        let is_longer = || {
+            self.rates
+                .as_ref()
+                .and_then(|rates| rates.pause.as_ref())
+                .is_none_or(|pause| pause.deadline() < Instant::now() + duration)
+        };
         if !duration.is_zero() && is_longer() {
             self.pause(duration);
         }
     }
 
     pub(super) fn pause(&mut self, duration: Duration) {
-        self.rate_limit_pause = Some(Box::pin(sleep(duration)));
+        self.rates.get_or_insert_default().pause = Some(Box::pin(sleep(duration)));
     }
 
     pub(super) fn end_pause(&mut self) {
-        self.rate_limit_pause = None;
+        if let Some(rates) = &mut self.rates {
+            rates.pause = None;
+        }
     }
 
     /// Blocks the queue on a publish until `routable` completes.

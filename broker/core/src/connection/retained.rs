@@ -143,11 +143,16 @@ pub(super) async fn fit_to_tenant(
     shard: GroupId,
     page: &mut RetainedMessagePage,
 ) -> Result<(), ClusterError> {
+    let storage = &cluster.tenants().storage;
     let mut count = 0;
     for message in &page.messages {
-        if message.qos > QoS::AtMostOnce
-            && !cluster.tenants().storage.wait_to_reserve_copy(message, client_id, shard).await
-        {
+        let fits = match message.qos {
+            QoS::AtMostOnce => true,
+            _ if count == 0 => storage.wait_to_reserve_copy(message, client_id, shard).await,
+            // Another reading would forget the earlier messages, which are not submitted yet.
+            _ => storage.reserve_copy(message, client_id, shard).is_ok(),
+        };
+        if !fits {
             break;
         }
         count += 1;

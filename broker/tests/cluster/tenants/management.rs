@@ -16,7 +16,7 @@ async fn ctl(cluster: &TestCluster, command: &str, input: &str) -> String {
 }
 
 async fn items(cluster: &TestCluster, path: &str) -> Vec<Value> {
-    let page = cluster.nodes[0].api().get(&format!("/api/v1/{path}")).await.expect("the request failed");
+    let page = cluster.nodes[0].api().get(path).await.expect("the request failed");
     page["items"].as_array().expect("not a list").clone()
 }
 
@@ -43,7 +43,7 @@ async fn declared_group_queues_only_for_its_tenant_and_an_export_applies() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_republishes_within_each_tenant() {
     let cluster = start(1, &[]).await;
-    let rule = json!({ "type": "topic", "messages": ["$tenant/+/raw"], "topic": "$tenant/${Topic.1}/clean", "condition": "true" });
+    let rule = json!({ "type": "topic", "messages": ["$tenant/+/raw"], "topic": "$tenant/${Topic.2}/clean", "condition": "true" });
     save(&cluster, "sinks/clean", rule).await;
     let mut client = subscriber(&cluster, 0, &options("acme", "pump"), "clean").await;
     client.publish("raw", b"{}", QoS::AtLeastOnce).await;

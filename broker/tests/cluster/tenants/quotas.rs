@@ -122,7 +122,7 @@ async fn retained_messages_count_when_they_are_queued_and_a_refused_one_is_not_r
     assert!(matches!(reader.receive(Duration::from_millis(300)).await, Received::TimedOut));
     let refused = Publish { retain: true, ..new_publish("state/new", [0; 20_000], QoS::AtLeastOnce) };
     assert_eq!(publisher.publish_with(refused).await, ReasonCode::QuotaExceeded);
-    let retained = cluster.nodes[0].api().get("/api/v1/retained?filter=$tenant/acme/state/new").await.unwrap();
+    let retained = cluster.nodes[0].api().get("retained?filter=$tenant/acme/state/new").await.unwrap();
     assert_eq!(retained["items"], json!([]));
 }
 

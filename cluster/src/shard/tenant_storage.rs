@@ -24,13 +24,13 @@ use rollcall_util::clock::boottime;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use super::effective_quotas;
 use crate::consensus::error::ClusterError;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::task::spawn_boxed;
 use crate::replica::RosterReplica;
 use crate::shard::serve::replica_unavailable;
 use crate::shard::{ShardReplica, ShardRouter};
+use crate::tenants::effective_quotas;
 use account::{Allowance, StorageAccount};
 
 /// The steps of all nodes together are this fraction (1/N) of a quota. The room for [`StoragePriority::Accepted`] is as large.
@@ -137,19 +137,24 @@ impl TenantStorage {
         cost.map_or(Ok(()), |(account, cost, allowance)| check_queue_room(&mut account.lock(), cost, allowance))
     }
 
-    /// Like [`Self::reserve_queued`], for the copy of a retained message in the inbox of `client_id`. It waits for the readings
-    /// that it needs, and returns whether there is room.
-    pub async fn wait_to_reserve_copy(self: &Arc<Self>, message: &Message, client_id: &str, shard: GroupId) -> bool {
+    /// Like [`Self::reserve_queued`], for the copy of a retained message in the inbox of `client_id`.
+    ///
+    /// # Errors
+    /// As [`Self::reserve_queued`].
+    pub fn reserve_copy(&self, message: &Message, client_id: &str, shard: GroupId) -> Result<(), StorageRefusal> {
         if self.replica.tenant_of(client_id).is_none() {
-            return true;
+            return Ok(());
         }
         let targets = vec![InboxTarget { client_id: client_id.to_owned(), ..InboxTarget::default() }];
-        let inboxes = [ShardTargets { shard: shard.0, targets }];
+        self.reserve_queued(message, &[ShardTargets { shard: shard.0, targets }], StoragePriority::Refusable)
+    }
+
+    /// Like [`Self::reserve_copy`], and waits for the readings that it needs. Returns whether there is room.
+    pub async fn wait_to_reserve_copy(self: &Arc<Self>, message: &Message, client_id: &str, shard: GroupId) -> bool {
         loop {
-            match self.reserve_queued(message, &inboxes, StoragePriority::Refusable) {
-                Ok(()) => return true,
-                Err(StorageRefusal::Full(_)) => return false,
+            match self.reserve_copy(message, client_id, shard) {
                 Err(StorageRefusal::Unknown) => self.refresh(&message.topic).await,
+                decided => return decided.is_ok(),
             }
         }
     }
