@@ -75,7 +75,7 @@ pub use shard::{
 };
 pub use shared_group::{QueueRoom, Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
 pub use start::{ClusterStartError, OpenedCluster};
-pub use tenants::{RateAdmission, RateLimiter, TenantRates};
+pub use tenants::{EventCause, RateAdmission, RateLimiter, TenantRates};
 pub use transport::forward;
 pub use transport::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 pub use transport::relay::{RelayError, RelayHandler, RelayResponse};

@@ -7,6 +7,7 @@ mod rates;
 use rollcall_state::tenants::{DEFAULT_SHARE_DIVISOR, TenantQuotas};
 
 pub(crate) use events::EventBudgets;
+pub use events::EventCause;
 pub use rates::{RateAdmission, RateLimiter, TenantRates};
 
 use crate::node::config::ClusterNodeConfig;

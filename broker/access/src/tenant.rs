@@ -12,7 +12,7 @@ pub enum TenantError {
     InvalidInUser(InvalidTenantName),
     #[error("the listener's tenant: {0}")]
     Template(#[from] TenantTemplateError),
-    #[error("the user belongs to another tenant than the listener gives it")]
+    #[error("the user, the login and the listener do not name the same tenant")]
     Conflict,
     #[error("a device of a product cannot belong to a tenant")]
     Device,
@@ -33,15 +33,33 @@ impl ListenerAccessControl {
         claimed: ClaimedIdentity<'_>,
         login: &VerifiedLogin,
     ) -> Result<Option<Tenant>, TenantError> {
-        let of_user = tenant_of_user(&login.proof).transpose().map_err(TenantError::InvalidInUser)?;
-        let template = self.tenant_template.as_deref();
+        let of_proof = tenant_of_proof(&login.proof).transpose().map_err(TenantError::InvalidInUser)?;
+        // A certificate or a token may prove the name of a stored user.
+        let may_name_user = login.proof.account.is_none() && self.directory.cluster.has_tenants();
+        let proved_name = may_name_user.then(|| self.proved_value(USERNAME_VARIABLE, claimed, login)).flatten();
+        let of_user = proved_name.and_then(|name| self.tenant_of_user(&name));
         let expand = |template| tenant_template::expand(template, |name| self.proved_value(name, claimed, login));
-        match (of_user, template.map(expand).transpose()?) {
-            (None, None) => Ok(None),
-            _ if login.proof.device.is_some() => Err(TenantError::Device),
-            (Some(one), Some(other)) if one != other => Err(TenantError::Conflict),
-            (of_user, of_listener) => Ok(of_user.or(of_listener)),
+        let of_listener = self.tenant_template.as_deref().map(expand).transpose()?;
+        let mut sources = [of_proof, of_user, of_listener].into_iter().flatten();
+        match sources.next() {
+            None => Ok(None),
+            Some(_) if login.proof.device.is_some() => Err(TenantError::Device),
+            Some(tenant) if sources.any(|other| other != tenant) => Err(TenantError::Conflict),
+            Some(tenant) => Ok(Some(tenant)),
         }
+    }
+
+    /// Returns whether the stored user whose name a client has proved no longer agrees with the client's `tenant`.
+    pub fn has_user_left(&self, tenant: Option<&Tenant>, username: &str, proof: Option<&Proof>) -> bool {
+        let has_other_source = self.tenant_template.is_some() || proof.is_some_and(|proof| proof.tenant().is_some());
+        match self.tenant_of_user(username) {
+            Some(stored) => tenant != Some(&stored),
+            None => tenant.is_some() && !has_other_source,
+        }
+    }
+
+    fn tenant_of_user(&self, username: &str) -> Option<Tenant> {
+        Tenant::parse(&Account::tenant_in(&self.account(username)?)?).ok()
     }
 
     /// Returns the tenant that all clients of this listener have, if it does not depend on their logins.
@@ -68,7 +86,7 @@ impl ListenerAccessControl {
     }
 }
 
-fn tenant_of_user(proof: &Proof) -> Option<Result<Tenant, InvalidTenantName>> {
+fn tenant_of_proof(proof: &Proof) -> Option<Result<Tenant, InvalidTenantName>> {
     match &proof.account {
         Some(stored) => Account::tenant_in(stored).map(|name| Tenant::parse(&name)),
         None => proof.tenant().map(Tenant::parse),

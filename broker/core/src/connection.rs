@@ -71,7 +71,6 @@ use rollcall_proto::message::{Delivery, OutgoingPublish};
 use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::session::{SessionAction, SessionClose, SessionConfig};
-use rollcall_proto::session::{SubscribeRequest, UnsubscribeRequest};
 use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::TopicNameBuf;
 use rollcall_telemetry::meters::BrokerMeters;
@@ -387,29 +386,17 @@ impl Connection {
                 SessionAction::Authenticate { data, is_reauthentication } => {
                     self.continue_authentication(&data, is_reauthentication)
                 }
-                SessionAction::Subscribe(request) => self.subscribe(*request),
-                SessionAction::Unsubscribe(request) => self.unsubscribe(*request),
+                SessionAction::Subscribe(request) if self.client.authorization.has_external_authorizer() => {
+                    self.publishes.authorize_subscribe_externally(&mut self.client, *request)
+                }
+                SessionAction::Subscribe(request) => handle_subscribe(&mut self.client, *request),
+                SessionAction::Unsubscribe(request) => handle_unsubscribe(&mut self.client, *request),
                 SessionAction::Dropped { reason, .. } => self.client.count_session_drop(reason),
                 SessionAction::DeniedReservedTopic(topic) => count_denied_publish(&mut self.client, &topic),
                 SessionAction::Close(close) => return Some(close),
             }
         }
         None
-    }
-
-    fn subscribe(&mut self, request: SubscribeRequest) {
-        let mut filter_count = request.filters.len();
-        if self.client.authorization.has_external_authorizer() {
-            self.publishes.authorize_subscribe_externally(&mut self.client, request);
-        } else {
-            filter_count = handle_subscribe(&mut self.client, request);
-        }
-        self.publishes.queue.pause_for_at_least(self.client.charge_events(filter_count));
-    }
-
-    fn unsubscribe(&mut self, request: UnsubscribeRequest) {
-        self.publishes.queue.pause_for_at_least(self.client.charge_events(request.filters.len()));
-        handle_unsubscribe(&mut self.client, request);
     }
 
     /// Handles a response and those that have arrived with it, so that their acknowledgements are written together.

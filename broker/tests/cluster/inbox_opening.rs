@@ -434,9 +434,7 @@ async fn retained_messages_wait_for_room_only_if_they_do_not_fit() {
         assert_eq!(sensor.next_message(HANG_TIMEOUT).await.topic, topic);
     }
 
-    sensor.subscribe("config/0", QoS::AtLeastOnce).await;
-    sensor.next_message_without_ack().await;
-    sensor.subscribe("config/0", QoS::AtLeastOnce).await;
+    observer.publish("config/live", &vec![0; 230_000], QoS::AtLeastOnce).await;
     sensor.next_message_without_ack().await;
     send_subscribe(&mut sensor, 99, "small").await;
     sensor.send(&Packet::Publish(Publish { retain: true, ..new_publish("small", "", QoS::AtMostOnce) })).await.unwrap();

@@ -15,6 +15,7 @@ use rollcall_testkit::cluster::TestCluster;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
+use crate::credentials::{JWT_SECRET, sign_jwt};
 
 /// Starts a cluster with the tenants `acme` and `globex`, each with a user of its name, and the superuser `root`.
 async fn start(node_count: u16, settings: &[&str]) -> TestCluster {
@@ -205,4 +206,15 @@ async fn prefix_is_ordinary_until_tenants_are_on_which_a_name_in_use_prevents() 
     wait_for_disconnect_event(&cluster, "$tenant/acme/pump").await;
     save(&cluster, "tenants/acme", json!({})).await;
     assert!(!may_publish(&mut client, "$tenant/acme/a").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_for_the_name_of_a_user_has_the_tenant_of_that_user() {
+    let settings = [&format!("access.jwt.secret={JWT_SECRET}"), "listeners.tcp.authentication=jwt"];
+    let cluster = start(1, &settings).await;
+    let token = sign_jwt(u32::MAX.into(), json!({ "sub": "acme" }));
+    let mut client = connect(&cluster, 0, &ClientOptions::v5("pump").credentials("acme", &token)).await;
+    assert!(cluster.nodes[0].api().session("$tenant/acme/pump").await.is_some());
+    save(&cluster, "users/acme?merge=true", json!({ "tenant": "/" })).await;
+    client.wait_for_close(HANG_TIMEOUT).await;
 }

@@ -17,7 +17,7 @@ use super::{Cluster, OperationError};
 use crate::consensus::error::ClusterError;
 use crate::shard::ReadLimit;
 use crate::shard::tenant_storage::TenantStorage;
-use crate::tenants::{EventBudgets, TenantRates, effective_quotas};
+use crate::tenants::{EventBudgets, EventCause, TenantRates, effective_quotas};
 
 /// Matches every topic that begins with `$tenant/`.
 const ALL_TENANT_TOPICS: &str = "$tenant/+/#";
@@ -76,12 +76,11 @@ impl Cluster {
         effective_quotas(self.config(), self.replica(), tenant)
     }
 
-    /// Charges lifecycle events to a tenant's share of the event log, and returns how long it is until it may cause more.
-    pub fn charge_events(&self, tenant: &Tenant, count: usize) -> Duration {
-        let node_count = self.replica().topology().up_node_count().max(1) as u64;
-        let share_of_log = self.config().max_stored_events / DEFAULT_SHARE_DIVISOR / node_count;
+    /// Charges lifecycle events to a tenant's share of the event log, and returns whether it had room for them.
+    pub fn try_charge_events(&self, tenant: &Tenant, cause: EventCause) -> bool {
+        let share_of_log = self.config().max_stored_events / DEFAULT_SHARE_DIVISOR;
         let size = EventBudgets::size(share_of_log, self.roster().sessions().of_tenant(tenant.name()).sessions);
-        self.tenants().event_budgets.lock().charge(tenant, count, size, boottime())
+        self.tenants().event_budgets.lock().try_charge(tenant, cause, size, boottime())
     }
 
     /// Switches tenants on, unless they are. That cannot be undone.

@@ -133,7 +133,9 @@ impl TenantStorage {
         let Some(tenant) = tenant.filter(|tenant| self.account_of(tenant).1.max_queued_bytes.is_some()) else {
             return Ok(());
         };
-        let cost = self.queue_cost(tenant, message, count_copies(), StoragePriority::Refusable);
+        // A tenant must be able to make room by clearing a retained message.
+        let priority = if message.payload.is_empty() { StoragePriority::Accepted } else { StoragePriority::Refusable };
+        let cost = self.queue_cost(tenant, message, count_copies(), priority);
         cost.map_or(Ok(()), |(account, cost, allowance)| check_queue_room(&mut account.lock(), cost, allowance))
     }
 

@@ -13,7 +13,18 @@ use rollcall_proto::time::BootTime;
 const REFILL_TIME: Duration = Duration::from_secs(300);
 /// The smallest budget, whatever `events.max_stored` is.
 const MIN_EVENTS: u64 = 1_000;
+/// Connects may exceed the budget by this fraction (1/n), so that one restless subscriber does not lock out its tenant.
+const CONNECT_HEADROOM_DIVISOR: f64 = 4.0;
 const EVENTS_PER_SESSION: u64 = 16;
+
+/// What is about to cause lifecycle events.
+#[derive(Debug, Clone, Copy)]
+pub enum EventCause {
+    /// It is charged for its disconnect too.
+    Connect,
+    /// A SUBSCRIBE with this many filters.
+    Subscribe(usize),
+}
 
 /// What each tenant has recently spent on this node.
 #[derive(Debug, Default)]
@@ -23,13 +34,13 @@ pub(crate) struct EventBudgets {
 }
 
 impl EventBudgets {
-    /// Returns the budget on one node, given that node's part of the tenant's share of the log.
+    /// Returns the budget on one node, given the tenant's share of the log.
     pub fn size(share_of_log: u64, session_count: u64) -> u64 {
         share_of_log.max(MIN_EVENTS) + EVENTS_PER_SESSION * session_count
     }
 
-    /// Takes `count` events from a budget of `size`, and returns how long it is until the tenant is out of debt.
-    pub fn charge(&mut self, tenant: &Tenant, count: usize, size: u64, now: BootTime) -> Duration {
+    /// Takes events from a budget of `size`, and returns whether they were left.
+    pub fn try_charge(&mut self, tenant: &Tenant, cause: EventCause, size: u64, now: BootTime) -> bool {
         if now.since(self.cleaned_at) > REFILL_TIME {
             self.spent.retain(|_, (_, at)| now.since(*at) < REFILL_TIME);
             self.cleaned_at = now;
@@ -37,10 +48,19 @@ impl EventBudgets {
         let size = size as f64;
         let per_second = size / REFILL_TIME.as_secs_f64();
         let (spent, at) = self.spent.entry(tenant.clone()).or_insert((0.0, now));
+        let (count, limit) = match cause {
+            EventCause::Connect => (2.0, size + size / CONNECT_HEADROOM_DIVISOR),
+            EventCause::Subscribe(filter_count) => (filter_count as f64, size),
+        };
         // The budget shrinks when sessions end. What they spent within the larger one is no debt.
-        let before = (*spent - per_second * now.since(*at).as_secs_f64()).clamp(0.0, size + MIN_EVENTS as f64);
-        (*spent, *at) = (before + count as f64, now);
-        Duration::from_secs_f64((*spent - size).max(0.0) / per_second)
+        let max_spent = size + size / CONNECT_HEADROOM_DIVISOR;
+        *spent = (spent.min(max_spent) - per_second * now.since(*at).as_secs_f64()).max(0.0);
+        *at = now;
+        let fits = *spent + count <= limit;
+        if fits {
+            *spent += count;
+        }
+        fits
     }
 }
 
@@ -53,9 +73,11 @@ mod tests {
         let [acme, globex] = ["acme", "globex"].map(|name| Tenant::parse(name).unwrap());
         let mut budgets = EventBudgets::default();
         let now = BootTime::default();
-        assert_eq!(budgets.charge(&acme, 3_000, 3_000, now), Duration::ZERO);
-        assert_eq!(budgets.charge(&acme, 20, 3_000, now), Duration::from_secs(2));
-        assert_eq!(budgets.charge(&globex, 20, 3_000, now), Duration::ZERO);
-        assert_eq!(budgets.charge(&acme, 0, 3_000, now + Duration::from_secs(2)), Duration::ZERO);
+        assert!(budgets.try_charge(&acme, EventCause::Subscribe(3_000), 3_000, now));
+        assert!(!budgets.try_charge(&acme, EventCause::Subscribe(1), 3_000, now));
+        assert!(budgets.try_charge(&globex, EventCause::Subscribe(1), 3_000, now));
+        assert!(budgets.try_charge(&acme, EventCause::Subscribe(20), 3_000, now + Duration::from_secs(2)));
+        let connect_count = (0..1_000).filter(|_| budgets.try_charge(&acme, EventCause::Connect, 3_000, now)).count();
+        assert_eq!(connect_count, 375);
     }
 }

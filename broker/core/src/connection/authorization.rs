@@ -458,6 +458,9 @@ impl ClientAuthorization {
         if self.has_account_changed(session, access) {
             self.adopt_changed_account(access)?;
         }
+        if self.has_tenant_changed(session, access) {
+            return Err(TenantError::Changed.into());
+        }
         self.check_device()?;
         let was_registered = self.is_registered();
         self.load_registered_client(session, access)?;
@@ -481,6 +484,14 @@ impl ClientAuthorization {
             [QoS::AtMostOnce, QoS::AtLeastOnce].iter().any(|qos| restrictions.permissions.may_subscribe(filter, *qos))
         };
         self.device().is_some() && self.restrictions.as_deref().is_some_and(|restrictions| !is_own(restrictions))
+    }
+
+    /// Returns whether a client that has proved a user's name without its password is no longer in that user's tenant.
+    pub(super) fn has_tenant_changed(&self, session: &Session, access: &ListenerAccessControl) -> bool {
+        let proof = self.proof.as_deref();
+        self.knows_tenants
+            && proof.is_none_or(|proof| proof.account.is_none())
+            && self.proven_username(session).is_some_and(|name| access.has_user_left(session.tenant(), &name, proof))
     }
 
     /// Returns whether the client's user account was changed, added or removed since it authenticated.

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rollcall_access::PeerCertificate;
 use rollcall_cluster::SubscriptionLimits;
@@ -24,9 +23,6 @@ use super::framed::FramedTransport;
 use super::requests::{ConnectionResponse, PendingRequests};
 use crate::accounting::drop_cause::DropCause;
 use crate::router::mailbox::{CloseRequest, Mailbox};
-
-/// One client that is slowed down keeps its tenant slightly in debt. That must not lock out the others.
-const MAX_EVENT_DEBT_FOR_CONNECT: Duration = Duration::from_secs(10);
 
 /// A client's identity, session and permissions, and its ways to and from the rest of the node. It does no I/O.
 pub(super) struct ClientState {
@@ -114,20 +110,6 @@ impl ClientState {
             Some(own) => tenant == Some(own.name()),
             None => tenant.is_none_or(|name| self.authorization.may_see_tenant(name)),
         }
-    }
-
-    /// Charges lifecycle events to the client's tenant, if it has one, and returns how long it must wait before it causes more.
-    pub(super) fn charge_events(&self, count: usize) -> Duration {
-        self.session.tenant().map_or(Duration::ZERO, |tenant| self.listener.cluster.charge_events(tenant, count))
-    }
-
-    /// Charges the events of a connect and its disconnect. Returns `false` instead if the tenant has used up its share.
-    pub(super) fn charge_connection_events(&self) -> bool {
-        let is_allowed = self.charge_events(0) <= MAX_EVENT_DEBT_FOR_CONNECT;
-        if is_allowed {
-            self.charge_events(2);
-        }
-        is_allowed
     }
 
     /// Returns the limits for the subscriptions that the client's current permissions allow.

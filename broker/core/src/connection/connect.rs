@@ -10,6 +10,7 @@ use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use rollcall_access::TenantError;
 use rollcall_access::{AccessRequest, EnhancedAuthStep, LoginError, NameProof, Proof, Refusal, VerifiedLogin};
+use rollcall_cluster::EventCause;
 use rollcall_cluster::{ClaimOutcome, ClusterError, GrantedInbox, InboxGrant, InboxReader, NotReadyReason};
 use rollcall_proto::client_id::{ClientId, ClientIdBuf};
 use rollcall_proto::message::Message;
@@ -262,7 +263,8 @@ impl Connection {
         pending.is_claiming = true;
         let attempt = pending.attempt.clone();
         let name_proof = pending.name_proof;
-        if !self.client.charge_connection_events() {
+        let has_no_room = |tenant| !self.client.listener.cluster.try_charge_events(tenant, EventCause::Connect);
+        if self.client.session.tenant().is_some_and(has_no_room) {
             return self
                 .client
                 .requests

@@ -12,8 +12,8 @@ use rollcall_state::inbox::{MAX_INBOX_PACKET_ID, packet_id};
 const MAX_LAZY_MESSAGES: u64 = 32;
 /// Those messages still count against the inbox's limits, and may take at most this fraction (1/n) of them.
 const LAZY_SHARE_OF_INBOX: u64 = 16;
-/// Sent messages and a page of retained ones leave this fraction (1/n) of the inbox free for live messages.
-const FREE_SHARE_OF_INBOX: u64 = 4;
+/// Unacknowledged retained messages take at most this fraction (1/n) of the inbox, which leaves the rest to live ones.
+const RETAINED_SHARE_OF_INBOX: u64 = 4;
 /// About what the stored form of a message adds to its content and its publisher's names.
 const STORED_OVERHEAD_BYTES: usize = 32;
 
@@ -33,6 +33,30 @@ pub(super) enum InboxCommit {
 struct SentMessage {
     position: u64,
     size_bytes: u64,
+    is_retained: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+struct SentTotals {
+    bytes: u64,
+    retained_messages: u64,
+    retained_bytes: u64,
+}
+
+impl SentTotals {
+    fn add(&mut self, message: SentMessage) {
+        self.bytes += message.size_bytes;
+        if message.is_retained {
+            self.retained_messages += 1;
+            self.retained_bytes += message.size_bytes;
+        }
+    }
+
+    fn subtract(&mut self, part: SentTotals) {
+        self.bytes -= part.bytes;
+        self.retained_messages -= part.retained_messages;
+        self.retained_bytes -= part.retained_bytes;
+    }
 }
 
 /// Tracks which inbox messages have been sent and acknowledged on this connection. Its commands do not name the inbox.
@@ -42,9 +66,9 @@ pub(super) struct InboxProgress {
     previously_sent: u64,
     /// The unacknowledged messages, by packet id.
     in_flight: BTreeMap<PacketId, SentMessage>,
-    /// The size of the messages in `in_flight` and `completed`, and of the latter alone.
-    sent_bytes: u64,
-    completed_bytes: u64,
+    /// What the messages in `in_flight` and `completed` take, and the latter alone.
+    sent: SentTotals,
+    completed_totals: SentTotals,
     /// The size of the retained message that did not fit last.
     awaited_bytes: u64,
     /// The positions of the messages that were acknowledged or dropped since the last commit.
@@ -100,8 +124,11 @@ impl InboxProgress {
     pub(super) fn on_send(&mut self, position: u64, message: Option<&Message>) -> PacketId {
         let id = PacketId::new(packet_id(position)).unwrap_or(PacketId::MIN);
         let size_bytes = message.map_or(0, stored_bytes);
-        self.in_flight.insert(id, SentMessage { position, size_bytes });
-        self.sent_bytes += size_bytes;
+        // A live message has the index at which it was retained, and a copy for a new subscription has none.
+        let is_retained = message.is_some_and(|message| message.retain && message.retained_index == 0);
+        let sent = SentMessage { position, size_bytes, is_retained };
+        self.in_flight.insert(id, sent);
+        self.sent.add(sent);
         self.has_unconfirmed = true;
         if let Some(message) = message {
             // Commit now instead of with the next acknowledgement, because a message must not expire once it was sent
@@ -114,12 +141,20 @@ impl InboxProgress {
         id
     }
 
-    /// Returns whether `count` more messages of `bytes` fit beside the sent ones. Those whose commit has begun do not count,
-    /// because the shard applies that commit first. One message always fits into an empty inbox.
+    /// Returns whether `count` more retained messages of `bytes` fit beside the sent ones. Those whose commit has begun do not
+    /// count, because the shard applies that commit first. A single message is within any limit.
     fn has_room_for(&self, count: usize, bytes: u64, limits: &InboxLimits) -> bool {
-        let usable = |limit: u64| limit - limit / FREE_SHARE_OF_INBOX;
-        let count = (self.in_flight.len() + self.completed.len() + count) as u64;
-        count == 1 || (count <= usable(limits.max_messages) && self.sent_bytes + bytes <= usable(limits.max_bytes))
+        let is_within = |count: u64, bytes: u64, divisor: u64| {
+            count == 1 || (count <= limits.max_messages / divisor && bytes <= limits.max_bytes / divisor)
+        };
+        let SentTotals { retained_messages, retained_bytes, .. } = self.sent;
+        is_within((self.in_flight.len() + self.completed.len() + count) as u64, self.sent.bytes + bytes, 1)
+            && is_within(retained_messages + count as u64, retained_bytes + bytes, RETAINED_SHARE_OF_INBOX)
+    }
+
+    /// Call this when a scan is cancelled, because its next message may be the one that did not fit.
+    pub(super) fn forget_awaited_message(&mut self) {
+        self.awaited_bytes = 0;
     }
 
     /// Returns how many of the first retained messages of a page fit. The shard would drop the others.
@@ -174,7 +209,7 @@ impl InboxProgress {
     pub(super) fn on_settled(&mut self, id: PacketId) -> bool {
         let Some(sent) = self.in_flight.remove(&id) else { return false };
         self.completed.push(sent.position);
-        self.completed_bytes += sent.size_bytes;
+        self.completed_totals.add(sent);
         self.has_uncommitted = true;
         true
     }
@@ -241,7 +276,7 @@ impl InboxProgress {
     /// Builds the command that commits the accumulated progress, and resets that.
     pub(super) fn take_acks(&mut self) -> Acknowledge {
         self.has_uncommitted = false;
-        self.sent_bytes -= std::mem::take(&mut self.completed_bytes);
+        self.sent.subtract(std::mem::take(&mut self.completed_totals));
         self.is_commit_urgent &= !self.in_flight.is_empty();
         Acknowledge {
             completed: std::mem::take(&mut self.completed),

@@ -16,6 +16,7 @@ pub(super) fn confirm_authorization(client: &mut ClientState, deliveries: &mut D
     let cluster = &client.listener.cluster;
     let source = client.peername.ip();
     if client.authorization.has_account_changed(&client.session, access)
+        || client.authorization.has_tenant_changed(&client.session, access)
         || client.authorization.predates_tenants(cluster)
     {
         return reauthorize(client, deliveries);

@@ -3,6 +3,7 @@
 
 use bytestring::ByteString;
 use rollcall_access::AccessRequest;
+use rollcall_cluster::EventCause;
 use rollcall_cluster::{ClusterError, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::packet::{PacketId, QoS, Subscribe, SubscribeOptions};
@@ -12,6 +13,7 @@ use rollcall_proto::tenant::Tenant;
 use rollcall_proto::topic::is_events_filter;
 use rollcall_proto::topic::{SHARE_PREFIX, TopicFilter};
 use rollcall_schema::ids::Seq;
+use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::roster::{Subscription, SubscriptionOptions};
 use rollcall_state::tenants::describe_refusal;
 use rollcall_util::future::join_optional;
@@ -135,6 +137,7 @@ impl DeliveryState {
                     filters.iter().for_each(|filter| events.unsubscribe(filter));
                 }
                 self.retained.cancel(filters);
+                self.inbox.iter_mut().for_each(|inbox| inbox.progress.forget_awaited_message());
                 let reason = |existed| if existed { ReasonCode::Success } else { ReasonCode::NoSubscriptionExisted };
                 existed.into_iter().map(reason).collect()
             }
@@ -169,15 +172,12 @@ pub(super) fn needs_commit(client: &ClientState, subscribe: &Subscribe) -> bool 
 }
 
 /// Handles a SUBSCRIBE and those that directly follow it.
-/// Returns the number of filters that were allowed.
-pub(super) fn handle_subscribe(client: &mut ClientState, first: SubscribeRequest) -> usize {
+pub(super) fn handle_subscribe(client: &mut ClientState, first: SubscribeRequest) {
     let mut requests = vec![PendingSubscribe::new(allowed_filters(client, &first.filters), first)];
     while let Some(request) = client.session.poll_subscribe() {
         requests.push(PendingSubscribe::new(allowed_filters(client, &request.filters), *request));
     }
-    let filter_count = requests.iter().map(|pending| pending.allowed_filters().count()).sum();
     subscribe_allowed(client, requests);
-    filter_count
 }
 
 /// Submits the authorized filters of SUBSCRIBEs to the roster.
@@ -190,6 +190,7 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     {
         client.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
     }
+    requests.retain(|pending| charge_events_or_refuse(client, pending));
     if requests.is_empty() {
         return;
     }
@@ -217,6 +218,19 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
             committed.map(|((pending, result), retained_scans)| CommittedSubscribe { pending, result, retained_scans });
         ConnectionResponse::Subscribed(committed.collect())
     });
+}
+
+/// Charges the events of a SUBSCRIBE to the client's tenant, if it has one. Returns `false` if it was refused instead.
+fn charge_events_or_refuse(client: &mut ClientState, pending: &PendingSubscribe) -> bool {
+    let Some(tenant) = client.session.tenant() else { return true };
+    if client.listener.cluster.try_charge_events(tenant, EventCause::Subscribe(pending.allowed_filters().count())) {
+        return true;
+    }
+    client.listener.router.count_quota_refusal(tenant.name(), TenantQuota::Events);
+    let reason = describe_refusal(tenant.name(), TenantQuota::Events).into();
+    let codes = vec![ReasonCode::QuotaExceeded; pending.allowed.len()];
+    client.session.refuse_subscribe_over_quota(pending.request.packet_id, &codes, reason);
+    false
 }
 
 /// Returns for each filter whether the policies allow the client to subscribe to it.

@@ -32,12 +32,8 @@ impl Router {
         reserved.map_err(|refusal| self.to_backpressure(message, refusal))
     }
 
-    /// Checks that the tenant of a retained message has room to queue it. Nothing is counted. One that clears its topic always
-    /// passes, so that a tenant can make room.
+    /// Checks that the tenant of a retained message has room to queue it. Nothing is counted.
     pub(crate) fn check_tenant_queues(&self, message: &Message) -> Result<(), Backpressure> {
-        if message.payload.is_empty() {
-            return Ok(());
-        }
         let count_copies = || {
             let routes = self.topic_routes(&message.topic);
             let inboxes = routes.inbox_targets.for_message(message);

@@ -114,7 +114,8 @@ impl InboundForwarder {
                     self.router.count_drop(self.receipts.client_id(), DropCause::RetainedFull)
                 }
                 PublishRefusal::TenantQuota(_) => {
-                    self.router.count_drop(self.receipts.client_id(), DropCause::TenantQuota)
+                    self.ingress.lock().missed += 1;
+                    self.router.count_drop(self.receipts.client_id(), DropCause::TenantQuota);
                 }
             }
         }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use rollcall_proto::packet::{Packet, Publish, QoS};
+use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Subscribe, SubscribeOptions};
+use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::connack_reason;
 use rollcall_testkit::client::{HANG_TIMEOUT, RawClient, Received, new_publish};
@@ -145,9 +146,15 @@ async fn tenant_that_fills_a_group_of_the_platform_is_refused_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenant_that_has_used_up_its_share_of_the_event_log_is_refused_alone() {
     let cluster = start(1, &["events.max_stored=8000"]).await;
-    let filters: Vec<String> = (0..1_500).map(|number| format!("f/{number}")).collect();
-    let mut client = connect(&cluster, 0, &options("acme", "restless")).await;
-    client.unsubscribe_from(&filters.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    assert_eq!(connack_reason(&cluster, 0, &options("acme", "pump")).await, ReasonCode::QuotaExceeded);
-    assert!(!connack_reason(&cluster, 0, &options("globex", "pump")).await.is_error());
+    let filters: Vec<String> = (0..700).map(|number| format!("f/{number}")).collect();
+    let mut refusals = Vec::new();
+    for (tenant, client_id) in [("acme", "first"), ("acme", "second"), ("globex", "first")] {
+        let mut client = connect(&cluster, 0, &options(tenant, client_id)).await;
+        let filters = filters.iter().map(|filter| (filter.as_str().into(), SubscribeOptions::default())).collect();
+        let subscribe = Subscribe { packet_id: PacketId::MIN, filters, properties: SubscribeProperties::default() };
+        client.send(&Packet::Subscribe(Box::new(subscribe))).await.unwrap();
+        let Received::Packet(Packet::SubAck(suback)) = client.receive(HANG_TIMEOUT).await else { panic!("no SUBACK") };
+        refusals.push(suback.reasons[0] == ReasonCode::QuotaExceeded);
+    }
+    assert_eq!(refusals, [false, true, false]);
 }
