@@ -253,7 +253,7 @@ impl AdminClient<'_> {
     pub(super) fn run_policies(&self, command: &PolicyCommand) -> Result<(), CtlError> {
         let columns = columns!(PolicySummary: name, priority, effect, actions, resources, username, client_id, ip, qos, retain, tenant);
         match command {
-            PolicyCommand::List => self.print_list("policies", "", &columns),
+            PolicyCommand::List => self.print_list_with_tenants("policies", &columns, |policy| policy.tenant.is_some()),
             PolicyCommand::Show { name } => self.show_entry("policies", name),
             PolicyCommand::Set { name, from: Some(file), .. } => self.set_rule("policies", name, &read_entry(file)?),
             PolicyCommand::Set { name, from: None, policy } => self.set_rule("policies", name, policy),
@@ -263,10 +263,10 @@ impl AdminClient<'_> {
 
     pub(super) fn run_block_rules(&self, command: &BlockRuleCommand) -> Result<(), CtlError> {
         match command {
-            BlockRuleCommand::List => self.print_list(
+            BlockRuleCommand::List => self.print_list_with_tenants(
                 "block-rules",
-                "",
                 &columns!(BlockRuleSummary: name, client_id, username, ip, expires_at, tenant),
+                |rule| rule.tenant.is_some(),
             ),
             BlockRuleCommand::Show { name } => self.show_entry("block-rules", name),
             BlockRuleCommand::Set { name, blocked, lasts } => {

@@ -5,11 +5,13 @@ use rollcall_proto::tenant::{self, InvalidTenantName, Tenant};
 use rollcall_proto::topic::TopicFilter;
 use rollcall_util::percent;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::CtlCommand;
 use super::client::{AdminClient, query_suffix};
 use super::error::CtlError;
+use crate::terminal::{Column, TextTable};
 
 /// The lists that the node can filter by tenant.
 const FILTERED_LISTS: [&str; 7] =
@@ -81,6 +83,19 @@ impl AdminClient<'_> {
     pub(super) fn tenant_filter_for(&self, path: &str) -> String {
         let is_filtered = path.split_once('?').is_some_and(|(list, _)| FILTERED_LISTS.contains(&list));
         query_suffix(&[("tenant", self.tenant.filter(|_| is_filtered))])
+    }
+
+    /// Like [`Self::print_list`]. The last column is the tenant, and is left out if no entry has one.
+    pub(super) fn print_list_with_tenants<T: DeserializeOwned>(
+        &self,
+        list: &str,
+        columns: &[Column<T>],
+        has_tenant: fn(&T) -> bool,
+    ) -> Result<(), CtlError> {
+        let items = self.collect_items(list, "")?;
+        let column_count = columns.len() - usize::from(!items.iter().any(has_tenant));
+        self.print_table(&TextTable::from_items(&items, &columns[..column_count]));
+        Ok(())
     }
 
     /// Creates or replaces a policy or block rule, as one of the tenant if there is one.

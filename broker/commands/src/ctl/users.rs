@@ -135,7 +135,11 @@ impl HashFormatArgs {
 impl AdminClient<'_> {
     pub(super) fn run_users(&self, command: &UserCommand) -> Result<(), CtlError> {
         match command {
-            UserCommand::List => self.print_list("users", "", &columns!(MqttUserView: username, tenant)),
+            UserCommand::List => {
+                self.print_list_with_tenants("users", &columns!(MqttUserView: username, tenant), |user| {
+                    user.tenant.is_some()
+                })
+            }
             UserCommand::Show { username } => self.show_entry("users", username),
             UserCommand::Set { username, scram, superuser, no_tenant } => {
                 if self.dry_run {
