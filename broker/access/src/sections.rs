@@ -14,3 +14,5 @@ pub const APPLIED_SECTION: &str = "applied";
 
 /// The maximum length of the name of a user or a rule.
 pub const MAX_NAME_CHARS: usize = 256;
+/// The names of removed users that had a tenant. A certificate or a token for such a name would otherwise log in to the platform.
+pub const REMOVED_TENANT_USERS_SECTION: &str = "removed-tenant-users";

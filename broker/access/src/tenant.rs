@@ -3,6 +3,7 @@
 use rollcall_config::tenant_template::{self, TenantTemplateError, USERNAME_VARIABLE};
 use rollcall_proto::tenant::{InvalidTenantName, Tenant};
 
+use crate::REMOVED_TENANT_USERS_SECTION;
 use crate::{Account, ClaimedIdentity, ListenerAccessControl, Proof, VerifiedLogin};
 
 /// Why a login has no tenant although it should have one.
@@ -14,6 +15,8 @@ pub enum TenantError {
     Template(#[from] TenantTemplateError),
     #[error("the user, the login and the listener do not name the same tenant")]
     Conflict,
+    #[error("the user belonged to a tenant, and was removed")]
+    UserRemoved,
     #[error("a device of a product cannot belong to a tenant")]
     Device,
     #[error("the client's tenant has changed")]
@@ -35,13 +38,22 @@ impl ListenerAccessControl {
     ) -> Result<Option<Tenant>, TenantError> {
         let of_proof = tenant_of_proof(&login.proof).transpose().map_err(TenantError::InvalidInUser)?;
         // A certificate or a token may prove the name of a stored user.
-        let may_name_user = login.proof.account.is_none() && self.directory.cluster.has_tenants();
-        let proved_name = may_name_user.then(|| self.proved_value(USERNAME_VARIABLE, claimed, login)).flatten();
-        let of_user = proved_name.and_then(|name| self.tenant_of_user(&name));
+        let proved_name =
+            login.proof.account.is_none().then(|| self.proved_value(USERNAME_VARIABLE, claimed, login)).flatten();
+        let of_user = proved_name.as_deref().map_or(Ok(None), |name| self.tenant_of_user(name))?;
+        // A registered client gets the registry's spelling, which must not lead it out of its user's tenant.
+        if let Some((proved, sent)) = proved_name.as_deref().zip(claimed.displayed_username())
+            && proved != sent
+            && proved.to_lowercase() == sent.to_lowercase()
+            && self.tenant_of_user(sent)?.is_some_and(|tenant| Some(tenant) != of_user)
+        {
+            return Err(TenantError::Conflict);
+        }
         let expand = |template| tenant_template::expand(template, |name| self.proved_value(name, claimed, login));
         let of_listener = self.tenant_template.as_deref().map(expand).transpose()?;
         let mut sources = [of_proof, of_user, of_listener].into_iter().flatten();
         match sources.next() {
+            None if proved_name.is_some_and(|name| self.was_user_of_tenant(&name)) => Err(TenantError::UserRemoved),
             None => Ok(None),
             Some(_) if login.proof.device.is_some() => Err(TenantError::Device),
             Some(tenant) if sources.any(|other| other != tenant) => Err(TenantError::Conflict),
@@ -53,13 +65,22 @@ impl ListenerAccessControl {
     pub fn has_user_left(&self, tenant: Option<&Tenant>, username: &str, proof: Option<&Proof>) -> bool {
         let has_other_source = self.tenant_template.is_some() || proof.is_some_and(|proof| proof.tenant().is_some());
         match self.tenant_of_user(username) {
-            Some(stored) => tenant != Some(&stored),
-            None => tenant.is_some() && !has_other_source,
+            Ok(Some(stored)) => tenant != Some(&stored),
+            Ok(None) => tenant.is_some() && !has_other_source,
+            Err(_) => true,
         }
     }
 
-    fn tenant_of_user(&self, username: &str) -> Option<Tenant> {
-        Tenant::parse(&Account::tenant_in(&self.account(username)?)?).ok()
+    /// The user counts even if this listener takes no passwords.
+    fn tenant_of_user(&self, username: &str) -> Result<Option<Tenant>, TenantError> {
+        let name = self.directory.account(&self.listener, username).and_then(|account| Account::tenant_in(&account));
+        name.map(|name| Tenant::parse(&name)).transpose().map_err(TenantError::InvalidInUser)
+    }
+
+    fn was_user_of_tenant(&self, username: &str) -> bool {
+        let is_recorded =
+            self.directory.cluster.roster().registry().get(REMOVED_TENANT_USERS_SECTION, username).is_some();
+        is_recorded && self.directory.account(&self.listener, username).is_none()
     }
 
     /// Returns the tenant that all clients of this listener have, if it does not depend on their logins.

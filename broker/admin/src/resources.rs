@@ -134,7 +134,7 @@ pub(crate) struct Resource {
     /// Whether a definition is a list, and the entry has the items of all its owners.
     pub is_union: bool,
     /// Returns the write that keeps a part of a value which must outlast its entry.
-    pub keep_after_removal: fn(&Bytes) -> Option<SetRegistryEntry>,
+    pub keep_after_removal: fn(name: &str, &Bytes) -> Option<SetRegistryEntry>,
     /// Returns the JSON Schema of a definition, and adds those that it refers to.
     pub schema: fn(&mut BTreeMap<String, Value>) -> Value,
 }
@@ -174,7 +174,7 @@ impl Resource {
             secret_fields: &[],
             kept_fields: &[],
             is_union: false,
-            keep_after_removal: |_| None,
+            keep_after_removal: |_, _| None,
             schema: schema_of::<T>,
         }
     }
@@ -293,7 +293,7 @@ pub(crate) static AUTHORITY_RESOURCE: Resource = Resource {
     registry_name: conversions::serial_number_of_authority,
     // Neither leaving the list out nor adding the authority again must let revoked devices in.
     kept_fields: &["crl"],
-    keep_after_removal: keep_list,
+    keep_after_removal: |_, authority| keep_list(authority),
     ..Resource::new::<AuthorityDefinition>(
         "authorities",
         CA_CERTIFICATES_SECTION,
@@ -316,6 +316,7 @@ pub(crate) static CLIENT_RESOURCE: Resource = Resource {
 
 pub(crate) static USER_RESOURCE: Resource = Resource {
     is_build_cached: true,
+    keep_after_removal: users::record_of_removed_user,
     uses_tenants: |value| tenants::tenant_of_entry(value).is_some(),
     required_level: |value| parse_value::<Account>(value)?.required_level(),
     warnings: |context, _| Vec::from_iter(users_file_warning(&context.services.access, context.name)),

@@ -45,7 +45,7 @@ pub struct SetUserRequest {
     #[schema(nullable = false)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superuser: Option<bool>,
-    /// The tenant that the user's clients belong to. Without it, they are the platform's. A request with `merge` keeps
+    /// The tenant that the user's clients belong to. Without it, they are the platform's. A request that leaves it out keeps
     /// the stored tenant, unless this is `/`.
     #[schema(nullable = false)]
     #[serde(skip_serializing_if = "Option::is_none")]

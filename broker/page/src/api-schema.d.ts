@@ -6761,7 +6761,7 @@ export interface components {
             /** @description Whether the user may publish, subscribe and receive regardless of the policies. */
             superuser?: boolean;
             /**
-             * @description The tenant that the user's clients belong to. Without it, they are the platform's. A request with `merge` keeps
+             * @description The tenant that the user's clients belong to. Without it, they are the platform's. A request that leaves it out keeps
              *     the stored tenant, unless this is `/`.
              */
             tenant?: string;

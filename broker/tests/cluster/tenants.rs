@@ -8,7 +8,7 @@ use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::{
-    BCRYPT_HASH, PASSWORD, connack_reason, may_publish, put, user_options, wait_for_disconnect_event,
+    BCRYPT_HASH, PASSWORD, connack_reason, delete, may_publish, put, user_options, wait_for_disconnect_event,
 };
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::cluster::TestCluster;
@@ -182,7 +182,7 @@ async fn changed_tenant_disconnects_the_client_and_a_new_password_keeps_the_tena
     let mut client = connect(&cluster, 0, &options("acme", "pump")).await;
     save(&cluster, "users/acme?merge=true", json!({ "tenant": "globex" })).await;
     client.wait_for_close(HANG_TIMEOUT).await;
-    save(&cluster, "users/acme?merge=true", json!({ "password": "other" })).await;
+    save(&cluster, "users/acme", json!({ "password": "other" })).await;
     assert_eq!(cluster.nodes[0].api().get("users/acme").await.unwrap()["tenant"], "globex");
     for blank in [json!(""), Value::Null] {
         assert!(put(&cluster, "users/acme?merge=true", json!({ "tenant": blank })).await.is_client_error());
@@ -215,6 +215,7 @@ async fn token_for_the_name_of_a_user_has_the_tenant_of_that_user() {
     let token = sign_jwt(u32::MAX.into(), json!({ "sub": "acme" }));
     let mut client = connect(&cluster, 0, &ClientOptions::v5("pump").credentials("acme", &token)).await;
     assert!(cluster.nodes[0].api().session("$tenant/acme/pump").await.is_some());
-    save(&cluster, "users/acme?merge=true", json!({ "tenant": "/" })).await;
+    assert!(delete(&cluster, "users/acme").await.is_success());
     client.wait_for_close(HANG_TIMEOUT).await;
+    assert!(connack_reason(&cluster, 0, &ClientOptions::v5("pump").credentials("acme", &token)).await.is_error());
 }

@@ -31,6 +31,8 @@ pub struct CreateUserRequest {
     password: String,
     #[serde(default)]
     is_superuser: bool,
+    /// EMQX has no such field. Ignoring it would make the user one of the platform's.
+    tenant: Option<String>,
 }
 
 /// The body of an EMQX API request that updates an MQTT user. Omitted fields keep their values.
@@ -59,8 +61,12 @@ async fn store_user(
     name: &str,
     password: Option<String>,
     is_superuser: bool,
+    tenant: Option<String>,
 ) -> Result<(SaveOutcome, Json<Value>), Problem> {
-    let user = json!({ "password": password, "superuser": is_superuser });
+    let mut user = json!({ "password": password, "superuser": is_superuser });
+    if let Some(tenant) = tenant {
+        user["tenant"] = tenant.into();
+    }
     let (outcome, _) = save_user(services, name, user, SetUserQuery { merge: true }).await?;
     Ok((outcome, Json(user_json(name, is_superuser))))
 }
@@ -86,7 +92,7 @@ pub async fn create_user(
     State(cluster): State<Deferred<Cluster>>,
     State(services): State<ResourceServices>,
     ApiPath(authenticator): ApiPath<String>,
-    ApiJson(CreateUserRequest { user_id, password, is_superuser }): ApiJson<CreateUserRequest>,
+    ApiJson(CreateUserRequest { user_id, password, is_superuser, tenant }): ApiJson<CreateUserRequest>,
 ) -> Result<Response, Problem> {
     require_built_in_authenticator(&authenticator)?;
     if user_id.is_empty() {
@@ -99,8 +105,9 @@ pub async fn create_user(
             "there is a user with this name already",
         ));
     }
-    let stored =
-        store_user(&services, &user_id, Some(password), is_superuser).await.map(|user| (StatusCode::CREATED, user));
+    let stored = store_user(&services, &user_id, Some(password), is_superuser, tenant)
+        .await
+        .map(|user| (StatusCode::CREATED, user));
     Ok((Extension(AuditEntryOverride::Description(format!("save the user {user_id}"))), stored).into_response())
 }
 
@@ -124,7 +131,7 @@ pub async fn update_user(
     if update.password.is_none() && update.is_superuser.is_none() {
         return Err(Problem::invalid("give password, is_superuser or both"));
     }
-    store_user(&services, &name, update.password, is_superuser).await
+    store_user(&services, &name, update.password, is_superuser, None).await
 }
 
 pub async fn remove_user(

@@ -19,6 +19,7 @@ use crate::problem::Problem;
 use crate::resources::USER_RESOURCE;
 use crate::resources::put::ValidEntry;
 use crate::resources::services::ResourceServices;
+use crate::resources::users::record_removal_of_user;
 use crate::resources::users::{NO_SECRET_MESSAGE, users_file_warning};
 
 pub(super) fn decode_user_view(name: &str, value: &Bytes) -> Result<MqttUserView, Problem> {
@@ -69,6 +70,11 @@ async fn validate_user(
         return Err(Problem::invalid(format!("tenant: give a name, or {NO_TENANT:?} for none")));
     }
     let stored = services.cluster.get()?.roster().registry().get(USERS_SECTION, name).and_then(parse_value::<Account>);
+    // Also without `merge`: a program that only changes passwords must not turn a customer's user into one of the platform.
+    if let Some(tenant) = stored.as_ref().and_then(|stored| stored.tenant.clone()).filter(|_| user["tenant"].is_null())
+    {
+        user["tenant"] = tenant.into();
+    }
     if let Some(stored) = stored.filter(|_| query.merge) {
         fill_in_options(&mut user, &stored);
     }
@@ -83,9 +89,6 @@ fn fill_in_options(user: &mut Value, stored: &Account) {
             user[field] = value.into();
         }
     }
-    if user["tenant"].is_null() {
-        user["tenant"] = stored.tenant.clone().into();
-    }
 }
 
 /// Removes a user from the registry. Fails with 409 afterwards if the user can still log in.
@@ -94,6 +97,7 @@ pub(crate) async fn remove_user_entry(
     section: &str,
     name: &str,
 ) -> Result<StatusCode, Problem> {
+    record_removal_of_user(services.cluster.get()?, name).await?;
     let Some(warning) = users_file_warning(&services.access, name) else {
         return remove_entry(services.cluster.get()?, section, name).await;
     };

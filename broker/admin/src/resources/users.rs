@@ -1,7 +1,12 @@
 //! Builds the account of an MQTT user from its definition.
 
+use bytes::Bytes;
 use rollcall_access::Account;
+use rollcall_access::{REMOVED_TENANT_USERS_SECTION, USERS_SECTION};
 use rollcall_api::users::{NO_TENANT, SetUserRequest};
+use rollcall_cluster::Cluster;
+use rollcall_schema::roster::SetRegistryEntry;
+use serde_json::json;
 
 use super::tenants::parse_tenant_field;
 use crate::problem::Problem;
@@ -54,4 +59,24 @@ fn is_same_hash(stored: &Account, given: &Account) -> bool {
 pub(crate) fn users_file_warning(access: &AccessState, name: &str) -> Option<String> {
     let key = access.directory().ok()?.file_with_user(name)?;
     Some(format!("the user still logs in with the password in {key}: delete the user from that file"))
+}
+
+/// Returns the write that must precede the removal of a user, if that has a tenant.
+pub(crate) fn record_of_removed_user(name: &str, account: &Bytes) -> Option<SetRegistryEntry> {
+    let value = Some(json!(Account::tenant_in(account)?).to_string().into());
+    Some(SetRegistryEntry {
+        section: REMOVED_TENANT_USERS_SECTION.into(),
+        name: name.into(),
+        value,
+        ..SetRegistryEntry::default()
+    })
+}
+
+/// Makes that write for a stored user.
+pub(crate) async fn record_removal_of_user(cluster: &Cluster, name: &str) -> Result<(), Problem> {
+    let account = cluster.roster().registry().get(USERS_SECTION, name).cloned();
+    if let Some(record) = account.and_then(|account| record_of_removed_user(name, &account)) {
+        cluster.registry().set_entry(record).await?;
+    }
+    Ok(())
 }

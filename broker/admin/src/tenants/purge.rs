@@ -22,6 +22,7 @@ use crate::presence::PresenceQueries;
 use crate::presence::retire::retire_clients_of;
 use crate::problem::Problem;
 use crate::registry::{encode_entry, write_entries, write_entry};
+use crate::resources::users::record_removal_of_user;
 use crate::retained::clear_matching;
 
 /// How long one request begins further steps.
@@ -69,6 +70,9 @@ impl TenantPurge<'_> {
         }
         for section in [USERS_SECTION, SHARED_GROUPS_SECTION, POLICIES_SECTION, BLOCK_RULES_SECTION] {
             for names in self.entries_in(section).await?.chunks(STEP_SIZE) {
+                if section == USERS_SECTION {
+                    try_join_all(names.iter().map(|name| record_removal_of_user(self.cluster, name))).await?;
+                }
                 write_entries(self.cluster, section, names.iter().map(|name| (name.clone(), None)).collect()).await?;
                 removal.entries += names.len();
                 if Instant::now() > deadline {

@@ -300,7 +300,7 @@ export const USERS: Resource<'users'> = {
         },
       ],
     },
-    tenantSection('Its clients see only the topics of this tenant. Without one, they belong to the platform.'),
+    tenantSection('Its clients see only the topics of this tenant. A user keeps its tenant until you enter `/`, for none.'),
     {
       title: 'Options',
       fields: [
