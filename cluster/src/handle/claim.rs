@@ -25,7 +25,7 @@ use super::commands::unexpected_outcome;
 use super::{ConnectAttempt, InboxGrant, Sessions, legacy};
 use crate::consensus::error::ClusterError;
 use crate::consensus::peer_monitor::silence_until_lease_expiry;
-use crate::replica::pending::{ClaimGuard, RosterResponse};
+use crate::replica::pending::{ClaimGuard, RosterResponse, release_before_connack};
 use crate::shard::InboxReader;
 use crate::tenants::memory_share_bytes;
 
@@ -399,9 +399,6 @@ impl Sessions {
     /// Releases a session whose client is rejected after its claim was granted. No CONNACK was sent, so the will is not
     /// published [MQTT-3.1.2-7].
     pub async fn release_without_will(&self, client_id: &ClientId, epoch: Epoch) {
-        let reason = Reason::ServerInternalError.into();
-        let release =
-            Release { client_id: client_id.into(), epoch: epoch.0, reason, discard_will: true, ..Release::default() };
-        self.release(release).await;
+        self.release(release_before_connack(client_id.into(), epoch.0, Reason::ServerInternalError)).await;
     }
 }

@@ -41,11 +41,23 @@ impl ClaimGuard {
 impl Drop for ClaimGuard {
     fn drop(&mut self) {
         let Some((client_id, epoch)) = self.granted.take() else { return };
-        // No CONNACK was sent, so the will is not published [MQTT-3.1.2-7].
-        let reason = Reason::TcpClosed.into();
-        let release = Release { client_id, epoch, reason, discard_will: true, ..Release::default() };
+        let release = release_before_connack(client_id, epoch, Reason::TcpClosed);
         self.abandoned.releases.lock().push(RosterCommand { kind: Some(roster_command::Kind::Release(release)) });
         self.abandoned.added.notify_one();
+    }
+}
+
+/// Returns the release of a granted claim whose client never got a CONNACK.
+pub(crate) fn release_before_connack(client_id: String, epoch: u64, reason: Reason) -> Release {
+    Release {
+        client_id,
+        epoch,
+        reason: reason.into(),
+        // A will applies only from the CONNACK [MQTT-3.1.2-7].
+        discard_will: true,
+        // The roster raises this to the time of the claim. So the client gets no uptime, however late the release is committed.
+        closed_at_ms: Some(0),
+        ..Release::default()
     }
 }
 
