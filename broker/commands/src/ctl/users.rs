@@ -103,6 +103,8 @@ struct UserFile {
     users: Vec<UserLine>,
     /// The number of the line that was treated as the header.
     header_line: Option<usize>,
+    /// The named columns that mean nothing to the import. One of them may be a misspelled `tenant`.
+    ignored_columns: Vec<String>,
 }
 
 /// The options that describe hexadecimal password hashes, as in EMQX's files.
@@ -171,7 +173,7 @@ impl AdminClient<'_> {
             reason: cause.to_string(),
         };
         let text = read_text_file(file)?;
-        let UserFile { mut users, header_line } =
+        let UserFile { mut users, header_line, ignored_columns } =
             parse_user_file(&text, hash_format, has_header).map_err(invalid_line)?;
         if let Some(tenant) = self.tenant {
             users.iter_mut().try_for_each(|user| user.put_into(tenant)).map_err(invalid_line)?;
@@ -190,8 +192,13 @@ impl AdminClient<'_> {
         };
         result.map_err(stopped)?;
         let names: Vec<&str> = users.iter().map(|user| user.name.as_str()).collect();
-        let summary = json!({ "entered": users.len(), "usernames": names, "header_line": header_line });
-        self.print_json_or(&summary, || print_summary(&names, header_line));
+        let summary = json!({
+            "entered": users.len(),
+            "usernames": names,
+            "header_line": header_line,
+            "ignored_columns": ignored_columns,
+        });
+        self.print_json_or(&summary, || print_summary(&names, header_line, &ignored_columns));
         Ok(())
     }
 }
@@ -201,7 +208,7 @@ fn merge_path(username: &str) -> String {
     format!("users/{}?merge=true", percent::encode(username))
 }
 
-fn print_summary(names: &[&str], header_line: Option<usize>) {
+fn print_summary(names: &[&str], header_line: Option<usize>, ignored_columns: &[String]) {
     const MAX_LISTED_NAMES: usize = 20;
     println!("{} imported", format_count_were(names.len() as u64, "user"));
     names.iter().take(MAX_LISTED_NAMES).for_each(|name| println!("  {}", escape_controls(name)));
@@ -210,6 +217,9 @@ fn print_summary(names: &[&str], header_line: Option<usize>) {
     }
     if let Some(line) = header_line {
         println!("line {line} was read as the names of the columns");
+    }
+    if !ignored_columns.is_empty() {
+        println!("these columns were ignored: {}", escape_controls(&ignored_columns.join(", ")));
     }
 }
 
@@ -308,7 +318,7 @@ fn users_from_password_file(text: &str) -> Result<UserFile, InvalidUserLine> {
         name,
         credentials: user_request(account.password_hash(), None),
     });
-    Ok(UserFile { users: users.collect(), header_line: None })
+    Ok(UserFile { users: users.collect(), header_line: None, ignored_columns: Vec::new() })
 }
 
 fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable, InvalidUserLine> {
@@ -371,7 +381,10 @@ fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<Use
             },
         });
     }
-    Ok(UserFile { users, header_line: table.header_line })
+    let used = [Some(name_at), Some(secret_at), salt_at, superuser_at, tenant_at];
+    let ignored =
+        table.columns.into_iter().enumerate().filter(|(at, name)| !name.is_empty() && !used.contains(&Some(*at)));
+    Ok(UserFile { users, header_line: table.header_line, ignored_columns: ignored.map(|(_, name)| name).collect() })
 }
 
 #[cfg(test)]
@@ -417,6 +430,13 @@ mod tests {
         assert_eq!(parse_users("user_id,password,is_superuser\neve,s3cret,false").unwrap(), demoted);
         assert_eq!(parse_users("eve,s3cret,false").expect_err("an unnamed third column must be rejected").0, 1);
         assert!(parse_users("username,password_hash,salt\neve,abc,def").is_err());
+    }
+
+    #[test]
+    fn ignored_columns_are_named() {
+        let text = "username,Tennant,password,superuser,\neve,acme,s3cret,false,";
+        let file = parse_user_file(text, &HashFormatArgs::default(), None).expect("failed to parse users");
+        assert_eq!(file.ignored_columns, ["tennant"]);
     }
 
     #[test]
