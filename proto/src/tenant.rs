@@ -8,12 +8,15 @@
 //!
 //! The functions here only read names. Whether the cluster gives them a meaning is for the caller to check.
 
+mod share;
+
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
 use crate::topic::{self, SHARE_PREFIX, TopicFilter};
+pub use share::QueueUse;
 
 /// The start of every full topic and client id.
 pub const TENANT_PREFIX: &str = "$tenant/";

@@ -169,9 +169,13 @@ impl TenantStorage {
         copies: u64,
         priority: StoragePriority,
     ) -> Option<(Arc<Mutex<StorageAccount>>, StoredByTenant, Allowance)> {
-        let (account, quotas) = (copies > 0).then(|| self.account_of(tenant))?;
+        if copies == 0 {
+            return None;
+        }
+        let (account, quotas) = self.account_of(tenant);
+        let allowance = self.allowance(quotas.max_queued_bytes?, priority);
         let cost = StoredByTenant { queued_bytes: copies * stored_bytes(message), ..StoredByTenant::default() };
-        Some((account, cost, self.allowance(quotas.max_queued_bytes?, priority)))
+        Some((account, cost, allowance))
     }
 
     /// Counts a message towards the retained quotas of its tenant. Submit it to its shard right afterwards. Returns `None` if

@@ -7,9 +7,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rollcall_proto::tenant::QueueUse;
 use rollcall_schema::node::GroupDepth;
 use rollcall_schema::shard::InboxLimits;
-use rollcall_state::inbox::QueueUse;
 use rollcall_state::shared_group::tenant_of_inbox;
 use tokio::time::Instant;
 
@@ -48,16 +48,15 @@ impl BacklogEstimates {
         let total = &mut estimate.total;
         // Only the queues of the platform have shares.
         let has_share = !tenant.is_empty() && tenant_of_inbox(inbox_id).is_none();
-        if total.messages >= limits.max_messages
-            || total.bytes + bytes > limits.max_bytes
+        let limits = QueueUse { messages: limits.max_messages, bytes: limits.max_bytes };
+        if total.messages >= limits.messages
+            || total.bytes + bytes > limits.bytes
             || (has_share && !held.is_within_share(bytes, *total, limits))
         {
             return QueueRoom::Full;
         }
-        for used in [held, total] {
-            used.messages += 1;
-            used.bytes += bytes;
-        }
+        held.add(bytes);
+        total.add(bytes);
         QueueRoom::Available
     }
 

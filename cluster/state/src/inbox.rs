@@ -68,7 +68,6 @@ pub use reshard::Resharded;
 pub use retained::{RetainedItem, RetainedPage};
 pub use split::ChildShard;
 pub use target_tables::target_lists_mut;
-pub use tenant_shares::QueueUse;
 
 use effects::{done, stale, wrap_outcome};
 use origins::HandoffDeduplicator;

@@ -1,6 +1,7 @@
 //! The state of the messages sent to a client: those in flight, and those queued behind the send window.
 
 mod deliver;
+mod queue;
 mod window;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -10,6 +11,7 @@ use super::aliases::OutboundAliases;
 use super::detach::detach_message;
 use crate::message::Delivery;
 use crate::packet::{PacketId, QoS};
+use queue::OutboundQueue;
 pub(super) use window::InFlightWindow;
 
 /// A client counts as busy when this many messages to it are unacknowledged.
@@ -43,8 +45,9 @@ pub(super) struct OutboundState {
     window: InFlightWindow,
     /// The client's Maximum Packet Size.
     max_packet_bytes: Option<u32>,
-    queue: VecDeque<Delivery>,
-    queue_bytes: usize,
+    queue: OutboundQueue,
+    /// Whether each tenant may hold only its share of the queue.
+    has_tenant_shares: bool,
     /// The in-flight QoS 1 messages of shared subscriptions, kept for redelivery if this client disconnects. Boxed,
     /// because most clients have none.
     shared: Option<Box<SharedInFlight>>,
@@ -93,11 +96,11 @@ impl OutboundState {
     }
 
     pub(super) fn queued(&self) -> usize {
-        self.queue.len()
+        self.queue.total().messages as usize
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
-        self.queue_bytes + self.shared.as_ref().map_or(0, |shared| shared.bytes)
+        self.queue.total().bytes as usize + self.shared.as_ref().map_or(0, |shared| shared.bytes)
     }
 
     pub(super) fn in_flight(&self) -> usize {
@@ -108,9 +111,7 @@ impl OutboundState {
         if self.slots.is_empty() {
             self.slots = VecDeque::new();
         }
-        if self.queue.is_empty() {
-            self.queue = VecDeque::new();
-        }
+        self.queue.trim();
     }
 
     /// Returns whether a PUBREL waits for the commit of its PUBREC.
@@ -176,8 +177,7 @@ impl OutboundState {
     }
 
     fn push(&mut self, delivery: Delivery) {
-        self.queue_bytes += delivery.message.memory_bytes();
-        self.queue.push_back(detach_if_backlog(delivery, self.queue.len()));
+        self.queue.push(detach_if_backlog(delivery, self.queued()));
     }
 
     /// Keeps a message of a shared subscription until the client acknowledges it.
@@ -187,12 +187,6 @@ impl OutboundState {
         shared.bytes += delivery.message.memory_bytes();
         let delivery = detach_if_backlog(delivery, shared.deliveries.len());
         shared.deliveries.insert(id, delivery);
-    }
-
-    fn pop(&mut self) -> Option<Delivery> {
-        let delivery = self.queue.pop_front()?;
-        self.queue_bytes -= delivery.message.memory_bytes();
-        Some(delivery)
     }
 }
 

@@ -10,6 +10,7 @@ use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
 use rollcall_proto::session::{DeliveryOutcome, DropReason, OverflowPolicy, SessionAction, SessionConfig};
+use rollcall_proto::topic::TopicNameBuf;
 
 use crate::harness::*;
 
@@ -212,6 +213,30 @@ fn full_queue_follows_the_overflow_policy() {
     let actions = harness.actions();
     assert_eq!(disconnect_code(&actions), Some(ReasonCode::QuotaExceeded));
     assert_eq!(expect_close(&actions).reason, DisconnectReason::TooManyConnections);
+}
+
+#[test]
+fn tenant_that_floods_a_queue_of_the_platform_loses_only_its_own_messages() {
+    for (overflow, is_divided) in
+        [(OverflowPolicy::DropOldest, true), (OverflowPolicy::DropNewest, true), (OverflowPolicy::DropOldest, false)]
+    {
+        let config = SessionConfig { max_queued_messages: 32, overflow, ..config_with_window(1) };
+        let mut harness = SessionHarness::online(Version::V5, config);
+        if is_divided {
+            harness.session.divide_queue_among_tenants();
+        }
+        for name in ["quiet"].into_iter().chain(["noisy"; 50]).cycle().take(3 * 51) {
+            let topic = TopicNameBuf::from_validated(format!("$tenant/{name}/t"));
+            let message = Arc::new(Message { topic, ..message(name) });
+            harness.session.deliver(Delivery { message, ..delivery(name, QoS::AtLeastOnce) }, at_ms(0));
+        }
+        let mut actions = harness.actions();
+        for packet_id in 1..=33 {
+            actions.extend(harness.handle(Packet::PubAck(success_ack(packet_id))));
+        }
+        let quiet_count = delivered_payloads(&actions).iter().filter(|payload| **payload == "quiet").count();
+        assert_eq!(quiet_count, if is_divided { 3 } else { 1 }, "{overflow:?}");
+    }
 }
 
 #[test]

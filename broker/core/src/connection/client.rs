@@ -86,6 +86,10 @@ impl ClientState {
     /// is first offered to another member.
     #[inline]
     pub(super) fn send_delivery(&mut self, mut delivery: Delivery, now: BootTime) {
+        // Tenants can be switched on while the client is connected. One that has no backlog is spared the check.
+        if self.session.queued() > 0 && self.listener.cluster.has_tenants() {
+            self.session.divide_queue_among_tenants();
+        }
         if delivery.share.is_some() && delivery.qos > QoS::AtMostOnce && self.session.is_full_for(&delivery) {
             match self.listener.router.try_redeliver(delivery) {
                 Ok(()) => return,

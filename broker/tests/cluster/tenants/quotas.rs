@@ -144,6 +144,30 @@ async fn tenant_that_fills_a_group_of_the_platform_is_refused_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tenant_that_floods_a_clean_session_of_the_platform_displaces_no_other() {
+    let cluster = start(1, &["inbox.max_messages=32"]).await;
+    // It acknowledges nothing until it reads, so all but the first message wait in its queue.
+    let mut packet = options("root", "backend").to_packet();
+    packet.properties.receive_maximum = Some(1);
+    let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), packet).await;
+    backend.subscribe("$tenant/+/t", QoS::AtLeastOnce).await;
+    let mut noisy = connect(&cluster, 0, &options("acme", "device")).await;
+    let mut quiet = connect(&cluster, 0, &options("globex", "device")).await;
+    for payload in ["first", "second", "last"] {
+        for _ in 0..50 {
+            noisy.publish("t", b"noise", QoS::AtLeastOnce).await;
+        }
+        quiet.publish("t", payload.as_bytes(), QoS::AtLeastOnce).await;
+    }
+    let mut payloads = Vec::new();
+    while payloads.last().is_none_or(|payload| payload != "last") {
+        payloads.push(backend.next_message(HANG_TIMEOUT).await.payload);
+    }
+    payloads.retain(|payload| payload != "noise");
+    assert_eq!(payloads, ["first", "second", "last"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenant_that_has_used_up_its_share_of_the_event_log_is_refused_alone() {
     let cluster = start(1, &["events.max_stored=8000"]).await;
     let filters: Vec<String> = (0..700).map(|number| format!("f/{number}")).collect();

@@ -1,18 +1,12 @@
 //! Divides an inbox of the platform among the tenants whose messages it gets, so that one cannot displace or lock out the others.
-//!
-//! A tenant may hold a multiple of the room that is still free. So one alone can use most of the inbox, and however many flood
-//! it, some room is left for a tenant that has little in it.
+//! [`QueueUse::is_within_share`] has the rule.
 
 use std::ops::Bound;
 
-use rollcall_proto::tenant::Tenant;
-use rollcall_schema::shard::InboxLimits;
+use rollcall_proto::tenant::{QueueUse, Tenant};
 
 use super::queue::Inbox;
 use crate::sorted_map::SortedMap;
-
-/// How many times the free room one tenant may hold.
-const FREE_ROOM_MULTIPLE: u64 = 7;
 
 /// The entries of an inbox that have a tenant's message. An entry leaves it with its body.
 #[derive(Debug, Clone, Default)]
@@ -23,51 +17,18 @@ pub(super) struct TenantShares {
     totals: SortedMap<Tenant, QueueUse>,
 }
 
-/// A number of messages with their size.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct QueueUse {
-    pub messages: u64,
-    pub bytes: u64,
-}
-
-impl QueueUse {
-    /// Returns whether a tenant that holds this much of the `total` may add a message of `len` bytes. Its first one always fits.
-    pub fn is_within_share(self, len: u64, total: QueueUse, limits: InboxLimits) -> bool {
-        let fits = |held: u64, used: u64, added: u64, limit: u64| {
-            limit == 0 || held + added <= limit.saturating_sub(used + added).saturating_mul(FREE_ROOM_MULTIPLE)
-        };
-        self.messages == 0
-            || (fits(self.messages, total.messages, 1, limits.max_messages)
-                && fits(self.bytes, total.bytes, len, limits.max_bytes))
-    }
-}
-
 impl Inbox {
     pub(super) fn add_to_share(&mut self, position: u64, tenant: &Tenant, len: u64) {
         let shares = &mut self.extras_mut().shares;
         shares.entries.insert(position, (tenant.clone(), len));
         shares.positions.insert((tenant.clone(), position), ());
-        shares.totals.update_or_default(
-            tenant.name(),
-            || Some(tenant.clone()),
-            |total| {
-                total.messages += 1;
-                total.bytes += len;
-            },
-        );
+        shares.totals.update_or_default(tenant.name(), || Some(tenant.clone()), |total| total.add(len));
     }
 
     pub(super) fn remove_from_share(&mut self, position: u64) {
         let Some(shares) = self.extras.as_mut().map(|extras| &mut extras.shares) else { return };
         let Some((tenant, len)) = shares.entries.remove(&position) else { return };
-        shares.totals.update_or_default(
-            tenant.name(),
-            || None,
-            |total| {
-                total.messages -= 1;
-                total.bytes -= len;
-            },
-        );
+        shares.totals.update_or_default(tenant.name(), || None, |total| total.remove(len));
         shares.positions.remove(&(tenant, position));
     }
 
@@ -82,11 +43,9 @@ impl Inbox {
     }
 
     pub(super) fn is_within_share(&self, tenant: &Tenant, len: u64) -> bool {
-        self.held_by(tenant.name()).is_within_share(
-            len,
-            QueueUse { messages: self.len() as u64, bytes: self.bytes },
-            self.limits,
-        )
+        let total = QueueUse { messages: self.len() as u64, bytes: self.bytes };
+        let limits = QueueUse { messages: self.limits.max_messages, bytes: self.limits.max_bytes };
+        self.held_by(tenant.name()).is_within_share(len, total, limits)
     }
 
     /// Returns the position of a tenant's oldest unsent message, or else of its oldest one.

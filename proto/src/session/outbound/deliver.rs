@@ -6,6 +6,7 @@ use crate::message::{Delivery, OutgoingPublish};
 use crate::packet::{Ack, Packet, PacketId, QoS};
 use crate::reason::ReasonCode;
 use crate::session::{DeliveryOutcome, DropReason, OverflowPolicy, Session, SessionAction, SessionStage};
+use crate::tenant::{self, QueueUse};
 use crate::time::BootTime;
 use crate::topic::MAX_TOPIC_LEN;
 
@@ -60,16 +61,32 @@ impl Session {
 
     /// Returns whether queuing this message would overflow the outbound queue.
     pub fn is_full_for(&self, delivery: &Delivery) -> bool {
-        self.is_queue_full_for(delivery.message.memory_bytes())
+        self.is_queue_full_for(delivery.message.memory_bytes()) || self.tenant_over_share(delivery).is_some()
+    }
+
+    /// Gives each tenant a share of the queue from now on, unless the client belongs to one. Call it once the cluster has tenants.
+    pub fn divide_queue_among_tenants(&mut self) {
+        // Whoever has chosen to end the session must not lose messages before that.
+        self.outbound.has_tenant_shares = self.tenant().is_none() && self.config.overflow != OverflowPolicy::EndSession;
+    }
+
+    /// Returns the message's tenant if queuing the message would exceed that tenant's share.
+    fn tenant_over_share<'a>(&self, delivery: &'a Delivery) -> Option<&'a str> {
+        let name = tenant::name_in(&delivery.message.topic).filter(|_| self.outbound.has_tenant_shares)?;
+        let queue = &self.outbound.queue;
+        let limits =
+            QueueUse { messages: self.config.max_queued_messages as u64, bytes: self.config.max_queued_bytes as u64 };
+        let fits = queue.held_by(name).is_within_share(delivery.message.memory_bytes() as u64, queue.total(), limits);
+        (!fits).then_some(name)
     }
 
     /// Returns whether a message of this size would overflow the queue. An empty queue accepts any message, because the
     /// largest packet takes slightly more memory than the lowest allowed limit.
     fn is_queue_full_for(&self, message_bytes: usize) -> bool {
-        let OutboundState { queue, queue_bytes, .. } = &self.outbound;
-        let is_over = queue.len() >= self.config.max_queued_messages
-            || queue_bytes + message_bytes > self.config.max_queued_bytes;
-        is_over && !queue.is_empty()
+        let QueueUse { messages, bytes } = self.outbound.queue.total();
+        let is_over = messages as usize >= self.config.max_queued_messages
+            || bytes as usize + message_bytes > self.config.max_queued_bytes;
+        is_over && messages > 0
     }
 
     /// Returns how many more messages [`Session::deliver_with_id`] may send now.
@@ -177,12 +194,17 @@ impl Session {
         self.emit_publish(delivery, packet_id, now);
     }
 
-    /// Queues a message behind the send window, and applies the overflow policy if the queue is full.
+    /// Queues a message behind the send window, and applies the overflow policy if the queue or its tenant's share is full.
     fn enqueue(&mut self, delivery: Delivery) -> DeliveryOutcome {
         let message_bytes = delivery.message.memory_bytes();
-        while self.is_queue_full_for(message_bytes) {
+        while self.is_full_for(&delivery) {
             let oldest = match self.config.overflow {
-                OverflowPolicy::DropOldest if message_bytes <= self.config.max_queued_bytes => self.outbound.pop(),
+                OverflowPolicy::DropOldest if message_bytes <= self.config.max_queued_bytes => {
+                    match self.tenant_over_share(&delivery) {
+                        Some(name) => self.outbound.queue.pop_of_tenant(name),
+                        None => self.outbound.queue.pop(),
+                    }
+                }
                 OverflowPolicy::DropOldest | OverflowPolicy::DropNewest => None,
                 OverflowPolicy::EndSession => {
                     self.disconnect_over_limit(
@@ -203,7 +225,7 @@ impl Session {
     /// before the queued ones.
     pub fn take_shared(&mut self) -> Vec<Delivery> {
         let in_flight = self.outbound.shared.take().map(|shared| shared.deliveries).unwrap_or_default().into_values();
-        let queued = std::mem::take(&mut self.outbound.queue).into_iter().filter(|delivery| delivery.share.is_some());
+        let queued = self.outbound.queue.take_all().into_iter().filter(|delivery| delivery.share.is_some());
         in_flight.chain(queued).collect()
     }
 
@@ -225,7 +247,7 @@ impl Session {
             return;
         }
         while self.can_send()
-            && let Some(delivery) = self.outbound.pop()
+            && let Some(delivery) = self.outbound.queue.pop()
         {
             if delivery.message.is_expired(now) {
                 self.actions
