@@ -133,6 +133,8 @@ pub struct PeerCertificate {
     pub is_trusted_by_thumbprint: bool,
     /// The verified path of a registered certificate. The connection ends when one of these is revoked.
     path: Vec<IssuedSerial>,
+    /// The `attributes` for which the subject has several different values.
+    ambiguous_attributes: Vec<String>,
 }
 
 /// The OCSP responder of a certificate.
@@ -202,6 +204,7 @@ impl PeerCertificate {
         for issuer in issuers {
             chain.push(serial_number_hex(&parse(issuer)?));
         }
+        let (attributes, ambiguous_attributes) = subject_attributes(parsed.subject());
         Ok(PeerCertificate {
             sn: chain[0].clone(),
             ca_sn: chain.get(1).cloned().unwrap_or_default(),
@@ -209,7 +212,8 @@ impl PeerCertificate {
             common_name: common_name(parsed.subject()),
             fingerprint: fingerprint(device),
             expires_at_ms: expires_at_ms(&parsed),
-            attributes: subject_attributes(parsed.subject()),
+            attributes,
+            ambiguous_attributes,
             alternative_names: alternative_names(&parsed),
             responder: find_ocsp_responder(device, &parsed, issuers),
             ..PeerCertificate::default()
@@ -230,6 +234,11 @@ impl PeerCertificate {
     /// Returns the full subject, such as `CN=pump,O=Example`.
     pub fn subject(&self) -> &str {
         self.attributes.get(SUBJECT_ATTRIBUTE).map_or("", String::as_str)
+    }
+
+    /// Returns whether the subject has several different values for an attribute, such as two organizational units.
+    pub fn is_ambiguous(&self, attribute: &str) -> bool {
+        self.ambiguous_attributes.iter().any(|name| name == attribute)
     }
 
     /// Records the serial number of the issuing CA and adds it to the chain, because clients need not send the CA's
@@ -277,20 +286,28 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<(&'static str, St
     names.value.general_names.iter().filter_map(named).collect()
 }
 
-/// Returns the subject's fields as policy attributes, under the short names that OpenSSL prints.
-fn subject_attributes(name: &X509Name<'_>) -> ClientAttributes {
+/// Returns the subject's fields as policy attributes, under the short names that OpenSSL prints. A repeated field gives
+/// its first value. The second result names the fields whose values differ.
+fn subject_attributes(name: &X509Name<'_>) -> (ClientAttributes, Vec<String>) {
     const FIELDS: [&str; 8] = ["CN", "O", "OU", "C", "L", "ST", "serialNumber", "emailAddress"];
     let mut found = ClientAttributes::from([(SUBJECT_ATTRIBUTE.to_owned(), distinguished_name(name))]);
+    let mut ambiguous = Vec::new();
     for attribute in name.iter_attributes() {
         if let Some(short) = short_name(attribute).filter(|short| FIELDS.contains(short))
             && let Some(value) = attribute_text(attribute)
         {
-            found.entry(format!("Certificate.Subject.{short}")).or_insert(value);
+            let variable = format!("Certificate.Subject.{short}");
+            if *found.entry(variable.clone()).or_insert_with(|| value.clone()) != value {
+                ambiguous.push(variable);
+            }
         }
     }
     let [short, long] = COMMON_NAME_ATTRIBUTES;
     if let Some(name) = found.get(short).cloned() {
         found.insert(long.into(), name);
     }
-    found
+    if ambiguous.iter().any(|variable| variable == short) {
+        ambiguous.push(long.into());
+    }
+    (found, ambiguous)
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use rollcall_state::roster::Roster;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
@@ -10,6 +11,15 @@ pub use crate::sections::APPLIED_SECTION;
 /// Parses a registry value. Returns `None` if it is not a valid `T`.
 pub fn parse_value<T: DeserializeOwned>(value: &Bytes) -> Option<T> {
     serde_json::from_slice(value).ok()
+}
+
+/// Returns the `tenant` of a stored user, policy, block rule or declared group.
+pub fn tenant_of_entry(value: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct TenantField {
+        tenant: Option<String>,
+    }
+    serde_json::from_slice::<TenantField>(value).ok()?.tenant
 }
 
 /// Parses the value of a named entry. An invalid value is logged and treated as missing.

@@ -4,7 +4,8 @@ use rollcall_config::tenant_template::{self, TenantTemplateError, USERNAME_VARIA
 use rollcall_proto::tenant::{InvalidTenantName, Tenant};
 
 use crate::REMOVED_TENANT_USERS_SECTION;
-use crate::{Account, ClaimedIdentity, ListenerAccessControl, Proof, VerifiedLogin};
+use crate::registry::tenant_of_entry;
+use crate::{ClaimedIdentity, ListenerAccessControl, Proof, VerifiedLogin};
 
 /// Why a login has no tenant although it should have one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -73,7 +74,7 @@ impl ListenerAccessControl {
 
     /// The user counts even if this listener takes no passwords.
     fn tenant_of_user(&self, username: &str) -> Result<Option<Tenant>, TenantError> {
-        let name = self.directory.account(&self.listener, username).and_then(|account| Account::tenant_in(&account));
+        let name = self.directory.account(&self.listener, username).and_then(|account| tenant_of_entry(&account));
         name.map(|name| Tenant::parse(&name)).transpose().map_err(TenantError::InvalidInUser)
     }
 
@@ -98,6 +99,10 @@ impl ListenerAccessControl {
             // As for the session, the registry's spelling counts.
             return registered().map(|entry| entry.name).or(proved_name.map(str::to_owned));
         }
+        // With `OU=devices,OU=acme`, taking one of the values could put all customers into the tenant `devices`.
+        if claimed.certificate.is_some_and(|certificate| certificate.is_ambiguous(variable)) {
+            return None;
+        }
         let in_certificate = claimed.certificate.and_then(|certificate| certificate.attributes.get(variable));
         let value = in_certificate.or_else(|| login.proof.attributes.get(variable)).cloned();
         // A token's `false` means that it has none, and must not become a tenant that all such tokens share.
@@ -109,7 +114,7 @@ impl ListenerAccessControl {
 
 fn tenant_of_proof(proof: &Proof) -> Option<Result<Tenant, InvalidTenantName>> {
     match &proof.account {
-        Some(stored) => Account::tenant_in(stored).map(|name| Tenant::parse(&name)),
+        Some(stored) => tenant_of_entry(stored).map(|name| Tenant::parse(&name)),
         None => proof.tenant().map(Tenant::parse),
     }
 }

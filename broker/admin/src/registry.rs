@@ -19,6 +19,7 @@ use axum::{Json, http::StatusCode};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rollcall_access::registry::entries_with_prefix;
+use rollcall_access::registry::tenant_of_entry;
 use rollcall_cluster::Cluster;
 use rollcall_schema::roster::SetRegistryEntry;
 use rollcall_state::roster::Roster;
@@ -31,7 +32,6 @@ use super::{
     problem::Problem,
 };
 use crate::deferred::Deferred;
-use crate::resources::tenants::tenant_of_entry;
 
 /// Returns one page of a registry section. `view` converts an entry's name and value into a list item.
 pub fn list_entries<T: Serialize>(

@@ -15,6 +15,7 @@ pub(crate) mod receipts;
 pub(crate) mod services;
 pub(crate) mod shared_groups;
 pub(crate) mod sinks;
+mod size;
 pub(crate) mod tenants;
 pub(crate) mod users;
 
@@ -23,7 +24,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rollcall_access::certificate::kept_lists::keep_list;
 use rollcall_access::client::{ClientDefinition, client_key};
-use rollcall_access::registry::parse_value;
+use rollcall_access::registry::{parse_value, tenant_of_entry};
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
 use rollcall_access::{
     Account, BLOCK_RULES_SECTION, BlockRule, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION,
@@ -247,7 +248,7 @@ pub(crate) static TENANT_RESOURCE: Resource = Resource {
 
 pub(crate) static POLICY_RESOURCE: Resource = Resource {
     required_level: |value| parse_value::<Policy>(value)?.required_level(),
-    uses_tenants: |value| tenants::tenant_of_entry(value).is_some(),
+    uses_tenants: |value| tenant_of_entry(value).is_some(),
     warnings: conversions::warn_about_policy,
     blank_value: |field, policy| match field {
         "resources" if policy["actions"] == json!(["connect"]) => BlankValue::Meaningful,
@@ -259,7 +260,7 @@ pub(crate) static POLICY_RESOURCE: Resource = Resource {
 
 pub(crate) static BLOCK_RULES: Resource = Resource {
     required_level: |value| parse_value::<BlockRule>(value)?.required_level(),
-    uses_tenants: |value| tenants::tenant_of_entry(value).is_some(),
+    uses_tenants: |value| tenant_of_entry(value).is_some(),
     warnings: |_, rule| Vec::from_iter(conversions::describe_expiry_in_seconds(rule)),
     check_declared: conversions::check_expiry,
     // A rule needs exactly one criterion, so the others can only be null. An empty one would block nobody.
@@ -317,7 +318,7 @@ pub(crate) static CLIENT_RESOURCE: Resource = Resource {
 pub(crate) static USER_RESOURCE: Resource = Resource {
     is_build_cached: true,
     keep_after_removal: users::record_of_removed_user,
-    uses_tenants: |value| tenants::tenant_of_entry(value).is_some(),
+    uses_tenants: |value| tenant_of_entry(value).is_some(),
     required_level: |value| parse_value::<Account>(value)?.required_level(),
     warnings: |context, _| Vec::from_iter(users_file_warning(&context.services.access, context.name)),
     blank_value: conversions::blank_value_of_user,
@@ -347,7 +348,7 @@ pub(crate) static SHARED_GROUPS: Resource = Resource {
         let needs_accounting = parse_value::<SharedGroupEntry>(value)?.needs_accounting();
         Some(if needs_accounting { level::GROUP_ACCOUNTING } else { level::SHARED_QUEUES })
     },
-    uses_tenants: |value| tenants::tenant_of_entry(value).is_some(),
+    uses_tenants: |value| tenant_of_entry(value).is_some(),
     registry_name: shared_groups::registry_name,
     blank_value: |field, _| if field == "tenant" { BlankValue::Refused } else { BlankValue::Default },
     ..Resource::new::<SharedGroupDeclaration>(

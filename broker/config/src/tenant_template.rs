@@ -12,7 +12,7 @@ const ATTRIBUTE_PREFIXES: [&str; 3] = ["Claim.", "Certificate.Subject.", "client
 pub enum TenantTemplateError {
     #[error(transparent)]
     Unclosed(#[from] UnclosedVariable),
-    #[error("the login has proved no value for ${{{0}}}")]
+    #[error("the login has proved no value for ${{{0}}}, or several")]
     MissingValue(String),
     #[error(
         "${{{0}}} is not one of ${{Username}}, ${{Claim.…}}, ${{Certificate.Subject.…}} and ${{client.attributes.…}}, which a login proves"

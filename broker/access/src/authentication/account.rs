@@ -86,15 +86,6 @@ impl Account {
         serde_json::from_slice(stored).is_ok_and(|account: Account| account.superuser)
     }
 
-    /// Returns the tenant of a serialized account.
-    pub fn tenant_in(stored: &[u8]) -> Option<String> {
-        #[derive(Deserialize)]
-        struct TenantField {
-            tenant: Option<String>,
-        }
-        serde_json::from_slice::<TenantField>(stored).ok()?.tenant
-    }
-
     /// Returns whether this account's hash was created by rehashing the password of `earlier` during a login.
     pub fn has_replaced(&self, earlier: &Account) -> bool {
         self.replaced_hash_fingerprint

@@ -126,3 +126,22 @@ fn ocsp_issuer_must_have_signed_the_certificate() {
     assert_eq!(ocsp_issuer(std::slice::from_ref(&impostor.der)), None);
     assert_eq!(ocsp_issuer(&[impostor.der.clone(), authority.der.clone()]), Some(authority.der.to_vec()));
 }
+
+#[test]
+fn subject_field_with_two_values_is_ambiguous() {
+    let mut params = CertificateParams::default();
+    // rcgen keeps one value for each type, so the second one is given by its object identifier.
+    for (field, value) in [
+        (DnType::OrganizationalUnitName, "devices"),
+        (DnType::CustomDnType(vec![2, 5, 4, 11]), "acme"),
+        (DnType::OrganizationName, "acme"),
+        (DnType::CustomDnType(vec![2, 5, 4, 10]), "acme"),
+    ] {
+        params.distinguished_name.push(field, value);
+    }
+    let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    let certificate = PeerCertificate::from_chain(signed.der(), &[]).unwrap();
+    assert!(certificate.is_ambiguous("Certificate.Subject.OU"));
+    assert!(!certificate.is_ambiguous("Certificate.Subject.O"));
+    assert_eq!(certificate.attributes["Certificate.Subject.OU"], "devices");
+}

@@ -5,12 +5,13 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rollcall_api::shared_groups::{QueueSizeLimit, SharedGroupDeclaration};
-use rollcall_config::{format_duration, parse_duration, parse_size};
+use rollcall_config::{format_duration, parse_duration};
 use rollcall_proto::tenant::{self, Tenant};
 use rollcall_proto::topic::{self, SHARE_PREFIX};
 use rollcall_state::shared_group::{SharedGroupEntry, can_have_queue};
 use serde_json::Value;
 
+use super::size::parse_size_field;
 use super::tenants::parse_tenant_field;
 use crate::problem::Problem;
 use crate::registry::validate_entry_name;
@@ -29,9 +30,7 @@ const MAX_DEAD_LETTERS_RANGE: RangeInclusive<u64> = 1..=1_000_000;
 fn size_limit_bytes(limit: QueueSizeLimit) -> Result<u64, Problem> {
     match limit {
         QueueSizeLimit::Bytes(bytes) => Ok(bytes),
-        QueueSizeLimit::Text(text) => parse_size(text.trim()).or_else(|| text.trim().parse().ok()).ok_or_else(|| {
-            Problem::invalid(format!("max_bytes: {text:?}: give a number of bytes, or a size such as 512MiB"))
-        }),
+        QueueSizeLimit::Text(text) => parse_size_field("max_bytes", &text),
     }
 }
 

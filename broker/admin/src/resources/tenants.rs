@@ -1,23 +1,11 @@
 //! Validates the quotas of tenants, and converts them to and from their stored form.
 
-use bytes::Bytes;
-use rollcall_access::registry::parse_value;
 use rollcall_api::tenants::{QuotaSize, TenantDefinition};
-use rollcall_config::parse_size;
 use rollcall_proto::tenant::Tenant;
 use rollcall_state::tenants::{DEFAULT_QUOTAS_ENTRY, TenantQuotas};
-use serde::Deserialize;
 
+use super::size::parse_size_field;
 use crate::problem::Problem;
-
-/// Returns the `tenant` of a stored user, policy, block rule or declared group.
-pub(crate) fn tenant_of_entry(value: &Bytes) -> Option<String> {
-    #[derive(Deserialize)]
-    struct TenantField {
-        tenant: Option<String>,
-    }
-    parse_value::<TenantField>(value)?.tenant
-}
 
 /// Parses the `tenant` of a definition.
 pub(crate) fn parse_tenant_field(name: &str) -> Result<Tenant, Problem> {
@@ -70,9 +58,7 @@ pub(crate) fn tenant_definition(quotas: TenantQuotas) -> TenantDefinition {
 fn size_bytes(field: &str, size: Option<QuotaSize>) -> Result<Option<u64>, Problem> {
     let parse = |size| match size {
         QuotaSize::Bytes(bytes) => Ok(bytes),
-        QuotaSize::Text(text) => parse_size(text.trim()).or_else(|| text.trim().parse().ok()).ok_or_else(|| {
-            Problem::invalid(format!("{field}: {text:?}: give a number of bytes, or a size such as 512MiB"))
-        }),
+        QuotaSize::Text(text) => parse_size_field(field, &text),
     };
     size.map(parse).transpose()
 }

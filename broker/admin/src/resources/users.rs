@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use rollcall_access::Account;
+use rollcall_access::registry::tenant_of_entry;
 use rollcall_access::{REMOVED_TENANT_USERS_SECTION, USERS_SECTION};
 use rollcall_api::users::{NO_TENANT, SetUserRequest};
 use rollcall_cluster::Cluster;
@@ -63,7 +64,7 @@ pub(crate) fn users_file_warning(access: &AccessState, name: &str) -> Option<Str
 
 /// Returns the write that must precede the removal of a user, if that has a tenant.
 pub(crate) fn record_of_removed_user(name: &str, account: &Bytes) -> Option<SetRegistryEntry> {
-    let value = Some(json!(Account::tenant_in(account)?).to_string().into());
+    let value = Some(json!(tenant_of_entry(account)?).to_string().into());
     Some(SetRegistryEntry {
         section: REMOVED_TENANT_USERS_SECTION.into(),
         name: name.into(),
