@@ -18,9 +18,9 @@ use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, AckReply, ConnectPacket, InboundPacket, Login, MqttVersion, PublishPacket};
 use crate::options::ClusterArgs;
 
-const NOISY: &str = "noisy";
-const QUIET: &str = "quiet";
-const ROUNDS: u32 = 5;
+const NOISY_TENANT: &str = "noisy";
+const QUIET_TENANT: &str = "quiet";
+const ROUND_COUNT: u32 = 5;
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 /// Publishers of each kind: live, retained, and for the queues of offline sessions.
 const FLOODERS_PER_KIND: usize = 3;
@@ -59,7 +59,7 @@ async fn compare(cluster: &ProcessCluster, arguments: &NoisyTenantArgs) -> anyho
         "max_retained_messages": 1_000, "max_queued_bytes": "8MiB", "max_subscription_bytes": "1MiB",
     });
     cluster.api.put(0, "tenants/*", &quotas).await?;
-    for tenant in [NOISY, QUIET] {
+    for tenant in [NOISY_TENANT, QUIET_TENANT] {
         cluster
             .api
             .put(0, &format!("users/{tenant}"), &json!({ "password_hash": PASSWORD_HASH, "tenant": tenant }))
@@ -67,19 +67,19 @@ async fn compare(cluster: &ProcessCluster, arguments: &NoisyTenantArgs) -> anyho
     }
     let ports = cluster.mqtt_ports().to_vec();
     for number in 0..OFFLINE_SESSIONS {
-        subscriber(ports[0], NOISY, &format!("asleep-{number}"), "queued/#").await?.disconnect().await;
+        subscriber(ports[0], NOISY_TENANT, &format!("asleep-{number}"), "queued/#").await?.disconnect().await;
     }
     let period = Duration::from_secs(arguments.seconds);
     let mut latencies = [Vec::new(), Vec::new()];
-    for round in 0..ROUNDS {
+    for round in 0..ROUND_COUNT {
         latencies[0].extend(probe(&ports, round, period).await?);
         let mut noise = start_noise(&ports);
-        latencies[1].extend(probe(&ports, ROUNDS + round, period).await?);
-        if round + 1 == ROUNDS {
+        latencies[1].extend(probe(&ports, ROUND_COUNT + round, period).await?);
+        if round + 1 == ROUND_COUNT {
             for quota in
-                cluster.api.get(0, &format!("tenants/{NOISY}")).await?["quotas"].as_array().into_iter().flatten()
+                cluster.api.get(0, &format!("tenants/{NOISY_TENANT}")).await?["quotas"].as_array().into_iter().flatten()
             {
-                println!("{NOISY}: {} is {} of {}", quota["name"], quota["used"], quota["limit"]);
+                println!("{NOISY_TENANT}: {} is {} of {}", quota["name"], quota["used"], quota["limit"]);
             }
         }
         noise.shutdown().await;
@@ -89,7 +89,7 @@ async fn compare(cluster: &ProcessCluster, arguments: &NoisyTenantArgs) -> anyho
         latencies.map(|latencies| [0.5, 0.99].map(|share| percentile(&latencies, share).unwrap_or_default()));
     let ratio = beside_noise[1].as_secs_f64() / usual[1].as_secs_f64();
     println!(
-        "{QUIET}: refused nothing; p50 and p99 usually {usual:.2?}, beside the noise {beside_noise:.2?}; ratio {ratio:.2}"
+        "{QUIET_TENANT}: refused nothing; p50 and p99 usually {usual:.2?}, beside the noise {beside_noise:.2?}; ratio {ratio:.2}"
     );
     ensure!(ratio <= arguments.max_ratio, "the p99 is {ratio:.2} times the usual one");
     Ok(())
@@ -111,8 +111,9 @@ async fn subscriber(port: u16, tenant: &str, client_id: &str, filter: &str) -> a
 
 /// Returns how long each message of the quiet tenant takes to a persistent session on another node. Every tenth is retained.
 async fn probe(ports: &[u16], round: u32, period: Duration) -> anyhow::Result<Vec<Duration>> {
-    let mut receiver = subscriber(ports[0], QUIET, &format!("receiver-{round}"), &format!("probe/{round}/#")).await?;
-    let mut sender = MqttConnection::connect(ports[ports.len() - 1], &connect_packet(QUIET, "sender")).await?;
+    let mut receiver =
+        subscriber(ports[0], QUIET_TENANT, &format!("receiver-{round}"), &format!("probe/{round}/#")).await?;
+    let mut sender = MqttConnection::connect(ports[ports.len() - 1], &connect_packet(QUIET_TENANT, "sender")).await?;
     let mut latencies = Vec::new();
     let end = Instant::now() + period;
     while Instant::now() < end {
@@ -124,9 +125,11 @@ async fn probe(ports: &[u16], round: u32, period: Duration) -> anyhow::Result<Ve
         sender.flush().await?;
         match sender.receive().await? {
             InboundPacket::PubAck(ack) if ack.code == 0 => {}
-            other => bail!("{QUIET} got {other:?}"),
+            other => bail!("{QUIET_TENANT} got {other:?}"),
         }
-        let InboundPacket::Publish(received) = receiver.receive().await? else { bail!("{QUIET} got no message") };
+        let InboundPacket::Publish(received) = receiver.receive().await? else {
+            bail!("{QUIET_TENANT} got no message")
+        };
         latencies.push(sent_at.elapsed());
         wire::reply(receiver.output(), AckReply::PubAck(received.packet_id));
         receiver.flush().await?;
@@ -157,15 +160,15 @@ fn start_noise(ports: &[u16]) -> JoinSet<Result<(), ConnectionError>> {
 
 /// Publishes on ever new topics below that of `message`, as fast as the broker answers.
 async fn flood(port: u16, message: PublishPacket) -> Result<(), ConnectionError> {
-    const WINDOW: u16 = 50;
-    let mut link = MqttConnection::connect(port, &connect_packet(NOISY, &message.topic)).await?;
+    const MESSAGES_PER_BATCH: u16 = 50;
+    let mut link = MqttConnection::connect(port, &connect_packet(NOISY_TENANT, &message.topic)).await?;
     for batch in 0_u64.. {
-        for packet_id in 1..=WINDOW {
+        for packet_id in 1..=MESSAGES_PER_BATCH {
             let topic = format!("{}/{batch}/{packet_id}", message.topic);
             wire::publish(link.output(), MqttVersion::V5, &PublishPacket { topic, packet_id, ..message.clone() });
         }
         link.flush().await?;
-        for _ in 0..WINDOW * u16::from(message.qos) {
+        for _ in 0..MESSAGES_PER_BATCH * u16::from(message.qos) {
             link.receive().await?;
         }
         tokio::task::yield_now().await;
@@ -175,7 +178,7 @@ async fn flood(port: u16, message: PublishPacket) -> Result<(), ConnectionError>
 
 /// Subscribes to ever new filters, as fast as the broker answers.
 async fn fill_subscriptions(port: u16) -> Result<(), ConnectionError> {
-    let mut link = MqttConnection::connect(port, &connect_packet(NOISY, "collector")).await?;
+    let mut link = MqttConnection::connect(port, &connect_packet(NOISY_TENANT, "collector")).await?;
     for batch in 0_u64.. {
         let filters: Vec<String> = (0..20).map(|number| format!("collected/{batch}/{number}/+")).collect();
         wire::subscribe_all(link.output(), MqttVersion::V5, 1, &filters, 1);
@@ -189,7 +192,7 @@ async fn fill_subscriptions(port: u16) -> Result<(), ConnectionError> {
 async fn fill_connections(ports: Vec<u16>) -> Result<(), ConnectionError> {
     let mut links = Vec::new();
     for (number, port) in ports.iter().cycle().enumerate() {
-        links.extend(MqttConnection::connect(*port, &connect_packet(NOISY, &format!("crowd-{number}"))).await);
+        links.extend(MqttConnection::connect(*port, &connect_packet(NOISY_TENANT, &format!("crowd-{number}"))).await);
         sleep(CONNECT_INTERVAL).await;
     }
     Ok(())

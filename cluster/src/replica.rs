@@ -276,7 +276,7 @@ impl RosterReplica {
             let effects = roster.apply(time, batch);
             check_feature_level_supported(&roster)?;
             self.update_topology(&roster);
-            let sections = [TenantMode::ENTRY.0, TENANTS_SECTION];
+            let sections = [TenantMode::REGISTRY_ENTRY.0, TENANTS_SECTION];
             if effects.registry_changes.iter().any(|change| sections.contains(&&*change.section)) {
                 self.update_tenants(&roster);
             }
@@ -309,8 +309,10 @@ impl RosterReplica {
 
     fn apply_route_changes(&self, effects: &RosterEffects) {
         let receipts = effects.registry_changes.iter().rfind(|change| &*change.section == RECEIPTS_SECTION);
-        let has_new_mode =
-            effects.registry_changes.iter().any(|change| (&*change.section, &*change.name) == TenantMode::ENTRY);
+        let has_new_mode = effects
+            .registry_changes
+            .iter()
+            .any(|change| (&*change.section, &*change.name) == TenantMode::REGISTRY_ENTRY);
         if effects.route_changes.is_empty()
             && !has_new_mode
             && effects.queue_changes.is_empty()

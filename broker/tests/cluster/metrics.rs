@@ -6,7 +6,7 @@ use reqwest::StatusCode;
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_telemetry::{MetricKind, MetricSpec, table};
-use rollcall_testkit::access::put;
+use rollcall_testkit::access::{BCRYPT_HASH, PASSWORD, connack_reason, put};
 use rollcall_testkit::authority::TestCa;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
@@ -16,6 +16,18 @@ use rollcall_testkit::wait::until;
 use serde_json::json;
 
 use crate::PROFILE;
+
+const TENANT_QUOTAS: [&str; 9] = [
+    "max_connections",
+    "max_sessions",
+    "publish_rate",
+    "publish_byte_rate",
+    "max_subscription_bytes",
+    "max_retained_messages",
+    "max_retained_bytes",
+    "max_queued_bytes",
+    "lifecycle_events",
+];
 
 fn all_metrics() -> impl Iterator<Item = &'static MetricSpec> {
     table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics)
@@ -81,6 +93,15 @@ async fn run_unusual_clients(cluster: &TestCluster) {
     }
 }
 
+/// Declares the tenant `acme`, and has one of its clients refused.
+async fn exceed_a_tenant_quota(cluster: &TestCluster) {
+    assert!(put(cluster, "tenants/acme", json!({ "max_connections": 1 })).await.is_success());
+    assert!(put(cluster, "users/acme", json!({ "password_hash": BCRYPT_HASH, "tenant": "acme" })).await.is_success());
+    let options = |client_id| ClientOptions::v5(client_id).credentials("acme", PASSWORD);
+    let _first = RawClient::connect(cluster.nodes[0].mqtt(), &options("first")).await;
+    assert_eq!(connack_reason(cluster, 0, &options("second")).await, ReasonCode::QuotaExceeded);
+}
+
 #[apply(simulated!)]
 async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
@@ -104,7 +125,10 @@ async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
         ("version", vec![version]),
         ("about", rollcall_admin::WarningKind::ALL.iter().map(|kind| kind.as_str()).collect()),
         ("sink", vec!["news"]),
+        ("tenant", vec!["acme", ""]),
+        ("quota", TENANT_QUOTAS.to_vec()),
     ]);
+    exceed_a_tenant_quota(&cluster).await;
     let sink = json!({ "type": "topic", "topic": "news", "condition": "true" });
     assert_eq!(put(&cluster, "sinks/news", sink).await, StatusCode::CREATED);
     assert_eq!(put(&cluster, "presence-groups/odd", json!({"client_id": "odd*"})).await, StatusCode::NO_CONTENT);

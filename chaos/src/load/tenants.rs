@@ -17,7 +17,7 @@ use crate::mqtt::wire::{self, AckReply, ConnectPacket, InboundPacket, Login, Mqt
 
 /// Each has a user of the same name. The clients of the first always resume their sessions, and those of the second often end theirs.
 pub const TENANTS: [&str; 2] = ["red", "blue"];
-const STRANGER: &str = "stranger";
+const STRANGER_NAME: &str = "stranger";
 const TWIN_FILTERS: [&str; 4] = ["#", "$share/twins/twins/+", "$events/#", "$receipts/#"];
 const SESSION_TAKEN_OVER: u8 = 0x8E;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -135,13 +135,17 @@ pub async fn run_stranger(context: LoadContext, number: usize, mut rng: SmallRng
 }
 
 async fn intrude(context: &LoadContext, number: usize, rng: &mut SmallRng) -> Result<(), ConnectionError> {
-    let connect = clean_connect(format!("{STRANGER}-{number}"), MqttVersion::V5);
+    let connect = clean_connect(format!("{STRANGER_NAME}-{number}"), MqttVersion::V5);
     let mut link = MqttConnection::connect(random_port(context, rng), &connect).await?;
     wire::subscribe_all(link.output(), MqttVersion::V5, 1, &["$tenant/+/twins/#", "twins/#", "+/+/twins/#"], 1);
-    wire::publish(link.output(), MqttVersion::V5, &new_message(format!("$tenant/{}/twins/0", TENANTS[0]), STRANGER, 2));
-    wire::publish(link.output(), MqttVersion::V5, &new_message("twins/0".into(), STRANGER, 3));
+    wire::publish(
+        link.output(),
+        MqttVersion::V5,
+        &new_message(format!("$tenant/{}/twins/0", TENANTS[0]), STRANGER_NAME, 2),
+    );
+    wire::publish(link.output(), MqttVersion::V5, &new_message("twins/0".into(), STRANGER_NAME, 3));
     let deadline = Instant::now() + RESPONSE_TIMEOUT / 4;
-    while let Some(packet) = receive_until(context, &mut link, STRANGER, deadline).await? {
+    while let Some(packet) = receive_until(context, &mut link, STRANGER_NAME, deadline).await? {
         let (attempt, code) = match packet {
             InboundPacket::SubAck { codes } => ("subscribe", codes[0]),
             InboundPacket::PubAck(ack) if ack.packet_id == 2 => ("publish", ack.code),

@@ -146,7 +146,7 @@ impl Cluster {
 
     /// A refusal is no error here: the caller finds its cause when it looks again.
     async fn change_tenant_mode(&self, from: TenantMode, to: TenantMode) -> Result<(), ClusterError> {
-        let (section, name) = TenantMode::ENTRY;
+        let (section, name) = TenantMode::REGISTRY_ENTRY;
         match self.registry().compare_and_swap(section, name, from.to_value(), to.to_value()).await {
             Ok(_) => tracing::info!(mode = ?to, "changed the mode of tenants"),
             Err(OperationError::Unavailable(error)) => return Err(error),

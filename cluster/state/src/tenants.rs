@@ -27,10 +27,10 @@ pub enum TenantMode {
 
 impl TenantMode {
     /// The section and the name of the registry entry that stores the mode.
-    pub const ENTRY: (&str, &str) = (FEATURES_SECTION, "tenants");
+    pub const REGISTRY_ENTRY: (&str, &str) = (FEATURES_SECTION, "tenants");
 
     pub fn of(registry: &Registry) -> Self {
-        Self::from_value(registry.get(Self::ENTRY.0, Self::ENTRY.1))
+        Self::from_value(registry.get(Self::REGISTRY_ENTRY.0, Self::REGISTRY_ENTRY.1))
     }
 
     pub(crate) fn from_value(value: Option<&Bytes>) -> Self {

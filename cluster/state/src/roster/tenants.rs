@@ -53,7 +53,7 @@ impl Roster {
 
     /// Refuses the command that would begin to guard the names, if one of them is taken.
     pub(super) fn check_tenant_switch(&self, command: &SetRegistryEntry) -> Option<roster_outcome::Kind> {
-        let is_switch = (&*command.section, &*command.name) == TenantMode::ENTRY && command.value.is_some();
+        let is_switch = (&*command.section, &*command.name) == TenantMode::REGISTRY_ENTRY && command.value.is_some();
         let is_refused = is_switch && !self.has_tenants() && self.find_tenant_name_conflict().is_some();
         is_refused.then(|| conflict("a session has a name that begins with $tenant/"))
     }
