@@ -290,6 +290,9 @@ impl Connection {
         {
             reauthorize(&mut self.client, &mut self.deliveries);
         }
+        if self.client.authorization.knows_tenants && self.client.session.tenant().is_none() {
+            self.client.mailbox.divide_among_tenants();
+        }
         let mut close =
             self.handle_wakeup(wake_reason).or_else(|| self.handle_actions()).or_else(|| self.handle_input());
         if close.is_none() {

@@ -1,7 +1,7 @@
 //! The rule that divides a queue of the platform among the tenants whose messages it gets.
 //!
 //! A tenant may hold a multiple of the room that is still free. So one alone can use most of the queue, and however many flood
-//! it, some room is left for a tenant that has little in it.
+//! it, some room is left for a tenant that has little in it. If that room does not suffice, whoever holds the most makes more.
 
 /// How many times the free room one tenant may hold.
 const FREE_ROOM_MULTIPLE: u64 = 7;
@@ -25,6 +25,31 @@ impl QueueUse {
                 && fits(self.bytes, total.bytes, len, limits.bytes))
     }
 
+    /// Returns who must drop a message, when this is the use of a full queue and a message of `len` bytes arrives. That is
+    /// whoever would then hold the most. `None` stands for the platform's own messages, also as the one that is `arriving`.
+    pub fn largest_holder<'a>(
+        self,
+        holders: impl Iterator<Item = (&'a str, QueueUse)>,
+        arriving: Option<&'a str>,
+        len: u64,
+        limits: QueueUse,
+    ) -> Option<&'a str> {
+        let is_full_by_count = limits.messages != 0 && self.messages >= limits.messages;
+        let amount = |held: QueueUse| if is_full_by_count { held.messages } else { held.bytes };
+        let added = amount(QueueUse { messages: 1, bytes: len });
+        let mut of_platform = amount(self) + if arriving.is_none() { added } else { 0 };
+        // A holder wins a tie against the newcomer, so that a queue of single messages still takes new ones.
+        let mut largest = (arriving, if arriving.is_some() { added } else { 0 });
+        for (name, held) in holders {
+            of_platform -= amount(held);
+            let held = amount(held) + if arriving == Some(name) { added } else { 0 };
+            if held >= largest.1 {
+                largest = (Some(name), held);
+            }
+        }
+        largest.0.filter(|_| largest.1 > of_platform)
+    }
+
     /// Counts a message of `len` bytes.
     pub fn add(&mut self, len: u64) {
         self.messages += 1;
@@ -35,5 +60,30 @@ impl QueueUse {
     pub fn remove(&mut self, len: u64) {
         self.messages -= 1;
         self.bytes -= len;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whoever_would_hold_the_most_makes_room() {
+        let limits = QueueUse { messages: 100, bytes: 1_000 };
+        let holder_for = |platform_bytes: u64, arriving, len| {
+            let holders =
+                [("noisy", QueueUse { messages: 5, bytes: 400 }), ("quiet", QueueUse { messages: 50, bytes: 50 })];
+            QueueUse { messages: 60, bytes: 450 + platform_bytes }.largest_holder(
+                holders.into_iter(),
+                arriving,
+                len,
+                limits,
+            )
+        };
+        assert_eq!(holder_for(300, Some("new"), 300), Some("noisy"));
+        assert_eq!(holder_for(300, Some("quiet"), 300), Some("noisy"));
+        assert_eq!(holder_for(0, Some("new"), 600), Some("new"));
+        assert_eq!(holder_for(500, Some("quiet"), 100), None);
+        assert_eq!(holder_for(300, None, 300), None);
     }
 }

@@ -1,5 +1,7 @@
 //! The mailbox through which other tasks send messages and control requests to a connection.
 
+mod tenant_shares;
+
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -31,6 +33,8 @@ const OUT_OF_MEMORY: u8 = 1 << 3;
 /// A notice to a connection: the router has a [query](super::inbox_query) for it.
 const INBOX_QUERIED: u8 = 1 << 4;
 
+/// The bit in `Mailbox::notices` that is set if the client can get the messages of several tenants. It is never taken.
+const SHARED_BY_TENANTS: u8 = 1 << 6;
 /// The bit in `Mailbox::notices` that is set if the client has sent a username without proving it. It is never taken.
 const UNPROVEN_USERNAME: u8 = 1 << 7;
 
@@ -117,7 +121,7 @@ pub struct Mailbox {
     state: Mutex<MailboxState>,
     /// Set when the connection has been woken and has not checked the mailbox since.
     woken: AtomicBool,
-    /// The notices that the connection has not taken yet, and [`UNPROVEN_USERNAME`], as bits.
+    /// The notices that the connection has not taken yet, and those that are never taken, as bits.
     notices: AtomicU8,
     /// Set while the client is not keeping up with its messages.
     busy: AtomicBool,
@@ -169,6 +173,13 @@ impl Mailbox {
     /// Notes that the client has sent a username without proving it.
     pub fn mark_username_unproven(&self) {
         self.notices.fetch_or(UNPROVEN_USERNAME, Ordering::Relaxed);
+    }
+
+    /// From now on, the tenant with the most messages makes room when the mailbox is full.
+    pub(crate) fn divide_among_tenants(&self) {
+        if self.notices.load(Ordering::Relaxed) & SHARED_BY_TENANTS == 0 {
+            self.notices.fetch_or(SHARED_BY_TENANTS, Ordering::Relaxed);
+        }
     }
 
     pub fn has_unproven_username(&self) -> bool {
@@ -235,6 +246,15 @@ impl Mailbox {
         while (waiting.len() >= self.max_messages as usize || bytes.with(&delivery) > bytes.max) && !waiting.is_empty()
         {
             self.was_limited_by_bytes.store(waiting.len() < self.max_messages as usize, Ordering::Relaxed);
+            if self.notices.load(Ordering::Relaxed) & SHARED_BY_TENANTS != 0 {
+                let evicted = self.evict_largest_holder(waiting, bytes, &delivery);
+                self.uncharged_drops.fetch_add(evicted.max(1) as u32, Ordering::Release);
+                if evicted == 0 {
+                    return dropped + 1;
+                }
+                dropped += evicted;
+                continue;
+            }
             self.uncharged_drops.fetch_add(1, Ordering::Release);
             if delivery.qos == QoS::AtMostOnce {
                 return 1;

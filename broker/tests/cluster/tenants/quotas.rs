@@ -168,6 +168,26 @@ async fn tenant_that_floods_a_clean_session_of_the_platform_displaces_no_other()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_message_after_a_flood_displaces_only_the_flood() {
+    let cluster = start(1, &["inbox.max_bytes=1MiB"]).await;
+    let backend = options("root", "backend").persistent();
+    subscriber(&cluster, 0, &backend, "$tenant/+/t").await.disconnect().await;
+    save(&cluster, "users/initech", json!({ "password_hash": super::BCRYPT_HASH, "tenant": "initech" })).await;
+    for (tenant, count, len) in [("globex", 5, 1), ("acme", 40, 30_000), ("initech", 1, 300_000)] {
+        let mut device = connect(&cluster, 0, &options(tenant, "device")).await;
+        for _ in 0..count {
+            device.publish("t", &vec![0; len], QoS::AtLeastOnce).await;
+        }
+    }
+    let mut backend = connect(&cluster, 0, &backend).await;
+    let mut lens = Vec::new();
+    while lens.last() != Some(&300_000) {
+        lens.push(backend.next_message(HANG_TIMEOUT).await.payload.len());
+    }
+    assert_eq!(lens[..6], [1, 1, 1, 1, 1, 30_000]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenant_that_has_used_up_its_share_of_the_event_log_is_refused_alone() {
     let cluster = start(1, &["events.max_stored=8000"]).await;
     let filters: Vec<String> = (0..700).map(|number| format!("f/{number}")).collect();

@@ -130,7 +130,12 @@ impl Inbox {
             self.drop_entry(client_id, position, bodies, effects);
         }
         while !self.has_room_for(len) {
-            let Some(position) = self.oldest_to_drop() else { return false };
+            let position = if self.has_shares() {
+                self.oldest_of_largest_holder(tenant, len)
+            } else {
+                self.oldest_to_drop(|_| true)
+            };
+            let Some(position) = position else { return false };
             self.drop_entry(client_id, position, bodies, effects);
         }
         true
@@ -140,10 +145,10 @@ impl Inbox {
     ///
     /// Entries after PUBREC are never dropped: the client already has the message, and only the handshake remains.
     /// Neither are those from a group's queue.
-    fn oldest_to_drop(&self) -> Option<u64> {
+    pub(super) fn oldest_to_drop(&self, is_candidate: impl Fn(u64) -> bool) -> Option<u64> {
         let unsent_first = self.queue.iter_from(self.sent_up_to + 1).chain(self.queue.iter());
         let mut positions = unsent_first.filter(|(_, queued)| !queued.pubrec_received).map(|(position, _)| position);
-        positions.find(|position| self.return_target(*position).is_none())
+        positions.find(|position| self.return_target(*position).is_none() && is_candidate(*position))
     }
 
     /// Empties the inbox and makes it refuse all further messages. Those from a group's queue stay until the session's

@@ -48,6 +48,23 @@ impl Inbox {
         self.held_by(tenant.name()).is_within_share(len, total, limits)
     }
 
+    /// Returns whether any entry counts towards a share.
+    pub(super) fn has_shares(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| !extras.shares.entries.is_empty())
+    }
+
+    /// Returns the position that makes room in the full inbox for a message, or `None` if that must be dropped instead.
+    pub(super) fn oldest_of_largest_holder(&self, arriving: Option<&Tenant>, len: u64) -> Option<u64> {
+        let totals = &self.extras.as_ref()?.shares.totals;
+        let total = QueueUse { messages: self.len() as u64, bytes: self.bytes };
+        let limits = QueueUse { messages: self.limits.max_messages, bytes: self.limits.max_bytes };
+        let holders = totals.iter().map(|(tenant, held)| (tenant.name(), *held));
+        match total.largest_holder(holders, arriving.map(Tenant::name), len, limits) {
+            Some(name) => self.oldest_in_share(&Tenant::parse(name).ok()?),
+            None => self.oldest_to_drop(|position| self.share_of(position).is_none()),
+        }
+    }
+
     /// Returns the position of a tenant's oldest unsent message, or else of its oldest one.
     pub(super) fn oldest_in_share(&self, tenant: &Tenant) -> Option<u64> {
         let positions = &self.extras.as_ref()?.shares.positions;

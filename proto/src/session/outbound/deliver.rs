@@ -74,10 +74,25 @@ impl Session {
     fn tenant_over_share<'a>(&self, delivery: &'a Delivery) -> Option<&'a str> {
         let name = tenant::name_in(&delivery.message.topic).filter(|_| self.outbound.has_tenant_shares)?;
         let queue = &self.outbound.queue;
-        let limits =
-            QueueUse { messages: self.config.max_queued_messages as u64, bytes: self.config.max_queued_bytes as u64 };
+        let limits = self.queue_limits();
         let fits = queue.held_by(name).is_within_share(delivery.message.memory_bytes() as u64, queue.total(), limits);
         (!fits).then_some(name)
+    }
+
+    fn queue_limits(&self) -> QueueUse {
+        QueueUse { messages: self.config.max_queued_messages as u64, bytes: self.config.max_queued_bytes as u64 }
+    }
+
+    /// Returns which queued message makes room for this one, or `None` if this one must be dropped instead.
+    fn index_to_drop_for(&self, delivery: &Delivery) -> Option<usize> {
+        if !self.outbound.has_tenant_shares {
+            return Some(0);
+        }
+        let queue = &self.outbound.queue;
+        let arriving = tenant::name_in(&delivery.message.topic);
+        let len = delivery.message.memory_bytes() as u64;
+        let largest = || queue.total().largest_holder(queue.holders(), arriving, len, self.queue_limits());
+        queue.oldest_of(self.tenant_over_share(delivery).or_else(largest))
     }
 
     /// Returns whether a message of this size would overflow the queue. An empty queue accepts any message, because the
@@ -200,10 +215,7 @@ impl Session {
         while self.is_full_for(&delivery) {
             let oldest = match self.config.overflow {
                 OverflowPolicy::DropOldest if message_bytes <= self.config.max_queued_bytes => {
-                    match self.tenant_over_share(&delivery) {
-                        Some(name) => self.outbound.queue.pop_of_tenant(name),
-                        None => self.outbound.queue.pop(),
-                    }
+                    self.index_to_drop_for(&delivery).and_then(|index| self.outbound.queue.remove(index))
                 }
                 OverflowPolicy::DropOldest | OverflowPolicy::DropNewest => None,
                 OverflowPolicy::EndSession => {

@@ -53,13 +53,16 @@ impl OutboundQueue {
         self.remove(0)
     }
 
-    /// Removes the oldest message of a tenant.
-    pub(super) fn pop_of_tenant(&mut self, name: &str) -> Option<Delivery> {
-        let index = self.iter().position(|delivery| tenant::name_in(&delivery.message.topic) == Some(name))?;
-        self.remove(index)
+    pub(super) fn holders(&self) -> impl Iterator<Item = (&str, QueueUse)> {
+        self.0.iter().flat_map(|queued| &queued.by_tenant).map(|(tenant, held)| (tenant.name(), *held))
     }
 
-    fn remove(&mut self, index: usize) -> Option<Delivery> {
+    /// Returns the index of the oldest message of a tenant, or of the platform.
+    pub(super) fn oldest_of(&self, name: Option<&str>) -> Option<usize> {
+        self.iter().position(|delivery| tenant::name_in(&delivery.message.topic) == name)
+    }
+
+    pub(super) fn remove(&mut self, index: usize) -> Option<Delivery> {
         let queued = self.0.as_mut()?;
         let delivery = queued.deliveries.remove(index)?;
         let len = delivery.message.memory_bytes() as u64;
