@@ -133,8 +133,8 @@ pub struct PeerCertificate {
     pub is_trusted_by_thumbprint: bool,
     /// The verified path of a registered certificate. The connection ends when one of these is revoked.
     path: Vec<IssuedSerial>,
-    /// The `attributes` for which the subject has several different values.
-    ambiguous_attributes: Vec<String>,
+    /// The further values of the `attributes` that the subject repeats, each with the attribute's name.
+    other_values: Vec<(String, String)>,
 }
 
 /// The OCSP responder of a certificate.
@@ -204,7 +204,7 @@ impl PeerCertificate {
         for issuer in issuers {
             chain.push(serial_number_hex(&parse(issuer)?));
         }
-        let (attributes, ambiguous_attributes) = subject_attributes(parsed.subject());
+        let (attributes, other_values) = subject_attributes(parsed.subject());
         Ok(PeerCertificate {
             sn: chain[0].clone(),
             ca_sn: chain.get(1).cloned().unwrap_or_default(),
@@ -213,7 +213,7 @@ impl PeerCertificate {
             fingerprint: fingerprint(device),
             expires_at_ms: expires_at_ms(&parsed),
             attributes,
-            ambiguous_attributes,
+            other_values,
             alternative_names: alternative_names(&parsed),
             responder: find_ocsp_responder(device, &parsed, issuers),
             ..PeerCertificate::default()
@@ -238,7 +238,15 @@ impl PeerCertificate {
 
     /// Returns whether the subject has several different values for an attribute, such as two organizational units.
     pub fn is_ambiguous(&self, attribute: &str) -> bool {
-        self.ambiguous_attributes.iter().any(|name| name == attribute)
+        let [short, long] = COMMON_NAME_ATTRIBUTES;
+        let attribute = if attribute == long { short } else { attribute };
+        self.other_values.iter().any(|(name, _)| name == attribute)
+    }
+
+    /// Iterates over all common names in the subject.
+    pub fn common_names(&self) -> impl Iterator<Item = &str> {
+        let others = self.other_values.iter().filter(|(name, _)| name == COMMON_NAME_ATTRIBUTES[0]);
+        [&self.common_name].into_iter().chain(others.map(|(_, value)| value)).map(String::as_str)
     }
 
     /// Records the serial number of the issuing CA and adds it to the chain, because clients need not send the CA's
@@ -287,18 +295,18 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<(&'static str, St
 }
 
 /// Returns the subject's fields as policy attributes, under the short names that OpenSSL prints. A repeated field gives
-/// its first value. The second result names the fields whose values differ.
-fn subject_attributes(name: &X509Name<'_>) -> (ClientAttributes, Vec<String>) {
+/// its first value. The second result has the values that differ from that.
+fn subject_attributes(name: &X509Name<'_>) -> (ClientAttributes, Vec<(String, String)>) {
     const FIELDS: [&str; 8] = ["CN", "O", "OU", "C", "L", "ST", "serialNumber", "emailAddress"];
     let mut found = ClientAttributes::from([(SUBJECT_ATTRIBUTE.to_owned(), distinguished_name(name))]);
-    let mut ambiguous = Vec::new();
+    let mut other_values = Vec::new();
     for attribute in name.iter_attributes() {
         if let Some(short) = short_name(attribute).filter(|short| FIELDS.contains(short))
             && let Some(value) = attribute_text(attribute)
         {
             let variable = format!("Certificate.Subject.{short}");
             if *found.entry(variable.clone()).or_insert_with(|| value.clone()) != value {
-                ambiguous.push(variable);
+                other_values.push((variable, value));
             }
         }
     }
@@ -306,8 +314,5 @@ fn subject_attributes(name: &X509Name<'_>) -> (ClientAttributes, Vec<String>) {
     if let Some(name) = found.get(short).cloned() {
         found.insert(long.into(), name);
     }
-    if ambiguous.iter().any(|variable| variable == short) {
-        ambiguous.push(long.into());
-    }
-    (found, ambiguous)
+    (found, other_values)
 }

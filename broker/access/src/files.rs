@@ -13,6 +13,7 @@
 mod content;
 pub(super) mod current;
 mod id;
+mod removed_users;
 mod source;
 pub(super) mod stored;
 mod synced;

@@ -3,9 +3,9 @@
 use rollcall_config::tenant_template::{self, TenantTemplateError, USERNAME_VARIABLE};
 use rollcall_proto::tenant::{InvalidTenantName, Tenant};
 
-use crate::REMOVED_TENANT_USERS_SECTION;
 use crate::registry::tenant_of_entry;
 use crate::{ClaimedIdentity, ListenerAccessControl, Proof, VerifiedLogin};
+use crate::{REMOVED_TENANT_USERS_SECTION, USERS_SECTION};
 
 /// Why a login has no tenant although it should have one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,6 +18,8 @@ pub enum TenantError {
     Conflict,
     #[error("the user belonged to a tenant, and was removed")]
     UserRemoved,
+    #[error("the login has no tenant, but its username or its certificate names a tenant's user")]
+    NamesTenantUser,
     #[error("a device of a product cannot belong to a tenant")]
     Device,
     #[error("the client's tenant has changed")]
@@ -54,8 +56,12 @@ impl ListenerAccessControl {
         let of_listener = self.tenant_template.as_deref().map(expand).transpose()?;
         let mut sources = [of_proof, of_user, of_listener].into_iter().flatten();
         match sources.next() {
-            None if proved_name.is_some_and(|name| self.was_user_of_tenant(&name)) => Err(TenantError::UserRemoved),
-            None => Ok(None),
+            None => {
+                let names = [proved_name.as_deref(), login.proof.username.as_deref(), claimed.displayed_username()];
+                let common_names = claimed.certificate.into_iter().flat_map(|certificate| certificate.common_names());
+                names.into_iter().flatten().chain(common_names).try_for_each(|name| self.check_platform_name(name))?;
+                Ok(None)
+            }
             Some(_) if login.proof.device.is_some() => Err(TenantError::Device),
             Some(tenant) if sources.any(|other| other != tenant) => Err(TenantError::Conflict),
             Some(tenant) => Ok(Some(tenant)),
@@ -78,10 +84,30 @@ impl ListenerAccessControl {
         name.map(|name| Tenant::parse(&name)).transpose().map_err(TenantError::InvalidInUser)
     }
 
-    fn was_user_of_tenant(&self, username: &str) -> bool {
-        let is_recorded =
-            self.directory.cluster.roster().registry().get(REMOVED_TENANT_USERS_SECTION, username).is_some();
-        is_recorded && self.directory.account(&self.listener, username).is_none()
+    /// Refuses a name that is or was that of a tenant's user, for a login that would belong to the platform. Even a name that is
+    /// not proved counts: a customer's device must not end up beside those of others because its password no longer applies.
+    fn check_platform_name(&self, name: &str) -> Result<(), TenantError> {
+        let cluster = &self.directory.cluster;
+        if self.directory.files.is_user_of_tenant(cluster, name) {
+            return Err(TenantError::NamesTenantUser);
+        }
+        let (stored, was_removed) = {
+            let roster = cluster.roster();
+            let stored = roster.registry().get(USERS_SECTION, name).filter(|_| roster.has_tenants()).cloned();
+            (stored, roster.registry().get(REMOVED_TENANT_USERS_SECTION, name).is_some())
+        };
+        if stored.is_some_and(|account| tenant_of_entry(&account).is_some()) {
+            return Err(TenantError::NamesTenantUser);
+        }
+        let has_account = || self.directory.account(&self.listener, name).is_some();
+        if was_removed && !has_account() {
+            return Err(TenantError::UserRemoved);
+        }
+        // Certificates and identity providers often change the case of a name.
+        if name.bytes().any(|byte| byte.is_ascii_uppercase()) && cluster.has_tenants() && !has_account() {
+            return self.check_platform_name(&name.to_ascii_lowercase());
+        }
+        Ok(())
     }
 
     /// Returns the tenant that all clients of this listener have, if it does not depend on their logins.

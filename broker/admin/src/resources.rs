@@ -317,6 +317,7 @@ pub(crate) static CLIENT_RESOURCE: Resource = Resource {
 
 pub(crate) static USER_RESOURCE: Resource = Resource {
     is_build_cached: true,
+    kept_fields: &["tenant"],
     keep_after_removal: users::record_of_removed_user,
     uses_tenants: |value| tenant_of_entry(value).is_some(),
     required_level: |value| parse_value::<Account>(value)?.required_level(),

@@ -219,3 +219,22 @@ async fn token_for_the_name_of_a_user_has_the_tenant_of_that_user() {
     client.wait_for_close(HANG_TIMEOUT).await;
     assert!(connack_reason(&cluster, 0, &ClientOptions::v5("pump").credentials("acme", &token)).await.is_error());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn name_of_a_present_or_former_user_of_a_tenant_never_logs_in_to_the_platform() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let file = dir.path().join("users.toml");
+    let entry = |name: &str, tenant: &str| format!("[users.{name}]\npassword_hash = '{BCRYPT_HASH}'\n{tenant}\n");
+    let write = |text: String| std::fs::write(&file, text).expect("failed to write file");
+    write(entry("globex", "") + &entry("initech", "tenant = 'initech'"));
+    let cluster = start(1, &[&format!("access.users_file={}", file.display())]).await;
+    let mut device = connect(&cluster, 0, &options("initech", "pump")).await;
+    write(entry("globex", ""));
+    device.wait_for_close(HANG_TIMEOUT).await;
+    assert!(delete(&cluster, "users/acme").await.is_success());
+    // The file hides the stored user globex, and anonymous clients may give any username.
+    for name in ["acme", "ACME", "globex", "initech"] {
+        assert!(connack_reason(&cluster, 0, &options(name, "pump")).await.is_error(), "{name}");
+    }
+    assert!(!connack_reason(&cluster, 0, &options("visitor", "pump")).await.is_error());
+}

@@ -1,6 +1,6 @@
 //! The file-based users and policies that are in effect on this node.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,6 +21,8 @@ struct FileUsers {
     /// The users in `access.users_file`.
     shared: AccountsByUsername,
     by_listener: HashMap<String, AccountsByUsername>,
+    /// The users that have a tenant in any file.
+    of_tenants: HashSet<String>,
 }
 
 /// Provides the users and policies from files, preferring the copies in the registry to the local ones.
@@ -66,6 +68,11 @@ impl ActiveFiles {
         users.by_listener.get(listener).unwrap_or(&users.shared).get(username).cloned()
     }
 
+    /// Returns whether any file gives this user a tenant.
+    pub fn is_user_of_tenant(&self, cluster: &Cluster, username: &str) -> bool {
+        self.users.lock().get_or_insert_with(|| self.read_users(cluster)).of_tenants.contains(username)
+    }
+
     pub fn file_with_user(&self, cluster: &Cluster, username: &str) -> Option<AccessFileId> {
         let mut users = self.users.lock();
         let users = users.get_or_insert_with(|| self.read_users(cluster));
@@ -81,6 +88,8 @@ impl ActiveFiles {
         for (id, entries) in files {
             let listed = entries
                 .and_then(|entries| parse_entry::<Vec<(String, Account)>>(FILES_SECTION, &id.to_string(), &entries));
+            let with_tenant = listed.iter().flatten().filter(|(_, account)| account.tenant.is_some());
+            users.of_tenants.extend(with_tenant.map(|(name, _)| name.clone()));
             let stored = |(name, account)| Some((name, serde_json::to_vec(&account).ok()?.into()));
             let accounts = listed.into_iter().flatten().filter_map(stored).collect();
             match id.listener {

@@ -9,7 +9,7 @@ use axum::{
 use rollcall_access::{Account, USERS_SECTION};
 use rollcall_cluster::Cluster;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::errors::emqx_error_response;
 use super::listing::{EmqxPage, EmqxQueryParams, with_roster_copy_on_blocking_thread};
@@ -31,8 +31,22 @@ pub struct CreateUserRequest {
     password: String,
     #[serde(default)]
     is_superuser: bool,
-    /// EMQX has no such field. Ignoring it would make the user one of the platform's.
-    tenant: Option<String>,
+    #[serde(flatten)]
+    tenant: TenantFields,
+}
+
+/// The other fields of a request. Ignoring one that names a tenant would leave the user in the platform, or in its old tenant.
+#[derive(Deserialize)]
+struct TenantFields(Map<String, Value>);
+
+impl TenantFields {
+    /// Returns `tenant` as it was given, for [`save_user`] to validate.
+    fn into_tenant(mut self) -> Result<Option<Value>, Problem> {
+        if self.0.get("namespace").is_some_and(|namespace| !namespace.is_null()) {
+            return Err(Problem::invalid("namespace: there are no namespaces; give the user's `tenant` instead"));
+        }
+        Ok(self.0.remove("tenant"))
+    }
 }
 
 /// The body of an EMQX API request that updates an MQTT user. Omitted fields keep their values.
@@ -40,6 +54,8 @@ pub struct CreateUserRequest {
 pub struct UpdateUserRequest {
     password: Option<String>,
     is_superuser: Option<bool>,
+    #[serde(flatten)]
+    tenant: TenantFields,
 }
 
 /// Fails with 404 unless the authenticator id in the path is [`BUILT_IN_AUTHENTICATOR_ID`].
@@ -61,11 +77,11 @@ async fn store_user(
     name: &str,
     password: Option<String>,
     is_superuser: bool,
-    tenant: Option<String>,
+    tenant: TenantFields,
 ) -> Result<(SaveOutcome, Json<Value>), Problem> {
     let mut user = json!({ "password": password, "superuser": is_superuser });
-    if let Some(tenant) = tenant {
-        user["tenant"] = tenant.into();
+    if let Some(tenant) = tenant.into_tenant()? {
+        user["tenant"] = tenant;
     }
     let (outcome, _) = save_user(services, name, user, SetUserQuery { merge: true }).await?;
     Ok((outcome, Json(user_json(name, is_superuser))))
@@ -131,7 +147,7 @@ pub async fn update_user(
     if update.password.is_none() && update.is_superuser.is_none() {
         return Err(Problem::invalid("give password, is_superuser or both"));
     }
-    store_user(&services, &name, update.password, is_superuser, None).await
+    store_user(&services, &name, update.password, is_superuser, update.tenant).await
 }
 
 pub async fn remove_user(

@@ -333,6 +333,16 @@ fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable, InvalidU
     }
 }
 
+/// Names the columns that are not `used`. One without a name is given by its number, if it has any value.
+fn ignored_columns(table: &CsvTable, used: &[Option<usize>]) -> Vec<String> {
+    let has_value = |at: usize| table.rows.iter().any(|row| row.cells.get(at).is_some_and(|cell| !cell.is_empty()));
+    let unused = table.columns.iter().enumerate().filter(|(at, _)| !used.contains(&Some(*at)));
+    let describe = |(at, name): (usize, &String)| {
+        if name.is_empty() { has_value(at).then(|| format!("number {}", at + 1)) } else { Some(name.clone()) }
+    };
+    unused.filter_map(describe).collect()
+}
+
 fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<UserFile, InvalidUserLine> {
     let column_index =
         |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
@@ -343,6 +353,7 @@ fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<Use
     let name_at = name_column(&table.columns).unwrap_or(usize::from(named_secret == Some(0)));
     let secret_at = named_secret.unwrap_or(usize::from(name_at == 0));
     let width = table.columns.len().max(2);
+    let ignored_columns = ignored_columns(&table, &[Some(name_at), Some(secret_at), salt_at, superuser_at, tenant_at]);
     let mut seen_names = HashSet::new();
     let mut users = Vec::new();
     for CsvRow { line, cells } in table.rows {
@@ -381,10 +392,7 @@ fn users_from_table(table: CsvTable, hash_format: &HashFormatArgs) -> Result<Use
             },
         });
     }
-    let used = [Some(name_at), Some(secret_at), salt_at, superuser_at, tenant_at];
-    let ignored =
-        table.columns.into_iter().enumerate().filter(|(at, name)| !name.is_empty() && !used.contains(&Some(*at)));
-    Ok(UserFile { users, header_line: table.header_line, ignored_columns: ignored.map(|(_, name)| name).collect() })
+    Ok(UserFile { users, header_line: table.header_line, ignored_columns })
 }
 
 #[cfg(test)]
@@ -434,9 +442,9 @@ mod tests {
 
     #[test]
     fn ignored_columns_are_named() {
-        let text = "username,Tennant,password,superuser,\neve,acme,s3cret,false,";
+        let text = "username,Tennant,password,superuser,,\neve,acme,s3cret,false,,x";
         let file = parse_user_file(text, &HashFormatArgs::default(), None).expect("failed to parse users");
-        assert_eq!(file.ignored_columns, ["tennant"]);
+        assert_eq!(file.ignored_columns, ["tennant", "number 6"]);
     }
 
     #[test]

@@ -1,0 +1,44 @@
+//! Remembers the users of tenants that leave a users file, so that their tokens and certificates cannot log in to the platform.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use rollcall_cluster::{Cluster, OperationError};
+use rollcall_schema::roster::SetRegistryEntry;
+
+use super::stored::entries_of;
+use crate::{Account, REMOVED_TENANT_USERS_SECTION};
+
+/// How many records are written at a time.
+const RECORDS_PER_STEP: usize = 500;
+
+/// Must precede the write that replaces the `stored` content of a file with `new_entries`. A record has no effect while its user
+/// exists, so it does no harm if that write fails.
+pub(super) async fn record_removed_tenant_users(
+    cluster: &Cluster,
+    stored: Option<&Bytes>,
+    new_entries: &[u8],
+) -> Result<(), OperationError> {
+    // The entries of any other kind of file are no accounts, and give an empty list.
+    let accounts_in = |entries: &[u8]| serde_json::from_slice::<Vec<(String, Account)>>(entries).unwrap_or_default();
+    let mut removed = accounts_in(&stored.map(entries_of).unwrap_or_default());
+    removed.retain(|(_, account)| account.tenant.is_some());
+    if removed.is_empty() {
+        return Ok(());
+    }
+    let kept: HashSet<String> = accounts_in(new_entries).into_iter().map(|(name, _)| name).collect();
+    removed.retain(|(name, _)| !kept.contains(name));
+    for step in removed.chunks(RECORDS_PER_STEP) {
+        let writes = step.iter().map(|(name, account)| {
+            cluster.registry().set_entry(SetRegistryEntry {
+                section: REMOVED_TENANT_USERS_SECTION.into(),
+                name: name.clone(),
+                value: serde_json::to_vec(&account.tenant).ok().map(Bytes::from),
+                ..SetRegistryEntry::default()
+            })
+        });
+        try_join_all(writes).await?;
+    }
+    Ok(())
+}
