@@ -53,8 +53,8 @@ impl TestDatabase {
                 "CREATE DATABASE IF NOT EXISTS fleet;\nGRANT ALL ON fleet.* TO mqtt@'127.0.0.1' IDENTIFIED BY '{DATABASE_PASSWORD}';\n"
             );
             std::fs::write(database.dir.path().join("setup.sql"), setup).expect("failed to write the setup");
-            let install =
-                "mariadb-install-db --no-defaults --datadir=DIR/data --skip-test-db --innodb-log-file-size=4M";
+            // A starting server deletes the temporary tables in its `tmpdir`, so servers must not share one.
+            let install = "mariadb-install-db --no-defaults --datadir=DIR/data --tmpdir=DIR --skip-test-db --innodb-log-file-size=4M";
             run_successfully(database.program(install)).await;
         }
         database.start_server().await;
@@ -93,15 +93,18 @@ impl TestDatabase {
         } else {
             // Only root needs `--user`. For others it is ignored.
             "/usr/sbin/mariadbd --no-defaults --user=root --bind-address=127.0.0.1 --port=PORT --datadir=DIR/data \
-             --socket=DIR/socket --init-file=DIR/setup.sql --skip-name-resolve --innodb-log-file-size=4M \
+             --tmpdir=DIR --socket=DIR/socket --init-file=DIR/setup.sql --skip-name-resolve --innodb-log-file-size=4M \
              --ssl-cert=DIR/tls.crt --ssl-key=DIR/tls.key"
         });
-        server.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+        let log_path = self.dir.path().join("server.log");
+        let log = std::fs::File::create(&log_path).expect("failed to create the log");
+        server.stdout(Stdio::null()).stderr(log).kill_on_drop(true);
         self.server = Some(server.spawn().expect("failed to start the database"));
         let probe = if self.backend == Backend::Redis { "DBSIZE" } else { "SELECT 1" };
         until("the database is up", SINK_TIMEOUT, || async {
             let output = self.client(&[probe]).output().await.expect("failed to run the database's client");
-            output.status.success().then_some(()).ok_or(format!("{output:?}"))
+            let log = || std::fs::read_to_string(&log_path).unwrap_or_default();
+            output.status.success().then_some(()).ok_or_else(|| format!("{output:?}\n{}", log()))
         })
         .await;
     }
