@@ -23,7 +23,7 @@ pub fn demo_resources() -> Vec<(&'static str, Value)> {
         ("presence-groups/trucks", json!({ "client_id": "truck-*", "grace": "30s" })),
         ("shared-groups/billing", json!({ "filter": METER_READINGS_FILTER, "strategy": "client" })),
         ("tenants/greenhouse", json!({ "max_connections": 10, "publish_rate": 50, "max_retained_messages": 100 })),
-        ("tenants/orchard", json!({ "max_connections": 5, "max_queued_bytes": "16MiB" })),
+        ("tenants/orchard", json!({ "max_connections": 8, "max_queued_bytes": "16MiB" })),
         ("users/greenhouse", json!({ "password": TENANT_PASSWORD, "tenant": "greenhouse" })),
         ("users/orchard", json!({ "password": TENANT_PASSWORD, "tenant": "orchard" })),
         ("sinks/event-archive", json!({ "type": "file" })),
@@ -61,7 +61,19 @@ pub(super) fn tenant_client_profiles() -> Vec<ClientProfile> {
         }),
         ..ClientProfile::default()
     };
-    TENANTS.into_iter().flat_map(|tenant| (1..=4).map(move |number| sensor(tenant, number))).collect()
+    let controller = |tenant: &str| ClientProfile {
+        client_id: "irrigation".to_owned(),
+        username: tenant.to_owned(),
+        password: Some(TENANT_PASSWORD),
+        subscriptions: vec![("beds/#".to_owned(), QoS::AtMostOnce)],
+        ..ClientProfile::default()
+    };
+    let mut profiles = Vec::new();
+    for tenant in TENANTS {
+        profiles.push(controller(tenant));
+        profiles.extend((1..=4).map(|number| sensor(tenant, number)));
+    }
+    profiles
 }
 
 fn services() -> Vec<ClientProfile> {
