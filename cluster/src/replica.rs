@@ -308,7 +308,10 @@ impl RosterReplica {
     }
 
     fn apply_route_changes(&self, effects: &RosterEffects) {
-        let receipts = effects.registry_changes.iter().rfind(|change| &*change.section == RECEIPTS_SECTION);
+        let receipts = effects
+            .registry_changes
+            .iter()
+            .rfind(|change| (&*change.section, &*change.name) == (RECEIPTS_SECTION, RECEIPT_TOPICS_ENTRY));
         let has_new_mode = effects
             .registry_changes
             .iter()

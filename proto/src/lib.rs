@@ -12,4 +12,5 @@ pub mod session;
 pub mod tenant;
 pub mod time;
 pub mod topic;
+pub mod tracker;
 pub mod trie;

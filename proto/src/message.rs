@@ -12,8 +12,13 @@ use crate::packet::{PacketId, Publish, QoS, Will};
 use crate::properties::PublishProperties;
 use crate::tenant::Tenant;
 use crate::time::BootTime;
-use crate::topic::TopicNameBuf;
+use crate::topic::{self, TopicNameBuf};
+use crate::tracker::{DeliveryStage, DeliveryTracker};
 
+/// The user property that names the client which has published a message.
+pub const PUBLISHER_CLIENT_ID_PROPERTY: &str = "rollcall-clientid";
+/// The user property with the name that this client has proved.
+pub const PUBLISHER_USERNAME_PROPERTY: &str = "rollcall-username";
 /// A stored payload of at least this size is shared between its receivers. Copying a smaller one is cheaper.
 pub const MIN_SHARED_PAYLOAD_BYTES: usize = 4 << 10;
 /// The usual maximum of the read buffer that a received message keeps alive.
@@ -191,9 +196,19 @@ pub struct Delivery {
     pub subscription_ids: SubscriptionIds,
     /// The whole filter, including `$share/`, of the shared subscription through which the subscriber was chosen.
     pub share: Option<Arc<str>>,
+    /// Set if the end of the delivery must be reported, although it goes through no inbox.
+    pub tracker: Option<DeliveryTracker>,
 }
 
 impl Delivery {
+    /// Tells the tracker, if there is one, how far the delivery has come.
+    #[inline]
+    pub fn set_stage(&self, stage: DeliveryStage) {
+        if let Some(tracker) = &self.tracker {
+            tracker.set_stage(stage);
+        }
+    }
+
     /// Returns whether a copy for each subscriber that holds the message would take more memory than its read buffer.
     #[inline]
     pub fn is_costly_to_copy(&self) -> bool {
@@ -202,7 +217,15 @@ impl Delivery {
 
     /// Creates a delivery that is not based on a subscription.
     pub fn unsolicited(message: Arc<Message>, qos: QoS) -> Self {
-        Delivery { message, qos, retain: false, dup: false, subscription_ids: SubscriptionIds::None, share: None }
+        Delivery {
+            message,
+            qos,
+            retain: false,
+            dup: false,
+            subscription_ids: SubscriptionIds::None,
+            share: None,
+            tracker: None,
+        }
     }
 }
 
@@ -250,6 +273,27 @@ impl OutgoingPublish {
         OutgoingPublish { delivery, packet_id, alias: None, prefix_len, properties }
     }
 
+    /// Adds the user properties that say who has published the message, in place of any that the publisher has sent.
+    #[cold]
+    pub(crate) fn name_publisher(&mut self, tenant: Option<&Tenant>) {
+        let message = &self.delivery.message;
+        let properties = self.properties.get_or_insert_with(|| message.properties.clone().unwrap_or_default());
+        let is_reserved = |name: &str| {
+            [PUBLISHER_CLIENT_ID_PROPERTY, PUBLISHER_USERNAME_PROPERTY].iter().any(|own| own.eq_ignore_ascii_case(name))
+        };
+        properties.user = properties.user.iter().filter(|(name, _)| !is_reserved(name)).collect();
+        // A tenant learns no names from outside. In an event, `publisher` is the client that the event is about.
+        let client_id = tenant.map_or(Some(&**message.publisher), |tenant| tenant.own_name(&message.publisher));
+        let Some(client_id) = client_id.filter(|name| !name.is_empty() && !topic::is_event_or_system(&message.topic))
+        else {
+            return;
+        };
+        properties.user.push(PUBLISHER_CLIENT_ID_PROPERTY, client_id);
+        if !message.username.is_empty() {
+            properties.user.push(PUBLISHER_USERNAME_PROPERTY, &message.username);
+        }
+    }
+
     /// Returns the topic as the client knows it, even if the packet has only an alias.
     #[inline]
     pub fn topic(&self) -> &str {
@@ -258,7 +302,7 @@ impl OutgoingPublish {
 
     /// Returns the view to pass to [`crate::codec::encode_publish`].
     pub fn parts(&self) -> PublishParts<'_> {
-        let Delivery { message, qos, retain, dup, subscription_ids, share: _ } = &self.delivery;
+        let Delivery { message, qos, retain, dup, subscription_ids, .. } = &self.delivery;
         PublishParts {
             topic: if self.alias.is_some_and(|alias| alias.is_known) { "" } else { self.topic() },
             payload: &message.payload,

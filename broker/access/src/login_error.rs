@@ -119,11 +119,7 @@ impl LoginError {
         let is_general = matches!(
             self,
             LoginError::Refused(
-                Refusal::NotAuthenticated
-                    | Refusal::NotAuthorized
-                    | Refusal::WillNotAuthorized
-                    | Refusal::Expired
-                    | Refusal::ConnectRateExceeded
+                Refusal::NotAuthenticated | Refusal::NotAuthorized | Refusal::WillNotAuthorized | Refusal::Expired
             )
         );
         (!is_general).then(|| self.to_string())

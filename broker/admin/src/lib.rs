@@ -124,6 +124,7 @@ fn node_to_node_routes() -> Router<AdminState> {
         .route(stats::NODE_TOTALS_PATH, get(stats::get_node_totals))
         .route(top::NODE_TOP_CLIENTS_PATH, get(top::get_node_top_clients))
         .route(top::NODE_TOP_TOPICS_PATH, get(top::get_node_top_topics))
+        .route(sessions::problems::NODE_PROBLEMS_PATH, get(sessions::problems::get_node_problems))
         .route(drops::NODE_DROPS_PATH, get(drops::get_node_drops))
         .route(messages::NODE_INBOX_PATH, get(messages::query_local_connection))
         .route(presence::last_seen::NODE_SILENCES_PATH, get(presence::last_seen::get_node_silences))
@@ -244,6 +245,7 @@ fn traffic_routes() -> ApiRoutes {
         .route(Viewer, routes!(stats::get_cluster_totals))
         .with_extension(stats::TotalsCache::default())
         .route(Viewer, routes!(subscriptions::list_subscriptions))
+        .route(Viewer, routes!(sessions::problems::list_client_problems))
         .route(Viewer, routes!(top::list_top_clients))
         // Viewers must not see topics.
         .route(Operator, routes!(top::list_top_topics))

@@ -6,6 +6,7 @@ mod logins;
 
 use axum::Json;
 use rollcall_api::events::{DisconnectReasonList, DisconnectReasonView};
+use rollcall_core::connection::close::NAMED_AFTER_USER_DETAIL;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_state::roster::presence::{NODE_UNREACHABLE_DETAIL, STALE_CONNECTION_DETAIL};
 
@@ -79,6 +80,11 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         "the connection had fallen silent, and the device replaced it before the keep alive ran out",
         "check the device's power and network",
     ),
+    takeover_explanation(
+        NAMED_AFTER_USER_DETAIL,
+        "the listener replaces each client id with the username, so two clients of one user displace each other",
+        "give each client a user of its own, or turn `listeners.NAME.client_id_from_username` off",
+    ),
     explanation_without_detail(
         R::Kicked,
         "0x98; closed",
@@ -134,6 +140,15 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         "see `rollcall ctl limits`, `rollcall ctl presence groups list`, and the keys `connect_rate`, `rate_limit_action`, `inbox.overflow` and \
          `node.max_memory`",
     ),
+    DisconnectReasonExplanation {
+        with_detail: true,
+        ..explanation_without_detail(
+            R::TooManyConnections,
+            "CONNACK 0x97, 0x9F; 3. While connected: 0x97; closed",
+            "the limit that `detail` names was reached. MQTT 3 cannot refuse a single publish, so its connection is closed instead",
+            "raise that limit, or reduce what counts towards it",
+        )
+    },
     explanation_without_detail(
         R::GoAway,
         "0x9C with another node's address, or 0x8B; closed",
@@ -146,6 +161,15 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         "the client's node died or lost the majority, or the cluster could not decide in time",
         "see `rollcall ctl nodes` and the alerts, each of which has a runbook",
     ),
+    DisconnectReasonExplanation {
+        with_detail: true,
+        ..explanation_without_detail(
+            R::ServerInternalError,
+            "0x80; closed",
+            "the node could not serve the client, and `detail` says what has failed",
+            "see `rollcall ctl health` and the node's log",
+        )
+    },
     explanation_without_detail(
         R::ClientIdTooLong,
         "CONNACK 0x85; 2",

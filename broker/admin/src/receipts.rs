@@ -4,7 +4,10 @@ use axum::Json;
 use axum::extract::State;
 use rollcall_api::messages::ReceiptSettings;
 use rollcall_cluster::Cluster;
-use rollcall_state::receipts::{RECEIPT_TOPICS_ENTRY, RECEIPTS_SECTION, parse_receipt_filters};
+use rollcall_state::receipts::{
+    CLEAN_SESSION_RECEIPTS_ENTRY, RECEIPT_TOPICS_ENTRY, RECEIPTS_SECTION, has_clean_session_receipts,
+    parse_receipt_filters,
+};
 use serde_json::json;
 
 use crate::deferred::Deferred;
@@ -23,8 +26,9 @@ use crate::responses::{BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody,
 pub(crate) async fn get_receipt_settings(
     State(cluster): State<Deferred<Cluster>>,
 ) -> Result<Json<ReceiptSettings>, Problem> {
-    let topics = parse_receipt_filters(cluster.get()?.roster().registry().get(RECEIPTS_SECTION, RECEIPT_TOPICS_ENTRY));
-    Ok(Json(ReceiptSettings { topics }))
+    let roster = cluster.get()?.roster();
+    let topics = parse_receipt_filters(roster.registry().get(RECEIPTS_SECTION, RECEIPT_TOPICS_ENTRY));
+    Ok(Json(ReceiptSettings { topics, clean_sessions: has_clean_session_receipts(&roster) }))
 }
 
 /// Replaces the topics whose messages have receipts. Messages that are already queued are not affected.
@@ -40,6 +44,13 @@ pub(crate) async fn set_receipt_settings(
     State(services): State<ResourceServices>,
     ApiJson(settings): ApiJson<ReceiptSettings>,
 ) -> Result<(SaveOutcome, Json<ReceiptSettings>), Problem> {
-    let (outcome, _) = RECEIPT_RESOURCE.put(&services, RECEIPT_TOPICS_ENTRY, json!(settings.topics)).await?;
-    Ok((outcome, Json(settings)))
+    let cluster = services.cluster.get()?;
+    let topics = RECEIPT_RESOURCE.validate(&services, RECEIPT_TOPICS_ENTRY, json!(settings.topics)).await?;
+    // It is stored only once it is used, because it needs a higher feature level. It goes first, so that a refusal changes nothing.
+    let is_switched = settings.clean_sessions != has_clean_session_receipts(&cluster.roster());
+    if is_switched {
+        RECEIPT_RESOURCE.put(&services, CLEAN_SESSION_RECEIPTS_ENTRY, json!(settings.clean_sessions)).await?;
+    }
+    let (outcome, _) = topics.store(cluster).await?;
+    Ok((if is_switched { SaveOutcome::Changed } else { outcome }, Json(settings)))
 }

@@ -38,8 +38,8 @@ use rollcall_api::users::SetUserRequest;
 use rollcall_schema::roster::SetRegistryEntry;
 use rollcall_sinks::SINKS_SECTION;
 use rollcall_sinks::definition::SinkDefinition;
-use rollcall_state::receipts::RECEIPTS_SECTION;
-use rollcall_state::roster::presence::PRESENCE_GROUPS_SECTION;
+use rollcall_state::receipts::{RECEIPT_TOPICS_ENTRY, RECEIPTS_SECTION};
+use rollcall_state::roster::presence::{PRESENCE_GROUPS_SECTION, PresenceGroupEntry};
 use rollcall_state::roster::{Roster, level};
 use rollcall_state::shared_group::{SHARED_GROUPS_SECTION, SharedGroupEntry};
 use rollcall_state::tenants::TENANTS_SECTION;
@@ -132,8 +132,8 @@ pub(crate) struct Resource {
     pub secret_fields: &'static [&'static str],
     /// The fields that keep their value if a document leaves them out.
     pub kept_fields: &'static [&'static str],
-    /// Whether a definition is a list, and the entry has the items of all its owners.
-    pub is_union: bool,
+    /// Returns whether the definition with this name is a list, and its entry has the items of all its owners.
+    pub is_union: fn(&str) -> bool,
     /// Returns the write that keeps a part of a value which must outlast its entry.
     pub keep_after_removal: fn(name: &str, &Bytes) -> Option<SetRegistryEntry>,
     /// Returns the JSON Schema of a definition, and adds those that it refers to.
@@ -174,7 +174,7 @@ impl Resource {
             blank_value: |_, _| BlankValue::Refused,
             secret_fields: &[],
             kept_fields: &[],
-            is_union: false,
+            is_union: |_| false,
             keep_after_removal: |_, _| None,
             schema: schema_of::<T>,
         }
@@ -329,10 +329,13 @@ pub(crate) static USER_RESOURCE: Resource = Resource {
 
 pub(crate) static PRESENCE_GROUPS: Resource = Resource {
     max_entries: MAX_GROUPS,
-    required_level: |_| Some(level::PRESENCE),
+    required_level: |value| {
+        let has_rate = parse_value::<PresenceGroupEntry>(value).is_some_and(|entry| entry.publish_rate.is_some());
+        Some(if has_rate { level::GROUP_PUBLISH_RATES } else { level::PRESENCE })
+    },
     warnings: conversions::warn_about_missing_references,
     blank_value: |field, _| match field {
-        "grace" | "max_connections" => BlankValue::Default,
+        "grace" | "max_connections" | "publish_rate" => BlankValue::Default,
         _ => BlankValue::Refused,
     },
     ..Resource::new::<PresenceGroupDefinition>(
@@ -370,13 +373,15 @@ pub(crate) static SINK_RESOURCE: Resource = Resource {
 
 pub(crate) static RECEIPT_RESOURCE: Resource = Resource {
     is_settings: true,
-    is_union: true,
-    required_level: |_| Some(level::RECEIPTS),
+    is_union: |name| name == RECEIPT_TOPICS_ENTRY,
+    required_level: |value| {
+        Some(if parse_value::<bool>(value).is_some() { level::LIVE_RECEIPTS } else { level::RECEIPTS })
+    },
     ..Resource::new::<ReceiptSettings>(
         "receipts",
         RECEIPTS_SECTION,
-        conversions::read_plain::<Vec<String>>,
-        conversions::build_receipt_topics,
+        conversions::read_plain::<Value>,
+        conversions::build_receipt_setting,
     )
 };
 

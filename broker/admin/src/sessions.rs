@@ -6,11 +6,14 @@ pub(super) mod drops;
 pub(super) mod import;
 pub(super) mod messages;
 pub(super) mod packets;
+pub(super) mod problems;
+mod publishes;
 mod search;
+mod similar_filter;
 
 use std::sync::Arc;
 
-use axum::{Json, extract::State, http::StatusCode};
+use axum::{Extension, Json, extract::State, http::StatusCode};
 use rollcall_api::sessions::{SessionDetails, SessionList, SessionView, SubscriptionView};
 use rollcall_cluster::Cluster;
 use rollcall_core::events::reason_name;
@@ -31,6 +34,7 @@ use super::{
     problem::Problem,
     query_time::parse_offline_for,
 };
+use crate::auth::role::Role;
 use crate::deferred::Deferred;
 use crate::resources::tenants::parse_tenant_parameter;
 use crate::responses::{BadRequest, ClusterUnavailable, NodeStarting, NotFound};
@@ -96,8 +100,14 @@ impl From<SessionSortKey> for SortKey {
     }
 }
 
-fn session_details(cluster: &Cluster, client_id: &ClientId, drops: ClientDrops) -> Result<SessionDetails, Problem> {
-    let ClientDrops { queue, queued, drops, last_denial, missing_nodes, .. } = drops;
+fn session_details(
+    cluster: &Cluster,
+    client_id: &ClientId,
+    drops: ClientDrops,
+    role: Role,
+) -> Result<SessionDetails, Problem> {
+    let ClientDrops { queue, queued, drops, last_denial, publishes, missing_nodes, .. } = drops;
+    let publishes = publishes.into_view(cluster, role);
     let roster = cluster.roster();
     let session = roster.sessions().get(client_id).ok_or_else(|| session_not_found_problem(client_id))?;
     let subscriptions = session.subscriptions.iter().map(|(filter, options)| subscription_view(filter, options));
@@ -109,6 +119,7 @@ fn session_details(cluster: &Cluster, client_id: &ClientId, drops: ClientDrops) 
         dropped: Some(drops.iter().map(|drop| drop.count).sum()),
         drops: Some(drops),
         last_denial: last_denial.map(denial_view),
+        publishes,
         missing_nodes,
     })
 }
@@ -228,6 +239,7 @@ pub(super) async fn get_session_details(
     State(cluster): State<Deferred<Cluster>>,
     State(router): State<Deferred<Arc<Router>>>,
     State(monitoring): State<Deferred<Arc<NodeMonitoring>>>,
+    Extension(role): Extension<Role>,
     ApiPath(client_id): ApiPath<String>,
 ) -> Result<Json<SessionDetails>, Problem> {
     let cluster = cluster.get()?.clone();
@@ -237,7 +249,7 @@ pub(super) async fn get_session_details(
     }
     let drops = ClientDrops::collect(&cluster, router.get()?, monitoring.get()?, &client_id).await?;
     let task = spawn_blocking(move || {
-        let mut details = session_details(&cluster, &client_id, drops)?;
+        let mut details = session_details(&cluster, &client_id, drops, role)?;
         fill_disconnect_reasons_from_event_log(&cluster, std::slice::from_mut(&mut details.session));
         Ok(Json(details))
     });

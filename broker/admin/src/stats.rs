@@ -51,8 +51,8 @@ impl NodeTotals {
             monitoring.history.current_rates();
         Ok(NodeTotals {
             retained: cluster.status().shard_totals().retained as u64,
-            queued: rank_local_clients(router, monitoring, ClientMeasure::Queued, 0).await?.total,
-            dropped_last_minute: rank_local_clients(router, monitoring, ClientMeasure::Dropped, 0).await?.total,
+            queued: rank_local_clients(router, monitoring, ClientMeasure::Queued, 0, None).await?.total,
+            dropped_last_minute: rank_local_clients(router, monitoring, ClientMeasure::Dropped, 0, None).await?.total,
             messages_in_per_second: messages_received,
             messages_out_per_second: messages_sent,
             bytes_in_per_second: bytes_received,

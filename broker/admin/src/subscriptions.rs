@@ -1,5 +1,7 @@
 //! The route that lists and searches the subscriptions of all sessions.
 
+mod other_routes;
+
 use std::time::{Duration, Instant};
 
 use axum::Json;
@@ -41,7 +43,7 @@ pub(super) struct ListSubscriptionsQuery {
     /// Only filters that contain this.
     search: Option<String>,
     /// Only filters that match this topic: who would get a message on it. Of each shared subscription, one member would.
-    /// Permissions to receive are not checked.
+    /// The list then begins with the sinks, rules, bridges and queues of groups. Permissions to receive are not checked.
     topic: Option<String>,
     /// The page size: 1 to 1000, 100 by default.
     #[param(minimum = 1, maximum = 1000)]
@@ -61,6 +63,12 @@ struct SubscriptionSearch<'a> {
 impl SubscriptionSearch<'_> {
     /// Fills the page. A `cursor` is a client id, and the last filter that was listed if the session may have more.
     fn run(mut self, cursor: Option<&str>) -> SubscriptionList {
+        // No client id is empty, so such a cursor has the number of the other routes that were listed.
+        let listed_routes = cursor.map_or(Some(0), |cursor| cursor.strip_prefix(CURSOR_SEPARATOR)?.parse().ok());
+        if let Some(listed_routes) = listed_routes {
+            self.add_other_routes(listed_routes);
+        }
+        let cursor = cursor.filter(|_| listed_routes.is_none());
         let unfinished = cursor.and_then(|cursor| cursor.split_once(CURSOR_SEPARATOR));
         if let Some(client_id) = &self.query.clientid {
             self.add_session_by_id(client_id, unfinished.map_or("", |(_, filter)| filter));
@@ -71,6 +79,19 @@ impl SubscriptionSearch<'_> {
         }
         self.add_sessions_after(unfinished.map(|(client_id, _)| client_id).or(cursor));
         self.page
+    }
+
+    /// Adds the routes of a topic that lead to no client. If they fill the page, it sets the cursor of the next one.
+    fn add_other_routes(&mut self, skipped: usize) {
+        if self.query.topic.is_none() || self.query.clientid.is_some() {
+            return;
+        }
+        let routes =
+            other_routes::list(self.roster).into_iter().filter(|route| self.matches(&route.subscription.filter));
+        self.page.items = routes.skip(skipped).take(self.limit).collect();
+        if self.page.items.len() == self.limit {
+            self.page.next = Some(encode_cursor(&format!("{CURSOR_SEPARATOR}{}", skipped + self.limit)));
+        }
     }
 
     fn add_sessions_after(&mut self, client_id: Option<&str>) {
@@ -138,6 +159,8 @@ fn listed_subscription(
         group: TopicFilter::parse(filter).ok().and_then(|parsed| parsed.group).map(str::to_owned),
         online: session.owner.is_some(),
         node: session.owner.map(|owner| node_name(roster, owner.node)),
+        kind: None,
+        name: None,
     }
 }
 

@@ -10,13 +10,14 @@ use axum::Json;
 use axum::extract::State;
 use rollcall_api::stats::{ClientMeasure, TopClient, TopClients, TopTopic, TopTopics, TopicMeasure};
 use rollcall_cluster::Cluster;
+use rollcall_config::parse_duration;
 use rollcall_core::accounting::drops::NO_CLIENT;
 use rollcall_core::monitoring::NodeMonitoring;
 use rollcall_core::node_query::NodeQuery;
 use rollcall_core::router::Router;
 use rollcall_proto::client_id::ClientId;
 use rollcall_state::roster::Roster;
-use rollcall_telemetry::sketch::{Measure, Ranking};
+use rollcall_telemetry::sketch::{Measure, Ranking, TopSketch};
 use rollcall_util::blocking::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
@@ -49,6 +50,9 @@ pub(super) struct TopClientsQuery {
     /// The number of clients: 1 to 1000, 10 by default.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
+    /// Rank by this much of the past, such as `1h` or `30d`, instead of by the last minute. A node keeps the ten largest values of
+    /// each minute, hour and day until it restarts.
+    span: Option<String>,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -61,9 +65,12 @@ pub(super) struct TopTopicsQuery {
     /// The number of topics: 1 to 1000, 10 by default.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
+    /// Rank by this much of the past, such as `1h` or `30d`, instead of by the last minute. A node keeps the ten largest values of
+    /// each minute, hour and day until it restarts.
+    span: Option<String>,
 }
 
-/// Lists the clients with the most messages, bytes, drops or takeovers in the last minute, or the longest queues.
+/// Lists the clients with the most messages, bytes, drops, takeovers or unmatched messages in the last minute, or the longest queues.
 ///
 /// It covers all nodes, and clients that have disconnected. Values are exact while a node has up to a few hundred
 /// active clients. With more, each may be too low by a few dozen messages, and the least active clients are left out.
@@ -82,10 +89,12 @@ pub(super) async fn list_top_clients(
 ) -> Result<Json<TopClients>, Problem> {
     let by = query.by.unwrap_or_default();
     let limit = limit_or_default(query.limit)?;
+    let span = parse_span(query.span.as_deref())?;
     let cluster = cluster.get()?;
-    let path = node_path(NODE_TOP_CLIENTS_PATH, by, limit);
+    let path = node_path(NODE_TOP_CLIENTS_PATH, by, limit, span);
     let query = NodeQuery { path_and_query: &path, timeout: NODE_TIMEOUT };
-    let nodes = query.send_to_all(cluster, rank_local_clients(router.get()?, monitoring.get()?, by, limit)).await?;
+    let nodes =
+        query.send_to_all(cluster, rank_local_clients(router.get()?, monitoring.get()?, by, limit, span)).await?;
     let Ranking { items, total } = Ranking::merge(&nodes.responses);
     let roster = cluster.roster();
     let clients = items.into_iter().filter(|(client_id, _)| is_client(&roster, client_id));
@@ -120,10 +129,11 @@ pub(super) async fn list_top_topics(
 ) -> Result<Json<TopTopics>, Problem> {
     let by = query.by.unwrap_or_default();
     let limit = limit_or_default(query.limit)?;
-    let path = node_path(NODE_TOP_TOPICS_PATH, by, limit);
+    let span = parse_span(query.span.as_deref())?;
+    let path = node_path(NODE_TOP_TOPICS_PATH, by, limit, span);
     let query = NodeQuery { path_and_query: &path, timeout: NODE_TIMEOUT };
     let nodes = query
-        .send_to_all(cluster.get()?, async { Ok::<_, Problem>(rank_local_topics(monitoring.get()?, by, limit)) })
+        .send_to_all(cluster.get()?, async { Ok::<_, Problem>(rank_local_topics(monitoring.get()?, by, limit, span)) })
         .await?;
     let Ranking { items, total } = Ranking::merge(&nodes.responses);
     let items = items.into_iter().take(limit).map(|(topic, value)| TopTopic { topic, value }).collect();
@@ -136,9 +146,15 @@ pub(super) async fn get_node_top_clients(
     State(monitoring): State<Deferred<Arc<NodeMonitoring>>>,
     ApiQuery(query): ApiQuery<TopClientsQuery>,
 ) -> Result<Json<Ranking>, Problem> {
-    rank_local_clients(router.get()?, monitoring.get()?, query.by.unwrap_or_default(), limit_or_default(query.limit)?)
-        .await
-        .map(Json)
+    rank_local_clients(
+        router.get()?,
+        monitoring.get()?,
+        query.by.unwrap_or_default(),
+        limit_or_default(query.limit)?,
+        parse_span(query.span.as_deref())?,
+    )
+    .await
+    .map(Json)
 }
 
 /// Serves [`NODE_TOP_TOPICS_PATH`].
@@ -146,7 +162,12 @@ pub(super) async fn get_node_top_topics(
     State(monitoring): State<Deferred<Arc<NodeMonitoring>>>,
     ApiQuery(query): ApiQuery<TopTopicsQuery>,
 ) -> Result<Json<Ranking>, Problem> {
-    Ok(Json(rank_local_topics(monitoring.get()?, query.by.unwrap_or_default(), limit_or_default(query.limit)?)))
+    Ok(Json(rank_local_topics(
+        monitoring.get()?,
+        query.by.unwrap_or_default(),
+        limit_or_default(query.limit)?,
+        parse_span(query.span.as_deref())?,
+    )))
 }
 
 /// Returns this node's part of a ranking of `limit` clients.
@@ -155,16 +176,18 @@ pub(super) async fn rank_local_clients(
     monitoring: &NodeMonitoring,
     by: ClientMeasure,
     limit: usize,
+    span: Option<Duration>,
 ) -> Result<Ranking, Problem> {
     let accounting = &monitoring.accounting;
     let limit = limit + EXTRA_ITEMS_PER_NODE;
     Ok(match by {
-        ClientMeasure::MessagesIn => accounting.received.top(Measure::Events, limit),
-        ClientMeasure::MessagesOut => accounting.sent.top(Measure::Events, limit),
-        ClientMeasure::BytesIn => accounting.received.top(Measure::Bytes, limit),
-        ClientMeasure::BytesOut => accounting.sent.top(Measure::Bytes, limit),
-        ClientMeasure::Dropped => accounting.drops.all.top(Measure::Events, limit),
-        ClientMeasure::Takeovers => accounting.takeovers.top(Measure::Events, limit),
+        ClientMeasure::MessagesIn => rank(&accounting.received, Measure::Events, limit, span),
+        ClientMeasure::MessagesOut => rank(&accounting.sent, Measure::Events, limit, span),
+        ClientMeasure::BytesIn => rank(&accounting.received, Measure::Bytes, limit, span),
+        ClientMeasure::BytesOut => rank(&accounting.sent, Measure::Bytes, limit, span),
+        ClientMeasure::Dropped => rank(&accounting.drops.all, Measure::Events, limit, span),
+        ClientMeasure::Takeovers => rank(&accounting.takeovers, Measure::Events, limit, span),
+        ClientMeasure::Unmatched => rank(&accounting.unmatched, Measure::Events, limit, span),
         ClientMeasure::Queued => {
             let router = router.clone();
             let scan = spawn_blocking(move || router.largest_backlogs(limit));
@@ -174,12 +197,22 @@ pub(super) async fn rank_local_clients(
 }
 
 /// Returns this node's part of a ranking of `limit` topics.
-fn rank_local_topics(monitoring: &NodeMonitoring, by: TopicMeasure, limit: usize) -> Ranking {
+fn rank_local_topics(monitoring: &NodeMonitoring, by: TopicMeasure, limit: usize, span: Option<Duration>) -> Ranking {
     let measure = match by {
         TopicMeasure::Messages => Measure::Events,
         TopicMeasure::Bytes => Measure::Bytes,
     };
-    monitoring.accounting.topics.top(measure, limit + EXTRA_ITEMS_PER_NODE)
+    rank(&monitoring.accounting.topics, measure, limit + EXTRA_ITEMS_PER_NODE, span)
+}
+
+fn rank(sketch: &TopSketch, measure: Measure, limit: usize, span: Option<Duration>) -> Ranking {
+    span.map_or_else(|| sketch.top(measure, limit), |span| sketch.top_within(span, measure, limit))
+}
+
+fn parse_span(text: Option<&str>) -> Result<Option<Duration>, Problem> {
+    let invalid =
+        |text| Problem::bad_request(format!("span={text}: a whole number and a unit, such as 15m, 6h or 30d"));
+    text.map(|text| parse_duration(text).ok_or_else(|| invalid(text))).transpose()
 }
 
 /// Returns whether a ranked client id is that of a client, as opposed to a sink or the broker itself.
@@ -193,7 +226,8 @@ fn limit_or_default(limit: Option<usize>) -> Result<usize, Problem> {
 }
 
 /// Returns the request for another node's part of a ranking.
-fn node_path(path: &str, by: impl Serialize, limit: usize) -> String {
+fn node_path(path: &str, by: impl Serialize, limit: usize, span: Option<Duration>) -> String {
     let by = serde_json::to_value(by).unwrap_or_default();
-    format!("{path}?by={}&limit={limit}", by.as_str().unwrap_or_default())
+    let span = span.map(|span| format!("&span={}s", span.as_secs())).unwrap_or_default();
+    format!("{path}?by={}&limit={limit}{span}", by.as_str().unwrap_or_default())
 }

@@ -135,7 +135,7 @@ fn evaluate_conditions(sources: &WarningSources, reports: &[NodeReport]) -> Resu
     warnings.extend_from_slice(&sources.findings.load().about_cluster);
     warnings.extend(sinks::collect_sink_warnings(cluster, &roster));
     warnings.extend(presence::collect_presence_warnings(cluster, &roster));
-    warnings.extend(clients::collect_client_warnings(&roster, reports));
+    warnings.extend(clients::collect_client_warnings(&roster, reports, sources.access.names_clients_after_users()));
     warnings.extend(connection_limit_warning(&roster));
     let of_kind = |about| move |text: String| ClusterWarning::new(about, text);
     warnings.extend(compare_settings(reports));

@@ -176,6 +176,9 @@ pub struct ClearRetainedResponse {
 pub struct ReceiptSettings {
     /// Up to 1000 topic filters, such as `cmd/#`. An empty list turns receipts off.
     pub topics: Vec<String>,
+    /// Whether clean sessions and QoS 0 subscriptions yield receipts too. Those can be lost with their node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub clean_sessions: bool,
 }
 
 fn default_qos() -> u8 {

@@ -173,6 +173,8 @@ pub struct PresenceGroupView {
     pub grace: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_connections: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publish_rate: Option<u64>,
     /// The number of connected members.
     pub online: u64,
     /// The number of other members. In a large fleet it may be some seconds old.

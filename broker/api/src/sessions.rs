@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::{Object, ObjectBuilder, Type};
 
+use crate::OpenEnum;
 use crate::access::DenialView;
 use crate::enums::DisconnectReasonName;
 use crate::messages::MessageView;
@@ -85,10 +86,83 @@ pub struct SessionDetails {
     /// The last publish or subscription of this client id that was denied, also on an earlier connection. A node forgets
     /// it when it restarts, or when 10,000 other clients have been denied since.
     pub last_denial: Option<DenialView>,
+    #[serde(flatten, deserialize_with = "crate::lenient::flattened")]
+    pub publishes: ClientPublishes,
     /// The nodes that did not respond, and whose share of `drops` is therefore missing.
     #[serde(default)]
     #[schema(required = true)]
     pub missing_nodes: Vec<String>,
+}
+
+/// What became of a client's own messages, also on earlier connections. A node forgets its share when it restarts, or when 10,000
+/// other publishers have left it since.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ClientPublishes {
+    /// How many of its messages nobody got, because no subscription matched.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub unmatched: u64,
+    /// The last topics that it has published on, newest first. Empty for viewers.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub last_topics: Vec<PublishedTopic>,
+    /// The rate limit that slows it down at present, in words. Null if none does.
+    pub throttled_by: Option<String>,
+}
+
+/// A topic on which a client has published, with the outcome of its last message there.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct PublishedTopic {
+    /// Up to its first 256 bytes.
+    pub topic: String,
+    #[schema(value_type = PublishOutcome)]
+    pub outcome: OpenEnum<PublishOutcome>,
+    /// When the message arrived, in milliseconds since the Unix epoch.
+    pub at: u64,
+    /// If no subscription matched: a subscribed filter that would match after one small correction of the topic.
+    pub similar_filter: Option<String>,
+}
+
+/// What became of a published message. `delivered`: a subscription matched. `retained`: none did, but it is kept for later ones.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PublishOutcome {
+    Delivered,
+    Retained,
+    Unmatched,
+    Denied,
+}
+
+/// The clients that have a problem with their messages.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ClientProblemList {
+    pub items: Vec<ClientProblemView>,
+    /// Always null: the whole list is on one page.
+    pub next: Option<String>,
+    /// The nodes that did not respond. Their share is missing.
+    pub missing_nodes: Vec<String>,
+}
+
+/// A client that has a problem with its messages.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ClientProblemView {
+    /// The client id. One of more than 512 bytes is cut, and ends with `…`.
+    pub clientid: String,
+    #[schema(value_type = ClientProblemKind)]
+    pub problem: OpenEnum<ClientProblemKind>,
+    /// One human-readable sentence. Its wording may change. For viewers it names no topic.
+    pub text: String,
+}
+
+/// `lagging`: its queue is filling up or old. `denied`, `unmatched`: none of its recent messages got through. `throttled`: a rate
+/// limit slows it down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientProblemKind {
+    Lagging,
+    Denied,
+    Unmatched,
+    Throttled,
 }
 
 /// A session's MQTT subscription: its topic filter and options.
@@ -141,6 +215,8 @@ pub struct SessionDrop {
 pub struct ClientDropList {
     /// The most frequent cause first.
     pub drops: Vec<SessionDrop>,
+    #[serde(flatten, deserialize_with = "crate::lenient::flattened")]
+    pub publishes: ClientPublishes,
     /// The nodes that did not respond. Their share is missing.
     pub missing_nodes: Vec<String>,
 }
@@ -208,7 +284,8 @@ pub struct SessionMessageView {
 /// A message that has been removed from its queue.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct CancelledMessage {
-    /// True only if the client's last connection ended with the failure of its node, so that its progress is unknown.
+    /// True if the client's last connection ended with the failure of its node, so that its progress is unknown. Also true for a
+    /// retained message, which the client gets with each subscription.
     pub may_have_been_sent: bool,
 }
 
@@ -270,6 +347,24 @@ pub struct ListedSubscription {
     pub online: bool,
     /// The name of the node that the client is connected to.
     pub node: Option<String>,
+    /// Absent for a client. For a sink, a rule or a bridge, `online` is false while it is paused or disabled. For a group, it is
+    /// true, and `clientid` is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<SubscriberKind>)]
+    pub kind: Option<OpenEnum<SubscriberKind>>,
+    /// The name of that sink, rule, bridge or group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+/// What gets the messages of a subscription, if that is no client. `group` is the queue of a shared subscription.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SubscriberKind {
+    Sink,
+    Rule,
+    Bridge,
+    Group,
 }
 
 /// The result of an import request: how many items were added, already known or expired, and which ones conflicted.

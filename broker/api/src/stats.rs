@@ -72,7 +72,7 @@ pub struct NodeLoadHistoryList {
 
 /// The activity samples of one node, as parallel lists: the same index refers to the same moment in each.
 ///
-/// Messages, bytes and CPU time are totals since the node started. With a step of a minute or more, they are totals
+/// Messages, bytes, CPU time and acknowledgements are totals since the node started. With a step of a minute or more, they are totals
 /// since its first start, and `connections` is the mean. Samples from before its last start are interpolated from those.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = ActivityView)]
@@ -98,6 +98,14 @@ pub struct NodeLoadHistory {
     pub cpu: Vec<u64>,
     /// Bytes of memory in use.
     pub memory: Vec<u64>,
+    /// How many QoS 1 and 2 publishes were timed. A node times up to 100 a second.
+    pub timed_acks: Vec<u64>,
+    /// The sum of their times from the arrival until the PUBACK or PUBREC, in microseconds.
+    pub ack_time: Vec<u64>,
+    /// Messages that wait for clients in the node's connections, and in the shards that it leads.
+    pub queued: Vec<u64>,
+    /// Bytes in use on the disk that has the data directory.
+    pub disk: Vec<u64>,
 }
 
 /// What clients are ranked by. `in` is from the client to the broker, and bytes are those of all packets.
@@ -112,6 +120,7 @@ pub enum ClientMeasure {
     Queued,
     Dropped,
     Takeovers,
+    Unmatched,
 }
 
 /// What topics are ranked by: the messages that were published, or the bytes of their payloads.
@@ -143,7 +152,7 @@ pub struct TopClients {
 pub struct TopClient {
     /// The client id. One of more than 512 bytes is cut, and ends with `…`.
     pub clientid: String,
-    /// The sum over the last minute. For `queued`, the messages that are waiting now.
+    /// The sum over the last minute, or over `span`. For `queued`, the messages that are waiting now.
     pub value: u64,
     /// The name of the node that the client is connected to. Null if it is offline.
     pub node: Option<String>,
@@ -169,6 +178,6 @@ pub struct TopTopics {
 pub struct TopTopic {
     /// The topic. One of more than 512 bytes is cut, and ends with `…`.
     pub topic: String,
-    /// The sum over the last minute.
+    /// The sum over the last minute, or over `span`.
     pub value: u64,
 }

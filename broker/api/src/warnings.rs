@@ -93,6 +93,8 @@ warning_kinds! {
         "runbooks#rollcallgroupoffline", ["GroupOffline"];
     ClientDropping: "client_dropping", "Serving, but a client loses messages",
         "runbooks#rollcallmessagesdropped", ["NeedsAttention"];
+    ClientLagging: "client_lagging", "Serving, but a subscriber is falling behind",
+        "runbooks#a-subscriber-falls-behind", ["NeedsAttention"];
     ClientIdShared: "client_id_shared", "Serving, but clients share a client id",
         "runbooks#shared-client-ids", ["NeedsAttention"];
     MessagesDropped: "messages_dropped", "Serving, but messages are dropped",

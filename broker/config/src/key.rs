@@ -195,7 +195,7 @@ pub(crate) fn replace_leaf(name: &str, leaf: &str) -> String {
 pub enum ReloadBehavior {
     /// At the next restart.
     Restart,
-    /// At the next reload. Settings of connections only apply to new connections.
+    /// At the next reload. Apart from publish rates, settings of connections only apply to new connections.
     Reload,
     /// Never: the value is only used to form the cluster, and is changed through the admin API afterwards.
     #[serde(rename = "over HTTP")]

@@ -136,7 +136,7 @@ const VALUE_NOTATION_TEXT: &str = "
 The *Change* column says when a new value takes effect:
 
 - *restart*: at the next start.
-- *reload*: after SIGHUP or `rollcall ctl reload`. Settings of connections apply to new ones. If any value is invalid, nothing changes.
+- *reload*: after SIGHUP or `rollcall ctl reload`. Publish rates apply at once, and other settings of connections to new ones. If any value is invalid, nothing changes.
 - *over HTTP*: never, because the value is changed through the API.
 
 ## Value types

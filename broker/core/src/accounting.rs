@@ -1,12 +1,13 @@
 //! Attributes this node's traffic, dropped messages, denials and takeovers to clients and topics, so that an operator can find
 //! the client that causes a problem.
 //!
-//! Nothing is stored per connection. The counts are in sketches of a fixed size, and outlive the connection.
+//! The counts are in sketches of a fixed size, and outlive the connection.
 
 pub mod denials;
 pub mod drop_cause;
 pub mod drops;
 mod log_limiter;
+pub mod publish_log;
 
 use rollcall_schema::roster::{LifecycleEvent, Reason, TakeoverKind, lifecycle_event};
 use rollcall_state::roster::presence::PresenceGroupCandidate;
@@ -16,6 +17,7 @@ use tokio::time::interval;
 use denials::RecentDenials;
 use drops::DropAccounting;
 use log_limiter::ClientLogLimiter;
+use publish_log::DepartedPublishers;
 
 /// From this many takeovers in a minute, a client id counts as shared by several clients. A single client causes one
 /// only when it reconnects before the broker has noticed that its previous connection is lost.
@@ -32,6 +34,9 @@ pub struct TrafficAccounting {
     pub topics: TopSketch,
     /// The takeovers by connections to this node, by client id.
     pub takeovers: TopSketch,
+    /// The messages that no subscription has matched, by the client id of their publisher.
+    pub unmatched: TopSketch,
+    pub departed_publishers: DepartedPublishers,
     pub drops: DropAccounting,
     pub denials: RecentDenials,
     /// Apart from the limit for failed logins, which a few misconfigured devices would otherwise use up.
@@ -46,7 +51,9 @@ impl TrafficAccounting {
         loop {
             ticks.tick().await;
             let DropAccounting { all, needing_attention, .. } = &self.drops;
-            for sketch in [&self.received, &self.sent, &self.topics, &self.takeovers, all, needing_attention] {
+            for sketch in
+                [&self.received, &self.sent, &self.topics, &self.takeovers, &self.unmatched, all, needing_attention]
+            {
                 sketch.advance();
             }
         }

@@ -42,6 +42,7 @@ mod lazy_queue;
 mod memory;
 mod publish;
 mod publish_queue;
+mod publisher;
 pub mod reader;
 mod reauthorization;
 pub mod recorder;
@@ -61,12 +62,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_access::quota::{ConnectionReservation, RateQuota};
+use arc_swap::ArcSwap;
+use rollcall_access::quota::ConnectionReservation;
 use rollcall_access::refusal_events::RefusalReporter;
 use rollcall_access::{ListenerAccessControl, quota};
 use rollcall_cluster::lease::ServicePeriod;
 use rollcall_cluster::{Cluster, HandshakePermit, Settlement, SubscriptionLimits};
-use rollcall_config::{LowSpaceAction, RateLimitAction, RateLimits};
+use rollcall_config::LowSpaceAction;
 use rollcall_proto::message::{Delivery, OutgoingPublish};
 use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
@@ -101,6 +103,7 @@ use requests::ConnectionResponse;
 use subscribe::{handle_subscribe, handle_unsubscribe};
 
 pub use client_handle::ClientHandle;
+pub use publisher::PublishRates;
 pub use sessionless::{AdmissionError, SessionlessClient};
 
 /// The configuration and node services that all connections of one listener share.
@@ -112,12 +115,12 @@ pub struct ListenerContext {
     pub access: ListenerAccessControl,
     /// The proxies that may give the client's address in each HTTP request.
     pub forwarding_proxies: ForwardingProxies,
-    /// The rate limits of the node and the listener, which all clients draw from.
+    /// The rate limits of the node and the listener, which new connections draw from.
     pub quotas: quota::SharedQuotas,
-    /// The rate limits that apply to each client separately.
-    pub client_rates: RateLimits,
-    /// What to do with a client that exceeds its own publish rate.
-    pub rate_limit_action: RateLimitAction,
+    /// Shared with the contexts that this listener had before a reload.
+    pub publish_rates: Arc<ArcSwap<PublishRates>>,
+    /// The setting `client_id_from_username`.
+    pub has_client_ids_from_usernames: bool,
     /// Reports refused connections as lifecycle events.
     pub refusal_reporter: Arc<RefusalReporter>,
     pub handshake_failures: HandshakeFailureReporter,
@@ -251,7 +254,7 @@ impl Connection {
         Connection {
             framed: FramedTransport::new(transport, listener.session_config.max_packet_bytes),
             backlog: InputBacklog::default(),
-            publishes: PublishState::new(RateQuota::new(&listener.client_rates, accepted_at)),
+            publishes: PublishState::default(),
             deliveries: DeliveryState::default(),
             connect_state: Some(Box::new(connect_state)),
             service_period: None,
@@ -448,7 +451,7 @@ impl Connection {
             // No later answer may overtake the PUBCOMP. The client resends its PUBREL on its next connection.
             ConnectionResponse::PubRelCommitted(_, Err(error)) => {
                 tracing::debug!(%error, "failed to commit PUBREL");
-                self.client.session.disconnect(DisconnectReason::ServerInternalError, None);
+                self.client.session.disconnect_after_failure("the cluster could not store a PUBREL");
             }
             ConnectionResponse::GroupMessageTaken(id, outcome) => {
                 if let Some(groups) = &mut self.deliveries.groups {
@@ -527,7 +530,10 @@ impl Connection {
         }
         let now = boottime();
         let mut close = None;
-        while let Some(delivery) = taken.pop_front() {
+        while let Some(mut delivery) = taken.pop_front() {
+            if delivery.message.recipient.is_some() {
+                self.client.listener.router.track_direct_delivery(self.client.session.client_id(), &mut delivery);
+            }
             self.deliveries.deliver(&mut self.client, delivery, now);
             close = close.or_else(|| self.handle_actions());
         }

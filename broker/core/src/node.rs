@@ -25,8 +25,8 @@ use rollcall_util::retry::wait_until;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::connection::ListenerContext;
 use crate::connection::close::GO_AWAY_TIMEOUT;
+use crate::connection::{ListenerContext, PublishRates};
 use crate::listener::failures::HandshakeFailureReporter;
 use crate::listener::handshake::ListenerHandshake;
 use crate::listener::transport::forwarded::ForwardingProxies;
@@ -88,6 +88,7 @@ impl BrokerNode {
         if let Some(dialect) = dialect {
             dialect.configure(listener, &mut session, &mut access_plugins);
         }
+        let quotas = quotas.with_quota(&listener.rate_limits(), boottime());
         let context = ListenerContext {
             cluster: self.cluster.clone(),
             router: self.router.clone(),
@@ -102,9 +103,9 @@ impl BrokerNode {
                 access_plugins,
             ),
             forwarding_proxies: ForwardingProxies::of(listener),
-            quotas: quotas.with_quota(&listener.rate_limits(), boottime()),
-            client_rates: listener.client_rate_limits(),
-            rate_limit_action: listener.rate_limit_action,
+            publish_rates: self.update_publish_rates(name, listener, quotas.clone()),
+            quotas,
+            has_client_ids_from_usernames: listener.client_id_from_username,
             refusal_reporter: self.refusal_reporter.clone(),
             handshake_failures: HandshakeFailureReporter::new(name),
             meters: self.meters.clone(),
@@ -132,6 +133,21 @@ impl BrokerNode {
         ListenerSettings { max_connections: listener.max_connections, handshake, context: Arc::new(context) }
     }
 
+    /// Returns the place of a listener's publish rates, with the new ones in it. Its connected clients use the same place.
+    fn update_publish_rates(
+        &self,
+        name: &str,
+        listener: &ListenerSection,
+        shared: quota::SharedQuotas,
+    ) -> Arc<ArcSwap<PublishRates>> {
+        let rates =
+            PublishRates { shared, per_client: listener.client_rate_limits(), action: listener.rate_limit_action };
+        let Some(previous) = self.listeners.get(name) else { return Arc::new(ArcSwap::from_pointee(rates)) };
+        let place = previous.load().context.publish_rates.clone();
+        place.store(Arc::new(rates));
+        place
+    }
+
     /// Returns the name and TLS identity of each encrypted listener.
     pub fn tls_identities(&self) -> Vec<(String, Arc<TlsIdentity>)> {
         let identity_of = |(name, settings): (&String, &Arc<ArcSwap<ListenerSettings>>)| {
@@ -140,7 +156,7 @@ impl BrokerNode {
         self.listeners.iter().filter_map(identity_of).collect()
     }
 
-    /// Applies the settings that can change at run time. Existing connections keep the settings that they started with.
+    /// Applies the settings that can change at run time. Existing connections get only the new publish rates.
     pub fn apply_config(&self, config: &Config) {
         self.drain_config.store(Arc::new(config.drain.clone()));
         self.refusal_reporter.set_rate(&config.events);

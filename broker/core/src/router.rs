@@ -13,7 +13,9 @@ pub mod inbox_query;
 mod incoming;
 mod internal_publish;
 pub mod internal_session;
+mod live_receipts;
 pub mod mailbox;
+mod receipt_message;
 mod receipts;
 mod redeliver;
 mod retained_copies;
@@ -34,7 +36,7 @@ use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::topic::{TopicName, TopicNameBuf};
 use rollcall_schema::shard::{InboxTarget, Overflow, ShardTargets};
-use rollcall_state::receipts::can_have_receipts;
+use rollcall_state::receipts::{can_have_receipts, is_receipt};
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_telemetry::probe::ArrivalPath;
 use rollcall_util::throttle::LogThrottle;
@@ -48,6 +50,7 @@ use destinations::{ClientDestination, PublishDestinations};
 use filter::{FilterResults, MAX_STEPS_PER_TURN, SessionFilters};
 use inbox_query::InboxQuery;
 pub use internal_publish::PublishRefusal;
+use live_receipts::LiveReceiptQueue;
 use retained_copies::remove_copied_targets;
 use rollcall_schema::ids::{Epoch, GroupId};
 use route_cache::RouteCache;
@@ -78,6 +81,7 @@ pub struct Router {
     session_filters: OnceLock<Arc<dyn SessionFilters>>,
     meters: Arc<BrokerMeters>,
     accounting: Arc<TrafficAccounting>,
+    live_receipts: LiveReceiptQueue,
     receipt_warnings: LogThrottle,
     quota_warnings: LogThrottle,
 }
@@ -91,6 +95,7 @@ impl Router {
             route_cache: RouteCache::default(),
             inbox_queries: Mutex::default(),
             session_filters: OnceLock::new(),
+            live_receipts: LiveReceiptQueue::default(),
             receipt_warnings: LogThrottle::default(),
             quota_warnings: LogThrottle::default(),
             meters,
@@ -131,6 +136,11 @@ impl Router {
     /// Returns a snapshot of the mailboxes of all local connections.
     pub fn mailboxes(&self) -> Vec<Arc<Mailbox>> {
         self.connections.iter().map(|entry| entry.value().clone()).collect()
+    }
+
+    /// Calls `visit` with the number and the mailbox of each local connection.
+    pub(crate) fn for_each_mailbox(&self, mut visit: impl FnMut(u64, &Mailbox)) {
+        self.connections.iter().for_each(|entry| visit(*entry.key(), entry.value()));
     }
 
     /// Returns a snapshot of the numbers of all local connections.
@@ -186,7 +196,8 @@ impl Router {
             || !copied.is_empty();
         // Receipts that were enabled after the copies were made would miss those, or say that no session got the message.
         if routes.has_receipts && can_have_receipts(message) && copied.is_empty() {
-            self.request_receipts(message, &mut destinations.inboxes);
+            let live_subscribers = || self.cluster.replica().routes().live_subscriber_count(message);
+            self.request_receipts(message, &mut destinations.inboxes, live_subscribers);
         }
         self.hold_back_flood(&mut batch.spill_allowance, message, &destinations.inboxes, receipt)?;
         let confirmations = self.dispatch(message, destinations, receipt)?;
@@ -196,7 +207,15 @@ impl Router {
         }
         self.accounting.topics.add_to_run(&mut batch.topic_run, &message.topic, message.payload.len() as u64);
         self.add_to_batch(batch, message, ArrivalPath::Client);
+        self.count_if_unmatched(message, is_matched);
         Ok(RoutedPublish::new(is_matched, confirmations))
+    }
+
+    #[inline]
+    fn count_if_unmatched(&self, message: &Message, is_matched: bool) {
+        if !is_matched && !message.retain && !is_receipt(message) {
+            self.meters.unmatched.increment(1);
+        }
     }
 
     /// Passes the messages in a batch to their mailboxes and links. Call it before acknowledging any of them.
@@ -207,6 +226,9 @@ impl Router {
         batch.links.flush();
         if !routes.internal_sessions.is_empty() {
             self.flush_to_internal_sessions(&routes, batch);
+        }
+        if std::mem::take(&mut batch.needs_trackers) {
+            return self.flush_with_trackers(&routes, batch);
         }
         let chosen = batch.qos0_connections.as_ref();
         for subscriber in routes.local_subscribers.values().filter(|subscriber| !subscriber.is_internal()) {
@@ -475,6 +497,7 @@ impl Router {
             && routes.local_subscribers.values().any(|subscriber| subscriber.receives_live(message, chosen))
         {
             self.meters.delivery_latency.on_arrival(message, source);
+            batch.needs_trackers |= routes.has_receipts || is_receipt(message);
             batch.messages.push(message.clone());
         }
         // Flush now, so that neither a newer retained message nor the next message for a shared subscription can

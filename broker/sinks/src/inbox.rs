@@ -2,6 +2,7 @@
 //!
 //! The messages come from the inbox of the sink's session, and stay there until they are delivered or dead-lettered.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::topic::TopicNameBuf;
 use rollcall_schema::ids::Seq;
 use rollcall_schema::shard::Acknowledge;
+use rollcall_state::receipts;
 use rollcall_util::clock::wall_ms;
 
 use super::format::RecordFormatter;
@@ -39,8 +41,9 @@ impl BacklogItem for InboxItem {
         self.seq
     }
 
-    fn ordering_key(&self) -> &str {
-        &self.record.message.publisher
+    fn ordering_key(&self) -> Cow<'_, str> {
+        let message = &self.record.message;
+        receipts::ordering_key(message).unwrap_or(message.publisher.as_str().into())
     }
 
     fn timestamp_ms(&self) -> u64 {

@@ -1,5 +1,6 @@
 //! The backlog of a sink that receives events, which it reads from the cluster's event log.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +30,8 @@ impl BacklogItem for Arc<RecordedEvent> {
         self.event.seq()
     }
 
-    fn ordering_key(&self) -> &str {
-        events::ordering_key(&self.event)
+    fn ordering_key(&self) -> Cow<'_, str> {
+        events::ordering_key(&self.event).into()
     }
 
     fn timestamp_ms(&self) -> u64 {

@@ -5,6 +5,7 @@
 
 mod retry;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use rollcall_schema::ids::Seq;
@@ -24,7 +25,7 @@ pub trait BacklogItem: Clone {
     /// Returns the sequence number, which determines the sending order.
     fn seq(&self) -> Seq;
     /// Returns the key within which items must stay in order, usually a client id.
-    fn ordering_key(&self) -> &str;
+    fn ordering_key(&self) -> Cow<'_, str>;
     /// Returns when the event happened or the message was published, in milliseconds since the Unix epoch.
     fn timestamp_ms(&self) -> u64;
     /// Returns the size that counts towards the queue's byte limit, or 0 if the item does not count.
@@ -152,7 +153,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     /// Appends an item with its existing retry state, without advancing the queue's position.
     pub fn restore(&mut self, queued: QueuedItem<T>) {
         let seq = queued.item.seq();
-        let lane = self.lanes.entry(self.policy.lane_key(&queued.item).to_owned()).or_default();
+        let lane = self.lanes.entry(self.policy.lane_key(&queued.item).into_owned()).or_default();
         lane.push_back(seq);
         let is_first = lane.len() == 1;
         self.bytes += queued.item.size_bytes();
@@ -271,11 +272,11 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         for seq in seqs {
             let Some(queued) = self.entries.remove(seq) else { continue };
             self.bytes -= queued.item.size_bytes();
-            if let Some(lane) = self.lanes.get_mut(self.policy.lane_key(&queued.item)) {
+            if let Some(lane) = self.lanes.get_mut(&*self.policy.lane_key(&queued.item)) {
                 // Only a lane whose first item was removed needs a new one scheduled.
                 if lane.front() == Some(seq) {
                     lane.pop_front();
-                    lanes.insert(self.policy.lane_key(&queued.item).to_owned());
+                    lanes.insert(self.policy.lane_key(&queued.item).into_owned());
                 } else {
                     lane.retain(|other| other != seq);
                 }
@@ -302,7 +303,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     }
 
     fn lane_of(&self, seq: Seq) -> Option<&VecDeque<Seq>> {
-        self.lanes.get(self.policy.lane_key(&self.entries.get(&seq)?.item))
+        self.lanes.get(&*self.policy.lane_key(&self.entries.get(&seq)?.item))
     }
 
     /// Iterates over all items in sequence order.
@@ -318,7 +319,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
     /// behind one.
     pub fn items_to_store(&self) -> Vec<Seq> {
         let waiting = self.scheduled.iter().filter_map(|(_, seq)| self.entries.get(seq));
-        let lanes = waiting.filter_map(|queued| self.lanes.get(self.policy.lane_key(&queued.item))).flatten();
+        let lanes = waiting.filter_map(|queued| self.lanes.get(&*self.policy.lane_key(&queued.item))).flatten();
         let needs_storing =
             |seq: &Seq| self.entries.get(seq).is_some_and(|queued| queued.stored != StorageState::UpToDate);
         lanes.copied().filter(needs_storing).collect()

@@ -87,7 +87,7 @@ impl ActivityHistory {
 
     /// Returns the mean rates from the last but one sample until now, which is one to two [`SAMPLE_INTERVAL`]s.
     pub fn current_rates(&self) -> TrafficRates {
-        self.rates_until(&take_traffic_sample())
+        self.rates_until(&with_traffic(ActivitySample::default()))
     }
 
     fn rates_until(&self, now: &ActivitySample) -> TrafficRates {
@@ -105,8 +105,8 @@ impl ActivityHistory {
     }
 
     /// Takes a sample every [`SAMPLE_INTERVAL`], forever, and persists the archive at `path`. If that file cannot be
-    /// used, sampling continues in memory.
-    pub async fn run_sampler(&self, path: PathBuf, connections: impl Fn() -> usize) {
+    /// used, sampling continues in memory. `node_figures` returns the fields that are not those of the whole process.
+    pub async fn run_sampler(&self, path: PathBuf, node_figures: impl Fn() -> ActivitySample) {
         let opened = spawn_blocking(move || SampleArchive::open(&path)).await;
         match opened.unwrap_or_else(|cause| Err(io::Error::other(cause))) {
             Ok((file, archive)) => {
@@ -118,7 +118,7 @@ impl ActivityHistory {
         let mut ticks = interval(SAMPLE_INTERVAL);
         loop {
             ticks.tick().await;
-            let sample = take_sample(connections() as u64);
+            let sample = take_sample(node_figures());
             self.add(sample);
             let writes = self.archive.lock().add(&sample);
             self.write_records(writes).await;
@@ -157,17 +157,16 @@ impl ActivityHistory {
     }
 }
 
-fn take_sample(connections: u64) -> ActivitySample {
+fn take_sample(node_figures: ActivitySample) -> ActivitySample {
     ActivitySample {
-        connections,
         cpu_time_ms: process_cpu_time().as_millis() as u64,
         resident_bytes: process_status().resident_bytes.unwrap_or_default(),
-        ..take_traffic_sample()
+        ..with_traffic(node_figures)
     }
 }
 
-/// Returns a sample that has only the time, the messages and the bytes.
-fn take_traffic_sample() -> ActivitySample {
+/// Adds the time, the messages and the bytes to a sample.
+fn with_traffic(sample: ActivitySample) -> ActivitySample {
     let received = traffic::TRAFFIC_RECEIVED.total();
     let sent = traffic::TRAFFIC_SENT.total();
     ActivitySample {
@@ -176,7 +175,7 @@ fn take_traffic_sample() -> ActivitySample {
         messages_sent: sent.messages,
         bytes_received: received.bytes,
         bytes_sent: sent.bytes,
-        ..ActivitySample::default()
+        ..sample
     }
 }
 

@@ -30,6 +30,7 @@ pub struct BrokerMeters {
     pub forwarded: Counter,
     /// Shared-subscription messages that were reassigned to another member.
     pub reassigned: Counter,
+    pub unmatched: Counter,
     pub receipts_published: Counter,
     pub receipts_dropped: Counter,
     /// Samples the time from a message's arrival to its first delivery.
@@ -96,6 +97,7 @@ impl BrokerMeters {
             queued: table::QUEUED_MESSAGES.gauge(&[]),
             forwarded: table::MESSAGES_FORWARDED.counter(&[]),
             reassigned: table::MESSAGES_PASSED_ON.counter(&[]),
+            unmatched: table::MESSAGES_UNMATCHED.counter(&[]),
             receipts_published: table::RECEIPTS_PUBLISHED.counter(&[]),
             receipts_dropped: table::RECEIPTS_DROPPED.counter(&[]),
             delivery_latency: LatencyProbe::new(

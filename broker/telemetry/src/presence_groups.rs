@@ -70,6 +70,12 @@ impl PresenceGroupMeters {
         self.has_groups.load(Relaxed)
     }
 
+    /// Returns a number that changes with the definitions of the groups.
+    #[inline]
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Relaxed)
+    }
+
     /// Replaces the list of groups, which makes all memberships outdated. Groups that remain keep their counts.
     pub fn set_groups<'a>(&self, names: impl Iterator<Item = &'a Arc<str>>) {
         let mut state = self.state.lock();

@@ -1,7 +1,8 @@
-//! Finds the keys, such as client ids or topics, with the most traffic in the last minute, in bounded memory.
+//! Finds the keys, such as client ids or topics, with the most traffic in the last minute or up to 30 days, in bounded memory.
 //!
 //! [`TopSketch`] counts on one node, and [`Ranking`] combines the results of several.
 
+mod archive;
 mod counts;
 mod ranking;
 #[cfg(test)]

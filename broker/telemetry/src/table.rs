@@ -160,6 +160,8 @@ table! {
         "Connections that ended before their CONNECT was accepted.";
     CLIENT_DISCONNECTED: "rollcall_client_disconnected_total", Counter, "connections", [DISCONNECT_REASON_LABEL],
         "Connections that ended after their CONNECT was accepted, with the event's reason.";
+    TIMEOUTS_WITH_GRACE: "rollcall_client_timeouts_with_grace_total", Counter, "connections", [],
+        "The keep alive timeouts of clients in a presence group that has a `grace`. Such clients are expected to fall silent.";
     SESSION_CREATED: "rollcall_session_created_total", Counter, "sessions", [], "New sessions.";
     SESSION_RESUMED: "rollcall_session_resumed_total", Counter, "sessions", [], "Resumed sessions.";
     SESSION_TAKENOVER: "rollcall_session_takenover_total", Counter, "sessions", [],
@@ -212,9 +214,11 @@ table! {
         `publisher_closed`: unacknowledged, and still held back when the publisher's connection ended. \
         `session_ended`: queued at a clean start, expiry or purge. `cancelled`: by an operator. `refused`: a \
         persistent session answered with an error code. `damaged`: no replica could read it from its disk any more.";
+    MESSAGES_UNMATCHED: "rollcall_messages_unmatched_total", Counter, "messages", [],
+        "Published messages that nobody got, because no subscription matched. Retained messages and receipts do not count.";
     RECEIPTS_PUBLISHED: "rollcall_receipts_published_total", Counter, "receipts", [], "Receipts that this node has published.";
     RECEIPTS_DROPPED: "rollcall_receipts_dropped_total", Counter, "receipts", [],
-        "Receipts that were dropped, because their own queue, a group's queue or a disk was full.";
+        "Receipts that were dropped, because their own queue, the queue of one of their consumers or a disk was full.";
     PUBLISHES_HELD: "rollcall_publishes_held_total", Counter, "times", [HOLD_REASON_LABEL],
         "Publishes delayed by backpressure. `lease`: no contact with a majority. `link_full`: a slow node. \
         `shard_busy`: a slow shard. `disk_low`: free space below `disk.reserve`. `memory_low`: near \

@@ -141,6 +141,9 @@ async fn assert_disconnected_event(cluster: &TestCluster, after: u64, client_id:
     if reason == "not_authenticated" {
         expected["detail"] = "the password is wrong".into();
     }
+    if reason == "too_many_connection" {
+        expected["detail"] = "the cluster has reached max_connections".into();
+    }
     assert_eq!(event, expected);
     let node = cluster.nodes.iter().find(|node| node.event_name() == string_field(&event, "sockname"));
     if reason != "server_internal_error" {

@@ -1,5 +1,7 @@
 //! What became of a message: the queue of a session, cancellations and receipts.
 
+mod clean_sessions;
+
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{Ack, Packet, Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
@@ -7,6 +9,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::{delete, may_publish, put};
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::receiver::{WebhookCall, WebhookReceiver};
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
@@ -200,4 +203,85 @@ async fn retained_command_has_no_further_receipts_for_new_subscriptions() {
     pump.next_message(HANG_TIMEOUT).await;
     expect_receipt(&mut backend, json!({ "topic": "cmd/1", "outcome": "not_queued" })).await;
     expect_receipt(&mut backend, json!({ "topic": "cmd/2", "outcome": "acknowledged" })).await;
+}
+
+#[apply(simulated!)]
+async fn retained_command_may_have_been_sent_and_its_receipt_has_the_hash_of_its_payload() {
+    let cluster = PROFILE.start(1).await;
+    let mut backend = start_backend(&cluster).await;
+    subscriber(&cluster, 0, "pump", "cmd").await.disconnect().await;
+    backend.retain("cmd", b"abc").await;
+    let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
+    // The test vector of FIPS 180-2.
+    let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+    expect_receipt(
+        &mut backend,
+        json!({ "outcome": "session_ended", "may_have_been_sent": true, "payload_sha256": hash }),
+    )
+    .await;
+    pump.subscribe("cmd", QoS::AtLeastOnce).await;
+    assert_eq!(pump.next_message(HANG_TIMEOUT).await.payload, "abc");
+}
+
+#[apply(simulated!)]
+async fn command_that_expires_after_a_crash_is_not_delivered() {
+    let mut cluster = PROFILE.start(1).await;
+    let names: Vec<String> = (0..16).map(|number| format!("valve-{number}")).collect();
+    let mut devices = Vec::new();
+    for name in &names {
+        devices.push(subscriber(&cluster, 0, name, "cmd").await);
+    }
+    cluster.nodes[0].kill();
+    cluster.nodes[0].spawn();
+    cluster.wait_until_all_ready().await;
+    let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("backend")).await;
+    let properties = Some(Box::new(PublishProperties { message_expiry: Some(1), ..PublishProperties::default() }));
+    backend.publish_with(Publish { properties, ..new_publish("cmd", "expired", QoS::AtLeastOnce) }).await;
+    backend.publish("cmd", b"valid", QoS::AtLeastOnce).await;
+    tokio::time::sleep(std::time::Duration::from_millis(1_100)).await;
+    for name in &names {
+        let mut device = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(name).persistent()).await;
+        assert_eq!(device.next_message(HANG_TIMEOUT).await.payload, "valid", "{name}");
+    }
+}
+
+#[apply(simulated!)]
+async fn receipts_that_a_full_queue_of_a_consumer_drops_are_counted() {
+    let cluster = PROFILE.start_with(1, &["inbox.max_messages=10", "session.max_inflight=1"]).await;
+    start_backend(&cluster).await.disconnect().await;
+    let mut stalled = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("stalled")).await;
+    stalled.subscribe("$receipts/#", QoS::AtLeastOnce).await;
+    for _ in 0..30 {
+        may_publish(&mut stalled, "cmd").await;
+    }
+    until("the drops of both consumers are counted", HANG_TIMEOUT, || async {
+        let dropped = cluster.nodes[0].api().metric("rollcall_receipts_dropped_total").await as u64;
+        // The connected one also has one in flight.
+        if dropped == 20 + 19 { Ok(()) } else { Err(dropped.to_string()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn receipt_that_a_webhook_refuses_holds_up_only_its_own_device() {
+    let cluster = PROFILE.start(1).await;
+    let is_of_valve = |call: &WebhookCall| String::from_utf8_lossy(&call.body).contains("valve");
+    let respond =
+        move |call: &WebhookCall| if is_of_valve(call) { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
+    let hook = WebhookReceiver::start_responding(respond).await;
+    let mut backend = start_backend(&cluster).await;
+    let sink = json!({ "type": "webhook", "url": hook.url, "messages": ["$receipts/#"], "mode": "raw" });
+    assert!(put(&cluster, "sinks/receipts", sink).await.is_success());
+    for name in ["valve", "pump"] {
+        let mut device = subscriber(&cluster, 0, name, "cmd").await;
+        backend.publish("cmd", b"open", QoS::AtLeastOnce).await;
+        device.next_message(HANG_TIMEOUT).await;
+        expect_receipt(&mut backend, json!({ "clientid": name })).await;
+        device.unsubscribe("cmd").await;
+    }
+    let accepted = until("the other receipt arrives", HANG_TIMEOUT, || async {
+        hook.calls().into_iter().find(|call| !is_of_valve(call)).ok_or_else(String::new)
+    })
+    .await;
+    assert_eq!(accepted.header("content-type"), "application/json");
 }

@@ -163,6 +163,35 @@ async fn check_dialect_key(fixture: &mut ReloadFixture) {
     assert_eq!(fixture.fetch_connack("a-client").await.reason, ReasonCode::Success);
 }
 
+async fn check_publisher_properties_key(fixture: &mut ReloadFixture) {
+    let key = "listeners.tcp.publisher_properties";
+    fixture.set(&[(key, "true")]).await;
+    let mut client = fixture.connect_client().await;
+    client.subscribe("t", QoS::AtMostOnce).await;
+    client.publish_without_waiting("t", b"").await;
+    let properties = client.next_message(HANG_TIMEOUT).await.properties.unwrap_or_default();
+    assert_eq!(properties.user.get("rollcall-clientid"), Some("client"));
+    fixture.unset(&[key]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reloaded_rate_applies_to_a_connected_client() {
+    let mut fixture = ReloadFixture::start(&[]).await;
+    fixture.long_lived_client.publish("t", b"", QoS::AtLeastOnce).await;
+    for (key, limit) in
+        [("listeners.tcp.client_publish_rate", "client_publish_rate"), ("node.publish_rate", "the node")]
+    {
+        fixture.set(&[(key, "1")]).await;
+        fixture.long_lived_client.send_raw(&QOS_0_PUBLISH.repeat(2)).await.expect("failed to send messages");
+        until("the client is throttled", HANG_TIMEOUT, || async {
+            let cause = fixture.api.get("sessions/witness").await?["throttled_by"].to_string();
+            if cause.contains(limit) { Ok(()) } else { Err(cause) }
+        })
+        .await;
+        fixture.unset(&[key]).await;
+    }
+}
+
 async fn check_strict_topics_key(fixture: &mut ReloadFixture) {
     let key = "listeners.tcp.strict_topics";
     let with_will = ClientOptions::v5("erased").will("name/\u{ffff}", b"");
@@ -383,6 +412,7 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     window::check_max_inflight_key(&mut fixture).await;
     check_dialect_key(&mut fixture).await;
     check_strict_topics_key(&mut fixture).await;
+    check_publisher_properties_key(&mut fixture).await;
     check_tcp_keepalive_key(&mut fixture).await;
     check_connection_limit_keys(&mut fixture).await;
     check_authentication_keys(&mut fixture).await;

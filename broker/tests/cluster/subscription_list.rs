@@ -42,7 +42,10 @@ async fn subscriptions_are_found_by_client_text_and_topic() {
     for limit in [1, 2, 5] {
         assert_eq!(list_all(&api, &format!("limit={limit}")).await, all);
         assert_eq!(list_all(&api, &format!("limit={limit}&clientid=pump")).await, all[2..]);
-        assert_eq!(list_all(&api, &format!("limit={limit}&topic=plant/8/state")).await, all[..3]);
+        let routes = list_all(&api, &format!("limit={limit}&topic=plant/8/state")).await;
+        // The queue of the group belongs to no client.
+        assert_eq!(routes[0], " $share/workers/plant/#");
+        assert_eq!(routes[1..], all[..3]);
     }
     assert_eq!(list_all(&api, "search=/state").await, [all[1], all[4]]);
     assert!(list_all(&api, "topic=$SYS/brokers").await.is_empty());

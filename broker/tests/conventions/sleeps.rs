@@ -28,6 +28,8 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/inbox_opening.rs", 1),
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
+    // The lifetime of a message.
+    ("cluster/receipts.rs", 1),
     // How long a file is away.
     ("cluster/lost_messages.rs", 1),
     // The lengths of partitions.

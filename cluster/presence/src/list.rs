@@ -28,6 +28,8 @@ pub struct PresenceFilter<'a> {
     pub reason: Option<Reason>,
     /// Whether it is offline without having sent DISCONNECT.
     pub dropped_out: Option<bool>,
+    /// Whether it is offline after a DISCONNECT, or for less than the grace time of one of its groups.
+    pub asleep: Option<bool>,
     pub group: Option<&'a PresenceGroup>,
     pub flapping: Option<bool>,
     /// Whether two devices use its id.
@@ -176,10 +178,17 @@ impl PresenceView {
     fn matches_state(&self, filter: &PresenceFilter<'_>, scanned: &ScannedClient<'_>) -> bool {
         let unchanged_for_ms = filter.at_ms.unwrap_or(self.now_ms()).saturating_sub(scanned.since_ms);
         let has_dropped_out = !scanned.online && scanned.reason.is_some_and(|reason| reason != Reason::Normal);
+        let is_within_grace = || {
+            let grace_ms = self.roster.presence_group_members().longest_grace_ms(scanned.client);
+            !scanned.is_ephemeral && grace_ms.is_some_and(|grace_ms| unchanged_for_ms < grace_ms.into())
+        };
+        let is_asleep =
+            || !scanned.online && scanned.reason.is_some_and(|reason| reason == Reason::Normal || is_within_grace());
         filter.online.is_none_or(|online| online == scanned.online)
             && filter.offline_for_ms.is_none_or(|min_ms| !scanned.online && unchanged_for_ms >= min_ms)
             && filter.reason.is_none_or(|reason| scanned.reason == Some(reason))
             && filter.dropped_out.is_none_or(|dropped_out| dropped_out == has_dropped_out)
+            && filter.asleep.is_none_or(|asleep| asleep == is_asleep())
             && filter.flapping.is_none_or(|flapping| flapping == scanned.is_flapping)
             && filter.conflict.is_none_or(|conflict| conflict == scanned.has_conflict)
             && filter.group.is_none_or(|group| {
@@ -234,10 +243,11 @@ fn plan_scan<'a>(
     let is_about_refusals = filter.search.is_some() || filter.refused == Some(true);
     let is_address_part = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit() || b".:[]%".contains(&byte));
     let uses_address = matches!(sort_key, SortKey::Address) || filter.search.is_some_and(is_address_part);
-    let uses_profile = filter.search.is_some() || filter.group.is_some() || filter.refused.is_some();
+    let uses_profile =
+        filter.search.is_some() || filter.group.is_some() || filter.refused.is_some() || filter.asleep.is_some();
     FleetScan {
         at_ms: filter.at_ms,
-        needs_reason: filter.reason.is_some(),
+        needs_reason: filter.reason.is_some() || filter.asleep.is_some(),
         skips_profiles: !uses_profile && matches!(sort_key, SortKey::ClientId | SortKey::Since),
         needs_past_address: uses_address && filter.at_ms.is_some(),
         needs_recent_activity: filter.flapping.is_some() || filter.conflict.is_some(),

@@ -144,7 +144,7 @@ impl shard::InboxTarget {
 
 impl shard::DeliveryEnd {
     pub fn new(kind: shard::DeliveryEndKind, may_have_been_sent: bool) -> Self {
-        shard::DeliveryEnd { kind: kind.into(), may_have_been_sent, reason_code: 0 }
+        shard::DeliveryEnd { kind: kind.into(), may_have_been_sent, ..Self::default() }
     }
 }
 

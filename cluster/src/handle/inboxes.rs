@@ -9,8 +9,8 @@ use rollcall_proto::packet::PacketId;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
 use rollcall_schema::roster::ClaimGranted;
 use rollcall_schema::shard::{
-    Acknowledge, CancelMessage, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, ShardTargets, shard_command,
-    shard_outcome,
+    Acknowledge, CancelMessage, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, ShardTargets, SweepExpired,
+    shard_command, shard_outcome,
 };
 use rollcall_state::message::{self, QueueStamp, to_stamped_body};
 use rollcall_state::roster::RosterSession;
@@ -63,6 +63,12 @@ impl Inboxes {
             roster_index: roster_index.0,
             limits,
         };
+        // If the previous connection has crashed, the open marks all queued messages as sent, and those no longer expire. So
+        // the expired ones go first. That is safe, because a connection commits at once that it has sent an expiring message.
+        if granted.settled_epoch == 0 && incarnation.0 != granted.epoch && !is_internal {
+            let sweep = SweepExpired { client_ids: vec![client_id.into()], topics: Vec::new() };
+            drop(self.shards.submit(shard, shard_command::Kind::Sweep(sweep)));
+        }
         let response = self.shards.submit(shard, shard_command::Kind::Open(open)).await?;
         if !matches!(response.outcome, shard_outcome::Kind::Opened(_)) {
             return Err(ClusterError::Superseded);
@@ -159,7 +165,7 @@ impl Inboxes {
     /// Encodes a message for storage in inboxes, stamped with the current time.
     fn encode_inbox_body<'a>(&self, message: &Message, targets: impl IntoIterator<Item = &'a InboxTarget>) -> Bytes {
         let nonce = nonce_for(&self.replica, targets);
-        to_stamped_body(message, QueueStamp { queued_at_ms: wall_ms(), nonce })
+        to_stamped_body(message, QueueStamp { queued_at_ms: wall_ms(), nonce, is_placeholder: false })
     }
 
     /// Cancels a queued message. The result is `false` if it is too late for that.

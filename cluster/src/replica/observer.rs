@@ -22,6 +22,8 @@ pub struct DeliveryReceipt {
     pub message: Arc<Message>,
     /// When the message was published, in milliseconds since the Unix epoch.
     pub queued_at_ms: u64,
+    /// False if the message is damaged, and `message` only stands for it.
+    pub has_payload: bool,
 }
 
 /// The callbacks of the broker. They may be called while a log entry is applied, so they must not block.

@@ -91,7 +91,12 @@ impl ReceiptTask {
                 continue;
             };
             bytes += message.content_len();
-            receipts.push(DeliveryReceipt { decided, message: Arc::new(message), queued_at_ms: stamp.queued_at_ms });
+            receipts.push(DeliveryReceipt {
+                decided,
+                message: Arc::new(message),
+                queued_at_ms: stamp.queued_at_ms,
+                has_payload: !stamp.is_placeholder,
+            });
         }
         Ok((receipts, up_to))
     }

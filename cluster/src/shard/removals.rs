@@ -22,6 +22,7 @@ impl RemovalReporter {
     /// Reports the messages that overflow policies have dropped.
     pub(super) fn report_overflow(&self, effects: &ShardEffects, meters: &ClusterMetrics) {
         meters.inbox_dropped.increment(effects.dropped_messages);
+        meters.receipts_dropped.increment(effects.receipts_in_full_inboxes);
         // The observer logs the drops of sessions.
         let subscription = effects.full_inboxes.iter().find_map(|(inbox_id, _)| subscription_of_inbox(inbox_id));
         if subscription.is_some() && self.overflow_warnings.allows(OVERFLOW_WARNING_INTERVAL) {

@@ -222,6 +222,7 @@ impl WillPublisher {
     /// Returns the persistent sessions and the queues of groups that should receive a will, grouped by shard.
     fn inbox_targets(&self, matched: &MatchedWill, message: &Message) -> Vec<ShardTargets> {
         let has_receipts = self.replica.routes().has_receipts(message);
+        let live_subscribers = if has_receipts { self.replica.routes().live_subscriber_count(message) } else { 0 };
         let roster = self.replica.roster();
         let mut targets = Vec::new();
         for target in matched.inboxes(message) {
@@ -234,7 +235,7 @@ impl WillPublisher {
             add_target(&mut targets, queue.shard, queue.inbox_target(message.qos, limits));
         }
         if has_receipts && !request_receipts(&mut targets, self.replica.tenant_of(&message.topic)) {
-            request_not_queued_receipt(&mut targets, roster.shards().map());
+            request_not_queued_receipt(&mut targets, &roster, live_subscribers);
         }
         targets
     }

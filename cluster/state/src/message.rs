@@ -43,6 +43,7 @@ pub fn to_wire(message: &Message) -> wire::WireMessage {
         retained_index: message.retained_index,
         queued_at_ms: 0,
         nonce: 0,
+        is_placeholder: false,
         recipient: message.recipient.as_ref().map(|recipient| recipient.username.clone()),
     }
 }
@@ -102,16 +103,19 @@ pub struct QueueStamp {
     pub queued_at_ms: u64,
     /// A random number that makes the id of a message for a sink unique. 0 for all other messages.
     pub nonce: u64,
+    /// Whether the body comes from [`placeholder_for`].
+    pub is_placeholder: bool,
 }
 
 impl QueueStamp {
     pub fn from_wire(message: &wire::WireMessage) -> Self {
-        QueueStamp { queued_at_ms: message.queued_at_ms, nonce: message.nonce }
+        QueueStamp { queued_at_ms: message.queued_at_ms, nonce: message.nonce, is_placeholder: message.is_placeholder }
     }
 
     /// Returns the message with this stamp set.
     pub fn add_to(self, message: wire::WireMessage) -> wire::WireMessage {
-        wire::WireMessage { queued_at_ms: self.queued_at_ms, nonce: self.nonce, ..message }
+        let QueueStamp { queued_at_ms, nonce, is_placeholder } = self;
+        wire::WireMessage { queued_at_ms, nonce, is_placeholder, ..message }
     }
 }
 
@@ -145,6 +149,7 @@ pub fn placeholder_for(damaged: Option<Bytes>) -> Bytes {
             QueueStamp::default(),
         )
     });
+    let stamp = QueueStamp { is_placeholder: true, ..stamp };
     to_stamped_body(&Message { payload: Bytes::new(), retain: false, retained_index: 0, ..message }, stamp)
 }
 

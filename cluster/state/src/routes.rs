@@ -8,7 +8,7 @@
 mod change_log;
 mod update;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rollcall_proto::client_id::{ClientId, SharedClientId};
@@ -274,6 +274,26 @@ impl RouteTable {
         is_matched
     }
 
+    /// Returns how many subscribers get a QoS 1 or 2 message without an inbox. Members of shared subscriptions do not count.
+    /// Of other nodes only the numbers of subscriptions are known, so a client there counts once for each matching filter.
+    pub fn live_subscriber_count(&self, message: &Message) -> u32 {
+        let mut local = BTreeSet::new();
+        let mut remote = 0;
+        self.trie.for_each_match(&message.topic, |route| {
+            let receiving = route.local.iter().filter(|(client_id, subscription)| {
+                subscription.is_live_only() && !(subscription.options.no_local && ***client_id == *message.publisher)
+            });
+            local.extend(receiving.map(|(_, subscription)| subscription.connection));
+            remote += route.remote.iter().map(|(_, subscriptions)| subscriptions.live_only).sum::<usize>();
+        });
+        (local.len() + remote) as u32
+    }
+
+    /// Returns whether anybody subscribes to exactly this filter.
+    pub fn has_subscribers(&self, filter: &str) -> bool {
+        self.trie.get(filter).is_some_and(FilterRoute::has_subscribers)
+    }
+
     /// Changes the route of a filter, and removes it if it is empty afterwards.
     fn update_route(&mut self, key: &str, change: impl FnOnce(&mut FilterRoute)) {
         self.version += 1;
@@ -353,11 +373,11 @@ impl ShareGroup {
 
 impl FilterRoute {
     fn is_empty(&self) -> bool {
-        self.local.is_empty()
-            && self.remote.is_empty()
-            && self.durable.is_empty()
-            && self.shared.is_empty()
-            && !self.has_receipts
+        !self.has_subscribers() && !self.has_receipts
+    }
+
+    pub fn has_subscribers(&self) -> bool {
+        !(self.local.is_empty() && self.remote.is_empty() && self.durable.is_empty() && self.shared.is_empty())
     }
 
     /// Changes a shared subscription, and removes it if it has neither a member nor a queue afterwards.

@@ -213,6 +213,8 @@ groups:
       - alert: RollcallKeepAliveTimeouts
         expr: |
           sum by (namespace, job, instance) (increase(rollcall_client_disconnected_total{reason="keepalive_timeout"}[5m]))
+            - (sum by (namespace, job, instance) (increase(rollcall_client_timeouts_with_grace_total[5m]))
+              or 0 * sum by (namespace, job, instance) (rollcall_live_connections))
             > 10 + 0.05 * sum by (namespace, job, instance) (rollcall_live_connections)
         labels: { severity: warning }
         annotations:
@@ -393,7 +395,7 @@ groups:
           max by (namespace, job, about) (
             rollcall_health_warnings{about=~"link_stalled|authentication_unavailable|handshakes_failing|sink_lagging|access_file"}
               or rollcall_health_warnings{about=~"disk_too_small|shard_without_room|forgotten_sessions|disallowed_topic|settings_differ|drift"}
-              or rollcall_health_warnings{about=~"client_dropping|client_id_shared|certificate_invalid|presence_retention|zone_at_risk"}
+              or rollcall_health_warnings{about=~"client_dropping|client_lagging|client_id_shared|certificate_invalid|presence_retention|zone_at_risk"}
               or rollcall_health_warnings{about=~"peers_missing|open_listener|client_id_unbound|name_spelling|too_few_shards|second_cluster"}
           ) > 0
         for: 5m

@@ -111,6 +111,8 @@ pub struct SessionClose {
     pub reason: DisconnectReason,
     /// A human-readable explanation of the reason.
     pub detail: Option<&'static str>,
+    /// Why a publish was refused, if that has closed an MQTT 3 session.
+    pub refusal: Option<ByteString>,
     pub stage: CloseStage,
     /// The will to publish after its delay, or `None` if there is none or it was discarded.
     pub will: Option<Box<Will>>,

@@ -83,6 +83,14 @@ impl Session {
         }
     }
 
+    /// Disconnects a client that the server cannot serve. `cause` becomes the `detail` of the close.
+    pub fn disconnect_after_failure(&mut self, cause: &'static str) {
+        let reason = DisconnectReason::ServerInternalError;
+        self.disconnect_online(reason, reason.disconnect_code(), DisconnectProperties::default(), Some(cause));
+        // In any other stage, the client gets a CONNACK or nothing.
+        self.disconnect(reason, None);
+    }
+
     /// Disconnects a client that has exceeded a limit. `limit` describes it in the reason string.
     pub fn disconnect_over_limit(&mut self, limit: &'static str) {
         let reason = DisconnectReason::TooManyConnections;
@@ -216,6 +224,7 @@ impl Session {
         self.actions.push_back(SessionAction::Close(Box::new(SessionClose {
             reason,
             detail,
+            refusal: None,
             stage,
             will,
             session_expiry_secs,

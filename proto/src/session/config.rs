@@ -36,6 +36,8 @@ pub struct SessionConfig {
     pub retain_ignored: bool,
     /// Whether topic names with control characters or noncharacters are refused.
     pub strict_topics: bool,
+    /// Whether MQTT 5 clients get user properties that name the publisher of each message.
+    pub publisher_properties: bool,
     /// Whether MQTT 5 is accepted in addition to 3.1 and 3.1.1.
     pub accepts_v5: bool,
     /// Whether an unauthorized publish is just dropped, and acknowledged as successful in MQTT 3. Otherwise a client
@@ -91,6 +93,7 @@ impl Default for SessionConfig {
             retain_available: true,
             retain_ignored: false,
             strict_topics: false,
+            publisher_properties: false,
             accepts_v5: true,
             drops_forbidden: false,
             shared_subscriptions_available: true,

@@ -54,8 +54,8 @@ struct PendingAck {
     is_immediate: bool,
     /// The reason code, or `None` until the caller has provided it.
     code: Option<ReasonCode>,
-    /// Which quota has refused the publish, if the caller has said so.
-    quota_reason: Option<Box<ByteString>>,
+    /// Why the publish was refused, if the caller has said so.
+    refusal: Option<Box<ByteString>>,
 }
 
 /// Why a well-formed PUBLISH is not allowed on this connection.

@@ -11,6 +11,8 @@ use super::aliases::OutboundAliases;
 use super::detach::detach_message;
 use crate::message::Delivery;
 use crate::packet::{PacketId, QoS};
+use crate::reason::ReasonCode;
+use crate::tracker::{DeliveryStage, DeliveryTracker};
 use queue::OutboundQueue;
 pub(super) use window::InFlightWindow;
 
@@ -51,6 +53,9 @@ pub(super) struct OutboundState {
     /// The in-flight QoS 1 messages of shared subscriptions, kept for redelivery if this client disconnects. Boxed,
     /// because most clients have none.
     shared: Option<Box<SharedInFlight>>,
+    /// The trackers of the messages that await their PUBACK or PUBREC.
+    #[allow(clippy::box_collection, reason = "it keeps the task of an idle connection small")]
+    trackers: Option<Box<BTreeMap<PacketId, DeliveryTracker>>>,
     aliases: Option<Box<OutboundAliases>>,
     congested: bool,
 }
@@ -169,6 +174,14 @@ impl OutboundState {
         while let Some(OutboundSlot::Done) = self.slots.front() {
             self.slots.pop_front();
             self.first_slot_offset = (self.first_slot_offset + 1) % PACKET_ID_COUNT;
+        }
+    }
+
+    /// Ends the tracker of a message that the client has answered, if it has one.
+    #[inline]
+    fn report_answer(&mut self, id: PacketId, reason: ReasonCode) {
+        if let Some(tracker) = self.trackers.as_mut().and_then(|trackers| trackers.remove(&id)) {
+            tracker.set_stage(DeliveryStage::Answered(reason));
         }
     }
 

@@ -180,6 +180,7 @@ pub fn delivery(payload: &'static str, qos: QoS) -> Delivery {
         dup: false,
         subscription_ids: SubscriptionIds::None,
         share: None,
+        tracker: None,
     }
 }
 

@@ -60,11 +60,16 @@ fn v3_ack_carries_no_reason_code() {
 #[test]
 fn failed_publish_is_never_acknowledged_in_v3() {
     // [MQTT-4.8.0-2/3.1.1]
-    let mut harness = SessionHarness::online(Version::V311, test_config());
-    let token = harness.publish(QoS::AtLeastOnce, 1);
-    let actions = harness.acknowledge(token, ReasonCode::QuotaExceeded);
-    assert_eq!(sent_packets(&actions), []);
-    assert_eq!(expect_close(&actions).reason, DisconnectReason::ServerInternalError);
+    for (code, reason) in [
+        (ReasonCode::QuotaExceeded, DisconnectReason::TooManyConnections),
+        (ReasonCode::UnspecifiedError, DisconnectReason::ServerInternalError),
+    ] {
+        let mut harness = SessionHarness::online(Version::V311, test_config());
+        let token = harness.publish(QoS::AtLeastOnce, 1);
+        let actions = harness.acknowledge(token, code);
+        assert_eq!(sent_packets(&actions), []);
+        assert_eq!(expect_close(&actions).reason, reason);
+    }
 }
 
 #[test]

@@ -78,10 +78,14 @@ fn node_load_history(
         bytes_sent: series(|sample| sample.bytes_sent),
         cpu: series(|sample| sample.cpu_time_ms),
         memory: series(|sample| sample.resident_bytes),
+        timed_acks: series(|sample| sample.timed_acks),
+        ack_time: series(|sample| sample.ack_time_us),
+        queued: series(|sample| sample.queued),
+        disk: series(|sample| sample.disk_used_bytes),
     }
 }
 
-/// Lists activity samples of every node that is up: connections, messages, bytes, CPU time and memory.
+/// Lists activity samples of every node that is up: connections, messages, bytes, latency, queues, CPU time, memory and disk.
 ///
 /// Without parameters it returns the recent samples, which are taken every 5 seconds. With `span` or `step`, they go
 /// back up to 30 days.

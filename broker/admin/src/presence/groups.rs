@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use rollcall_api::presence::PresenceGroupView;
 use rollcall_cluster::Cluster;
+use rollcall_presence::PresenceFilter;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::presence::{PRESENCE_GROUPS_SECTION, PresenceGroupEntry, PresenceGroups};
 use serde_json::{Map, Value};
@@ -38,6 +39,17 @@ pub(crate) struct GroupSizes {
     /// In the order of `groups`.
     sizes: Arc<[u64]>,
     reusable_until: Instant,
+}
+
+/// Counts the members of a group that are offline without a DISCONNECT, and for longer than their grace time.
+pub(crate) async fn count_dropped_out(presence: &PresenceQueries, group: Arc<str>) -> Result<u64, Problem> {
+    run_local_query(presence, QueryScope::Fleet, move |view, registered| {
+        let group = view.roster().presence().groups().iter().find(|known| known.name == group);
+        let filter =
+            PresenceFilter { group, dropped_out: Some(true), asleep: Some(false), ..PresenceFilter::default() };
+        Ok(view.list(&filter, registered, None, 1)?.count)
+    })
+    .await
 }
 
 impl GroupSizes {
@@ -99,6 +111,7 @@ fn presence_group_view(
         client_group: entry.client_group,
         grace: entry.grace_ms.map(format_grace),
         max_connections: entry.max_connections,
+        publish_rate: entry.publish_rate,
         online,
         offline: sizes.offline_count(name, online).unwrap_or_default(),
     }

@@ -53,6 +53,9 @@ pub(crate) struct ListPresenceQuery {
     reason: Option<String>,
     /// Only clients that are offline for another reason than `normal`, or with `false` only the others.
     dropped_out: Option<bool>,
+    /// Only clients that have disconnected properly, or are offline for less than the `grace` of their group. With `false`, only the
+    /// others.
+    asleep: Option<bool>,
     /// Only clients of this tenant. The other parameters have full names.
     tenant: Option<String>,
     /// Only members of this presence group.
@@ -125,6 +128,7 @@ pub(crate) async fn list_presence(
             offline_for_ms,
             reason,
             dropped_out: query.dropped_out,
+            asleep: query.asleep,
             group: query.group.as_deref().map(find_group).transpose()?,
             flapping: query.flapping,
             conflict: query.conflict,

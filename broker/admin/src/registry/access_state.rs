@@ -42,6 +42,11 @@ impl AccessState {
         self.backends().map_or_else(Vec::new, AuthenticationBackends::outages)
     }
 
+    /// Returns whether any listener has `client_id_from_username`.
+    pub fn names_clients_after_users(&self) -> bool {
+        self.settings.load().listeners.iter().any(|listener| listener.client_id_from_username)
+    }
+
     /// Returns whether MQTT clients may do what no policy covers (`access.default` is `allow`).
     pub fn is_allowed_by_default(&self) -> bool {
         self.settings.load().default == AccessDefault::Allow

@@ -13,7 +13,7 @@ use rollcall_api::users::SetUserRequest;
 use rollcall_proto::tenant;
 use rollcall_sinks::SinkEntry;
 use rollcall_sinks::definition::{REDACTED_PLACEHOLDER, SinkDefinition};
-use rollcall_state::receipts::RECEIPT_TOPICS_ENTRY;
+use rollcall_state::receipts::{CLEAN_SESSION_RECEIPTS_ENTRY, RECEIPT_TOPICS_ENTRY};
 use rollcall_state::roster::presence::{ALL_CLIENTS_GROUP, PresenceGroupEntry};
 use rollcall_state::shared_group::SharedGroupEntry;
 use serde::de::DeserializeOwned;
@@ -285,9 +285,14 @@ pub(super) fn blank_value_of_sink(field: &str, sink: &Value) -> BlankValue {
     }
 }
 
-pub(super) fn build_receipt_topics(context: EntryContext<'_>, definition: Value) -> BuildResult {
+pub(super) fn build_receipt_setting(context: EntryContext<'_>, definition: Value) -> BuildResult {
+    if context.name == CLEAN_SESSION_RECEIPTS_ENTRY {
+        return encode_entry(&parse::<bool>(definition)?);
+    }
     if context.name != RECEIPT_TOPICS_ENTRY {
-        return Err(Problem::invalid(format!("the only setting of receipts is {RECEIPT_TOPICS_ENTRY}")));
+        return Err(Problem::invalid(format!(
+            "the settings of receipts are {RECEIPT_TOPICS_ENTRY} and {CLEAN_SESSION_RECEIPTS_ENTRY}"
+        )));
     }
     let filters = parse::<Option<Vec<String>>>(definition)?.unwrap_or_default();
     validate_filters(&filters)?;

@@ -35,12 +35,16 @@ pub struct PresenceGroupDefinition {
     /// The maximum number of connected members in the whole cluster. More are refused with `too_many_connection`.
     #[serde(skip_serializing_if = "Option::is_none")]
     max_connections: Option<u64>,
+    /// The messages that each member may publish in a second. A faster one is slowed down.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1)]
+    publish_rate: Option<u64>,
 }
 
 impl PresenceGroupDefinition {
     /// Validates the definition, and converts it to its stored form.
     pub(crate) fn into_entry(self, roster: &Roster) -> Result<PresenceGroupEntry, Problem> {
-        let Self { client_id, username, client_group, grace, max_connections } = self;
+        let Self { client_id, username, client_group, grace, max_connections, publish_rate } = self;
         let has_pattern = client_id.is_some() || username.is_some();
         if has_pattern == client_group.is_some() {
             return Err(Problem::invalid(
@@ -57,14 +61,17 @@ impl PresenceGroupDefinition {
         if let Some(name) = client_group.as_deref().filter(is_unknown) {
             return Err(Problem::invalid(format!("client_group: there is no {name:?}; see /api/v1/client-groups")));
         }
+        if publish_rate == Some(0) {
+            return Err(Problem::invalid("publish_rate: give at least 1, or leave it out for no limit"));
+        }
         let grace_ms = grace.as_deref().map(parse_grace_ms).transpose()?;
-        Ok(PresenceGroupEntry { client_id, username, client_group, grace_ms, max_connections })
+        Ok(PresenceGroupEntry { client_id, username, client_group, grace_ms, max_connections, publish_rate })
     }
 }
 
 impl From<PresenceGroupEntry> for PresenceGroupDefinition {
     fn from(
-        PresenceGroupEntry { client_id, username, client_group, grace_ms, max_connections }: PresenceGroupEntry,
+        PresenceGroupEntry { client_id, username, client_group, grace_ms, max_connections, publish_rate }: PresenceGroupEntry,
     ) -> Self {
         PresenceGroupDefinition {
             client_id,
@@ -72,6 +79,7 @@ impl From<PresenceGroupEntry> for PresenceGroupDefinition {
             client_group,
             grace: grace_ms.map(format_grace),
             max_connections,
+            publish_rate,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Collects a client's queue, its dropped messages and its last denial from all nodes.
+//! Collects a client's queue, its dropped messages, its last topics and its last denial from all nodes.
 //!
 //! Messages are dropped wherever the client was connected and in the shard of its inbox, which any node may lead.
 
@@ -6,8 +6,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
 use axum::extract::State;
+use axum::{Extension, Json};
 use rollcall_api::access::DenialView;
 use rollcall_api::sessions::{ClientDropList, SessionDrop, SessionQueueStats};
 use rollcall_cluster::Cluster;
@@ -18,9 +18,12 @@ use rollcall_core::monitoring::NodeMonitoring;
 use rollcall_core::node_query::NodeQuery;
 use rollcall_core::router::Router;
 use rollcall_proto::client_id::ClientId;
+use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::percent;
 use serde::{Deserialize, Serialize};
 
+use super::publishes::PublishSummary;
+use crate::auth::role::Role;
 use crate::deferred::Deferred;
 use crate::extract::{ApiPath, ApiQuery};
 use crate::problem::Problem;
@@ -43,6 +46,7 @@ pub(crate) struct ClientDrops {
     /// The most frequent cause first.
     pub drops: Vec<SessionDrop>,
     pub last_denial: Option<Denial>,
+    pub publishes: PublishSummary,
     /// Whether the client is connected with a username that it has not proved.
     pub has_unproven_username: bool,
     pub missing_nodes: Vec<String>,
@@ -59,6 +63,8 @@ pub(crate) struct NodeDrops {
     last_denial: Option<Denial>,
     #[serde(default)]
     has_unproven_username: bool,
+    #[serde(default)]
+    publishes: PublishSummary,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -99,6 +105,7 @@ impl NodeDrops {
             backlog: mailbox.as_ref().map_or(0, |mailbox| mailbox.backlog()),
             inbox,
             last_denial: accounting.denials.last_of(client_id),
+            publishes: PublishSummary::local(accounting, client_id, mailbox.as_deref()),
             has_unproven_username: mailbox.is_some_and(|mailbox| mailbox.has_unproven_username()),
         })
     }
@@ -127,6 +134,7 @@ impl ClientDrops {
             queue: inbox.map(session_queue_stats),
             queued: backlog + inbox.map_or(0, |inbox| inbox.messages as u64),
             drops: records.into_iter().map(session_drop).collect(),
+            publishes: PublishSummary::merge(nodes.responses.iter().map(|node| &node.publishes)),
             has_unproven_username: nodes.responses.iter().any(|node| node.has_unproven_username),
             last_denial: nodes
                 .responses
@@ -161,7 +169,7 @@ fn session_drop(DropRecord { cause, count, last_at_ms }: DropRecord) -> SessionD
     }
 }
 
-/// Returns why a client's messages were dropped, also after its session has ended.
+/// Returns why a client's messages were dropped, and its last topics, also after its session has ended.
 #[utoipa::path(
     get, operation_id = "drops", path = "/api/v1/sessions/{clientid}/drops", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary")),
@@ -174,11 +182,14 @@ pub(crate) async fn list_client_drops(
     State(cluster): State<Deferred<Cluster>>,
     State(router): State<Deferred<Arc<Router>>>,
     State(monitoring): State<Deferred<Arc<NodeMonitoring>>>,
+    Extension(role): Extension<Role>,
     ApiPath(client_id): ApiPath<String>,
 ) -> Result<Json<ClientDropList>, Problem> {
-    let ClientDrops { drops, missing_nodes, .. } =
-        ClientDrops::collect(cluster.get()?, router.get()?, monitoring.get()?, ClientId::parse(&client_id)?).await?;
-    Ok(Json(ClientDropList { drops, missing_nodes }))
+    let cluster = cluster.get()?.clone();
+    let ClientDrops { drops, publishes, missing_nodes, .. } =
+        ClientDrops::collect(&cluster, router.get()?, monitoring.get()?, ClientId::parse(&client_id)?).await?;
+    let publishes = spawn_blocking(move || publishes.into_view(&cluster, role)).await.map_err(Problem::internal)?;
+    Ok(Json(ClientDropList { drops, publishes, missing_nodes }))
 }
 
 /// Serves [`NODE_DROPS_PATH`].

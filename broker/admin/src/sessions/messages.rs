@@ -214,7 +214,11 @@ pub(crate) async fn cancel_session_message(
     require_cluster_feature_level(cluster.get()?, RECEIPTS).await?;
     let previous = MessageId { incarnation, position: position.saturating_sub(1) };
     let page = read_queue(cluster.get()?, &client_id, Some(previous), 1).await?;
-    let is_queued = page.messages.first().is_some_and(|first| first.position == position);
+    let queued = page.messages.first().filter(|first| first.position == position);
+    let is_queued = queued.is_some();
+    let is_retained = queued
+        .and_then(|queued| from_stamped_body(queued.message.clone(), None))
+        .is_some_and(|(message, _)| message.retain);
     let InboxProgressSummary { epoch, sent_up_to, in_use, .. } =
         page.inbox.filter(|_| is_queued).ok_or_else(not_queued)?;
     if position <= sent_up_to {
@@ -236,5 +240,7 @@ pub(crate) async fn cancel_session_message(
             .ok_or_else(|| Problem::unavailable("the client's connection has not confirmed it: try again"))?
             .is_cancelled
     };
-    is_cancelled.then_some(Json(CancelledMessage { may_have_been_sent: in_use && is_offline })).ok_or_else(too_late)
+    is_cancelled
+        .then_some(Json(CancelledMessage { may_have_been_sent: (in_use && is_offline) || is_retained }))
+        .ok_or_else(too_late)
 }

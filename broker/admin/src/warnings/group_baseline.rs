@@ -12,7 +12,7 @@ use rollcall_util::text::escape_controls;
 use super::history::SampleHistory;
 use super::warning::ClusterWarning;
 use crate::presence::PresenceQueries;
-use crate::presence::groups::GroupSizes;
+use crate::presence::groups::{GroupSizes, count_dropped_out};
 use crate::problem::Problem;
 
 /// An outage takes at least this fraction of the usually online clients offline, and at least this many.
@@ -107,6 +107,10 @@ impl GroupBaselines {
             if shortfall(baseline.mean_online(), online).is_some() {
                 let offline = GroupSizes::current(presence).await?.offline_count(&name, online);
                 missing = offline.and_then(|offline| baseline.missing_clients(online, offline));
+            }
+            if let Some(count) = missing {
+                let unexpected = count.min(count_dropped_out(presence, name.clone()).await? as f64);
+                missing = shortfall(unexpected + online as f64, online);
             }
             baseline.outage_minutes = if missing.is_some() { baseline.outage_minutes + 1 } else { 0 };
             warnings.extend(missing.map(|missing| outage_warning(&name, missing)));

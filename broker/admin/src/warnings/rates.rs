@@ -137,7 +137,8 @@ fn read_watched_counters(metrics: &str) -> BTreeMap<WatchedCounter, u64> {
     }
     let timeouts =
         parse_series(metrics, &table::CLIENT_DISCONNECTED).find(|([reason], _)| *reason == "keepalive_timeout");
-    values.extend(timeouts.map(|(_, value)| (WatchedCounter::KeepAliveTimeouts, value)));
+    let expected: f64 = parse_series(metrics, &table::TIMEOUTS_WITH_GRACE).map(|([], value)| value).sum();
+    values.extend(timeouts.map(|(_, value)| (WatchedCounter::KeepAliveTimeouts, value - expected)));
     let syncs = count_observations(metrics, &table::LOG_SYNC_SECONDS, "+Inf");
     let fast_syncs = count_observations(metrics, &table::LOG_SYNC_SECONDS, SLOW_SYNC_SECONDS);
     values.extend([(WatchedCounter::Syncs, syncs), (WatchedCounter::SlowSyncs, syncs - fast_syncs)]);

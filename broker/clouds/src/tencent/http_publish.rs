@@ -94,7 +94,7 @@ fn invalid_parameter(name: &str, reason: impl ToString) -> HttpPublishError {
 pub async fn serve(connection: NewConnection<Box<dyn LayeredStream>>) {
     let NewConnection { listener, connection_number: connection_id, established, handshake_permit } = connection;
     let AcceptedConnection { transport, peername, accepted_at, certificate, .. } = established;
-    let quota = Mutex::new(RateQuota::new(&listener.client_rates, accepted_at));
+    let quota = Mutex::new(RateQuota::new(&listener.publish_rates.load().per_client, accepted_at));
     let body_limit = DefaultBodyLimit::max(listener.session_config.max_packet_bytes as usize);
     let publisher = Arc::new(HttpPublisher {
         listener,
@@ -151,7 +151,7 @@ impl HttpPublisher {
         }
         let connection_delay_ms =
             self.quota.lock().as_mut().map_or(0, |quota| quota.charge_publish(&message, boottime()));
-        let listener_delay_ms = self.listener.quotas.charge_publish(&message, boottime());
+        let listener_delay_ms = self.listener.publish_rates.load().shared.charge_publish(&message, boottime());
         sleep(Duration::from_millis(connection_delay_ms.max(listener_delay_ms))).await;
         client.wait_for_tenant_rates(&message).await;
         let client_id = self.listener.router.direct_recipient(&message.topic, p2p_recipient);

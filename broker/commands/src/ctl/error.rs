@@ -23,6 +23,10 @@ pub enum CtlError {
     RebalanceStalled(u64),
     #[error("{0} does not end in a number like node-3, so there are no nodes above it")]
     UnnumberedNodeName(String),
+    #[error("nothing was published: a receipt needs QoS 1 or 2, and a topic that `rollcall ctl receipts` lists")]
+    ReceiptsOff,
+    #[error("no receipt has come in time: the subscriber may be offline; see `rollcall ctl subscriptions --topic`")]
+    NoReceipt,
     #[error("--watch only works with commands that change nothing")]
     WatchNotReadOnly,
     #[error(

@@ -8,8 +8,9 @@ use clap::{Args, Subcommand};
 use rollcall_api::stats::{TopClients, TopTopics};
 use serde_json::{Value, json};
 
-use crate::ctl::client::AdminClient;
+use crate::ctl::client::{AdminClient, query_suffix};
 use crate::ctl::error::CtlError;
+use crate::ctl::input::validate_duration;
 use crate::ctl::stats::missing_nodes_warning;
 use crate::terminal::{TextTable, format_bytes, format_value, print_json};
 
@@ -25,6 +26,9 @@ pub(super) struct RankingArgs {
     /// How many rows to show: by default 10, or 3 of each kind
     #[arg(long, value_name = "NUMBER", global = true, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: Option<u16>,
+    /// Rank by this much of the past, such as 1h or 7d, instead of by the last minute
+    #[arg(long, value_name = "DURATION", global = true, value_parser = validate_duration)]
+    span: Option<String>,
     #[command(subcommand)]
     command: Option<RankingCommand>,
 }
@@ -55,6 +59,7 @@ fn client_measures() -> PossibleValuesParser {
         PossibleValue::new("queued").alias("queue"),
         PossibleValue::new("dropped").alias("drops"),
         PossibleValue::new("takeovers").alias("takeover"),
+        PossibleValue::new("unmatched"),
     ])
 }
 
@@ -81,8 +86,8 @@ impl RankingSubject {
     }
 
     /// Returns the heading of the ranking by the measure `by`.
-    pub(crate) fn title(self, by: &str) -> String {
-        let period = if by == "queued" { "now" } else { "last minute" };
+    pub(crate) fn title(self, by: &str, span: Option<&str>) -> String {
+        let period = if by == "queued" { "now".to_owned() } else { format!("last {}", span.unwrap_or("minute")) };
         format!("Top {} by {}, {period}", self.plural(), by.replace('_', " "))
     }
 }
@@ -112,20 +117,28 @@ pub(crate) struct FetchedRanking {
 
 impl AdminClient<'_> {
     pub(super) fn run_rankings(&self, args: &RankingArgs) -> Result<(), CtlError> {
+        let span = args.span.as_deref();
         let (subject, by) = match (&args.by, &args.command) {
-            (None, None) => return self.show_ranking_summary(args.limit.unwrap_or(SUMMARY_LIMIT)),
+            (None, None) => return self.show_ranking_summary(args.limit.unwrap_or(SUMMARY_LIMIT), span),
             (Some(by), None) | (None, Some(RankingCommand::Clients { by })) => (RankingSubject::Clients, by),
             (None, Some(RankingCommand::Topics { by })) => (RankingSubject::Topics, by),
             (Some(_), Some(_)) => return Err(CtlError::ArgumentBeforeCommand { example: "top clients --by dropped" }),
         };
-        let ranking = self.get_ranking(subject, by, args.limit.unwrap_or(DEFAULT_LIMIT))?;
-        self.print_json_or(&ranking.json, || print!("{}", format_ranking(subject, by, &ranking)));
+        let ranking = self.get_ranking(subject, by, args.limit.unwrap_or(DEFAULT_LIMIT), span)?;
+        self.print_json_or(&ranking.json, || print!("{}", format_ranking(subject, by, span, &ranking)));
         missing_nodes_warning(&ranking.missing_nodes).inspect(|warning| eprintln!("{warning}"));
         Ok(())
     }
 
-    fn get_ranking(&self, subject: RankingSubject, by: &str, limit: u16) -> Result<Ranking, CtlError> {
-        let json = self.get(&format!("top/{}?by={by}&limit={limit}", subject.plural()))?;
+    fn get_ranking(
+        &self,
+        subject: RankingSubject,
+        by: &str,
+        limit: u16,
+        span: Option<&str>,
+    ) -> Result<Ranking, CtlError> {
+        let span = query_suffix(&[("span", span)]);
+        let json = self.get(&format!("top/{}?by={by}&limit={limit}{span}", subject.plural()))?;
         Ok(match subject {
             RankingSubject::Clients => {
                 let TopClients { items, total, missing_nodes, .. } = self.parse(&json)?;
@@ -149,31 +162,39 @@ impl AdminClient<'_> {
     pub(crate) fn get_rankings<const N: usize>(
         &self,
         requests: [(RankingSubject, &'static str, u16); N],
+        span: Option<&str>,
     ) -> [FetchedRanking; N] {
         thread::scope(|scope| {
             let threads = requests.map(|(subject, by, limit)| {
-                scope.spawn(move || FetchedRanking { subject, by, response: self.get_ranking(subject, by, limit) })
+                scope.spawn(move || FetchedRanking {
+                    subject,
+                    by,
+                    response: self.get_ranking(subject, by, limit, span),
+                })
             });
             threads.map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
         })
     }
 
     /// Prints the rankings that find a flooding client, one that does not read, and two that share a client id.
-    fn show_ranking_summary(&self, limit: u16) -> Result<(), CtlError> {
+    fn show_ranking_summary(&self, limit: u16, span: Option<&str>) -> Result<(), CtlError> {
         let mut summary = json!({ "clients": {}, "topics": {} });
         let mut sections = Vec::new();
         let mut warnings = BTreeSet::new();
-        let rankings = self.get_rankings([
-            (RankingSubject::Clients, "messages_in", limit),
-            (RankingSubject::Clients, "queued", limit),
-            (RankingSubject::Clients, "dropped", limit),
-            (RankingSubject::Clients, "takeovers", limit),
-            (RankingSubject::Topics, "messages", limit),
-        ]);
+        let rankings = self.get_rankings(
+            [
+                (RankingSubject::Clients, "messages_in", limit),
+                (RankingSubject::Clients, "queued", limit),
+                (RankingSubject::Clients, "dropped", limit),
+                (RankingSubject::Clients, "takeovers", limit),
+                (RankingSubject::Topics, "messages", limit),
+            ],
+            span,
+        );
         for FetchedRanking { subject, by, response } in rankings {
             match (response, subject) {
                 (Ok(ranking), _) => {
-                    sections.push(format_ranking(subject, by, &ranking));
+                    sections.push(format_ranking(subject, by, span, &ranking));
                     warnings.extend(missing_nodes_warning(&ranking.missing_nodes));
                     summary[subject.plural()][by] = ranking.json;
                 }
@@ -195,8 +216,8 @@ impl AdminClient<'_> {
 }
 
 /// Formats a ranking as a title and a table.
-fn format_ranking(subject: RankingSubject, by: &str, ranking: &Ranking) -> String {
-    let title = subject.title(by);
+fn format_ranking(subject: RankingSubject, by: &str, span: Option<&str>, ranking: &Ranking) -> String {
+    let title = subject.title(by, span);
     if ranking.items.is_empty() {
         return format!("{title}: none\n");
     }
@@ -229,7 +250,7 @@ mod tests {
         let items = vec![RankedItem { name: "a\nb".to_owned(), value: 3072, node: None }];
         let ranking = Ranking { items, total: 4096, missing_nodes: Vec::new(), json: Value::Null };
         assert_eq!(
-            format_ranking(RankingSubject::Clients, "bytes_in", &ranking),
+            format_ranking(RankingSubject::Clients, "bytes_in", None, &ranking),
             "Top clients by bytes in, last minute\nCLIENT_ID  BYTES_IN  SHARE  NODE\na\\nb       3.0 KiB   75 %   -\n"
         );
     }

@@ -6,7 +6,7 @@ use rollcall_api::messages::ReceiptSettings;
 use super::client::AdminClient;
 use super::error::CtlError;
 
-const RECEIPTS_PATH: &str = "receipts";
+pub(super) const RECEIPTS_PATH: &str = "receipts";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ReceiptCommand {
@@ -17,6 +17,9 @@ pub(super) enum ReceiptCommand {
         /// Topic filters, such as 'cmd/#'
         #[arg(long, required = true, num_args = 1.., value_delimiter = ',', value_name = "FILTER")]
         topics: Vec<String>,
+        /// Also make receipts for clean sessions and QoS 0 subscriptions. Those can be lost with their node
+        #[arg(long)]
+        clean_sessions: bool,
     },
     /// Turn receipts off for new messages
     Off,
@@ -24,20 +27,23 @@ pub(super) enum ReceiptCommand {
 
 impl AdminClient<'_> {
     pub(super) fn run_receipts(&self, command: Option<&ReceiptCommand>) -> Result<(), CtlError> {
-        let topics: &[String] = match command {
+        let settings = match command {
             None | Some(ReceiptCommand::Show) => return self.show(RECEIPTS_PATH, print_settings),
-            Some(ReceiptCommand::Set { topics }) => topics,
-            Some(ReceiptCommand::Off) => &[],
+            Some(ReceiptCommand::Set { topics, clean_sessions }) => {
+                ReceiptSettings { topics: topics.clone(), clean_sessions: *clean_sessions }
+            }
+            Some(ReceiptCommand::Off) => ReceiptSettings { topics: Vec::new(), clean_sessions: false },
         };
-        let response = self.exchange_json("PUT", RECEIPTS_PATH, &ReceiptSettings { topics: topics.to_vec() })?;
+        let response = self.exchange_json("PUT", RECEIPTS_PATH, &settings)?;
         self.print(&response, print_settings)
     }
 }
 
-fn print_settings(ReceiptSettings { topics }: ReceiptSettings) {
+fn print_settings(ReceiptSettings { topics, clean_sessions }: ReceiptSettings) {
     if topics.is_empty() {
         println!("receipts are off")
     } else {
-        println!("receipts are on for {}", topics.join(", ").escape_debug())
+        let scope = if clean_sessions { ", also for clean sessions" } else { "" };
+        println!("receipts are on for {}{scope}", topics.join(", ").escape_debug())
     }
 }

@@ -142,12 +142,15 @@ fn poll_snapshots(access: &ConnectArgs, sender: &SyncSender<Result<ClusterSnapsh
 
 fn take_snapshot(node: &AdminClient<'_>) -> Result<ClusterSnapshot, CtlError> {
     let cluster = node.get_as(CLUSTER_PATH)?;
-    let [clients, topics, dropped, takeovers] = node.get_rankings([
-        (RankingSubject::Clients, "messages_in", MAX_TRAFFIC_ROWS),
-        (RankingSubject::Topics, "messages", MAX_TRAFFIC_ROWS),
-        (RankingSubject::Clients, "dropped", MAX_PROBLEM_ROWS),
-        (RankingSubject::Clients, "takeovers", MAX_PROBLEM_ROWS),
-    ]);
+    let [clients, topics, dropped, takeovers] = node.get_rankings(
+        [
+            (RankingSubject::Clients, "messages_in", MAX_TRAFFIC_ROWS),
+            (RankingSubject::Topics, "messages", MAX_TRAFFIC_ROWS),
+            (RankingSubject::Clients, "dropped", MAX_PROBLEM_ROWS),
+            (RankingSubject::Clients, "takeovers", MAX_PROBLEM_ROWS),
+        ],
+        None,
+    );
     Ok(ClusterSnapshot {
         cluster,
         nodes: node.get_nodes()?,

@@ -119,6 +119,10 @@ config_section! {
         /// refuses such a will, as Mosquitto does. Subscribers that use libmosquitto disconnect when they receive one.
         #[config(ValueType::Bool, default = "false", change = Reload)]
         pub strict_topics: bool,
+        /// Whether MQTT 5 subscribers get the user properties `rollcall-clientid` and `rollcall-username`, which say who
+        /// has published a message.
+        #[config(ValueType::Bool, default = "false", change = Reload)]
+        pub publisher_properties: bool,
         /// Maximum subscriptions per session.
         #[config(integer(1, 100_000), default = "50000", change = Reload, formerly = "max_filters")]
         pub max_subscriptions: usize,

@@ -21,6 +21,8 @@ pub(super) struct ConnectionAccounting {
     /// The session's queue length as last added to the node's gauge.
     reported_queue_len: u32,
     uncharged_drops: Option<UnchargedDrops>,
+    /// Whether the publish rate of its presence groups must be looked up again.
+    pub is_group_rate_outdated: bool,
 }
 
 /// Consecutive drops with the same cause. It is small enough for the padding of its owner.
@@ -78,6 +80,7 @@ impl ConnectionAccounting {
     /// Has the presence groups looked up again at the next message.
     pub(super) fn forget_presence_groups(&mut self) {
         self.presence_groups = None;
+        self.is_group_rate_outdated = true;
     }
 }
 

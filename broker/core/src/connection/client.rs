@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytestring::ByteString;
 use rollcall_access::PeerCertificate;
 use rollcall_cluster::SubscriptionLimits;
 use rollcall_proto::message::Delivery;
@@ -131,6 +132,28 @@ impl ClientState {
         }
     }
 
+    /// Like [`Self::acknowledge`] with an error code. MQTT 5 clients and the event of an MQTT 3 client get the `cause`.
+    pub(super) fn refuse_publish(&mut self, token: Option<PublishToken>, code: ReasonCode, cause: ByteString) {
+        if let Some(token) = token {
+            self.session.refuse_publish(token, code, cause);
+        }
+    }
+
+    /// Returns whether every login with this client's username gets its client id.
+    pub(super) fn is_named_after_user(&self) -> bool {
+        let client_id = self.session.client_id();
+        let own_id = self.session.tenant().and_then(|tenant| tenant.own_name(client_id)).unwrap_or(client_id);
+        self.listener.has_client_ids_from_usernames && self.session.username().is_some_and(|name| **name == *own_id)
+    }
+
+    pub(super) fn presence_group_candidate(&self) -> PresenceGroupCandidate<'_> {
+        PresenceGroupCandidate {
+            client_id: self.session.client_id(),
+            username: self.session.username().map(|name| &**name),
+            registered: self.authorization.is_registered(),
+        }
+    }
+
     /// Counts a message that the session has dropped instead of sending it.
     pub(super) fn count_session_drop(&mut self, reason: DropReason) {
         let has_max_messages = self.session.queued() >= self.listener.session_config.max_queued_messages;
@@ -191,7 +214,10 @@ impl ClientState {
     pub(super) fn report_queue_len(&mut self, queued: usize) {
         if let Some(change) = self.accounting.update_queue_len(queued as u32) {
             self.listener.meters.queued.increment(change);
-            self.mailbox.set_session_queue_len(queued as u32);
+            let limits = &self.listener.session_config;
+            let by_count = 100 * queued / limits.max_queued_messages.max(1);
+            let by_size = 100 * self.session.queued_bytes() / limits.max_queued_bytes.max(1);
+            self.mailbox.set_session_queue_len(queued as u32, by_count.max(by_size).min(100) as u8);
         }
     }
 }

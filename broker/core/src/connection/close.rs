@@ -56,6 +56,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 pub const GO_AWAY_TIMEOUT: Duration = RELEASE_TIMEOUT.saturating_add(CLOSE_TIMEOUT);
 /// How long unfinished retained scans continue for a persistent session after its connection has closed.
 const OFFLINE_RETAINED_TIMEOUT: Duration = Duration::from_secs(30);
+/// The `detail` of a takeover of a client whose listener has replaced its client id with its username.
+pub const NAMED_AFTER_USER_DETAIL: &str = "same username, with client_id_from_username";
 
 impl Connection {
     /// Shuts the connection down. If `close` is `None`, the reason is taken from `close_request`.
@@ -171,6 +173,9 @@ impl Connection {
         // The roster may have released the session since the mailbox was last checked.
         self.process_mailbox();
         self.client.charge_drops();
+        if let Some(log) = self.client.mailbox.take_publish_log() {
+            self.client.listener.monitoring.accounting.departed_publishers.add(self.client.session.client_id(), &log);
+        }
     }
 
     /// Returns whether this connection has a session that it must release.
@@ -360,7 +365,10 @@ impl Connection {
             return detail;
         }
         let detail = match close.reason {
-            DisconnectReason::TcpClosed => close.detail,
+            DisconnectReason::TcpClosed
+            | DisconnectReason::TooManyConnections
+            | DisconnectReason::ServerInternalError => close.refusal.as_deref().or(close.detail),
+            DisconnectReason::TakenOver => self.client.is_named_after_user().then_some(NAMED_AFTER_USER_DETAIL),
             DisconnectReason::NotAuthorized | DisconnectReason::BadWillMessage => {
                 self.client.authorization.closing_denial()
             }
@@ -470,8 +478,11 @@ async fn wait_for_granted_epoch(requests: &mut PendingRequests) -> Option<u64> {
 /// Replaces the reason "taken over" with an internal error, for a takeover that failed. The event would otherwise imply
 /// that another connection has the session.
 fn clear_takeover_reason(release: Release) -> Release {
-    let reason = if release.reason() == Reason::Takeovered { Reason::ServerInternalError } else { release.reason() };
-    Release { reason: reason.into(), ..release }
+    if release.reason() != Reason::Takeovered {
+        return release;
+    }
+    let detail = "a newer connection began to take the session over, and did not finish".to_owned();
+    Release { reason: Reason::ServerInternalError.into(), detail, ..release }
 }
 
 /// The socket of a connection that has ended. It counts towards the listener's limits until it is closed.

@@ -468,7 +468,7 @@ impl Connection {
             Err(error) => {
                 tracing::debug!(%error, "closing connection: failed to open inbox");
                 self.skip_to_disconnect();
-                self.client.session.disconnect(DisconnectReason::ServerInternalError, None);
+                self.client.session.disconnect_after_failure("the queue of the session could not be opened");
                 None
             }
         }

@@ -136,7 +136,7 @@ impl DeliveryState {
             Err(error) => {
                 let client_id = client.session.client_id();
                 tracing::error!(%client_id, peername = %client.peername, %error, "failed to read inbox");
-                return client.session.disconnect(DisconnectReason::ServerInternalError, None);
+                return client.session.disconnect_after_failure("a queued message could not be read");
             }
         };
         let now = boottime();
@@ -154,7 +154,7 @@ impl DeliveryState {
             }
             let retain = message.retain;
             let subscription_ids = message.subscription_ids;
-            let delivery = Delivery { message: body, qos, retain, dup, subscription_ids, share: None };
+            let delivery = Delivery { message: body, qos, retain, dup, subscription_ids, share: None, tracker: None };
             if self.is_stale_retained_copy(client, &delivery) {
                 self.on_dropped(id, DeliveryEndKind::Outdated);
             } else {
@@ -184,7 +184,7 @@ impl DeliveryState {
             Err(error) => {
                 let client_id = client.session.client_id();
                 tracing::error!(%client_id, peername = %client.peername, %error, "failed to read event log");
-                return client.session.disconnect(DisconnectReason::ServerInternalError, None);
+                return client.session.disconnect_after_failure("the event log could not be read");
             }
         };
         let now = boottime();

@@ -11,9 +11,10 @@ use rollcall_access::{AccessRequest, Refusal};
 use rollcall_cluster::Settlement;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::PacketId;
-use rollcall_proto::reason::{DisconnectReason, ReasonCode};
+use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::SubscribeRequest;
 use rollcall_proto::time::BootTime;
+use rollcall_proto::tracker::DeliveryStage;
 use rollcall_schema::shard::DeliveryEndKind;
 use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
 use rollcall_util::clock::boottime;
@@ -28,6 +29,8 @@ use super::requests::{ConnectionResponse, PendingSubscribe};
 use super::restrictions::PermissionCheck;
 use super::subscribe::subscribe_allowed;
 use crate::accounting::drop_cause::DropCause;
+
+const AUTHORIZER_FAILURE: &str = "the authorization server did not respond";
 
 /// Two for the topic of a message, and two for each of its original topics.
 const MAX_DELIVERY_REQUESTS: usize = 6;
@@ -89,7 +92,7 @@ impl PublishState {
             // This code disconnects an MQTT 3 client, which then resends the message.
             AuthorizerResponse::Publish(publish, Err(_)) => {
                 client.count_drop(DropCause::AuthorizerUnavailable);
-                client.acknowledge(publish.token, ReasonCode::UnspecifiedError);
+                client.refuse_publish(publish.token, ReasonCode::UnspecifiedError, AUTHORIZER_FAILURE.into());
             }
             AuthorizerResponse::Subscribe(request, Some(allowed)) => {
                 subscribe_allowed(client, vec![PendingSubscribe::new(allowed, request)])
@@ -129,7 +132,7 @@ impl DeliveryState {
         let mut decision = decision.ok();
         if decision.is_none() {
             // Without a decision the message can be neither sent nor dropped. A persistent session keeps it.
-            client.session.disconnect(DisconnectReason::ServerInternalError, None);
+            client.session.disconnect_after_failure(AUTHORIZER_FAILURE);
             return false;
         }
         while let Some((id, delivery)) = client.authorization.pending_deliveries_mut().and_then(VecDeque::pop_front) {
@@ -164,7 +167,7 @@ impl DeliveryState {
                 client.count_drop(DropCause::ReceiveForbidden);
                 self.on_dropped(id, DeliveryEndKind::Forbidden);
             }
-            (false, None) => {}
+            (false, None) => delivery.set_stage(DeliveryStage::Forbidden),
         }
     }
 }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use rollcall_cluster::{Cluster, ClusterError, Settlement};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
-use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::session::Session;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::shard::{
@@ -191,7 +190,7 @@ impl SharedGroupMemberships {
             Ok(TakeOutcome::Unavailable) => self.settle(id, Settlement::Returned),
             Err(error) => {
                 tracing::debug!(%error, "failed to take a message from its group's queue");
-                session.disconnect(DisconnectReason::ServerInternalError, None);
+                session.disconnect_after_failure("a QoS 2 message could not be taken from its group");
             }
         }
     }

@@ -168,7 +168,7 @@ impl SharedGroupMemberships {
             let retain = subscriber.retain_flag(&message);
             let subscription_ids = subscription_id.map_or(SubscriptionIds::None, SubscriptionIds::One);
             let dup = dup && qos == QoS::AtLeastOnce;
-            deliveries.push((id, Delivery { message, qos, retain, dup, subscription_ids, share: None }));
+            deliveries.push((id, Delivery { message, qos, retain, dup, subscription_ids, share: None, tracker: None }));
         }
         deliveries
     }

@@ -200,7 +200,7 @@ impl InboxProgress {
     pub(super) fn on_failed(&mut self, id: PacketId, kind: DeliveryEndKind, reason_code: u8) {
         if let Some(&SentMessage { position, .. }) = self.in_flight.get(&id) {
             let may_have_been_sent = kind == DeliveryEndKind::Refused || self.is_redelivery(position);
-            let end = DeliveryEnd { kind: kind.into(), may_have_been_sent, reason_code: reason_code.into() };
+            let end = DeliveryEnd { reason_code: reason_code.into(), ..DeliveryEnd::new(kind, may_have_been_sent) };
             self.failed.push(FailedDelivery { position, end: Some(end) });
         }
     }

@@ -10,6 +10,7 @@ use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::session::ConnectRequest;
+use rollcall_proto::tracker::DeliveryStage;
 use rollcall_schema::ids::Epoch;
 
 use super::client::ClientState;
@@ -92,9 +93,13 @@ pub(super) fn inherited_subscriptions(
 /// Drops unauthorized live messages that arrived between the claim and the removal of forbidden subscriptions.
 pub(super) fn drop_inherited_live_messages(client: &ClientState) {
     if client.authorization.is_restricted() {
-        client
-            .mailbox
-            .retain(|delivery| matches!(decide_stored_delivery(client, delivery), PermissionCheck::Known(true)));
+        client.mailbox.retain(|delivery| {
+            let is_allowed = matches!(decide_stored_delivery(client, delivery), PermissionCheck::Known(true));
+            if !is_allowed {
+                delivery.set_stage(DeliveryStage::Forbidden);
+            }
+            is_allowed
+        });
     }
 }
 

@@ -3,10 +3,10 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rollcall_access::AccessRequest;
-use rollcall_access::quota::RateQuota;
 use rollcall_cluster::StoragePriority;
 use rollcall_cluster::{ClusterError, StorageBackpressure};
 use rollcall_config::LowSpaceAction;
@@ -17,6 +17,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::tenant;
 use rollcall_schema::shard::{CompleteQos2, shard_command};
 use rollcall_state::tenants::describe_refusal;
+use rollcall_util::clock::boottime;
 
 use super::ClientHandle;
 use super::client::ClientState;
@@ -24,34 +25,38 @@ use super::deliver::DeliveryState;
 use super::denial::record_denial;
 use super::publish_queue::{
     CommitState, DeferredInput, InboundPublish, PendingAcks, PublishQueue, RetainedCommit, Unblocked, ack_reason_code,
-    error_reason_code,
+    describe_publish_error, error_reason_code,
 };
+use super::publisher::{ActivePublisher, RateVerdict, log_publish};
 use super::requests::ConnectionResponse;
 use crate::accounting::denials::shorten;
 use crate::accounting::drop_cause::DropCause;
+use crate::accounting::publish_log::{PublishOutcome, RateLimit};
 use crate::plugin::PublishAction;
-use crate::router::{Backpressure, PublishBatch, Qos2Receipt, RoutedPublish};
+use crate::router::{Backpressure, Qos2Receipt, RoutedPublish};
 
 /// A connection may have this much in flight without waiting for room in a shard's queue. Otherwise a flood could keep a
 /// device's last retained state waiting until the device has left.
 const RETAINED_ALLOWANCE_BYTES: usize = 4 << 10;
 
 /// A client's publishes, from their arrival until they are acknowledged.
+#[derive(Default)]
 pub(super) struct PublishState {
-    /// Messages routed in this turn. Allocated at the client's first publish.
-    batch: Option<Box<PublishBatch>>,
+    /// Allocated at the client's first publish.
+    publisher: Option<Box<ActivePublisher>>,
     pub queue: PublishQueue,
     pub pending_acks: PendingAcks,
 }
 
 impl PublishState {
-    pub(super) fn new(quota: Option<RateQuota>) -> Self {
-        PublishState { batch: None, queue: PublishQueue::new(quota), pending_acks: PendingAcks::default() }
+    /// Returns whether any publish has arrived.
+    pub(super) fn has_published(&self) -> bool {
+        self.publisher.is_some()
     }
 
-    /// Returns whether any publish has reached the router.
-    pub(super) fn has_published(&self) -> bool {
-        self.batch.is_some()
+    #[inline]
+    fn publisher(&mut self, client: &ClientState) -> &mut ActivePublisher {
+        self.publisher.get_or_insert_with(|| ActivePublisher::new(client))
     }
 
     /// Applies the rate limits and permissions to a publish, and passes it on if it is allowed. `has_left` is set if the
@@ -63,12 +68,14 @@ impl PublishState {
         publish: InboundPublish,
         has_left: bool,
     ) {
+        self.publisher(client).on_arrival(client, publish.token);
         let publish = match client.session.tenant() {
             Some(tenant) => self.queue.throttle(publish, &client.listener.cluster.tenants().rates, tenant),
             None => Some(publish),
         };
-        if let Some(publish) = publish {
-            self.handle_unthrottled_publish(client, deliveries, publish, has_left);
+        match publish {
+            Some(publish) => self.handle_unthrottled_publish(client, deliveries, publish, has_left),
+            None => client.mailbox.update_publish_log(|log| log.record_pause(RateLimit::Tenant, boottime())),
         }
     }
 
@@ -93,10 +100,20 @@ impl PublishState {
         publish: InboundPublish,
         has_left: bool,
     ) {
-        let action = client.listener.rate_limit_action;
-        if !self.queue.charge_quotas(&publish.message, &client.listener.quotas, action, has_left) {
-            client.session.disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
-        } else if !may_publish(client, &publish.message) {
+        match self.publisher(client).charge(&publish.message, has_left) {
+            RateVerdict::Continue => {}
+            RateVerdict::Pause(limit, wait_ms) => {
+                let wait = Duration::from_millis(wait_ms);
+                self.queue.pause_for_at_least(wait);
+                client.mailbox.update_publish_log(|log| log.record_pause(limit, boottime() + wait));
+            }
+            RateVerdict::Disconnect => {
+                return client
+                    .session
+                    .disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
+            }
+        }
+        if !may_publish(client, &publish.message) {
             reject_forbidden_publish(client, deliveries, &publish);
         } else if client.authorization.has_external_authorizer() {
             self.authorize_publish_externally(client, deliveries, publish);
@@ -219,7 +236,7 @@ impl PublishState {
         let router = &client.listener.router;
         let message = &publish.message;
         let recipient = direct_recipient(client, message);
-        let batch = self.batch.get_or_insert_default();
+        let batch = &mut self.publisher(client).batch;
         let routed = match recipient {
             Some(client_id) => router.route_to_session_in_order(batch, &client_id, message, receipt),
             None => router.route(
@@ -245,8 +262,8 @@ impl PublishState {
 
     /// Passes the routed messages to their subscribers. This must happen before any acknowledgement is written.
     pub(super) fn flush_batch(&mut self, client: &ClientState) {
-        if let Some(batch) = &mut self.batch {
-            client.listener.router.flush(batch);
+        if let Some(publisher) = &mut self.publisher {
+            publisher.end_turn(client);
         }
     }
 
@@ -254,9 +271,15 @@ impl PublishState {
     fn on_routed(
         &mut self,
         client: &mut ClientState,
-        InboundPublish { token, retained, .. }: InboundPublish,
+        InboundPublish { token, retained, message, .. }: InboundPublish,
         mut routed: RoutedPublish,
     ) {
+        let outcome = match (routed.matched, message.retain) {
+            (true, _) => PublishOutcome::Delivered,
+            (false, true) => PublishOutcome::Retained,
+            (false, false) => PublishOutcome::Unmatched,
+        };
+        self.publisher(client).record(client, &message.topic, outcome);
         if let Some(permit) = retained.and_then(|retained| retained.ordering_permit) {
             routed.hold_permit(permit);
         }
@@ -407,6 +430,7 @@ pub(super) fn count_denied_publish(client: &mut ClientState, topic: &str) {
         tracing::info!(%client_id, topic = %shorten(topic), suppressed, "dropped publish: no authorization");
     }
     client.count_drop(DropCause::PublishForbidden);
+    log_publish(client, topic, PublishOutcome::Denied);
 }
 
 /// Returns the receipt for a QoS 2 publish of a persistent session, whose shard deduplicates it by packet id.
@@ -448,11 +472,13 @@ fn refuse_publish(client: &mut ClientState, publish: &InboundPublish, error: &Cl
             let tenant = tenant::name_in(&publish.message.topic).unwrap_or_default();
             client.listener.router.count_quota_refusal(tenant, *quota);
             client.count_drop(DropCause::TenantQuota);
-            if let Some(token) = publish.token {
-                return client.session.refuse_publish_over_quota(token, describe_refusal(tenant, *quota).into());
-            }
+            return client.refuse_publish(
+                publish.token,
+                ReasonCode::QuotaExceeded,
+                describe_refusal(tenant, *quota).into(),
+            );
         }
         _ => {}
     }
-    client.acknowledge(publish.token, error_reason_code(error));
+    client.refuse_publish(publish.token, error_reason_code(error), describe_publish_error(error).into());
 }

@@ -8,18 +8,15 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, MaybeDone, OptionFuture};
-use rollcall_access::quota::RateQuota;
-use rollcall_access::{Refusal, quota};
+use rollcall_access::Refusal;
 use rollcall_cluster::{ClusterError, OrderingPermit, RetainFuture};
 use rollcall_cluster::{RateAdmission, RateLimiter, TenantRates};
-use rollcall_config::RateLimitAction;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{PublishToken, Session, SubscribeRequest};
 use rollcall_proto::tenant::Tenant;
 use rollcall_schema::shard::InboxTarget;
-use rollcall_util::clock::boottime;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio::time::{Sleep, sleep};
@@ -106,8 +103,6 @@ struct BlockedPublish {
 /// The state of a client's rate limits.
 #[derive(Default)]
 struct RateLimits {
-    /// The client's own rate limit, if the listener sets one.
-    quota: Option<RateQuota>,
     tenant_limiter: RateLimiter,
     /// Set while input is paused because a rate limit was exceeded.
     pause: Option<Pin<Box<Sleep>>>,
@@ -116,7 +111,8 @@ struct RateLimits {
     throttled: Option<(InboundPublish, bool)>,
 }
 
-/// Keeps a client's input in order while one of its publishes has to wait, and enforces its rate limits.
+/// Keeps a client's input in order while one of its publishes has to wait, also for a rate limit.
+#[derive(Default)]
 pub(super) struct PublishQueue {
     deferred: LazyQueue<DeferredInput>,
     deferred_bytes: usize,
@@ -126,15 +122,6 @@ pub(super) struct PublishQueue {
 }
 
 impl PublishQueue {
-    pub(super) fn new(quota: Option<RateQuota>) -> Self {
-        PublishQueue {
-            deferred: LazyQueue::default(),
-            deferred_bytes: 0,
-            blocked: None,
-            rates: quota.is_some().then(|| Box::new(RateLimits { quota, ..RateLimits::default() })),
-        }
-    }
-
     /// Returns whether no input is blocked, deferred or throttled.
     pub(super) fn is_idle(&self) -> bool {
         self.blocked.is_none() && self.deferred.is_empty() && !self.has_throttled()
@@ -210,33 +197,6 @@ impl PublishQueue {
             result = deferred, if !is_blocked => Unblocked::Deferred(result),
             else => pending().await,
         }
-    }
-
-    /// Charges a message to the client's own rate limit and to the shared ones, and pauses input while one is exceeded.
-    /// Returns `false` if the client must be disconnected instead.
-    ///
-    /// The own limit does not pause a client that `has_left`, whose remaining input is bounded. The shared ones do, because
-    /// other clients would have to wait instead.
-    pub(super) fn charge_quotas(
-        &mut self,
-        message: &Message,
-        shared: &quota::SharedQuotas,
-        rate_limit_action: RateLimitAction,
-        has_left: bool,
-    ) -> bool {
-        let quota = self.rates.as_mut().and_then(|rates| rates.quota.as_mut());
-        if quota.is_none() && shared.is_unlimited() {
-            return true;
-        }
-        let now = boottime();
-        let client_wait_ms = quota.map_or(0, |quota| quota.charge_publish(message, now));
-        if client_wait_ms > 0 && rate_limit_action == RateLimitAction::Disconnect {
-            return false;
-        }
-        let shared_wait_ms = shared.charge_publish(message, now);
-        let wait_ms = if has_left { shared_wait_ms } else { shared_wait_ms.max(client_wait_ms) };
-        self.pause_for_at_least(Duration::from_millis(wait_ms));
-        true
     }
 
     /// Like [`Self::pause`], but never shortens a pause, and does nothing for zero.
@@ -377,14 +337,13 @@ impl PendingAcks {
         let mut progress = Poll::Pending;
         while let Some((token, routed)) = queue.front_mut() {
             let Poll::Ready(result) = routed.poll_confirmed(cx) else { break };
-            let code = match result {
-                Ok(()) => ack_reason_code(routed),
+            match result {
+                Ok(()) => session.acknowledge_publish(*token, ack_reason_code(routed)),
                 Err(error) => {
                     tracing::debug!(%error, "failed to store publish");
-                    error_reason_code(&error)
+                    session.refuse_publish(*token, error_reason_code(&error), describe_publish_error(&error).into());
                 }
-            };
-            session.acknowledge_publish(*token, code);
+            }
             queue.pop_front();
             progress = Poll::Ready(());
         }
@@ -416,6 +375,17 @@ pub(super) fn error_reason_code(error: &ClusterError) -> ReasonCode {
     }
 }
 
+/// Says why the cluster has not stored a publish, for the client's reason string or its disconnect event.
+pub(super) fn describe_publish_error(error: &ClusterError) -> &'static str {
+    match error {
+        ClusterError::DiskFull => "a disk that would have to store the message is almost full (disk.reserve)",
+        ClusterError::TooManyRetained => "no more messages can be retained (retained.max_messages, retained.max_bytes)",
+        ClusterError::QueueFull => "the queue of a shared subscription on this topic is full",
+        ClusterError::TenantQuota(_) => "the tenant has reached a quota",
+        _ => "the cluster could not store a publish",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use rollcall_proto::packet::QoS;
@@ -438,7 +408,7 @@ mod tests {
 
     #[test]
     fn publish_overtakes_neither_a_waiting_nor_a_blocked_one() {
-        let mut queue = PublishQueue::new(None);
+        let mut queue = PublishQueue::default();
         queue.defer(DeferredInput::Publish(publish("retained", 1), CommitState::NotSubmitted(Box::pin(pending()))));
         queue.defer(DeferredInput::Publish(publish("plain", 1), CommitState::NotNeeded));
         assert_eq!(next_topic(&mut queue), None);
@@ -453,7 +423,7 @@ mod tests {
     #[test]
     fn input_stops_at_either_limit_and_resumes_below_it() {
         for (count, payload_bytes) in [(MAX_DEFERRED_PACKETS, 1), (4, MAX_DEFERRED_BYTES / 4)] {
-            let mut queue = PublishQueue::new(None);
+            let mut queue = PublishQueue::default();
             let defer = |_| {
                 queue.defer(DeferredInput::Publish(publish("t", payload_bytes), CommitState::NotNeeded));
                 queue.blocks_input()

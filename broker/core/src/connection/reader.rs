@@ -17,7 +17,7 @@ use crate::router::internal_session::InternalSession;
 use crate::router::mailbox::MailboxLimits;
 
 /// The prefix of the client ids of readers.
-const READER_CLIENT_ID_PREFIX: &str = "$messages/";
+pub(crate) const READER_CLIENT_ID_PREFIX: &str = "$messages/";
 /// The limits of a reader's mailbox. The reader empties it promptly, regardless of how fast its own consumer is.
 const READER_MAILBOX_LIMITS: MailboxLimits = MailboxLimits { max_messages: 10_000, max_bytes: 64 << 20 };
 

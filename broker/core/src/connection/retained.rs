@@ -238,6 +238,7 @@ impl RetainedScan {
                 dup: false,
                 subscription_ids: ids.clone(),
                 share: None,
+                tracker: None,
             })
             .collect();
         (deliveries, page.next.map(|topic| RetainedScan { after_topic: Some(topic), ..self }))

@@ -2,17 +2,29 @@
 
 use std::sync::Arc;
 
+use metrics::Counter;
 use parking_lot::Mutex;
-use rollcall_schema::roster::{LifecycleEvent, lifecycle_event};
+use rollcall_schema::roster::{LifecycleEvent, Reason, lifecycle_event};
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::presence::{PresenceGroupCandidate, PresenceGroups};
 use rollcall_telemetry::presence_groups::{PresenceGroupMembership, PresenceGroupMeters};
+use rollcall_telemetry::table;
 
 /// This node's counters by presence group, and the definitions that they belong to.
-#[derive(Default)]
 pub struct PresenceGroupMetrics {
     pub meters: PresenceGroupMeters,
     definitions: Mutex<Arc<PresenceGroups>>,
+    timeouts_with_grace: Counter,
+}
+
+impl Default for PresenceGroupMetrics {
+    fn default() -> Self {
+        PresenceGroupMetrics {
+            meters: PresenceGroupMeters::default(),
+            definitions: Mutex::default(),
+            timeouts_with_grace: table::TIMEOUTS_WITH_GRACE.counter(&[]),
+        }
+    }
 }
 
 impl PresenceGroupMetrics {
@@ -48,6 +60,11 @@ impl PresenceGroupMetrics {
             {
                 for group in roster.presence_group_members().groups_of(client) {
                     self.meters.add_disconnect(&group.name, disconnected.reason().into());
+                }
+                if disconnected.reason() == Reason::KeepaliveTimeout
+                    && roster.presence_group_members().longest_grace_ms(client).is_some()
+                {
+                    self.timeouts_with_grace.increment(1);
                 }
             }
         }

@@ -213,6 +213,7 @@ pub(super) fn session_config(config: &Config, listener: &ListenerSection) -> Ses
         max_qos: QoS::from_bits(listener.max_qos).unwrap_or(QoS::ExactlyOnce),
         retain_available: listener.retain,
         strict_topics: listener.strict_topics,
+        publisher_properties: listener.publisher_properties,
         shared_subscriptions_available: true,
         max_topic_levels: listener.max_topic_levels,
         receive_maximum: NonZeroU16::new(config.session.receive_maximum).unwrap_or(defaults.receive_maximum),

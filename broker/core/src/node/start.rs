@@ -31,6 +31,7 @@ use crate::listener::handshake::ListenerHandshake;
 use crate::listener::transport::tls::{self, TlsError};
 use crate::memory::MemoryGovernor;
 use crate::monitoring::NodeMonitoring;
+use crate::monitoring::problems::run_problem_scans;
 use crate::plugin::Plugins;
 use crate::router::Router;
 use crate::system_topics::SystemTopics;
@@ -115,7 +116,10 @@ impl<'a> JoinedNode<'a> {
         }
         let will_checker = UnattendedWillChecker { directory: directory.clone(), router: router.clone() };
         supervisor.spawn("will check", will_checker.run());
-        supervisor.spawn("activity", monitoring.clone().run_activity_sampler(config.node.data_dir.join("activity")));
+        let activity_file = config.node.data_dir.join("activity");
+        supervisor.spawn("activity", monitoring.clone().run_activity_sampler(activity_file, cluster.clone()));
+        supervisor.spawn("client problems", run_problem_scans(cluster.clone(), router.clone(), monitoring.clone()));
+        supervisor.spawn("receipts of clean sessions", router.clone().publish_live_receipts());
         let memory = Arc::new(MemoryGovernor::new(cluster.config().memory.clone()));
         supervisor.spawn("memory", memory.clone().run(cluster.clone(), router.clone()));
         supervisor.spawn("route cache", router.clone().trim_route_cache());

@@ -22,6 +22,8 @@ pub struct PublishBatch {
     pub(super) last_match: Option<LastMatch>,
     /// The messages for the local subscribers.
     pub(super) messages: Vec<Arc<Message>>,
+    /// Whether one of them may have receipts, or is a receipt.
+    pub(super) needs_trackers: bool,
     /// The persistent sessions that get the QoS 1 and 2 messages among them, unless `routes` decides that.
     pub(super) qos0_connections: Option<Qos0Connections>,
     pub(super) links: BatchLinks,

@@ -45,6 +45,7 @@ impl Router {
         self.request_direct_receipt(&message, &mut destinations);
         let confirmations = self.dispatch(&message, destinations, None)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
+        self.count_if_unmatched(&message, matched);
         Ok(Some(RoutedPublish::new(matched, confirmations)))
     }
 
@@ -69,12 +70,14 @@ impl Router {
         self.hold_back_flood(&mut batch.spill_allowance, &message, &destinations.inboxes, receipt)?;
         let confirmations = self.dispatch(&message, destinations, receipt)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
+        self.count_if_unmatched(&message, matched);
         Ok(RoutedPublish::new(matched, confirmations))
     }
 
     fn request_direct_receipt(&self, message: &Message, destinations: &mut PublishDestinations) {
         if self.cluster.replica().routes().has_receipts(message) {
-            self.request_receipts(message, &mut destinations.inboxes);
+            let live_subscribers = destinations.links.len() + destinations.mailboxes.len();
+            self.request_receipts(message, &mut destinations.inboxes, || live_subscribers as u32);
         }
     }
 

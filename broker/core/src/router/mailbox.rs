@@ -15,12 +15,15 @@ use rollcall_access::PeerCertificate;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
+use rollcall_proto::session::DropReason;
 use rollcall_proto::time::BootTime;
+use rollcall_proto::tracker::DeliveryStage;
 use rollcall_schema::roster::Release;
 use rollcall_telemetry::traffic::ConnectionTraffic;
 use tokio::sync::oneshot;
 
 use crate::accounting::drop_cause::QueueLimit;
+use crate::accounting::publish_log::PublishLog;
 
 /// A notice to a connection: a registry change may have changed its client's permissions.
 const NEEDS_REAUTHORIZATION: u8 = 1;
@@ -37,6 +40,9 @@ const INBOX_QUERIED: u8 = 1 << 4;
 const SHARED_BY_TENANTS: u8 = 1 << 6;
 /// The bit in `Mailbox::notices` that is set if the client has sent a username without proving it. It is never taken.
 const UNPROVEN_USERNAME: u8 = 1 << 7;
+
+/// The last stage of a message that does not fit.
+const QUEUE_FULL: DeliveryStage = DeliveryStage::Dropped(DropReason::QueueFull);
 
 /// A request to a connection to close.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,7 +116,25 @@ struct MailboxState {
     /// The queued messages, or `None` once the mailbox is closed.
     waiting: Option<VecDeque<Delivery>>,
     bytes: QueuedBytes,
+    /// Allocated at the client's first publish, or when the connection closes.
+    lazy: Option<Box<LazyState>>,
+}
+
+/// What an idle subscriber does not need. One pointer for both keeps the mailbox small.
+#[derive(Debug, Default)]
+struct LazyState {
     close_state: Option<Box<CloseState>>,
+    publish_log: Option<PublishLog>,
+}
+
+impl MailboxState {
+    fn close_request(&self) -> Option<&CloseRequest> {
+        Some(&self.lazy.as_ref()?.close_state.as_ref()?.request)
+    }
+
+    fn close_state(&mut self) -> &mut Option<Box<CloseState>> {
+        &mut self.lazy.get_or_insert_default().close_state
+    }
 }
 
 /// The queue of messages and control requests for one connection. It drops messages when it is full, so a slow client
@@ -125,8 +149,9 @@ pub struct Mailbox {
     notices: AtomicU8,
     /// Set while the client is not keeping up with its messages.
     busy: AtomicBool,
-    /// The number of messages that the connection has taken, and that wait in its session's queue.
-    session_queue_len: AtomicU32,
+    /// The number of messages that the connection has taken, and that wait in its session's queue. The lowest byte is how
+    /// full that queue is, in percent of the nearer one of its limits.
+    session_queue: AtomicU32,
     /// The number of dropped messages that the connection has not charged to its client yet.
     uncharged_drops: AtomicU32,
     /// Whether the last drop was due to `max_bytes` instead of `max_messages`.
@@ -152,11 +177,11 @@ impl Mailbox {
         let bytes = QueuedBytes { used: 0, max: u32::try_from(limits.max_bytes).unwrap_or(u32::MAX - 1) };
         Mailbox {
             max_messages: u32::try_from(limits.max_messages).unwrap_or(u32::MAX),
-            state: Mutex::new(MailboxState { waiting: Some(VecDeque::new()), bytes, close_state: None }),
+            state: Mutex::new(MailboxState { waiting: Some(VecDeque::new()), bytes, lazy: None }),
             woken: AtomicBool::new(false),
             notices: AtomicU8::new(0),
             busy: AtomicBool::new(false),
-            session_queue_len: AtomicU32::new(0),
+            session_queue: AtomicU32::new(0),
             uncharged_drops: AtomicU32::new(0),
             was_limited_by_bytes: AtomicBool::new(false),
             last_input_at_ns: AtomicU64::new(0),
@@ -250,6 +275,7 @@ impl Mailbox {
                 let evicted = self.evict_largest_holder(waiting, bytes, &delivery);
                 self.uncharged_drops.fetch_add(evicted.max(1) as u32, Ordering::Release);
                 if evicted == 0 {
+                    delivery.set_stage(QUEUE_FULL);
                     return dropped + 1;
                 }
                 dropped += evicted;
@@ -257,9 +283,11 @@ impl Mailbox {
             }
             self.uncharged_drops.fetch_add(1, Ordering::Release);
             if delivery.qos == QoS::AtMostOnce {
+                delivery.set_stage(QUEUE_FULL);
                 return 1;
             }
-            let freed = waiting.pop_front().map_or(0, |oldest| oldest.message.memory_bytes());
+            let oldest = waiting.pop_front().inspect(|oldest| oldest.set_stage(QUEUE_FULL));
+            let freed = oldest.map_or(0, |oldest| oldest.message.memory_bytes());
             bytes.used = bytes.used.saturating_sub(freed as u32);
             dropped += 1;
         }
@@ -279,14 +307,33 @@ impl Mailbox {
     }
 
     /// Publishes the length of the session's queue for [`Self::backlog`].
-    pub fn set_session_queue_len(&self, len: u32) {
-        self.session_queue_len.store(len, Ordering::Relaxed);
+    pub fn set_session_queue_len(&self, len: u32, used_percent: u8) {
+        let len = len.min(u32::MAX >> u8::BITS);
+        self.session_queue.store(len << u8::BITS | u32::from(used_percent), Ordering::Relaxed);
+    }
+
+    pub(crate) fn session_queue_percent(&self) -> u8 {
+        self.session_queue.load(Ordering::Relaxed) as u8
+    }
+
+    #[inline]
+    pub(crate) fn update_publish_log(&self, update: impl FnOnce(&mut PublishLog)) {
+        update(self.state.lock().lazy.get_or_insert_default().publish_log.get_or_insert_default());
+    }
+
+    /// Reads the connection's log under the mailbox's lock. Returns `None` if the client has not published.
+    pub fn read_publish_log<T>(&self, read: impl FnOnce(&PublishLog) -> T) -> Option<T> {
+        self.state.lock().lazy.as_ref()?.publish_log.as_ref().map(read)
+    }
+
+    pub(crate) fn take_publish_log(&self) -> Option<PublishLog> {
+        self.state.lock().lazy.as_mut()?.publish_log.take()
     }
 
     /// Returns the number of messages that wait in the mailbox or in the session's queue.
     pub fn backlog(&self) -> u64 {
         let in_mailbox = self.state.lock().waiting.as_ref().map_or(0, VecDeque::len);
-        in_mailbox as u64 + u64::from(self.session_queue_len.load(Ordering::Relaxed))
+        in_mailbox as u64 + u64::from(self.session_queue.load(Ordering::Relaxed) >> u8::BITS)
     }
 
     /// Drops the queued messages for which `keep` returns `false`. The lock is not held while `keep` runs.
@@ -314,7 +361,7 @@ impl Mailbox {
         {
             let mut state = self.state.lock();
             let request = CloseRequest { reason: DisconnectReason::TakenOver, server_reference: None, released: false };
-            match &mut state.close_state.get_or_insert_with(|| request.into()).successors {
+            match &mut state.close_state().get_or_insert_with(|| request.into()).successors {
                 TakeoverState::Waiting(successors) => successors.push(successor),
                 // The send cannot fail, because the receiver is still held here.
                 TakeoverState::Notified(Some(release)) => drop(successor.send(release.clone())),
@@ -331,7 +378,7 @@ impl Mailbox {
         let notified = TakeoverState::Notified(release.clone());
         let request = CloseRequest { reason: DisconnectReason::TcpClosed, server_reference: None, released: false };
         let before = std::mem::replace(
-            &mut self.state.lock().close_state.get_or_insert_with(|| request.into()).successors,
+            &mut self.state.lock().close_state().get_or_insert_with(|| request.into()).successors,
             notified,
         );
         let (TakeoverState::Waiting(successors), Some(release)) = (before, release) else { return false };
@@ -342,7 +389,7 @@ impl Mailbox {
     /// Returns whether the roster has taken the session away from the connection. After a partition, this is set before
     /// the node may route publishes again.
     pub fn is_released(&self) -> bool {
-        self.state.lock().close_state.as_ref().is_some_and(|close_state| close_state.request.released)
+        self.state.lock().close_request().is_some_and(|request| request.released)
     }
 
     /// Waits until the roster has taken the session away from the connection.
@@ -356,9 +403,9 @@ impl Mailbox {
     pub fn request_close(&self, request: CloseRequest) {
         {
             let mut state = self.state.lock();
-            match &mut state.close_state {
+            match state.close_state() {
                 Some(earlier) => earlier.request.released |= request.released,
-                None => state.close_state = Some(request.into()),
+                vacant @ None => *vacant = Some(request.into()),
             }
         }
         self.wake_connection();
@@ -460,7 +507,7 @@ impl Mailbox {
     /// Returns the close request, if any, and clears the wakeup flag. Messages stay queued.
     pub fn close_request(&self) -> Option<CloseRequest> {
         self.woken.store(false, Ordering::Release);
-        self.state.lock().close_state.as_ref().map(|close_state| close_state.request.clone())
+        self.state.lock().close_request().cloned()
     }
 
     /// Takes all queued messages by swapping them with the empty `messages`, so that both queues keep their
@@ -472,7 +519,7 @@ impl Mailbox {
             std::mem::swap(waiting, messages);
         }
         state.bytes.used = 0;
-        state.close_state.as_ref().map(|close_state| close_state.request.clone())
+        state.close_request().cloned()
     }
 }
 
@@ -486,7 +533,15 @@ mod tests {
     fn delivery(payload: &'static str, qos: QoS) -> Delivery {
         let message = Message::from_server(TopicNameBuf::from_validated("t"), payload, qos);
         let subscription_ids = SubscriptionIds::None;
-        Delivery { message: Arc::new(message), qos, retain: false, dup: false, subscription_ids, share: None }
+        Delivery {
+            message: Arc::new(message),
+            qos,
+            retain: false,
+            dup: false,
+            subscription_ids,
+            share: None,
+            tracker: None,
+        }
     }
 
     fn take_payloads(mailbox: &Mailbox) -> Vec<String> {

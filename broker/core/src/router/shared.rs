@@ -239,5 +239,6 @@ pub(super) fn delivery_for_recipient(message: Arc<Message>, recipient: ShareReci
             .filter(|id| *id > 0)
             .map_or(SubscriptionIds::None, SubscriptionIds::One),
         share: Some(shared_filter).filter(|share| !share.is_empty()).map(Into::into),
+        tracker: None,
     }
 }

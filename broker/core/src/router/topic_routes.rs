@@ -189,6 +189,7 @@ impl LocalSubscriber {
             dup: false,
             subscription_ids: options.subscription_ids.clone(),
             share: None,
+            tracker: None,
         })
     }
 }

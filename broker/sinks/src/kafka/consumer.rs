@@ -2,6 +2,7 @@
 //!
 //! Its offsets are stored in the registry, and only advance past a record once that is published or dead-lettered.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -35,8 +36,8 @@ impl BacklogItem for ConsumedItem {
         self.seq
     }
 
-    fn ordering_key(&self) -> &str {
-        &self.record.message.publisher
+    fn ordering_key(&self) -> Cow<'_, str> {
+        self.record.message.publisher.as_str().into()
     }
 
     fn timestamp_ms(&self) -> u64 {

@@ -4,6 +4,7 @@
 //! the sink. To find out, a later item is sent ahead as a *probe*. If the probe succeeds and the *suspect* then fails
 //! with the same error again, the suspect is at fault.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use rollcall_schema::ids::Seq;
@@ -50,8 +51,8 @@ impl SinkRetryPolicy {
     }
 
     /// Returns the key of an item's lane. Items in one lane stay in order.
-    pub(super) fn lane_key<'a>(&self, item: &'a impl BacklogItem) -> &'a str {
-        if self.keeps_total_order { "" } else { item.ordering_key() }
+    pub(super) fn lane_key<'a>(&self, item: &'a impl BacklogItem) -> Cow<'a, str> {
+        if self.keeps_total_order { "".into() } else { item.ordering_key() }
     }
 
     fn retry_delay_ms(&self, seq: Seq, failures: u32, now_ms: u64) -> u64 {
@@ -147,7 +148,7 @@ impl<T: BacklogItem> DeliveryQueue<T> {
         let Some(probe) = self.isolation.probe.take_if(|probe| seqs.contains(&probe.seq)) else { return };
         let Some(suspect) = self.entries.get_mut(&probe.suspect) else { return };
         suspect.due_at_ms = now_ms;
-        let lane = self.policy.lane_key(&suspect.item).to_owned();
+        let lane = self.policy.lane_key(&suspect.item).into_owned();
         let error = strip_sensitive_details(&suspect.last_error).to_owned();
         self.isolation.successful_probe = Some(SuccessfulProbe { suspect: probe.suspect, seq: probe.seq, lane, error });
         self.schedule(probe.suspect);

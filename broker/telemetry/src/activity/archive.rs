@@ -18,7 +18,9 @@ pub const MINUTE_MS: u64 = 60_000;
 pub const TIERS: [(u64, usize); 2] = [(MINUTE_MS, 1_440), (10 * MINUTE_MS, 4_320)];
 /// A record is eight 64-bit numbers and their CRC-32.
 const RECORD_BYTES: usize = 8 * 8 + 4;
-const FILE_BYTES: usize = (TIERS[0].1 + TIERS[1].1) * RECORD_BYTES;
+const SLOT_COUNT: usize = TIERS[0].1 + TIERS[1].1;
+/// Each slot has a second record in the second half of the file, which earlier versions neither read nor write.
+const FILE_BYTES: usize = 2 * SLOT_COUNT * RECORD_BYTES;
 
 /// If the samples before a restart end in the previous minute and longer ago than this, the current minute is not
 /// stored. Its rates would be far too low, so it becomes a gap.
@@ -81,6 +83,8 @@ pub fn upsample(minutes: &[ActivitySample]) -> Vec<ActivitySample> {
                     bytes_received: between(|sample| sample.bytes_received),
                     bytes_sent: between(|sample| sample.bytes_sent),
                     cpu_time_ms: between(|sample| sample.cpu_time_ms),
+                    timed_acks: between(|sample| sample.timed_acks),
+                    ack_time_us: between(|sample| sample.ack_time_us),
                     ..*end
                 }
             }));
@@ -119,8 +123,9 @@ impl SampleArchive {
         (&file).take(FILE_BYTES as u64).read_to_end(&mut bytes)?;
         if bytes.len() < FILE_BYTES {
             // Allocate the whole file now, so that later writes also succeed on a full disk.
+            let old_len = bytes.len();
             bytes.resize(FILE_BYTES, 0);
-            file.write_all_at(&bytes, 0)?;
+            file.write_all_at(&bytes[old_len..], old_len as u64)?;
         }
         Ok((file, SampleArchive::parse(&bytes)))
     }
@@ -128,13 +133,14 @@ impl SampleArchive {
     /// Loads an archive from the file's bytes. Records that are corrupt or in the wrong slot count as empty.
     fn parse(bytes: &[u8]) -> Self {
         let mut records = bytes.chunks_exact(RECORD_BYTES);
-        let mut slots: Vec<ActivitySample> = Vec::with_capacity(TIERS[0].1 + TIERS[1].1);
+        let mut slots: Vec<ActivitySample> = Vec::with_capacity(SLOT_COUNT);
         for (tier, (_, count)) in TIERS.iter().enumerate() {
             for slot in 0..*count {
                 let found = records.next().and_then(decode_record);
                 slots.push(found.filter(|sample| slot_index(tier, sample.time_ms) == slot).unwrap_or_default());
             }
         }
+        slots.iter_mut().zip(records).for_each(|(sample, record)| add_second_record(sample, record));
         let max_of = |field: fn(&ActivitySample) -> u64| slots.iter().map(field).max().unwrap_or_default();
         let baseline = ActivitySample {
             messages_received: max_of(|sample| sample.messages_received),
@@ -142,6 +148,8 @@ impl SampleArchive {
             bytes_received: max_of(|sample| sample.bytes_received),
             bytes_sent: max_of(|sample| sample.bytes_sent),
             cpu_time_ms: max_of(|sample| sample.cpu_time_ms),
+            timed_acks: max_of(|sample| sample.timed_acks),
+            ack_time_us: max_of(|sample| sample.ack_time_us),
             ..ActivitySample::default()
         };
         SampleArchive { slots, baseline, current_minute: PeriodAggregate::default(), is_minute_skipped: false }
@@ -156,6 +164,8 @@ impl SampleArchive {
             bytes_received: self.baseline.bytes_received + sample.bytes_received,
             bytes_sent: self.baseline.bytes_sent + sample.bytes_sent,
             cpu_time_ms: self.baseline.cpu_time_ms + sample.cpu_time_ms,
+            timed_acks: self.baseline.timed_acks + sample.timed_acks,
+            ack_time_us: self.baseline.ack_time_us + sample.ack_time_us,
             ..*sample
         };
         let mut writes = Vec::new();
@@ -187,19 +197,22 @@ impl SampleArchive {
             return Vec::new();
         }
         let minute = self.current_minute.sample();
-        let minute_write = self.store_in_slot(0, minute);
+        let minute_writes = self.store_in_slot(0, minute);
         let period = minute.time_ms - minute.time_ms % TIERS[1].0..=minute.time_ms;
         let slots = period.clone().step_by(MINUTE_MS as usize).map(|time_ms| &self.slots[slot_index(0, time_ms)]);
         let minutes = slots.filter(|sample| period.contains(&sample.time_ms));
         let longer = minutes.fold(PeriodAggregate::default(), PeriodAggregate::with_sample).sample();
-        vec![minute_write, self.store_in_slot(1, longer)]
+        [minute_writes, self.store_in_slot(1, longer)].concat()
     }
 
-    /// Stores a period's sample in its slot in memory, and returns the matching write to the file.
-    fn store_in_slot(&mut self, tier: usize, sample: ActivitySample) -> RecordWrite {
+    /// Stores a period's sample in its slot in memory, and returns the matching writes to the file.
+    fn store_in_slot(&mut self, tier: usize, sample: ActivitySample) -> [RecordWrite; 2] {
         let slot = slot_index(tier, sample.time_ms) + if tier == 0 { 0 } else { TIERS[0].1 };
         self.slots[slot] = sample;
-        ((slot * RECORD_BYTES) as u64, encode_record(&sample))
+        let second =
+            [sample.time_ms, sample.timed_acks, sample.ack_time_us, sample.queued, sample.disk_used_bytes, 0, 0, 0];
+        [(slot, first_numbers(&sample)), (SLOT_COUNT + slot, second)]
+            .map(|(index, numbers)| ((index * RECORD_BYTES) as u64, encode_record(numbers)))
     }
 
     /// Returns the samples in a range of Unix times in milliseconds that ends at `now_ms`, oldest first. They come from
@@ -221,8 +234,8 @@ fn slot_index(tier: usize, time_ms: u64) -> usize {
     (time_ms / period_ms) as usize % count
 }
 
-fn encode_record(sample: &ActivitySample) -> [u8; RECORD_BYTES] {
-    let numbers = [
+fn first_numbers(sample: &ActivitySample) -> [u64; 8] {
+    [
         sample.time_ms,
         sample.connections,
         sample.messages_received,
@@ -231,7 +244,10 @@ fn encode_record(sample: &ActivitySample) -> [u8; RECORD_BYTES] {
         sample.bytes_sent,
         sample.cpu_time_ms,
         sample.resident_bytes,
-    ];
+    ]
+}
+
+fn encode_record(numbers: [u64; 8]) -> [u8; RECORD_BYTES] {
     let mut record = [0; RECORD_BYTES];
     record.chunks_exact_mut(8).zip(numbers).for_each(|(bytes, number)| bytes.copy_from_slice(&number.to_le_bytes()));
     let checksum = crc32fast::hash(&record[..RECORD_BYTES - 4]);
@@ -239,22 +255,44 @@ fn encode_record(sample: &ActivitySample) -> [u8; RECORD_BYTES] {
     record
 }
 
-/// Decodes a record, or returns `None` if it is empty or its checksum is wrong.
+/// Returns the numbers of a record, of which the first is its time. Returns `None` if it is empty or its checksum is wrong.
+fn decode_numbers(record: &[u8]) -> Option<[u64; 8]> {
+    let (bytes, checksum) = record.split_at(RECORD_BYTES - 4);
+    let numbers: [u64; 8] = std::array::from_fn(|index| u64::from_le_bytes(bytes.as_chunks().0[index]));
+    (numbers[0] > 0 && crc32fast::hash(bytes).to_le_bytes() == checksum).then_some(numbers)
+}
+
 fn decode_record(record: &[u8]) -> Option<ActivitySample> {
-    let (numbers, checksum) = record.split_at(RECORD_BYTES - 4);
-    let mut numbers = numbers.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
-    let mut next = || numbers.next();
-    let sample = ActivitySample {
-        time_ms: next()?,
-        connections: next()?,
-        messages_received: next()?,
-        messages_sent: next()?,
-        bytes_received: next()?,
-        bytes_sent: next()?,
-        cpu_time_ms: next()?,
-        resident_bytes: next()?,
-    };
-    (sample.time_ms > 0 && crc32fast::hash(&record[..RECORD_BYTES - 4]).to_le_bytes() == checksum).then_some(sample)
+    let [
+        time_ms,
+        connections,
+        messages_received,
+        messages_sent,
+        bytes_received,
+        bytes_sent,
+        cpu_time_ms,
+        resident_bytes,
+    ] = decode_numbers(record)?;
+    Some(ActivitySample {
+        time_ms,
+        connections,
+        messages_received,
+        messages_sent,
+        bytes_received,
+        bytes_sent,
+        cpu_time_ms,
+        resident_bytes,
+        ..ActivitySample::default()
+    })
+}
+
+/// Completes a sample, unless the record belongs to another one. That is so if an earlier version has reused the slot.
+fn add_second_record(sample: &mut ActivitySample, record: &[u8]) {
+    if let Some([time_ms, timed_acks, ack_time_us, queued, disk_used_bytes, ..]) = decode_numbers(record)
+        && time_ms == sample.time_ms
+    {
+        *sample = ActivitySample { timed_acks, ack_time_us, queued, disk_used_bytes, ..*sample };
+    }
 }
 
 #[cfg(test)]
@@ -358,7 +396,7 @@ mod tests {
         let left = ages_in_minutes(&SampleArchive::parse(&file).samples_after(0, MINUTE_MS, NOW_MS));
         assert_eq!(left.len(), whole.len() - 1);
         assert!(
-            SampleArchive::parse(&file[..FILE_BYTES / 2]).samples_after(0, MINUTE_MS, NOW_MS).len() >= left.len() - 1
+            SampleArchive::parse(&file[..FILE_BYTES / 4]).samples_after(0, MINUTE_MS, NOW_MS).len() >= left.len() - 1
         );
     }
 
@@ -374,5 +412,20 @@ mod tests {
             assert!(minutes.len() >= 1_440 - 22, "{}", minutes.len());
             assert!(minutes.iter().all(|sample| sample.time_ms <= NOW_MS && sample.time_ms > NOW_MS - DAY_MS));
         }
+    }
+
+    #[test]
+    fn file_of_an_earlier_version_lacks_only_the_newer_figures() {
+        let sample =
+            ActivitySample { time_ms: NOW_MS, connections: 3, queued: 7, timed_acks: 2, ..ActivitySample::default() };
+        let mut archive = SampleArchive::default();
+        archive.add(&sample);
+        let mut file = vec![0; FILE_BYTES];
+        for (offset, record) in archive.store_current_minute() {
+            file[offset as usize..][..RECORD_BYTES].copy_from_slice(&record);
+        }
+        let read = |bytes: &[u8]| SampleArchive::parse(bytes).samples_after(0, MINUTE_MS, NOW_MS);
+        assert_eq!(read(&file), [sample]);
+        assert_eq!(read(&file[..FILE_BYTES / 2]), [ActivitySample { queued: 0, timed_acks: 0, ..sample }]);
     }
 }

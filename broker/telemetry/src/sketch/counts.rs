@@ -6,7 +6,7 @@ use std::time::Duration;
 /// The step by which the window slides.
 pub const SLOT_DURATION: Duration = Duration::from_secs(5);
 /// The number of finished slots in the window. With the current slot, it covers the last 55 to 60 seconds.
-const FINISHED_SLOTS: usize = 11;
+pub(crate) const FINISHED_SLOTS: usize = 11;
 /// The weight of one event, in bytes. Weights decide which keys are tracked, whichever [`Measure`] they are ranked by.
 pub(crate) const EVENT_WEIGHT: u64 = 1 << 10;
 /// The number of bits for the bytes in packed counts. A key can have 64 GiB and 268 million events in one slot.
@@ -75,6 +75,11 @@ pub(crate) struct FinishedSlots {
 impl FinishedSlots {
     pub fn sum(&self) -> Counts {
         self.sum
+    }
+
+    /// Returns the sum of the newest `count` slots.
+    pub fn sum_of_newest(&self, count: usize) -> Counts {
+        self.slots.iter().rev().take(count).fold(Counts::default(), |sum, slot| sum + *slot)
     }
 
     /// Adds the slot that has just finished, and forgets the oldest one.

@@ -35,6 +35,21 @@ fn counts_leave_the_window_after_a_minute() {
 }
 
 #[test]
+fn noisy_key_stays_in_every_span_that_covers_it_and_counts_once() {
+    let sketch = TopSketch::default();
+    let pass_minutes = |minutes: u64| (0..minutes * 12).for_each(|_| sketch.advance());
+    let within = |minutes: u64| sketch.top_within(SLOT_DURATION * 12 * minutes as u32, Measure::Events, 5);
+    sketch.add("noisy", 900, 0);
+    for (passed, spans_with, spans_without) in
+        [(0, &[15, 360][..], &[][..]), (1, &[15, 360], &[]), (9, &[15, 60], &[5]), (120, &[360, 43_200], &[60])]
+    {
+        pass_minutes(passed);
+        spans_with.iter().for_each(|span| assert_eq!(within(*span), ranking(&[("noisy", 900)], 900), "{span}"));
+        spans_without.iter().for_each(|span| assert_eq!(within(*span), Ranking::default(), "{span}"));
+    }
+}
+
+#[test]
 fn heavy_keys_are_found_among_a_million_light_ones() {
     let sketch = TopSketch::default();
     for number in 0..1_000_000 {

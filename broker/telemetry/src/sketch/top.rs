@@ -12,11 +12,13 @@ use std::borrow::Cow;
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
-use super::counts::{Counts, EVENT_WEIGHT, FinishedSlots, Measure};
+use super::archive::RankingArchive;
+use super::counts::{Counts, EVENT_WEIGHT, FINISHED_SLOTS, FinishedSlots, Measure};
 use super::ranking::Ranking;
 
 const SETS: usize = 256;
@@ -54,10 +56,15 @@ struct CounterSet {
 }
 
 /// The names of the tracked keys, and the finished slots.
+#[derive(Default)]
 struct SketchHistory {
     /// By set and way.
     keys: Vec<[Option<Box<TrackedKey>>; WAYS]>,
     total: FinishedSlots,
+    /// The number of finished slots that are not in `archives` yet.
+    unarchived_slots: usize,
+    /// By [`Measure`].
+    archives: [RankingArchive; 2],
 }
 
 #[derive(Default)]
@@ -114,7 +121,7 @@ impl Default for TopSketch {
         TopSketch {
             hasher: RandomState::default(),
             sets: Box::new(std::array::from_fn(|_| CounterSet::default())),
-            history: Mutex::new(SketchHistory { keys, total: FinishedSlots::default() }),
+            history: Mutex::new(SketchHistory { keys, ..SketchHistory::default() }),
         }
     }
 }
@@ -210,6 +217,15 @@ impl TopSketch {
     /// Slides the window by one slot, and frees the counters of the keys that have nothing left in it.
     pub fn advance(&self) {
         let mut history = self.history.lock();
+        history.unarchived_slots += 1;
+        // With the slot that ends now, the window has exactly the minute since the last archived one.
+        if history.unarchived_slots > FINISHED_SLOTS {
+            history.unarchived_slots = 0;
+            for measure in [Measure::Events, Measure::Bytes] {
+                let minute = self.rank(&history, measure, RankingArchive::MAX_KEYS, FINISHED_SLOTS);
+                history.archives[measure as usize].add_minute(&minute);
+            }
+        }
         let mut total = Counts::default();
         for (set, keys) in self.sets.iter().zip(&mut history.keys) {
             total = total + take_counts(&set.untracked);
@@ -239,12 +255,27 @@ impl TopSketch {
 
     /// Returns the `limit` keys with the largest values in the last minute.
     pub fn top(&self, measure: Measure, limit: usize) -> Ranking {
+        self.rank(&self.history.lock(), measure, limit, FINISHED_SLOTS)
+    }
+
+    /// Like [`Self::top`], for at least the last `span`. Before the current minute, only the largest keys of each period count.
+    pub fn top_within(&self, span: Duration, measure: Measure, limit: usize) -> Ranking {
         let history = self.history.lock();
+        let current = self.rank(&history, measure, limit, history.unarchived_slots);
+        let mut ranking = Ranking::merge(history.archives[measure as usize].periods_within(span).chain([&current]));
+        ranking.items.truncate(limit);
+        ranking
+    }
+
+    /// Ranks the keys by the current slot and the newest `slot_count` finished ones.
+    fn rank(&self, history: &SketchHistory, measure: Measure, limit: usize, slot_count: usize) -> Ranking {
         let mut values = Vec::new();
-        let mut total = history.total.sum().get(measure);
+        let mut total = history.total.sum_of_newest(slot_count).get(measure);
         for (set, keys) in self.sets.iter().zip(&history.keys) {
-            for (way, key) in keys.iter().enumerate() {
-                values.extend(key.as_ref().map(|key| (key.name.as_str(), set.window_counts(way, key).get(measure))));
+            for (key, current) in keys.iter().zip(&set.counts) {
+                let Some(key) = key else { continue };
+                let counts = key.finished.sum_of_newest(slot_count) + Counts::unpack(current.load(Relaxed));
+                values.push((key.name.as_str(), counts.get(measure)));
             }
             // Read after the values, so that their sum never exceeds the total.
             total += set.counters().map(|counter| Counts::unpack(counter.load(Relaxed)).get(measure)).sum::<u64>();

@@ -173,7 +173,7 @@ async fn large_message_after_a_flood_displaces_only_the_flood() {
     let backend = options("root", "backend").persistent();
     subscriber(&cluster, 0, &backend, "$tenant/+/t").await.disconnect().await;
     save(&cluster, "users/initech", json!({ "password_hash": super::BCRYPT_HASH, "tenant": "initech" })).await;
-    for (tenant, count, len) in [("globex", 5, 1), ("acme", 40, 30_000), ("initech", 1, 300_000)] {
+    for (tenant, count, len) in [("globex", 5, 1), ("acme", 40, 30_000), ("initech", 1, 250_000)] {
         let mut device = connect(&cluster, 0, &options(tenant, "device")).await;
         for _ in 0..count {
             device.publish("t", &vec![0; len], QoS::AtLeastOnce).await;
@@ -181,7 +181,7 @@ async fn large_message_after_a_flood_displaces_only_the_flood() {
     }
     let mut backend = connect(&cluster, 0, &backend).await;
     let mut lens = Vec::new();
-    while lens.last() != Some(&300_000) {
+    while lens.last() != Some(&250_000) {
         lens.push(backend.next_message(HANG_TIMEOUT).await.payload.len());
     }
     assert_eq!(lens[..6], [1, 1, 1, 1, 1, 30_000]);

@@ -15,6 +15,7 @@ use rollcall_schema::ids::LogTime;
 use super::entries::MemoryMeter;
 use super::tenant_storage::StorageByTenant;
 use crate::message::topic_of_body;
+use crate::receipts::is_receipt_body;
 use crate::sorted_map::SortedMap;
 
 /// An allocator rounds a size up by at most this fraction (1/N) of it.
@@ -115,6 +116,10 @@ impl<'a> LazyBody<'a> {
     /// Returns the tenant of the message's topic. A body that was stored already has none, because it may be in a file.
     pub fn tenant(&self) -> Option<&Tenant> {
         self.tenant.get_or_init(|| Tenant::of(&topic_of_body(self.message)?)).as_ref()
+    }
+
+    pub fn is_receipt(&self) -> bool {
+        is_receipt_body(self.message)
     }
 
     /// Returns the id of the body, storing it on the first call.

@@ -44,6 +44,10 @@ pub struct ShardEffects {
     pub has_new_receipts: bool,
     /// The number of receipts that did not fit into their queue.
     pub dropped_receipts: u64,
+    /// The published receipts among `dropped_messages`.
+    pub receipts_in_full_inboxes: u64,
+    /// The messages in files that the arriving message has displaced.
+    pub(super) dropped_from_files: u64,
     /// The receipts of the batch while it is applied, and their memory.
     pub(super) new_receipts: Vec<PendingReceipt>,
     pub(super) new_receipt_bytes: u64,

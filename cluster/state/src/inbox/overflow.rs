@@ -6,9 +6,10 @@ use rollcall_proto::tenant::Tenant;
 use rollcall_schema::ids::LogTime;
 use rollcall_schema::shard::{DeliveryEndKind, InboxLimits, Overflow};
 
-use super::bodies::BodyStore;
+use super::bodies::{BodyRef, BodyStore};
 use super::effects::ShardEffects;
 use super::queue::Inbox;
+use crate::receipts::is_receipt_body;
 
 /// How many messages an inbox takes beyond its limit, if they may be neither dropped nor refused.
 const HEADROOM_MESSAGES: u64 = 10_000;
@@ -163,6 +164,16 @@ impl Inbox {
     }
 
     fn drop_entry(&mut self, client_id: &str, position: u64, bodies: &mut BodyStore, effects: &mut ShardEffects) {
+        match self
+            .queue
+            .get(position)
+            .filter(|queued| !queued.pubrec_received)
+            .map(|queued| bodies.to_ref(queued.body_id))
+        {
+            Some(BodyRef::Memory(body)) => effects.receipts_in_full_inboxes += u64::from(is_receipt_body(&body)),
+            Some(BodyRef::Spilled(_)) => effects.dropped_from_files += 1,
+            None => {}
+        }
         let end = self.end_without_connection(position, DeliveryEndKind::InboxFull);
         self.end_delivery(client_id, position, end, bodies, effects);
         self.count_dropped(1, effects);

@@ -126,7 +126,8 @@ impl Shard {
     ) {
         if target.wants_receipt {
             let body_id = lazy_body.get_or_store(&mut self.bodies);
-            effects.add_receipt(&target.client_id, body_id, DeliveryEnd::new(kind, false), &mut self.bodies);
+            let end = DeliveryEnd { live_subscribers: target.live_subscribers, ..DeliveryEnd::new(kind, false) };
+            effects.add_receipt(&target.client_id, body_id, end, &mut self.bodies);
         }
     }
 
@@ -156,6 +157,11 @@ impl Shard {
         if effects.dropped_messages > dropped_before {
             let messages = effects.dropped_messages - dropped_before;
             effects.add_full_inbox(client_id, messages);
+            // A body in a file cannot be read here. It counts as a receipt if a receipt has displaced it.
+            let unread = std::mem::take(&mut effects.dropped_from_files) + u64::from(admission == Admission::Dropped);
+            if unread > 0 && lazy_body.is_receipt() {
+                effects.receipts_in_full_inboxes += unread;
+            }
         }
         if admission == Admission::Accepted {
             let note = target.note.as_ref().and_then(|note| note.kind.as_ref());

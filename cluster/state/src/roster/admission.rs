@@ -3,6 +3,7 @@
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::roster::{Claim, ConnectionLimits, NodeRecord, NodeState, Reason};
 
+use super::SessionOwner;
 use super::internal::is_internal;
 use super::nodes::NodeTable;
 use super::presence::PresenceState;
@@ -28,11 +29,28 @@ impl Admission<'_> {
     /// Returns the reason to refuse a claim, if there is one.
     pub fn check(&self, node_id: NodeId, claim: &Claim) -> Option<Reason> {
         let node = self.nodes.get(node_id)?;
-        let counted = (!is_internal(claim.registered, claim.username.as_deref())).then(|| CountedConnections {
+        self.check_with(node, claim, self.counted_connections(node, claim))
+    }
+
+    fn counted_connections(&self, node: &NodeRecord, claim: &Claim) -> Option<CountedConnections> {
+        (!is_internal(claim.registered, claim.username.as_deref())).then(|| CountedConnections {
             in_cluster: self.sessions.connections(),
             on_node: self.sessions.client_connections_on(node),
-        });
-        self.check_with(node, claim, counted)
+        })
+    }
+
+    /// Names the limit for which [`Self::check`] has returned [`Reason::TooManyConnection`]. It tries them in the same order.
+    pub fn describe_reached_limit(&self, node_id: NodeId, claim: &Claim) -> Option<String> {
+        let node = self.nodes.get(node_id)?;
+        let counted = self.counted_connections(node, claim);
+        if let Some(limit) = counted.and_then(|counted| self.reached_connection_limit(node, claim, &counted)) {
+            return Some(limit.to_owned());
+        }
+        if self.check_client(claim).is_some() {
+            return Some("the registered client has as many sessions as it may".to_owned());
+        }
+        let group = self.presence.full_group_of(claim, self.registry, self.sessions)?;
+        Some(format!("the presence group {} has reached its max_connections", group.name))
     }
 
     /// Like [`Self::check`]. `counted` is `None` if the connection limits do not apply to this claim.
@@ -40,22 +58,31 @@ impl Admission<'_> {
         if node.state() == NodeState::Draining {
             return Some(Reason::GoAway);
         }
-        if counted.is_some_and(|counted| self.exceeds_limits(node, claim, &counted)) {
+        if counted.is_some_and(|counted| self.reached_connection_limit(node, claim, &counted).is_some()) {
             return Some(Reason::TooManyConnection);
         }
         if self.has_unchecked_tenant_name(claim) {
             return Some(Reason::NotAuthorized);
         }
-        self.check_client(claim).or_else(|| self.presence.check_group_admission(claim, self.registry, self.sessions))
+        let full_group = || self.presence.full_group_of(claim, self.registry, self.sessions);
+        self.check_client(claim).or_else(|| full_group().map(|_| Reason::TooManyConnection))
     }
 
     /// A connection that replaces one of the same client id or device does not add to the count.
-    fn exceeds_limits(&self, node: &NodeRecord, claim: &Claim, counted: &CountedConnections) -> bool {
+    fn reached_connection_limit(
+        &self,
+        node: &NodeRecord,
+        claim: &Claim,
+        counted: &CountedConnections,
+    ) -> Option<&'static str> {
         let replaced = || self.sessions.replaced_by(claim).filter_map(|entry| entry.value.owner);
         let is_cluster_full = self.limits.max_connections.is_some_and(|max| counted.in_cluster >= max);
         let is_node_full = self.limits.max_connections_per_node.is_some_and(|max| counted.on_node >= max);
-        (is_cluster_full && replaced().next().is_none())
-            || (is_node_full && !replaced().any(|owner| owner.node == node.id() && owner.node_epoch == node.epoch()))
+        if is_cluster_full && replaced().next().is_none() {
+            return Some("the cluster has reached max_connections");
+        }
+        let is_on_node = |owner: SessionOwner| owner.node == node.id() && owner.node_epoch == node.epoch();
+        (is_node_full && !replaced().any(is_on_node)).then_some("the node has reached max_connections_per_node")
     }
 
     /// Returns the reason to refuse a claim because the session belongs to another login, or because this registered

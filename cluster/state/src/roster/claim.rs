@@ -26,7 +26,9 @@ impl Roster {
         }
         // This comes before the takeover, so that a connection is never closed for a claim that is then refused.
         if let Some(reason) = self.admission().check(proposer.node, claim) {
-            return refuse_claim(proposer, claim, reason, effects);
+            let names_limit = reason == Reason::TooManyConnection && self.level() >= super::level::NAMED_LIMITS;
+            let limit = names_limit.then(|| self.admission().describe_reached_limit(proposer.node, claim)).flatten();
+            return refuse_claim(proposer, claim, reason, limit.unwrap_or_default(), effects);
         }
         if let Some(quota) = self.admission().reached_tenant_quota(claim) {
             let detail = describe_refusal(tenant::name_in(&claim.client_id).unwrap_or_default(), quota);
@@ -159,9 +161,10 @@ pub(super) fn refuse_claim(
     proposer: &ProposingNode,
     claim: &Claim,
     reason: Reason,
+    detail: String,
     effects: &mut RosterEffects,
 ) -> roster_outcome::Kind {
-    effects.events.push(refused_claim_event(proposer, claim, reason, String::new()));
+    effects.events.push(refused_claim_event(proposer, claim, reason, detail));
     roster_outcome::Kind::Refused(reason.into())
 }
 

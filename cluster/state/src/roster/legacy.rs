@@ -60,7 +60,7 @@ impl Roster {
             self.admission().check_with(node, claim, Some(counted))
         });
         match refusal {
-            Some(reason) => refuse_claim(proposer, claim, reason, effects),
+            Some(reason) => refuse_claim(proposer, claim, reason, String::new(), effects),
             None => self.grant_claim(proposer, claim, effects),
         }
     }

@@ -125,6 +125,12 @@ pub const SETTLED_INBOXES: u32 = RECOVERY_GENERATIONS;
 pub const RETAINED_REPORTS: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which tenants can be switched on.
 pub const TENANTS: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which receipts cover the subscribers that have no inbox.
+pub const LIVE_RECEIPTS: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which the event of a refused claim names the limit that was reached.
+pub const NAMED_LIMITS: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which a presence group can limit the publish rate of its members.
+pub const GROUP_PUBLISH_RATES: u32 = RECOVERY_GENERATIONS;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_GENERATIONS;
 

@@ -7,7 +7,6 @@ use bytestring::ByteString;
 use super::{AckKind, InboundStage, PendingAck, ProtocolViolation};
 use crate::message::Message;
 use crate::packet::{Ack, Packet, PacketId, Publish, QoS};
-use crate::properties::DisconnectProperties;
 use crate::reason::{DisconnectReason, ReasonCode};
 use crate::session::{PublishToken, Session, SessionAction, SessionStage};
 use crate::time::BootTime;
@@ -128,7 +127,7 @@ impl Session {
             kind,
             is_immediate: immediate_code.is_some(),
             code: immediate_code,
-            quota_reason: None,
+            refusal: None,
         });
         if immediate_code.is_some() {
             self.flush_acks();
@@ -146,13 +145,19 @@ impl Session {
         self.complete_publish(token, code, None);
     }
 
-    /// Like [`Self::acknowledge_publish`] with Quota Exceeded. `reason` says which quota.
-    pub fn refuse_publish_over_quota(&mut self, token: PublishToken, reason: ByteString) {
-        self.complete_publish(token, ReasonCode::QuotaExceeded, Some(Box::new(reason)));
+    /// Like [`Self::acknowledge_publish`] with an error code. `cause` becomes the reason string, or in MQTT 3 the
+    /// `refusal` of the close.
+    pub fn refuse_publish(&mut self, token: PublishToken, code: ReasonCode, cause: ByteString) {
+        self.complete_publish(token, code, Some(Box::new(cause)));
+    }
+
+    /// Returns whether a publish has been answered.
+    pub fn has_answered(&self, token: PublishToken) -> bool {
+        token.0 < self.inbound.first_token
     }
 
     #[inline]
-    fn complete_publish(&mut self, token: PublishToken, code: ReasonCode, quota_reason: Option<Box<ByteString>>) {
+    fn complete_publish(&mut self, token: PublishToken, code: ReasonCode, refusal: Option<Box<ByteString>>) {
         if self.stage != SessionStage::Online {
             return;
         }
@@ -160,7 +165,7 @@ impl Session {
         if let Some(ack) = index.and_then(|index| self.inbound.pending_acks.get_mut(index)) {
             if ack.code.is_none() {
                 ack.code = Some(code);
-                ack.quota_reason = quota_reason;
+                ack.refusal = refusal;
             }
             self.flush_acks();
         }
@@ -182,15 +187,24 @@ impl Session {
         }
     }
 
+    /// Closes an MQTT 3 session, which has no other way to refuse a publish.
+    #[cold]
+    fn close_for_refused_publish(&mut self, code: ReasonCode, cause: Option<ByteString>) {
+        let is_at_limit = code == ReasonCode::QuotaExceeded;
+        let reason =
+            if is_at_limit { DisconnectReason::TooManyConnections } else { DisconnectReason::ServerInternalError };
+        self.close_silently(reason, Some("a publish failed and MQTT 3 cannot say so"));
+        if let Some(SessionAction::Close(close)) = self.actions.back_mut() {
+            close.refusal = cause;
+        }
+    }
+
     /// Sends the acknowledgements at the front of the queue whose reason codes are known.
     fn flush_acks(&mut self) {
-        while let Some((PendingAck { packet_id, kind, is_immediate, quota_reason, .. }, code)) =
-            self.inbound.pop_ready_ack()
+        while let Some((PendingAck { packet_id, kind, is_immediate, refusal, .. }, code)) = self.inbound.pop_ready_ack()
         {
             if code.is_error() && !self.is_v5() && !is_permanent_error(code) {
-                let detail = Some("a publish failed and MQTT 3 cannot say so");
-                let properties = DisconnectProperties::default();
-                return self.disconnect_online(DisconnectReason::ServerInternalError, code, properties, detail);
+                return self.close_for_refused_publish(code, refusal.map(|cause| *cause));
             }
             let code = if self.is_v5() { code } else { ReasonCode::Success };
             if kind == AckKind::PubRec && code.is_error() {
@@ -199,7 +213,7 @@ impl Session {
                 self.inbound.set_stage(packet_id, InboundStage::AwaitPubRel);
             }
             let default_reason = if is_immediate { PACKET_TOO_LARGE_REASON } else { STORAGE_FULL_REASON };
-            let reason = quota_reason.as_deref().map_or(default_reason, |reason| reason);
+            let reason = refusal.as_deref().map_or(default_reason, |reason| reason);
             let properties = self.quota_reason_properties(code, reason).map(Box::new);
             let ack = Ack { properties, ..Ack::new(packet_id, code) };
             self.send(match kind {
@@ -216,8 +230,7 @@ impl Session {
             return self.send(Packet::PubComp(Ack::new(packet_id, ReasonCode::PacketIdentifierNotFound)));
         }
         self.inbound.set_stage(packet_id, InboundStage::PubCompPending);
-        let pubcomp =
-            PendingAck { packet_id, kind: AckKind::PubComp, is_immediate: false, code: None, quota_reason: None };
+        let pubcomp = PendingAck { packet_id, kind: AckKind::PubComp, is_immediate: false, code: None, refusal: None };
         self.inbound.pending_acks.push_back(pubcomp);
         if self.has_inbox {
             self.actions.push_back(SessionAction::CommitPubRel(packet_id));

@@ -9,33 +9,41 @@ use crate::session::{DeliveryOutcome, DropReason, OverflowPolicy, Session, Sessi
 use crate::tenant::{self, QueueUse};
 use crate::time::BootTime;
 use crate::topic::MAX_TOPIC_LEN;
+use crate::tracker::DeliveryStage;
+
+/// Drops a message, and tells its tracker why.
+fn drop_delivery(delivery: &Delivery, reason: DropReason) -> DeliveryOutcome {
+    delivery.set_stage(DeliveryStage::Dropped(reason));
+    DeliveryOutcome::Dropped(reason)
+}
 
 impl Session {
     /// Sends or queues a message for the client. QoS 0 is sent immediately, and QoS 1 and 2 when the send window has
     /// space. A persistent session must get QoS 1 and 2 through [`Session::deliver_with_id`] instead.
     pub fn deliver(&mut self, delivery: Delivery, now: BootTime) -> DeliveryOutcome {
         if self.stage != SessionStage::Online {
-            return DeliveryOutcome::Dropped(DropReason::Offline);
+            return drop_delivery(&delivery, DropReason::Offline);
         }
         if self.is_foreign(&delivery.message.topic) {
-            return DeliveryOutcome::Dropped(DropReason::OutsideTenant);
+            return drop_delivery(&delivery, DropReason::OutsideTenant);
         }
         if delivery.message.is_expired(now) {
-            return DeliveryOutcome::Dropped(DropReason::Expired);
+            return drop_delivery(&delivery, DropReason::Expired);
         }
         if !self.accepts_size_of(&delivery, now) {
-            return DeliveryOutcome::Dropped(DropReason::TooLarge);
+            return drop_delivery(&delivery, DropReason::TooLarge);
         }
         if delivery.qos == QoS::AtMostOnce {
             if self.is_congested() {
-                return DeliveryOutcome::Dropped(DropReason::Congested);
+                return drop_delivery(&delivery, DropReason::Congested);
             }
+            delivery.set_stage(DeliveryStage::Sent);
             self.emit_publish(delivery, None, now);
             return DeliveryOutcome::Sent;
         }
         if self.has_inbox {
             debug_assert!(false, "QoS 1 or 2 message bypassed the inbox");
-            return DeliveryOutcome::Dropped(DropReason::Offline);
+            return drop_delivery(&delivery, DropReason::Offline);
         }
         if self.outbound.queue.is_empty() && self.can_send() {
             self.send_with_new_id(delivery, now);
@@ -177,8 +185,17 @@ impl Session {
             return true;
         };
         let packet_id = (delivery.qos != QoS::AtMostOnce).then_some(PacketId::MIN);
-        let outgoing = OutgoingPublish::new(delivery.clone(), packet_id, self.tenant(), now);
+        let outgoing = self.prepare_publish(delivery.clone(), packet_id, now);
         codec::publish_len(&outgoing.parts(), self.version).is_ok_and(|len| len <= limit)
+    }
+
+    #[inline]
+    fn prepare_publish(&self, delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) -> OutgoingPublish {
+        let mut outgoing = OutgoingPublish::new(delivery, packet_id, self.tenant(), now);
+        if self.config.publisher_properties && self.is_v5() {
+            outgoing.name_publisher(self.tenant());
+        }
+        outgoing
     }
 
     /// Emits [`SessionAction::Deliver`] for a message, with a topic alias if one applies. A message never precedes the
@@ -186,7 +203,7 @@ impl Session {
     fn emit_publish(&mut self, delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) {
         let version = self.version;
         let limit = self.outbound.max_packet_bytes().unwrap_or(usize::MAX);
-        let mut outgoing = OutgoingPublish::new(delivery, packet_id, self.tenant(), now);
+        let mut outgoing = self.prepare_publish(delivery, packet_id, now);
         if let Some(aliases) = &mut self.outbound.aliases {
             aliases.apply(&mut outgoing, |outgoing| {
                 codec::publish_len(&outgoing.parts(), version).is_ok_and(|len| len <= limit)
@@ -205,6 +222,10 @@ impl Session {
             && delivery.qos == QoS::AtLeastOnce
         {
             self.outbound.keep_shared(id, delivery.clone(), self.config.max_queued_bytes);
+        }
+        if let Some((id, tracker)) = packet_id.zip(delivery.tracker.as_ref()) {
+            tracker.set_stage(DeliveryStage::InFlight);
+            self.outbound.trackers.get_or_insert_default().insert(id, tracker.clone());
         }
         self.emit_publish(delivery, packet_id, now);
     }
@@ -225,7 +246,8 @@ impl Session {
                     None
                 }
             };
-            let Some(oldest) = oldest else { return DeliveryOutcome::Dropped(DropReason::QueueFull) };
+            let Some(oldest) = oldest else { return drop_delivery(&delivery, DropReason::QueueFull) };
+            oldest.set_stage(DeliveryStage::Dropped(DropReason::QueueFull));
             self.actions.push_back(SessionAction::Dropped { message: oldest.message, reason: DropReason::QueueFull });
         }
         self.outbound.push(delivery);
@@ -262,6 +284,7 @@ impl Session {
             && let Some(delivery) = self.outbound.queue.pop()
         {
             if delivery.message.is_expired(now) {
+                delivery.set_stage(DeliveryStage::Dropped(DropReason::Expired));
                 self.actions
                     .push_back(SessionAction::Dropped { message: delivery.message, reason: DropReason::Expired });
             } else {
@@ -288,6 +311,7 @@ impl Session {
         match self.outbound.slot(puback.packet_id) {
             Some(OutboundSlot::AwaitPubAck) => {
                 self.outbound.window.count_puback(now);
+                self.outbound.report_answer(puback.packet_id, puback.reason);
                 if puback.reason.is_error() && puback.packet_id.get() >= FIRST_GROUP_PACKET_ID {
                     self.outbound.free_id(puback.packet_id);
                     self.actions.push_back(SessionAction::Rejected(puback.packet_id));
@@ -308,6 +332,9 @@ impl Session {
         let id = pubrec.packet_id;
         let refused = pubrec.reason.is_error();
         let is_from_inbox = self.outbound.uses_external_ids && id.get() < FIRST_GROUP_PACKET_ID;
+        if self.outbound.slot(id) == Some(&mut OutboundSlot::AwaitPubRec) {
+            self.outbound.report_answer(id, pubrec.reason);
+        }
         match self.outbound.slot(id) {
             Some(OutboundSlot::AwaitPubRec) if refused => self.settle(id, pubrec.reason, now),
             Some(slot @ OutboundSlot::AwaitPubRec) if is_from_inbox => {

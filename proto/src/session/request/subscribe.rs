@@ -6,7 +6,7 @@ use bytestring::ByteString;
 
 use super::{ITEM_OVERHEAD_BYTES, MALFORMED_FILTER_REASON, RequestKind, SubscriptionRequest, TOO_MANY_FILTERS_REASON};
 use crate::packet::{Packet, PacketId, SubAck, Subscribe, Unsubscribe, Version};
-use crate::reason::{DisconnectReason, ReasonCode};
+use crate::reason::ReasonCode;
 use crate::session::{Session, SessionAction, SessionStage, SubscribeRequest, UnsubscribeRequest};
 use crate::topic::{SHARE_PREFIX, SpecialTopic, TopicError, TopicFilter, is_event_topic, validate_filter};
 
@@ -116,7 +116,7 @@ impl Session {
     pub fn acknowledge_unsubscribe(&mut self, packet_id: PacketId, reasons: &[ReasonCode]) {
         // An UNSUBACK of MQTT 3 has no reason codes, so it would report a failure as a success.
         if self.version() != Version::V5 && reasons.contains(&ReasonCode::UnspecifiedError) {
-            return self.disconnect(DisconnectReason::ServerInternalError, None);
+            return self.disconnect_after_failure("a subscription could not be stored or authorized");
         }
         self.complete_request(packet_id, RequestKind::Unsubscribe, reasons);
     }

@@ -21,10 +21,11 @@ const MATCHED_FIELDS: [&str; 9] = [
 /// Refuses the null and empty fields that could widen access, and returns a warning for each harmless one.
 pub(super) fn check_blank_values(
     resource: &Resource,
+    name: &str,
     definition: &Value,
     stored: &Value,
 ) -> Result<Vec<String>, Problem> {
-    if resource.is_union && definition.is_null() {
+    if (resource.is_union)(name) && definition.is_null() {
         return Ok(vec!["it has no value, so it counts as an empty list".to_owned()]);
     }
     let mut warnings = Vec::new();

@@ -94,7 +94,7 @@ impl DeclaredEntry {
         let read = |value: Option<&Bytes>| value.and_then(|value| (resource.read)(context.services, value));
         let before = read(context.stored).unwrap_or_default();
         let secrets = SecretSources::of(resource, &mut definition, self.references.as_deref())?;
-        let blank_values = check_blank_values(resource, &definition, &before);
+        let blank_values = check_blank_values(resource, &self.name, &definition, &before);
         keep_stored_values(resource, &mut definition, &before)?;
         let referenced_fields = secrets.referenced_fields();
         let build = |definition| {
@@ -129,7 +129,7 @@ impl DeclaredEntry {
             changed_fields,
             has_new_secret,
             secrets,
-            items: after.as_array().filter(|_| resource.is_union).cloned(),
+            items: after.as_array().filter(|_| (resource.is_union)(&self.name)).cloned(),
             fingerprint: fingerprint(resource, after),
             warnings,
         })

@@ -133,7 +133,7 @@ impl Planner<'_> {
         let is_same_declaration =
             fingerprint == ownership.fingerprint && (!checked.has_new_secret || ownership.has_undeclared_secret);
         ownership.has_undeclared_secret &= !secrets.gives_any();
-        if !is_same_declaration && !resource.is_union {
+        if !is_same_declaration && !(resource.is_union)(name) {
             ownership.owners.clear();
         }
         ownership.fingerprint = fingerprint;
@@ -200,7 +200,7 @@ impl Planner<'_> {
     /// Plans the writes for an entry that exists afterwards, and returns whether the report has a change for it.
     fn add_outcome(&mut self, mut outcome: EntryOutcome<'_>) -> Result<bool, Problem> {
         let stored = self.plan.roster.registry().get(outcome.resource.section, outcome.registry_name).cloned();
-        if outcome.resource.is_union {
+        if (outcome.resource.is_union)(outcome.name) {
             self.unite_items(&mut outcome, stored.as_ref())?;
         }
         let EntryOutcome { resource, key, name, registry_name, value, action, mut fields, ownership } = outcome;

@@ -53,6 +53,9 @@ pub(super) struct PresenceGroupArgs {
     /// Refuse connections of members beyond this number, across the cluster
     #[arg(long, value_name = "NUMBER")]
     max_connections: Option<u64>,
+    /// Slow each member down to this many messages a second, also if it is already connected
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    publish_rate: Option<u64>,
 }
 
 impl AdminClient<'_> {
@@ -60,7 +63,7 @@ impl AdminClient<'_> {
         match command {
             PresenceGroupCommand::List => {
                 let columns = columns!(PresenceGroupView:
-                    name, online, offline, client_id, username, client_group, grace, max_connections
+                    name, online, offline, client_id, username, client_group, grace, max_connections, publish_rate
                 );
                 self.print_list(SECTION, "", &columns)
             }

@@ -127,7 +127,8 @@ fn explain_reason(reason: Option<&str>, detail: Option<&str>, reasons: &[Disconn
     };
     let candidates = reasons.iter().filter(|item| reason == Some(&item.reason)).filter(has_detail);
     // Some reasons have further explanations, which apply if there is a detail.
-    let explanation = candidates.max_by_key(|item| item.with_detail == detail.is_some());
+    let explanation =
+        candidates.max_by_key(|item| (item.with_detail == detail.is_some(), item.detail.as_ref().map(String::len)));
     let mut lines = Vec::from_iter(labeled_line("  detail", detail));
     if let Some(explanation) = explanation {
         lines.push(format!("  cause: {}", format_value(&explanation.cause).replace('`', "")));

@@ -1,7 +1,10 @@
 //! `session`: shows one client's session, with its queue, dropped messages, subscriptions and latest events.
 
 use rollcall_api::projections::{EventSummary, RawConnectionCounters};
-use rollcall_api::sessions::{ClientConnectionView, ClientDropList, SessionDetails, SessionDrop, SubscriptionView};
+use rollcall_api::sessions::{
+    ClientConnectionView, ClientDropList, ClientPublishes, PublishedTopic, SessionDetails, SessionDrop,
+    SubscriptionView,
+};
 use rollcall_util::percent;
 use serde_json::{Value, json};
 
@@ -23,10 +26,11 @@ impl AdminClient<'_> {
         let result = self.print_session(client_id);
         if !self.json
             && matches!(result, Err(CtlError::NoSession { .. }))
-            && let Some(ClientDropList { drops, .. }) =
+            && let Some(ClientDropList { drops, publishes, .. }) =
                 self.get_or_warn(&format!("sessions/{}/drops", percent::encode(client_id)), "drops")
         {
             print!("{}", describe_drops(&drops));
+            print_last_topics(&publishes);
         }
         // Without a session, the events tell why the client has left or was refused.
         if !self.json && matches!(result, Ok(()) | Err(CtlError::NoSession { .. })) {
@@ -54,6 +58,7 @@ impl AdminClient<'_> {
             let fields = session_fields(&details, connection.as_ref());
             print!("{}{}", format_labeled(&fields), describe_session_drops(&details));
             print_items(&details.subscriptions, &columns!(SubscriptionView: filter, qos));
+            print_last_topics(&details.publishes);
         });
         Ok(())
     }
@@ -111,9 +116,19 @@ fn session_fields(details: &SessionDetails, connection: Option<&ClientConnection
         ("Messages out", connection.map(|connection| counter(connection.sent.messages, connection.sent.bytes))),
         ("Queued", queued.or_else(|| queue.map(|queue| counter(queue.messages as u64, queue.bytes)))),
         ("Dropped", dropped.map(|count| count.to_string())),
+        ("Unmatched", (details.publishes.unmatched > 0).then(|| details.publishes.unmatched.to_string())),
+        ("Throttled by", details.publishes.throttled_by.as_ref().map(format_value)),
         ("Last denial", details.last_denial.as_ref().map(describe_denial)),
     ];
     fields.into_iter().filter_map(|(label, value)| Some((label, value?))).collect()
+}
+
+fn print_last_topics(publishes: &ClientPublishes) {
+    if !publishes.last_topics.is_empty() {
+        let columns =
+            columns!(PublishedTopic: topic, outcome, published_at = |item| format_time(item.at), similar_filter);
+        print_items(&publishes.last_topics, &columns);
+    }
 }
 
 /// Describes each reason for which messages were dropped, with its cause and the setting to change.

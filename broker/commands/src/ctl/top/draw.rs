@@ -166,7 +166,7 @@ fn rankings_height(rankings: &[FetchedRanking; 2]) -> u16 {
 }
 
 fn draw_ranking(ranking: &FetchedRanking, frame: &mut Frame<'_>, area: Rect) {
-    let block = Block::new().title(ranking.subject.title(ranking.by)).title_style(Style::new().bold());
+    let block = Block::new().title(ranking.subject.title(ranking.by, None)).title_style(Style::new().bold());
     let placeholder = match &ranking.response {
         Ok(response) if !response.items.is_empty() => {
             let row = |item: &RankedItem| {

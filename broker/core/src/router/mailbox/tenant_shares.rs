@@ -6,7 +6,7 @@ use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::tenant::{self, QueueUse};
 
-use super::{Mailbox, QueuedBytes};
+use super::{Mailbox, QUEUE_FULL, QueuedBytes};
 
 /// Up to this fraction (1/n) of the messages is evicted at once, which spreads the cost of counting them.
 const EVICTED_DIVISOR: usize = 16;
@@ -43,6 +43,7 @@ impl Mailbox {
                 && !(spares_acknowledged && delivery.qos > QoS::AtMostOnce);
             if is_evicted {
                 remaining -= 1;
+                delivery.set_stage(QUEUE_FULL);
                 bytes.used = bytes.used.saturating_sub(delivery.message.memory_bytes() as u32);
             }
             !is_evicted

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rollcall_proto::client_id::ClientId;
-use rollcall_schema::roster::{Claim, Reason};
+use rollcall_schema::roster::Claim;
 
 use super::PresenceState;
 use super::groups::{PresenceGroup, PresenceGroupCandidate, PresenceGroupMembers, parse_attributes};
@@ -99,15 +99,15 @@ impl PresenceState {
         has_joined
     }
 
-    /// Returns the reason to refuse a claim because one of the client's groups is full.
+    /// Returns a group of the claim's client that is full.
     ///
     /// A connection that replaces another one of the same group does not add to its count.
-    pub(in crate::roster) fn check_group_admission(
+    pub(in crate::roster) fn full_group_of(
         &self,
         claim: &Claim,
         registry: &Registry,
         sessions: &SessionTable,
-    ) -> Option<Reason> {
+    ) -> Option<&PresenceGroup> {
         let username = claim.username.as_deref();
         if self.groups.is_empty() || is_internal(claim.registered, username) {
             return None;
@@ -124,7 +124,6 @@ impl PresenceState {
             |(group, count): &(&PresenceGroup, u64)| group.entry.max_connections.is_some_and(|max| *count >= max);
         let connections = self.groups.iter().zip(self.counts.by_group.iter().copied());
         let mut full_groups = connections.filter(is_full).map(|(group, _)| group);
-        let is_refused = full_groups.any(|group| members.contains(group, client) && !replaces_member(group));
-        is_refused.then_some(Reason::TooManyConnection)
+        full_groups.find(|group| members.contains(group, client) && !replaces_member(group))
     }
 }

@@ -38,6 +38,9 @@ pub struct PresenceGroupEntry {
     /// Replaces `presence.grace` for the members.
     pub grace_ms: Option<u32>,
     pub max_connections: Option<u64>,
+    /// The messages that each member may publish in a second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub publish_rate: Option<u64>,
 }
 
 /// A presence group whose definition has been resolved against the registry.
@@ -148,6 +151,11 @@ impl<'a> PresenceGroupMembers<'a> {
     /// Iterates over the groups that a client is a member of.
     pub fn groups_of(self, client: PresenceGroupCandidate<'_>) -> impl Iterator<Item = &'a PresenceGroup> {
         self.indexed_groups_of(client).map(|(_, group)| group)
+    }
+
+    /// Returns the longest grace time among the groups of a client.
+    pub fn longest_grace_ms(self, client: PresenceGroupCandidate<'_>) -> Option<u32> {
+        self.groups_of(client).filter_map(|group| group.entry.grace_ms).max()
     }
 
     /// Returns whether a client is a member of one group.

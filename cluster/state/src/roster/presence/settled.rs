@@ -223,8 +223,7 @@ impl SettledEvents<'_> {
             return None;
         }
         let client = PresenceGroupCandidate::of_session(client_id, session)?;
-        let of_groups =
-            has_group_grace.then(|| self.members().groups_of(client).filter_map(|group| group.entry.grace_ms).max());
+        let of_groups = has_group_grace.then(|| self.members().longest_grace_ms(client));
         Some(of_groups.flatten().unwrap_or(default_ms)).filter(|grace_ms| *grace_ms > 0)
     }
 }
