@@ -54,7 +54,7 @@ const findSubscribers = async () => {
   await see('who gets the flood', row('stalled').filter({ hasText: 'plant/+/vibration' }))
   await audit('subscriptions')
   await page.getByLabel('Who would get a message').fill('plant/7/temperature')
-  await see('that nobody gets another topic', page.getByText('No client would receive this message'))
+  await see('that nobody gets another topic', page.getByText('Nobody would receive this message'))
 }
 
 await run(async () => {

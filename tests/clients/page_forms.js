@@ -124,6 +124,8 @@ const createUser = async () => {
 
 const editClientWithFieldsThatTheFormLacks = async () => {
   const certificate = { validation_scheme: 'SubjectMatchesAuthenticationName' }
+  assert.equal(await link('Registered clients').count(), 0, 'unused tabs are folded away')
+  await button('More kinds of access').click()
   await link('Registered clients').click()
   await button('New registered client').click()
   await textBox('Name').fill('valve')
@@ -329,6 +331,7 @@ const auditOtherSinkForms = async () => {
 const editProduct = async () => {
   await openView('Access control')
   assert.equal(await link('Products', page.getByRole('navigation', { name: 'Views' })).count(), 0)
+  await button('More kinds of access').click()
   await link('Manage Alibaba Cloud IoT products').click()
   await button('New product').click()
   await textBox('Product key').fill('a1Valve')

@@ -958,6 +958,43 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/client-problems": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: {
+                    tenant?: string;
+                };
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The clients, those that fall behind first */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["ClientProblemList"];
+                    };
+                };
+            };
+        };
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/clients": {
         parameters: {
             query?: never;
@@ -2119,6 +2156,7 @@ export interface paths {
                     offline_for?: string;
                     reason?: "normal" | "takeovered" | "kicked" | "keepalive_timeout" | "not_authenticated" | "authentication_expired" | "not_authorized" | "tcp_closed" | "ping_without_connect" | "too_many_connection" | "go_away" | "client_id_too_long" | "client_id_invalid" | "client_id_required" | "bad_will_message" | "server_internal_error";
                     dropped_out?: boolean;
+                    asleep?: boolean;
                     tenant?: string;
                     group?: string;
                     flapping?: boolean;
@@ -4686,8 +4724,9 @@ export interface paths {
         get: {
             parameters: {
                 query?: {
-                    by?: "messages_in" | "messages_out" | "bytes_in" | "bytes_out" | "queued" | "dropped" | "takeovers";
+                    by?: "messages_in" | "messages_out" | "bytes_in" | "bytes_out" | "queued" | "dropped" | "takeovers" | "unmatched";
                     limit?: number;
+                    span?: string;
                 };
                 header?: never;
                 path?: never;
@@ -4726,6 +4765,7 @@ export interface paths {
                 query?: {
                     by?: "messages" | "bytes";
                     limit?: number;
+                    span?: string;
                 };
                 header?: never;
                 path?: never;
@@ -5180,7 +5220,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, from the most severe to the least.
          * @enum {string}
          */
-        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "shard_without_room" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "settings_differ" | "drift" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
+        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "shard_without_room" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_lagging" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "settings_differ" | "drift" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -5215,10 +5255,12 @@ export interface components {
         /**
          * @description The activity samples of one node, as parallel lists: the same index refers to the same moment in each.
          *
-         *     Messages, bytes and CPU time are totals since the node started. With a step of a minute or more, they are totals
+         *     Messages, bytes, CPU time and acknowledgements are totals since the node started. With a step of a minute or more, they are totals
          *     since its first start, and `connections` is the mean. Samples from before its last start are interpolated from those.
          */
         ActivityView: {
+            /** @description The sum of their times from the arrival until the PUBACK or PUBREC, in microseconds. */
+            ack_time: number[];
             /** @description Whether the node responded. If not, the lists are empty. */
             answers: boolean;
             /** @description The time of each sample, in milliseconds since the Unix epoch. */
@@ -5231,6 +5273,8 @@ export interface components {
             connections: number[];
             /** @description CPU time used, in milliseconds. */
             cpu: number[];
+            /** @description Bytes in use on the disk that has the data directory. */
+            disk: number[];
             /** @description Bytes of memory in use. */
             memory: number[];
             /** @description Messages received from clients. */
@@ -5239,6 +5283,10 @@ export interface components {
             messages_sent: number[];
             /** @description The name of the node. */
             node: string;
+            /** @description Messages that wait for clients in the node's connections, and in the shards that it leads. */
+            queued: number[];
+            /** @description How many QoS 1 and 2 publishes were timed. A node times up to 100 a second. */
+            timed_acks: number[];
         };
         /** @description The response of the device. */
         Answered: {
@@ -5388,7 +5436,10 @@ export interface components {
         };
         /** @description A message that has been removed from its queue. */
         CancelledMessage: {
-            /** @description True only if the client's last connection ended with the failure of its node, so that its progress is unknown. */
+            /**
+             * @description True if the client's last connection ended with the failure of its node, so that its progress is unknown. Also true for a
+             *     retained message, which the client gets with each subscription.
+             */
             may_have_been_sent: boolean;
         };
         /** @description A device certificate was registered, changed or rejected. Serial numbers are in lowercase hexadecimal. */
@@ -5536,6 +5587,15 @@ export interface components {
             drops: components["schemas"]["SessionDrop"][];
             /** @description The nodes that did not respond. Their share is missing. */
             missing_nodes: string[];
+            /** @description The last topics that it has published on, newest first. Empty for viewers. */
+            last_topics: components["schemas"]["PublishedTopic"][];
+            /** @description The rate limit that slows it down at present, in words. Null if none does. */
+            throttled_by?: string | null;
+            /**
+             * Format: int64
+             * @description How many of its messages nobody got, because no subscription matched.
+             */
+            unmatched: number;
         };
         /** @description A group of registered clients, selected by their attributes. */
         ClientGroup: {
@@ -5546,7 +5606,44 @@ export interface components {
          * @description What clients are ranked by. `in` is from the client to the broker, and bytes are those of all packets.
          * @enum {string}
          */
-        ClientMeasure: "messages_in" | "messages_out" | "bytes_in" | "bytes_out" | "queued" | "dropped" | "takeovers";
+        ClientMeasure: "messages_in" | "messages_out" | "bytes_in" | "bytes_out" | "queued" | "dropped" | "takeovers" | "unmatched";
+        /**
+         * @description `lagging`: its queue is filling up or old. `denied`, `unmatched`: none of its recent messages got through. `throttled`: a rate
+         *     limit slows it down.
+         * @enum {string}
+         */
+        ClientProblemKind: "lagging" | "denied" | "unmatched" | "throttled";
+        /** @description The clients that have a problem with their messages. */
+        ClientProblemList: {
+            items: components["schemas"]["ClientProblemView"][];
+            /** @description The nodes that did not respond. Their share is missing. */
+            missing_nodes: string[];
+            /** @description Always null: the whole list is on one page. */
+            next?: string | null;
+        };
+        /** @description A client that has a problem with its messages. */
+        ClientProblemView: {
+            /** @description The client id. One of more than 512 bytes is cut, and ends with `…`. */
+            clientid: string;
+            problem: components["schemas"]["ClientProblemKind"];
+            /** @description One human-readable sentence. Its wording may change. For viewers it names no topic. */
+            text: string;
+        };
+        /**
+         * @description What became of a client's own messages, also on earlier connections. A node forgets its share when it restarts, or when 10,000
+         *     other publishers have left it since.
+         */
+        ClientPublishes: {
+            /** @description The last topics that it has published on, newest first. Empty for viewers. */
+            last_topics: components["schemas"]["PublishedTopic"][];
+            /** @description The rate limit that slows it down at present, in words. Null if none does. */
+            throttled_by?: string | null;
+            /**
+             * Format: int64
+             * @description How many of its messages nobody got, because no subscription matched.
+             */
+            unmatched: number;
+        };
         /** @description A client in the registry was created, changed or removed. */
         ClientShape: {
             attributes: {
@@ -6491,6 +6588,9 @@ export interface components {
             clientid: string;
             /** @description The name of the group, if this is a shared subscription. */
             group?: string | null;
+            kind?: null | components["schemas"]["SubscriberKind"];
+            /** @description The name of that sink, rule, bridge or group. */
+            name?: string | null;
             /** @description The name of the node that the client is connected to. */
             node?: string | null;
             /** @description Whether the client is connected. */
@@ -6922,6 +7022,15 @@ export interface components {
              */
             queued: number;
             subscriptions: components["schemas"]["SubscriptionView"][];
+            /** @description The last topics that it has published on, newest first. Empty for viewers. */
+            last_topics: components["schemas"]["PublishedTopic"][];
+            /** @description The rate limit that slows it down at present, in words. Null if none does. */
+            throttled_by?: string | null;
+            /**
+             * Format: int64
+             * @description How many of its messages nobody got, because no subscription matched.
+             */
+            unmatched: number;
             /** @description Whether the client requested a clean start. */
             clean_start: boolean;
             clientid: string;
@@ -7208,6 +7317,11 @@ export interface components {
              * @description The maximum number of connected members in the whole cluster. More are refused with `too_many_connection`.
              */
             max_connections?: number | null;
+            /**
+             * Format: int64
+             * @description The messages that each member may publish in a second. A faster one is slowed down.
+             */
+            publish_rate?: number | null;
             /** @description A pattern for their usernames. */
             username?: string | null;
         };
@@ -7260,6 +7374,8 @@ export interface components {
              * @description The number of connected members.
              */
             online: number;
+            /** Format: int64 */
+            publish_rate?: number | null;
             username?: string | null;
         };
         /** @description The connections of a client within a range of time. All times are in milliseconds since the Unix epoch. */
@@ -7556,10 +7672,28 @@ export interface components {
             retain?: boolean;
             topic: string;
         };
+        /**
+         * @description What became of a published message. `delivered`: a subscription matched. `retained`: none did, but it is kept for later ones.
+         * @enum {string}
+         */
+        PublishOutcome: "delivered" | "retained" | "unmatched" | "denied";
         /** @description The response to publishing a message over HTTP: whether it had a recipient. */
         Published: {
             /** @description Whether the message has a recipient: a subscriber, or the addressed client (at QoS 0, only if it is connected). */
             matched: boolean;
+        };
+        /** @description A topic on which a client has published, with the outcome of its last message there. */
+        PublishedTopic: {
+            /**
+             * Format: int64
+             * @description When the message arrived, in milliseconds since the Unix epoch.
+             */
+            at: number;
+            outcome: components["schemas"]["PublishOutcome"];
+            /** @description If no subscription matched: a subscribed filter that would match after one small correction of the topic. */
+            similar_filter?: string | null;
+            /** @description Up to its first 256 bytes. */
+            topic: string;
         };
         /**
          * @description What a full queue does.
@@ -7614,6 +7748,8 @@ export interface components {
         };
         /** @description Which messages have receipts. */
         ReceiptSettings: {
+            /** @description Whether clean sessions and QoS 0 subscriptions yield receipts too. Those can be lost with their node. */
+            clean_sessions?: boolean;
             /** @description Up to 1000 topic filters, such as `cmd/#`. An empty list turns receipts off. */
             topics: string[];
         };
@@ -8616,6 +8752,11 @@ export interface components {
          * @enum {string}
          */
         Status: "active" | "inactive" | "revoked" | "pending_activation";
+        /**
+         * @description What gets the messages of a subscription, if that is no client. `group` is the queue of a shared subscription.
+         * @enum {string}
+         */
+        SubscriberKind: "sink" | "rule" | "bridge" | "group";
         /** @description A page of subscriptions. Those of one session are together, sorted by filter. */
         SubscriptionList: {
             items: components["schemas"]["ListedSubscription"][];
@@ -8736,7 +8877,7 @@ export interface components {
             node?: string | null;
             /**
              * Format: int64
-             * @description The sum over the last minute. For `queued`, the messages that are waiting now.
+             * @description The sum over the last minute, or over `span`. For `queued`, the messages that are waiting now.
              */
             value: number;
         };
@@ -8761,7 +8902,7 @@ export interface components {
             topic: string;
             /**
              * Format: int64
-             * @description The sum over the last minute.
+             * @description The sum over the last minute, or over `span`.
              */
             value: number;
         };

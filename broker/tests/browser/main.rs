@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests run outside the node")]
 
 mod page;
+mod page_causes;
 mod page_clients;
 mod page_culprits;
 mod page_forms;

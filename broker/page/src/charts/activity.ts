@@ -32,6 +32,10 @@ const SAMPLE_FIELDS = [
   'bytes_sent',
   'cpu',
   'memory',
+  'timed_acks',
+  'ack_time',
+  'queued',
+  'disk',
 ] as const
 
 /** From this step on, samples are aggregates whose latest may still change, so all are reloaded instead of only new ones. */
@@ -61,6 +65,13 @@ const rateOf =
       return ((value - counter[index - 1]) * 1000 * scale) / (at[index] - at[index - 1])
     })
 
+/** The mean time until a PUBACK, in milliseconds. It is unknown where no publish was timed. */
+const ackLatency: Metric = ({ timed_acks: counts, ack_time: microseconds }) =>
+  counts.map((count, index) => {
+    if (index === 0 || count <= counts[index - 1] || microseconds[index] < microseconds[index - 1]) return null
+    return (microseconds[index] - microseconds[index - 1]) / (count - counts[index - 1]) / 1000
+  })
+
 export const METRICS = {
   connections: (node) => node.connections,
   messagesIn: rateOf('messages_received'),
@@ -70,6 +81,9 @@ export const METRICS = {
   // Milliseconds of CPU time per second, as a percentage of one core.
   cpu: rateOf('cpu', 0.1),
   memory: (node) => node.memory,
+  ackLatency,
+  queued: (node) => node.queued,
+  disk: (node) => node.disk,
 } satisfies Record<string, Metric>
 
 export interface Activity {
@@ -110,7 +124,12 @@ const loadActivity = async (span: Span, known: Activity | undefined, signal: Abo
   const since = medianLatestTime(items) - span.ms
   const findKnown = (update: NodeActivity) =>
     isIncremental || !update.answers ? knownNodes.find(({ node }) => node === update.node) : undefined
-  const updated = items.map((update) => appendSamples(findKnown(update), update, since))
+  // Behind a load balancer, a node of an earlier version may answer without the newer fields.
+  const complete = (update: NodeActivity) => {
+    const zeros = update.at.map(() => 0)
+    return { ...Object.fromEntries(SAMPLE_FIELDS.map((field) => [field, zeros])), ...update }
+  }
+  const updated = items.map((update) => appendSamples(findKnown(update), complete(update), since))
   // A node that is down is missing from the response, but its history stays on the charts.
   const missing = knownNodes
     .filter(({ node }) => !items.some((update) => update.node === node))

@@ -15,6 +15,7 @@ const DAY_SECONDS = 86_400
 
 const COMPACT_FORMAT = new Intl.NumberFormat('en', { notation: 'compact', maximumFractionDigits: 1 })
 const READING_FORMAT = new Intl.NumberFormat('en', { maximumSignificantDigits: 10, useGrouping: false })
+const LATENCY_FORMAT = new Intl.NumberFormat('en', { maximumSignificantDigits: 3 })
 const MINUTE_FORMAT = new Intl.DateTimeFormat('en-GB', { hour: '2-digit', minute: '2-digit' })
 const DAY_FORMAT = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short' })
 
@@ -32,6 +33,11 @@ export const READING: Unit = {
   format: (value) => (Math.abs(value) < 1e10 ? READING_FORMAT : COMPACT_FORMAT).format(value),
 }
 export const PERCENT: Unit = { format: formatPercent, roundStep: decimalStep }
+export const MILLISECONDS: Unit = {
+  format: (value) => `${LATENCY_FORMAT.format(value)} ms`,
+  // Steps go down to a hundredth of a millisecond.
+  roundStep: (minimum) => decimalStep(minimum * 100) / 100,
+}
 export const BYTES: Unit = {
   format: formatBytes,
   roundStep: (minimum) => 2 ** Math.ceil(Math.log2(Math.max(1024, minimum))),

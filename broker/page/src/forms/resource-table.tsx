@@ -55,6 +55,8 @@ export interface Resource<Route extends GetRoute> extends Omit<EditableResource,
   creation?: CreationForm
   isImmutable?: boolean
   isSearchable?: boolean
+  /** The order of the entries, if that is not by name. */
+  compare?: (first: ListItem<Route>, second: ListItem<Route>) => number
   actions?: EntryAction<ListItem<Route>>[]
   /** Without this, entries cannot be deleted here. */
   deleteConsequence?: string
@@ -120,6 +122,7 @@ export const ResourceTable = <Route extends GetRoute>({ resource }: { resource: 
   const pagination = usePagination(filters)
   const { data, error, refresh } = useFullPage(path, filters as GetParameters<Route>, pagination.cursor, {
     intervalMs: POLL_INTERVAL_MS,
+    compare: resource.compare,
   })
   const actionColumn: Column<ListItem<Route>> = {
     header: 'Actions',

@@ -19,6 +19,8 @@ const STATUSES_BY_TONE: [Tone, string[]][] = [
   ['good', ['online', 'up', 'active', 'enabled', 'running', 'healthy', 'finished', 'succeeded', 'allow', 'allowed']],
   ['warning', ['flapping', 'shared ID', 'lagging', 'dead letters', 'paused', 'draining', 'leaving', 'warn', 'pending']],
   ['bad', ['down', 'unreachable', 'revoked', 'failed', 'failing', 'refused', 'blocked', 'deny', 'denied', 'error']],
+  ['good', ['delivered']],
+  ['warning', ['unmatched', 'throttled']],
   ['info', ['leader', 'declared']],
 ]
 

@@ -1,5 +1,6 @@
 // Access control: the settings in force, and one tab for each kind of rule.
 import type { ComponentChildren } from 'preact'
+import { useState } from 'preact/hooks'
 import { useApi } from '../../api/polling'
 import type { GetRoute } from '../../api/types'
 import { type Resource, ResourceTable } from '../../forms/resource-table'
@@ -54,12 +55,30 @@ const TABS: AccessTab[] = [
 
 const findTab = (tab?: string) => TABS.find(({ path }) => path === tab) ?? TABS[0]
 
+/** The tabs of the second permission system, which works like that of Azure Event Grid. */
+const REGISTRY_PATHS: string[] = [REGISTERED_CLIENTS.path, CLIENT_GROUPS.path, TOPIC_SPACES.path, PERMISSIONS.path]
+const USAGE_POLLING = { intervalMs: 60_000 }
+
+/** Returns whether anything is stored on those tabs. A permission needs a topic space. */
+const useIsRegistryUsed = () => {
+  const lists = [
+    useApi(REGISTERED_CLIENTS.path, { limit: 1 }, USAGE_POLLING),
+    useApi(CLIENT_GROUPS.path, { limit: 1 }, USAGE_POLLING),
+    useApi(TOPIC_SPACES.path, { limit: 1 }, USAGE_POLLING),
+  ]
+  return lists.some(({ data }) => Boolean(data?.items.length))
+}
+
 export const accessTenantScope = (tab?: string) => findTab(tab).tenantScope
 
 export const AccessView = ({ tab }: { tab?: string }) => {
   const current = findTab(tab)
   const tenantLink = useTenantLink()
-  const options = TABS.map(({ path, title, tenantScope }) => ({
+  const [isUnfolded, setUnfolded] = useState(false)
+  const usesProducts = Boolean(useApi('products', { limit: 1 }, USAGE_POLLING).data?.items.length)
+  const showsRegistry = useIsRegistryUsed() || isUnfolded || REGISTRY_PATHS.includes(current.path)
+  const shownTabs = TABS.filter(({ path }) => showsRegistry || !REGISTRY_PATHS.includes(path))
+  const options = shownTabs.map(({ path, title, tenantScope }) => ({
     title,
     href: tenantScope ? tenantLink(`#/access/${path}`) : `#/access/${path}`,
     isCurrent: path === current.path,
@@ -70,7 +89,12 @@ export const AccessView = ({ tab }: { tab?: string }) => {
         title="Access control"
         description="Which clients may connect, publish and subscribe. Changes also apply to connected clients."
       >
-        <a href="#/products">Manage Alibaba Cloud IoT products</a>
+        {(usesProducts || isUnfolded) && <a href="#/products">Manage Alibaba Cloud IoT products</a>}
+        {!isUnfolded && !(showsRegistry && usesProducts) && (
+          <button type="button" onClick={() => setUnfolded(true)}>
+            More kinds of access
+          </button>
+        )}
       </PageHeader>
       <AccessSettings />
       <Tabs label="Access control" options={options} />

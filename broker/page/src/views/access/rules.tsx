@@ -220,7 +220,9 @@ export const POLICIES: Resource<'policies'> = {
   icon: ShieldCheck,
   sections: POLICY_FORM,
   isSearchable: true,
-  description: 'The matching policy with the lowest priority number decides.',
+  // The API lists them by name, which decides among equal priorities.
+  compare: (first, second) => (first.priority ?? 0) - (second.priority ?? 0),
+  description: 'Policies are tried in this order, and the first one that matches decides.',
   emptyHint: 'To keep users to their own topics, allow `plant/${Username}/#`, and deny all topics after that.',
   deleteConsequence: 'The remaining policies and the default then apply to its clients.',
   columns: [

@@ -28,6 +28,7 @@ import { PacketRecorder } from './packets'
 import { PresenceNotices, presenceProperties, sessionlessProperties } from './presence'
 import { QueueCard } from './queue'
 import { subscriptionOptions } from './subscriptions'
+import { PublishedTopics } from './topics'
 
 const POLL_INTERVAL_MS = 2_000
 
@@ -138,10 +139,16 @@ const DropsCard = ({ drops, node }: { drops: SessionDetails['drops']; node?: str
   </Card>
 )
 
-/** The nodes remember a client's drops after its session has ended. */
+/** The nodes remember a client's drops and last topics after its session has ended. */
 const EndedSessionDrops = ({ clientId }: { clientId: string }) => {
   const { data } = useApi('sessions/{clientid}/drops', { clientid: clientId })
-  return data && data.drops.length > 0 ? <DropsCard drops={data.drops} /> : null
+  if (!data) return null
+  return (
+    <>
+      {data.drops.length > 0 && <DropsCard drops={data.drops} />}
+      <PublishedTopics publishes={data} />
+    </>
+  )
 }
 
 const denialProperties = ({ last_denial: denial }: SessionDetails): Property[] =>
@@ -193,6 +200,7 @@ const ClientDetails = ({ session, record }: { session?: SessionDetails; record?:
       <MissingNodesAlert nodes={session.missing_nodes} />
       <TrafficFigures session={session} connection={connection} />
       {session.dropped > 0 && <DropsCard drops={session.drops} node={session.node} />}
+      <PublishedTopics publishes={session} />
       {session.queue && <QueueCard session={session} />}
       <div class="columns">
         <Card title="Details">

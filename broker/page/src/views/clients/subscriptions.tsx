@@ -2,15 +2,16 @@
 import { Rss } from 'lucide-preact'
 import { useFullPage } from '../../api/paging'
 import type { ListItem, SessionDetails } from '../../api/types'
-import { useUrlFilters } from '../../shell/route'
+import { sinkLink, useUrlFilters } from '../../shell/route'
 import { tenantPrefix, useTenant } from '../../shell/tenant'
 import { Card } from '../../ui/card'
 import { TextInput } from '../../ui/controls'
-import { EmptyState, NoMatches, OnlineBadge } from '../../ui/feedback'
-import { NO_VALUE } from '../../ui/format'
+import { EmptyState, NoMatches, OnlineBadge, StatusBadge } from '../../ui/feedback'
+import { capitalize, NO_VALUE } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { type Column, Pagination, Table, usePagination } from '../../ui/table'
 import { ClientLink, Code, NodeLink } from '../../ui/text'
+import { SHARED_GROUPS_LINK } from '../shared-groups/links'
 
 const DEBOUNCE_MS = 200
 
@@ -24,11 +25,28 @@ export const subscriptionOptions = (subscription: SessionDetails['subscriptions'
   return options.filter(Boolean).join(', ') || NO_VALUE
 }
 
-const COLUMNS: Column<ListItem<'subscriptions'>>[] = [
-  { header: 'Client ID', cell: (subscription) => <ClientLink clientId={subscription.clientid} /> },
+type Subscription = ListItem<'subscriptions'>
+
+const Subscriber = ({ subscription: { clientid, kind, name } }: { subscription: Subscription }) => {
+  if (!kind || !name) return <ClientLink clientId={clientid} />
+  return (
+    <>
+      {capitalize(kind)}{' '}
+      <a class="identifier" href={kind === 'group' ? SHARED_GROUPS_LINK : sinkLink(name)}>
+        {name}
+      </a>
+    </>
+  )
+}
+
+const Status = ({ subscription: { kind, online } }: { subscription: Subscription }) =>
+  kind ? <StatusBadge status={online ? 'active' : 'paused'} /> : <OnlineBadge online={online} />
+
+const COLUMNS: Column<Subscription>[] = [
+  { header: 'Subscriber', cell: (subscription) => <Subscriber subscription={subscription} /> },
   { header: 'Filter', cell: (subscription) => <Code text={subscription.filter} /> },
   { header: 'QoS', desktopOnly: true, cell: (subscription) => subscription.qos },
-  { header: 'Status', cell: (subscription) => <OnlineBadge online={subscription.online} /> },
+  { header: 'Status', cell: (subscription) => <Status subscription={subscription} /> },
   { header: 'Node', desktopOnly: true, cell: (subscription) => <NodeLink name={subscription.node} /> },
   { header: 'Shared group', desktopOnly: true, cell: (subscription) => subscription.group ?? NO_VALUE },
   { header: 'Options', desktopOnly: true, cell: subscriptionOptions },
@@ -39,7 +57,7 @@ const NoSubscriptions = ({ topic, search, clientid }: Record<'topic' | 'search' 
   if (search !== '' || clientid !== '' || tenant !== '') return <NoMatches noun="subscriptions" />
   if (topic !== '')
     return (
-      <EmptyState icon={Rss} title="No client would receive this message">
+      <EmptyState icon={Rss} title="Nobody would receive this message">
         Check the topic’s spelling. Topics are case-sensitive, and a leading slash counts.
       </EmptyState>
     )

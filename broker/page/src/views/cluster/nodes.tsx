@@ -5,7 +5,7 @@ import { withQuery } from '../../api/client'
 import { useApi } from '../../api/polling'
 import type { ClusterNode } from '../../api/types'
 import { METRICS, type Metric, seriesPerNode, useActivity } from '../../charts/activity'
-import { BYTES, COUNT, PERCENT } from '../../charts/axis'
+import { BYTES, COUNT, MILLISECONDS, PERCENT } from '../../charts/axis'
 import { Chart } from '../../charts/chart'
 import { SpanPicker } from '../../charts/span-picker'
 import { nodeLink } from '../../shell/route'
@@ -26,6 +26,9 @@ const NODE_CHARTS = [
   { title: 'Messages out', subtitle: 'per second', unit: COUNT, metric: METRICS.messagesOut },
   { title: 'Bytes in', subtitle: 'per second', unit: BYTES, metric: METRICS.bytesIn },
   { title: 'Memory', unit: BYTES, metric: METRICS.memory },
+  { title: 'PUBACK latency', subtitle: 'mean', unit: MILLISECONDS, metric: METRICS.ackLatency },
+  { title: 'Queued messages', unit: COUNT, metric: METRICS.queued },
+  { title: 'Disk use', unit: BYTES, metric: METRICS.disk },
 ]
 
 export const useNodes = () => useApi('nodes', {}, { intervalMs: NODES_POLL_INTERVAL_MS })

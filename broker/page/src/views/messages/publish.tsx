@@ -9,6 +9,7 @@ import { Dialog } from '../../ui/dialog'
 import { Alert, ErrorAlert } from '../../ui/feedback'
 import { formatBytes } from '../../ui/format'
 import { payloadBytes, toBinaryString, toHex } from './payload'
+import { Receipts, useReceipts } from './receipt'
 
 /** Larger binary payloads are republished as a file, because nobody edits them by hand. */
 const MAX_EDITABLE_BYTES = 1_024
@@ -205,13 +206,17 @@ interface PublishDialogProps {
 export const PublishDialog = ({ draft, onChange, onPublished, onClose }: PublishDialogProps) => {
   const [result, setResult] = useState<PostResponse<'publish'>>()
   const { isBusy, error, run } = useMutation(onPublished)
+  const { receipts, start: followReceipts, stop: stopReceipts } = useReceipts()
   const update = (change: Partial<PublishDraft>) => {
     onChange({ ...draft, ...change })
     setResult(undefined)
+    stopReceipts()
   }
   const publish = async () => {
-    const { topic, qos, retain, properties } = draft
-    const body = { topic, qos, retain, ...encodePayload(draft), properties: withoutEmptyProperties(properties) }
+    const { topic, qos, retain } = draft
+    const payload = encodePayload(draft)
+    const properties = await followReceipts(topic, qos, withoutEmptyProperties(draft.properties))
+    const body = { topic, qos, retain, ...payload, properties }
     setResult(await request<PostResponse<'publish'>>('publish', { method: 'POST', body }))
   }
   const submit = (event: SubmitEvent) => {
@@ -238,6 +243,7 @@ export const PublishDialog = ({ draft, onChange, onPublished, onClose }: Publish
               {result.matched ? 'Published.' : 'Published, but no client subscribes to this topic.'}
             </Alert>
           )}
+          {result && receipts && <Receipts receipts={receipts} />}
           <button type="button" onClick={onClose}>
             Close
           </button>

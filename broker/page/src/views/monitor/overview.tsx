@@ -4,7 +4,7 @@ import { useMemo } from 'preact/hooks'
 import { useApi } from '../../api/polling'
 import type { ClusterStats } from '../../api/types'
 import { type Activity, METRICS, seriesPerNode, totalSeries, useActivity } from '../../charts/activity'
-import { COUNT } from '../../charts/axis'
+import { COUNT, MILLISECONDS } from '../../charts/axis'
 import { Chart } from '../../charts/chart'
 import { SpanPicker } from '../../charts/span-picker'
 import { Sparkline } from '../../charts/sparkline'
@@ -29,6 +29,8 @@ const overviewSeries = (activity: Activity) => ({
     totalSeries(activity, METRICS.messagesOut, 'Messages out'),
   ],
   connections: seriesPerNode(activity, METRICS.connections),
+  ackLatency: seriesPerNode(activity, METRICS.ackLatency),
+  queued: [totalSeries(activity, METRICS.queued, 'Queued')],
 })
 
 /** A node without a majority only knows how many sessions and stored messages there used to be. */
@@ -159,9 +161,21 @@ export const OverviewView = ({ parameters }: { parameters: URLSearchParams }) =>
         )}
       </div>
       <div class="columns">
-        <TopClientsCard />
-        {canSeeTopics && <TopTopicsCard />}
+        <TopClientsCard parameters={parameters} />
+        {canSeeTopics && <TopTopicsCard parameters={parameters} />}
       </div>
+      {series && (
+        <div class="columns">
+          <Chart
+            title="PUBACK latency"
+            subtitle="mean, by node"
+            unit={MILLISECONDS}
+            series={series.ackLatency}
+            window={series.window}
+          />
+          <Chart title="Queued messages" subtitle="for clients" unit={COUNT} series={series.queued} window={series.window} />
+        </div>
+      )}
       <Card title="Nodes" actions={<a href="#/nodes">View all</a>}>
         <NodeTable />
       </Card>

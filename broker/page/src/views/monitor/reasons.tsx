@@ -21,6 +21,8 @@ export const useReasons = () => {
 
 export const findReason = (reasons: DisconnectReason[], reason: string, detail?: string | null) => {
   const candidates = reasons.filter((known) => known.reason === reason && (detail ?? '').startsWith(known.detail ?? ''))
+  // The longest quoted detail is the most specific.
+  candidates.sort((first, second) => (second.detail?.length ?? 0) - (first.detail?.length ?? 0))
   return candidates.find((known) => known.with_detail === Boolean(detail)) ?? candidates.at(0)
 }
 

@@ -2,13 +2,15 @@
 import { ChartBarDecreasing } from 'lucide-preact'
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
+import { withQuery } from '../../api/client'
 import { useApi } from '../../api/polling'
+import { SPANS } from '../../charts/activity'
 import { subscribersLink } from '../../shell/route'
 import { Card } from '../../ui/card'
 import { SegmentedButtons } from '../../ui/controls'
 import { EmptyState, MissingNodesAlert } from '../../ui/feedback'
 import { formatBytes, formatNumber, formatPercent } from '../../ui/format'
-import { PageHeader, Tabs } from '../../ui/navigation'
+import { PageHeader, SegmentedLinks, Tabs } from '../../ui/navigation'
 import { type Column, Table } from '../../ui/table'
 import { ClientLink, NodeLink, Wrappable } from '../../ui/text'
 
@@ -27,32 +29,32 @@ interface Ranking {
   isFault?: boolean
 }
 
-const NO_MESSAGES = 'No messages in the last minute'
+const NO_MESSAGES = 'No messages'
 
 const CLIENT_RANKINGS: Ranking[] = [
   {
     by: 'messages_in',
     title: 'Messages in',
-    description: 'Messages that each client published in the last minute.',
+    description: 'Messages that each client published.',
     emptyTitle: NO_MESSAGES,
   },
   {
     by: 'messages_out',
     title: 'Messages out',
-    description: 'Messages delivered to each client in the last minute.',
+    description: 'Messages delivered to each client.',
     emptyTitle: NO_MESSAGES,
   },
   {
     by: 'bytes_in',
     title: 'Bytes in',
-    description: 'Bytes received from each client in the last minute.',
+    description: 'Bytes received from each client.',
     emptyTitle: NO_MESSAGES,
     format: formatBytes,
   },
   {
     by: 'bytes_out',
     title: 'Bytes out',
-    description: 'Bytes sent to each client in the last minute.',
+    description: 'Bytes sent to each client.',
     emptyTitle: NO_MESSAGES,
     format: formatBytes,
   },
@@ -65,15 +67,22 @@ const CLIENT_RANKINGS: Ranking[] = [
   {
     by: 'dropped',
     title: 'Dropped',
-    description: 'Messages lost in the last minute. Open a client to see the cause.',
-    emptyTitle: 'No drops in the last minute',
+    description: 'Messages lost. Open a client to see the cause.',
+    emptyTitle: 'No drops',
     isFault: true,
   },
   {
     by: 'takeovers',
     title: 'Takeovers',
-    description: 'Connections replaced in the last minute. Many takeovers mean that two devices share a client ID.',
-    emptyTitle: 'No takeovers in the last minute',
+    description: 'Connections replaced. Many takeovers mean that two devices share a client ID.',
+    emptyTitle: 'No takeovers',
+    isFault: true,
+  },
+  {
+    by: 'unmatched',
+    title: 'Unmatched',
+    description: 'Published messages that no subscription matched. Open a client to see its topics.',
+    emptyTitle: 'No unmatched messages',
     isFault: true,
   },
 ]
@@ -85,13 +94,13 @@ const TOPIC_RANKINGS: Ranking[] = [
   {
     by: 'messages',
     title: 'Messages',
-    description: 'Messages published to each topic in the last minute. Open a topic to see its subscribers.',
+    description: 'Messages published to each topic. Open a topic to see its subscribers.',
     emptyTitle: NO_MESSAGES,
   },
   {
     by: 'bytes',
     title: 'Bytes',
-    description: 'Bytes published to each topic in the last minute. Open a topic to see its subscribers.',
+    description: 'Bytes published to each topic. Open a topic to see its subscribers.',
     emptyTitle: NO_MESSAGES,
     format: formatBytes,
   },
@@ -99,6 +108,11 @@ const TOPIC_RANKINGS: Ranking[] = [
 
 const findRanking = (rankings: Ranking[], by: string | null) =>
   rankings.find((ranking) => ranking.by === by) ?? rankings[0]
+
+/** Returns the time range in the URL. Without one, rankings cover the last minute. */
+const chosenSpan = (parameters: URLSearchParams) => SPANS.find(({ name }) => name === parameters.get('span'))?.name
+
+const describePeriod = (by: string, span?: string) => (by === 'queued' ? 'now' : `last ${span ?? 'minute'}`)
 
 const ShareBar = ({ value, total, isFault }: { value: number; total: number; isFault?: boolean }) => {
   const percent = Math.min(100, (100 * value) / Math.max(1, total))
@@ -129,13 +143,14 @@ const NoRanking = ({ ranking }: { ranking: Ranking }) => (
 
 interface RankingTableProps {
   ranking: Ranking
+  span?: string
   isCompact?: boolean
 }
 
-const TopClientsTable = ({ ranking, isCompact }: RankingTableProps) => {
+const TopClientsTable = ({ ranking, span, isCompact }: RankingTableProps) => {
   const { data, error } = useApi(
     'top/clients',
-    { by: ranking.by, limit: isCompact ? CARD_ROWS : VIEW_ROWS },
+    { by: ranking.by, span, limit: isCompact ? CARD_ROWS : VIEW_ROWS },
     { intervalMs: POLL_INTERVAL_MS },
   )
   return (
@@ -165,10 +180,10 @@ const TopClientsTable = ({ ranking, isCompact }: RankingTableProps) => {
   )
 }
 
-const TopTopicsTable = ({ ranking, isCompact }: RankingTableProps) => {
+const TopTopicsTable = ({ ranking, span, isCompact }: RankingTableProps) => {
   const { data, error } = useApi(
     'top/topics',
-    { by: ranking.by, limit: isCompact ? CARD_ROWS : VIEW_ROWS },
+    { by: ranking.by, span, limit: isCompact ? CARD_ROWS : VIEW_ROWS },
     { intervalMs: POLL_INTERVAL_MS },
   )
   return (
@@ -203,21 +218,26 @@ interface RankingsProps {
   table: (props: RankingTableProps) => ComponentChildren
 }
 
-const RankingCard = ({ title, link, rankings, table: RankingTable }: RankingsProps) => {
+interface UrlProps {
+  parameters: URLSearchParams
+}
+
+const RankingCard = ({ title, link, rankings, table: RankingTable, parameters }: RankingsProps & UrlProps) => {
+  const span = chosenSpan(parameters)
   const [by, setBy] = useState(rankings[0].by)
   const options = rankings.map((ranking) => [ranking.by, ranking.title] as const)
   return (
     <Card
       class="ranking"
       title={
-        <a class="subtle" href={`${link}?by=${by}`}>
+        <a class="subtle" href={withQuery(link, { by, span })}>
           {title}
         </a>
       }
-      subtitle={by === 'queued' ? 'now' : 'last minute'}
+      subtitle={describePeriod(by, span)}
       actions={<SegmentedButtons label={`${title} by`} value={by} options={options} onChange={setBy} />}
     >
-      <RankingTable ranking={findRanking(rankings, by)} isCompact />
+      <RankingTable ranking={findRanking(rankings, by)} span={span} isCompact />
     </Card>
   )
 }
@@ -228,21 +248,29 @@ const RankingView = ({
   rankings,
   table: RankingTable,
   parameters,
-}: RankingsProps & { parameters: URLSearchParams }) => {
+}: RankingsProps & UrlProps) => {
   const current = findRanking(rankings, parameters.get('by'))
+  const span = chosenSpan(parameters)
+  const spanOptions = [undefined, ...SPANS.map(({ name }) => name)].map((name) => ({
+    title: name ?? '1m',
+    href: withQuery(link, { by: current.by, span: name }),
+    isCurrent: name === span,
+  }))
   return (
     <>
-      <PageHeader title={title} description={current.description} />
+      <PageHeader title={title} description={current.description}>
+        {current.by !== 'queued' && <SegmentedLinks label="Time range" options={spanOptions} />}
+      </PageHeader>
       <Tabs
         label="Rank by"
         options={rankings.map((ranking) => ({
           title: ranking.title,
-          href: `${link}?by=${ranking.by}`,
+          href: withQuery(link, { by: ranking.by, span }),
           isCurrent: ranking === current,
         }))}
       />
       <Card class="full-ranking">
-        <RankingTable ranking={current} />
+        <RankingTable ranking={current} span={span} />
       </Card>
     </>
   )
@@ -261,14 +289,16 @@ const TOP_TOPICS: RankingsProps = {
   table: TopTopicsTable,
 }
 
-export const TopClientsCard = () => <RankingCard {...TOP_CLIENTS} rankings={CARD_CLIENT_RANKINGS} />
+export const TopClientsCard = ({ parameters }: UrlProps) => (
+  <RankingCard {...TOP_CLIENTS} rankings={CARD_CLIENT_RANKINGS} parameters={parameters} />
+)
 
-export const TopTopicsCard = () => <RankingCard {...TOP_TOPICS} />
+export const TopTopicsCard = ({ parameters }: UrlProps) => <RankingCard {...TOP_TOPICS} parameters={parameters} />
 
-export const TopClientsView = ({ parameters }: { parameters: URLSearchParams }) => (
+export const TopClientsView = ({ parameters }: UrlProps) => (
   <RankingView {...TOP_CLIENTS} parameters={parameters} />
 )
 
-export const TopTopicsView = ({ parameters }: { parameters: URLSearchParams }) => (
+export const TopTopicsView = ({ parameters }: UrlProps) => (
   <RankingView {...TOP_TOPICS} parameters={parameters} />
 )

@@ -36,6 +36,7 @@ const FILTER_NAMES = [
   'reason',
   'group',
   'dropped_out',
+  'asleep',
   'flapping',
   'conflict',
   'refused',
@@ -53,6 +54,11 @@ interface FilterProps {
 }
 
 const isFiltered = (filters: FleetFilters) => Object.values(filters).some((value) => value !== '')
+
+const ASLEEP_OPTIONS: SelectOption[] = [
+  ['true', 'Only these'],
+  ['false', 'Left out'],
+]
 
 const OFFLINE_FOR_OPTIONS: SelectOption[] = [
   ['5m', '5 minutes'],
@@ -112,6 +118,7 @@ const FleetFilterInputs = ({ filters, update }: FilterProps) => {
       {select('group', 'Group', toOptions(groups?.items.map(({ name }) => name) ?? []))}
       {select('offline_for', 'Offline for at least', OFFLINE_FOR_OPTIONS)}
       {select('reason', 'Last disconnect', toOptions([...new Set(reasons.map(({ reason }) => reason))]))}
+      {select('asleep', 'Sleeping sensors', ASLEEP_OPTIONS)}
       {checkbox('dropped_out', 'Dropped out')}
       {checkbox('flapping', 'Flapping')}
       {checkbox('conflict', 'Shared ID')}

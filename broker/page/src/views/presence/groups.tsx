@@ -61,6 +61,12 @@ const GROUP_FORM: FormSection[] = [
         kind: 'number',
         help: 'Across the cluster. Further members are refused with `too_many_connection`.',
       },
+      {
+        name: 'publish_rate',
+        label: 'Publish rate',
+        kind: 'number',
+        help: 'Messages a second for each member. A faster one is slowed down.',
+      },
     ],
   },
 ]
@@ -190,6 +196,7 @@ export const GroupView = ({ name, parameters }: { name: string; parameters: URLS
             <Stat label="Offline" value={formatNumber(group.offline)} href={membersLink(group, false)} />
             <Stat label="Grace period" value={group.grace ?? 'Default'} />
             <Stat label="Connection limit" value={formatOptional(group.max_connections)} />
+            {group.publish_rate && <Stat label="Publish rate" value={formatNumber(group.publish_rate)} unit="/s" />}
           </div>
           <GroupUptimeCards name={name} range={rangeFromUrl(parameters)} />
         </>

@@ -1,4 +1,5 @@
 // Finds the clients that are in trouble: those that share an ID, are refused, flap or have dropped out.
+// Those that have disconnected properly, or sleep within the grace period of their group, are left out.
 import { get } from '../../api/client'
 import { usePolling } from '../../api/polling'
 import type { GetParameters, PresenceRecord } from '../../api/types'
@@ -37,8 +38,8 @@ const queryRefused = async (tenant: string, signal: AbortSignal) => {
 const loadProblems = async (tenant: string, signal: AbortSignal): Promise<ProblemList[]> => [
   { label: 'Shared ID', ...(await query({ tenant, conflict: true }, signal)) },
   { label: 'Refused', ...(await queryRefused(tenant, signal)) },
-  { label: 'Flapping', ...(await query({ tenant, flapping: true }, signal)) },
-  { label: 'Dropped out', ...(await query({ tenant, dropped_out: true }, signal)) },
+  { label: 'Flapping', ...(await query({ tenant, flapping: true, asleep: false }, signal)) },
+  { label: 'Dropped out', ...(await query({ tenant, dropped_out: true, asleep: false }, signal)) },
 ]
 
 export const useProblems = () => {

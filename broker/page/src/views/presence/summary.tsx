@@ -9,6 +9,7 @@ import { capitalize, formatNumber, NO_VALUE } from '../../ui/format'
 import { type Column, Table } from '../../ui/table'
 import { ClientLink, Prose, Time } from '../../ui/text'
 import { findReason, useReasons } from '../monitor/reasons'
+import { MessageProblems, useMessageProblems } from './message-problems'
 import { selectRecords, useProblems } from './problems'
 import { currentRefusal } from './table'
 
@@ -72,8 +73,11 @@ export const ProblemClients = ({ limit }: { limit: number }) => {
   const { data, error } = useProblems()
   const lists = data?.filter(({ count }) => count > 0) ?? []
   const records = data && selectRecords(lists, limit)
+  const messageProblems = useMessageProblems()
+  const hasMessageProblems = messageProblems.length > 0
   return (
-    <>
+    <div class="problem-tables">
+      {hasMessageProblems && <MessageProblems problems={messageProblems} limit={limit} />}
       {lists.length > 0 && (
         <nav class="toolbar problem-counts" aria-label="Problems">
           {lists.map(({ label, filters, count }) => (
@@ -93,12 +97,14 @@ export const ProblemClients = ({ limit }: { limit: number }) => {
         error={error}
         columns={PROBLEM_COLUMNS}
         empty={
-          <EmptyState icon={CircleCheck} tone="good" title="No client is in trouble">
-            Clients appear here when they drop out, flap, share an ID or are refused.
-          </EmptyState>
+          !hasMessageProblems && (
+            <EmptyState icon={CircleCheck} tone="good" title="No client is in trouble">
+              Clients appear here when they drop out, flap, share an ID, are refused, fall behind or reach nobody.
+            </EmptyState>
+          )
         }
       />
-    </>
+    </div>
   )
 }
 
