@@ -15,8 +15,12 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::topic::{self, SHARE_PREFIX, TopicFilter};
+use crate::topic::{self, DEAD_LETTER_PREFIX, RECEIPT_PREFIX, SHARE_PREFIX, TopicFilter};
 pub use share::QueueUse;
+
+/// As the `tenant` of a user, this takes it out of its tenant. An empty value does not, because a template whose variable is
+/// missing produces that.
+pub const NO_TENANT: &str = "/";
 
 /// The start of every full topic and client id.
 pub const TENANT_PREFIX: &str = "$tenant/";
@@ -154,6 +158,20 @@ pub fn split(full_name: &str) -> Option<(&str, &str)> {
 #[inline]
 pub fn name_in(full_name: &str) -> Option<&str> {
     split(full_name).map(|(tenant, _)| tenant)
+}
+
+/// Returns the topic of the message that a platform's receipt or dead letter is about, or else `topic` itself. The tenant of
+/// that topic has caused the message.
+#[inline]
+pub fn causing_topic(topic: &str) -> &str {
+    let of_dead_letter = || Some(topic.strip_prefix(DEAD_LETTER_PREFIX)?.split_once('/')?.1);
+    topic.strip_prefix(RECEIPT_PREFIX).or_else(of_dead_letter).unwrap_or(topic)
+}
+
+/// Returns the name of the tenant whose share of a platform's queue a message on this topic counts towards.
+#[inline]
+pub fn holder_of(topic: &str) -> Option<&str> {
+    name_in(causing_topic(topic))
 }
 
 /// Splits the full name of a group into the tenant's name and the own name.

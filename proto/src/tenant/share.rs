@@ -1,7 +1,8 @@
 //! The rule that divides a queue of the platform among the tenants whose messages it gets.
 //!
 //! A tenant may hold a multiple of the room that is still free. So one alone can use most of the queue, and however many flood
-//! it, some room is left for a tenant that has little in it. If that room does not suffice, whoever holds the most makes more.
+//! it, some room is left for a tenant that has little in it. A queue that drops its oldest messages makes more room at the cost
+//! of whoever holds the most.
 
 /// How many times the free room one tenant may hold.
 const FREE_ROOM_MULTIPLE: u64 = 7;
@@ -14,18 +15,22 @@ pub struct QueueUse {
 }
 
 impl QueueUse {
-    /// Returns whether a tenant that holds this much of the `total` may add a message of `len` bytes. Its first one always fits.
-    /// A limit of 0 is no limit.
+    /// Returns whether a tenant that holds this much of the `total` may add a message of `len` bytes. Its first one may take
+    /// the last slot. A limit of 0 is no limit.
     pub fn is_within_share(self, len: u64, total: QueueUse, limits: QueueUse) -> bool {
         let fits = |held: u64, used: u64, added: u64, limit: u64| {
             limit == 0 || held + added <= limit.saturating_sub(used + added).saturating_mul(FREE_ROOM_MULTIPLE)
         };
-        self.messages == 0
-            || (fits(self.messages, total.messages, 1, limits.messages)
-                && fits(self.bytes, total.bytes, len, limits.bytes))
+        (self.messages == 0 || fits(self.messages, total.messages, 1, limits.messages))
+            && fits(self.bytes, total.bytes, len, limits.bytes)
     }
 
-    /// Returns who must drop a message, when this is the use of a full queue and a message of `len` bytes arrives. That is
+    /// Returns whether nobody else can hold more of the `total`, which saves a search through all holders.
+    pub fn is_majority_of(self, total: QueueUse) -> bool {
+        2 * self.messages > total.messages && 2 * self.bytes > total.bytes
+    }
+
+    /// Returns who must drop a message, when this is the use of a queue and a message of `len` bytes does not fit. That is
     /// whoever would then hold the most. `None` stands for the platform's own messages, also as the one that is `arriving`.
     pub fn largest_holder<'a>(
         self,
@@ -34,7 +39,11 @@ impl QueueUse {
         len: u64,
         limits: QueueUse,
     ) -> Option<&'a str> {
-        let is_full_by_count = limits.messages != 0 && self.messages >= limits.messages;
+        // The nearer limit counts.
+        let is_full_by_count = limits.messages != 0
+            && (limits.bytes == 0
+                || u128::from(self.messages + 1) * u128::from(limits.bytes)
+                    >= u128::from(self.bytes + len) * u128::from(limits.messages));
         let amount = |held: QueueUse| if is_full_by_count { held.messages } else { held.bytes };
         let added = amount(QueueUse { messages: 1, bytes: len });
         let mut of_platform = amount(self) + if arriving.is_none() { added } else { 0 };

@@ -9,7 +9,7 @@ use std::cell::OnceCell;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
-use rollcall_proto::tenant::Tenant;
+use rollcall_proto::tenant::{Tenant, causing_topic};
 use rollcall_schema::ids::LogTime;
 
 use super::entries::MemoryMeter;
@@ -113,9 +113,14 @@ impl<'a> LazyBody<'a> {
         LazyBody { message: &[], expires_at: LogTime::NEVER, body_id: Some(body_id), tenant: OnceCell::new() }
     }
 
-    /// Returns the tenant of the message's topic. A body that was stored already has none, because it may be in a file.
+    /// Gives a body that was stored already its tenant. That cannot be read here, because the body may be in a file.
+    pub fn with_tenant(self, tenant: Option<Tenant>) -> Self {
+        LazyBody { tenant: tenant.into(), ..self }
+    }
+
+    /// Returns the tenant that has caused the message.
     pub fn tenant(&self) -> Option<&Tenant> {
-        self.tenant.get_or_init(|| Tenant::of(&topic_of_body(self.message)?)).as_ref()
+        self.tenant.get_or_init(|| Tenant::of(causing_topic(&topic_of_body(self.message)?))).as_ref()
     }
 
     pub fn is_receipt(&self) -> bool {

@@ -143,7 +143,8 @@ impl Shard {
     fn move_entry(&mut self, inbox_id: &str, position: u64, target: &InboxTarget, effects: &mut ShardEffects) -> bool {
         let Some(entry) = self.inboxes.get(inbox_id).and_then(|inbox| inbox.queue.get(position)) else { return false };
         let target = InboxTarget { qos: entry.qos as u32, ..target.clone() };
-        let mut body = LazyBody::of_stored(entry.body_id, &mut self.bodies);
+        let tenant = self.inboxes.get(inbox_id).and_then(|inbox| inbox.share_of(position)).cloned();
+        let mut body = LazyBody::of_stored(entry.body_id, &mut self.bodies).with_tenant(tenant);
         let admission = self.enqueue_for_target(&mut body, &target, MessageOrigin::Refusable, None, effects);
         let is_moved = matches!(admission, Some(Admission::Accepted | Admission::Dropped));
         if is_moved && let Some(inbox) = self.inboxes.get_mut(inbox_id) {

@@ -65,8 +65,7 @@ impl Inbox {
         }
         // Whoever has chosen to end the session must not lose messages before that.
         let tenant = tenant.filter(|_| self.overflow_policy() != Overflow::EndSession);
-        let fits =
-            |inbox: &Inbox| inbox.has_room_for(len) && tenant.is_none_or(|tenant| inbox.is_within_share(tenant, len));
+        let fits = |inbox: &Inbox| inbox.has_room_in_share(tenant, len);
         if !self.overflowed && !fits(self) {
             self.drop_expired(client_id, now, bodies, effects);
         }
@@ -107,13 +106,18 @@ impl Inbox {
             && (max_bytes == 0 || self.bytes + len <= max_bytes)
     }
 
+    /// Like [`Self::has_room_for`], for a message that counts towards the share of a `tenant`.
+    fn has_room_in_share(&self, tenant: Option<&Tenant>, len: u64) -> bool {
+        self.has_room_for(len) && tenant.is_none_or(|tenant| self.is_within_share(tenant, len))
+    }
+
     fn has_headroom(&self) -> bool {
         let is_below = |used: u64, limit: u64, headroom| limit == 0 || used < limit.saturating_add(headroom);
         is_below(self.queue.len() as u64, self.limits.max_messages, HEADROOM_MESSAGES)
             && is_below(self.bytes, self.limits.max_bytes, HEADROOM_BYTES)
     }
 
-    /// Drops old messages until one of `len` bytes fits, first those of its own `tenant`. Returns false if it cannot fit.
+    /// Drops old messages until one of `len` bytes fits, also into the share of its `tenant`. Returns false if it cannot fit.
     fn drop_oldest_until_fits(
         &mut self,
         client_id: &str,
@@ -125,18 +129,14 @@ impl Inbox {
         if self.limits.max_bytes != 0 && len > self.limits.max_bytes {
             return false;
         }
-        while let Some(tenant) = tenant.filter(|tenant| !self.is_within_share(tenant, len))
-            && let Some(position) = self.oldest_in_share(tenant)
-        {
-            self.drop_entry(client_id, position, bodies, effects);
-        }
-        while !self.has_room_for(len) {
-            let position = if self.has_shares() {
+        while !self.has_room_in_share(tenant, len) {
+            let position = if tenant.is_some() || self.has_shares() {
                 self.oldest_of_largest_holder(tenant, len)
             } else {
                 self.oldest_to_drop(|_| true)
             };
-            let Some(position) = position else { return false };
+            // A message that is only too large for a share is accepted. It makes room itself when that is needed.
+            let Some(position) = position else { return self.has_room_for(len) };
             self.drop_entry(client_id, position, bodies, effects);
         }
         true

@@ -53,12 +53,15 @@ impl Inbox {
         self.extras.as_ref().is_some_and(|extras| !extras.shares.entries.is_empty())
     }
 
-    /// Returns the position that makes room in the full inbox for a message, or `None` if that must be dropped instead.
+    /// Returns the position that makes room for a message, or `None` if that message alone would hold the most.
     pub(super) fn oldest_of_largest_holder(&self, arriving: Option<&Tenant>, len: u64) -> Option<u64> {
-        let totals = &self.extras.as_ref()?.shares.totals;
         let total = QueueUse { messages: self.len() as u64, bytes: self.bytes };
+        if let Some(tenant) = arriving.filter(|tenant| self.held_by(tenant.name()).is_majority_of(total)) {
+            return self.oldest_in_share(tenant);
+        }
         let limits = QueueUse { messages: self.limits.max_messages, bytes: self.limits.max_bytes };
-        let holders = totals.iter().map(|(tenant, held)| (tenant.name(), *held));
+        let totals = self.extras.iter().flat_map(|extras| extras.shares.totals.iter());
+        let holders = totals.map(|(tenant, held)| (tenant.name(), *held));
         match total.largest_holder(holders, arriving.map(Tenant::name), len, limits) {
             Some(name) => self.oldest_in_share(&Tenant::parse(name).ok()?),
             None => self.oldest_to_drop(|position| self.share_of(position).is_none()),
@@ -66,7 +69,7 @@ impl Inbox {
     }
 
     /// Returns the position of a tenant's oldest unsent message, or else of its oldest one.
-    pub(super) fn oldest_in_share(&self, tenant: &Tenant) -> Option<u64> {
+    fn oldest_in_share(&self, tenant: &Tenant) -> Option<u64> {
         let positions = &self.extras.as_ref()?.shares.positions;
         [self.sent_up_to + 1, 0].into_iter().find_map(|from| {
             let start = (tenant.clone(), from);

@@ -69,7 +69,7 @@ impl Session {
 
     /// Returns whether queuing this message would overflow the outbound queue.
     pub fn is_full_for(&self, delivery: &Delivery) -> bool {
-        self.is_queue_full_for(delivery.message.memory_bytes()) || self.tenant_over_share(delivery).is_some()
+        self.is_queue_full_for(delivery.message.memory_bytes()) || self.exceeds_share(delivery)
     }
 
     /// Gives each tenant a share of the queue from now on, unless the client belongs to one. Call it once the cluster has tenants.
@@ -78,13 +78,13 @@ impl Session {
         self.outbound.has_tenant_shares = self.tenant().is_none() && self.config.overflow != OverflowPolicy::EndSession;
     }
 
-    /// Returns the message's tenant if queuing the message would exceed that tenant's share.
-    fn tenant_over_share<'a>(&self, delivery: &'a Delivery) -> Option<&'a str> {
-        let name = tenant::name_in(&delivery.message.topic).filter(|_| self.outbound.has_tenant_shares)?;
+    /// Returns whether queuing the message would exceed the share of its tenant.
+    fn exceeds_share(&self, delivery: &Delivery) -> bool {
         let queue = &self.outbound.queue;
-        let limits = self.queue_limits();
-        let fits = queue.held_by(name).is_within_share(delivery.message.memory_bytes() as u64, queue.total(), limits);
-        (!fits).then_some(name)
+        let len = delivery.message.memory_bytes() as u64;
+        self.outbound.has_tenant_shares
+            && tenant::holder_of(&delivery.message.topic)
+                .is_some_and(|name| !queue.held_by(name).is_within_share(len, queue.total(), self.queue_limits()))
     }
 
     fn queue_limits(&self) -> QueueUse {
@@ -97,10 +97,11 @@ impl Session {
             return Some(0);
         }
         let queue = &self.outbound.queue;
-        let arriving = tenant::name_in(&delivery.message.topic);
+        let arriving = tenant::holder_of(&delivery.message.topic);
         let len = delivery.message.memory_bytes() as u64;
+        let with_majority = arriving.filter(|name| queue.held_by(name).is_majority_of(queue.total()));
         let largest = || queue.total().largest_holder(queue.holders(), arriving, len, self.queue_limits());
-        queue.oldest_of(self.tenant_over_share(delivery).or_else(largest))
+        queue.oldest_of(with_majority.or_else(largest))
     }
 
     /// Returns whether a message of this size would overflow the queue. An empty queue accepts any message, because the
@@ -236,7 +237,11 @@ impl Session {
         while self.is_full_for(&delivery) {
             let oldest = match self.config.overflow {
                 OverflowPolicy::DropOldest if message_bytes <= self.config.max_queued_bytes => {
-                    self.index_to_drop_for(&delivery).and_then(|index| self.outbound.queue.remove(index))
+                    match self.index_to_drop_for(&delivery) {
+                        // It is only too large for a share. It makes room itself when that is needed.
+                        None if !self.is_queue_full_for(message_bytes) => break,
+                        index => index.and_then(|index| self.outbound.queue.remove(index)),
+                    }
                 }
                 OverflowPolicy::DropOldest | OverflowPolicy::DropNewest => None,
                 OverflowPolicy::EndSession => {

@@ -40,9 +40,9 @@ impl OutboundQueue {
         let topic = &delivery.message.topic;
         queued.total.add(len);
         // Looking the name up first saves an allocation for all but a tenant's first message.
-        if let Some(held) = tenant::name_in(topic).and_then(|name| queued.by_tenant.get_mut(name)) {
+        if let Some(held) = tenant::holder_of(topic).and_then(|name| queued.by_tenant.get_mut(name)) {
             held.add(len);
-        } else if let Some(tenant) = Tenant::of(topic) {
+        } else if let Some(tenant) = Tenant::of(tenant::causing_topic(topic)) {
             queued.by_tenant.entry(tenant).or_default().add(len);
         }
         queued.deliveries.push_back(delivery);
@@ -59,7 +59,7 @@ impl OutboundQueue {
 
     /// Returns the index of the oldest message of a tenant, or of the platform.
     pub(super) fn oldest_of(&self, name: Option<&str>) -> Option<usize> {
-        self.iter().position(|delivery| tenant::name_in(&delivery.message.topic) == name)
+        self.iter().position(|delivery| tenant::holder_of(&delivery.message.topic) == name)
     }
 
     pub(super) fn remove(&mut self, index: usize) -> Option<Delivery> {
@@ -67,7 +67,7 @@ impl OutboundQueue {
         let delivery = queued.deliveries.remove(index)?;
         let len = delivery.message.memory_bytes() as u64;
         queued.total.remove(len);
-        if let Some(name) = tenant::name_in(&delivery.message.topic)
+        if let Some(name) = tenant::holder_of(&delivery.message.topic)
             && let Some(held) = queued.by_tenant.get_mut(name)
         {
             held.remove(len);

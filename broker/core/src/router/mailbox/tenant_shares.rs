@@ -25,12 +25,12 @@ impl Mailbox {
         for Delivery { message, .. } in &*waiting {
             let len = message.memory_bytes() as u64;
             total.add(len);
-            if let Some(name) = tenant::name_in(&message.topic) {
+            if let Some(name) = tenant::holder_of(&message.topic) {
                 holders.entry(name).or_default().add(len);
             }
         }
         let limits = QueueUse { messages: self.max_messages.into(), bytes: bytes.max.into() };
-        let own = tenant::name_in(&arriving.message.topic);
+        let own = tenant::holder_of(&arriving.message.topic);
         let largest = total.largest_holder(holders.into_iter(), own, arriving.message.memory_bytes() as u64, limits);
         let largest = largest.map(str::to_owned);
         // As in any mailbox, QoS 0 does not displace the QoS 1 and 2 messages of its own tenant.
@@ -39,7 +39,7 @@ impl Mailbox {
         let mut remaining = len_before.div_ceil(EVICTED_DIVISOR);
         waiting.retain(|delivery| {
             let is_evicted = remaining > 0
-                && tenant::name_in(&delivery.message.topic) == largest.as_deref()
+                && tenant::holder_of(&delivery.message.topic) == largest.as_deref()
                 && !(spares_acknowledged && delivery.qos > QoS::AtMostOnce);
             if is_evicted {
                 remaining -= 1;

@@ -166,3 +166,37 @@ fn tenant_that_floods_an_inbox_of_the_platform_neither_displaces_nor_locks_out_a
         assert!(held_by("noisy") >= 12, "{overflow:?}");
     }
 }
+
+/// Offers messages, each as topic, number and size, to an inbox of 100 kB. Returns how many of each tenant it holds then.
+fn held_after(overflow: Overflow, runs: &[(&str, u64, usize)]) -> impl Fn(&str) -> u64 + use<> {
+    let mut shard = ShardHarness::with_limited_inbox("x", inbox_limits(1_000, 100_000, overflow)).shard;
+    let messages = runs.iter().flat_map(|(topic, count, len)| (0..*count).map(|_| message(topic, &"x".repeat(*len))));
+    for (number, message) in (1..).zip(messages) {
+        let command = shard_command::Kind::Enqueue(Enqueue { message, ..enqueue(&["x"], "") });
+        let batch = ShardBatch { has_tenants: true, ..batch(2, Epoch(1), number, [command]) };
+        shard.apply(LogIndex(1), LogTime(1_000_000), &batch);
+    }
+    shard.check_invariants();
+    move |tenant| shard.inbox("x").unwrap().held_by(tenant).messages
+}
+
+#[test]
+fn tenant_loses_nothing_while_another_holds_more() {
+    let quiet = ("$tenant/quiet/t", 50, 100);
+    for flood in ["$tenant/noisy/t", "$receipts/$tenant/noisy/t", "$dead-letter/g/$tenant/noisy/t", "platform"] {
+        let flood = (flood, 300, 1_000);
+        let held = held_after(Overflow::DropOldest, &[quiet, flood, ("$tenant/quiet/t", 1, 15_000)]);
+        assert_eq!(held("quiet"), 51, "{flood:?}");
+        let held = held_after(Overflow::DropOldest, &[flood, ("$tenant/other/t", 1, 15_000), quiet]);
+        assert_eq!((held("quiet"), held("other")), (50, 1), "{flood:?}");
+    }
+}
+
+#[test]
+fn one_large_message_does_not_lock_other_tenants_out() {
+    for overflow in [Overflow::DropOldest, Overflow::DropNewest] {
+        let held = held_after(overflow, &[("$tenant/noisy/t", 1, 99_800), ("$tenant/quiet/t", 50, 100)]);
+        assert_eq!(held("quiet"), 50, "{overflow:?}");
+    }
+    assert_eq!(held_after(Overflow::DropOldest, &[("$tenant/alone/t", 1, 99_800)])("alone"), 1);
+}
