@@ -1,5 +1,6 @@
 //! Decides which tenant a login belongs to. Only what the login has proved counts, and any doubt refuses it.
 
+use bytes::Bytes;
 use rollcall_config::tenant_template::{self, TenantTemplateError, USERNAME_VARIABLE};
 use rollcall_proto::tenant::{InvalidTenantName, Tenant};
 
@@ -16,9 +17,11 @@ pub enum TenantError {
     Template(#[from] TenantTemplateError),
     #[error("the user, the login and the listener do not name the same tenant")]
     Conflict,
-    #[error("the user belonged to a tenant, and was removed")]
+    #[error(
+        "the user belonged to a tenant, and was removed from it. To move it to the platform, give it the tenant \"/\""
+    )]
     UserRemoved,
-    #[error("the login has no tenant, but its username or its certificate names a tenant's user")]
+    #[error("its username or its certificate names the user of a tenant that the login does not belong to")]
     NamesTenantUser,
     #[error("a device of a product cannot belong to a tenant")]
     Device,
@@ -54,12 +57,22 @@ impl ListenerAccessControl {
         }
         let expand = |template| tenant_template::expand(template, |name| self.proved_value(name, claimed, login));
         let of_listener = self.tenant_template.as_deref().map(expand).transpose()?;
+        // Nothing in such a login names its tenant, so a token of any customer would do.
+        if let Some(name) = proved_name.as_deref().filter(|_| of_proof.is_none() && of_user.is_none())
+            && let Some(fixed) = self.fixed_tenant()
+        {
+            self.check_name(name, Some(&fixed), login)?;
+        }
         let mut sources = [of_proof, of_user, of_listener].into_iter().flatten();
         match sources.next() {
             None => {
                 let names = [proved_name.as_deref(), login.proof.username.as_deref(), claimed.displayed_username()];
                 let common_names = claimed.certificate.into_iter().flat_map(|certificate| certificate.common_names());
-                names.into_iter().flatten().chain(common_names).try_for_each(|name| self.check_platform_name(name))?;
+                names
+                    .into_iter()
+                    .flatten()
+                    .chain(common_names)
+                    .try_for_each(|name| self.check_name(name, None, login))?;
                 Ok(None)
             }
             Some(_) if login.proof.device.is_some() => Err(TenantError::Device),
@@ -84,28 +97,44 @@ impl ListenerAccessControl {
         name.map(|name| Tenant::parse(&name)).transpose().map_err(TenantError::InvalidInUser)
     }
 
-    /// Refuses a name that is or was that of a tenant's user, for a login that would belong to the platform. Even a name that is
-    /// not proved counts: a customer's device must not end up beside those of others because its password no longer applies.
-    fn check_platform_name(&self, name: &str) -> Result<(), TenantError> {
+    /// Refuses a name that is or was that of a user of another tenant than the login's, which is `None` for the platform. There,
+    /// even a name that is not proved counts: a customer's device must not end up beside those of others because its password
+    /// no longer applies.
+    fn check_name(&self, name: &str, tenant: Option<&Tenant>, login: &VerifiedLogin) -> Result<(), TenantError> {
         let cluster = &self.directory.cluster;
-        if self.directory.files.is_user_of_tenant(cluster, name) {
+        let files = &self.directory.files;
+        let is_foreign = |other: &String| Some(&**other) != tenant.map(Tenant::name);
+        // With its password, a login has proved which account it means. Other files may use the same name.
+        let has_password = login.proof.account.is_some() && login.proof.username.as_deref() == Some(name);
+        if !has_password && files.tenants_of_user(cluster, name).iter().any(is_foreign) {
             return Err(TenantError::NamesTenantUser);
         }
-        let (stored, was_removed) = {
-            let roster = cluster.roster();
-            let stored = roster.registry().get(USERS_SECTION, name).filter(|_| roster.has_tenants()).cloned();
-            (stored, roster.registry().get(REMOVED_TENANT_USERS_SECTION, name).is_some())
+        let is_in_file = files.account(cluster, &self.listener, name).is_some();
+        let is_moved = is_in_file && files.is_moved_to_platform(cluster, name);
+        let roster = cluster.roster();
+        let registry = roster.registry();
+        let is_stored = registry.get(USERS_SECTION, name).is_some();
+        // Certificates and identity providers often change the case of a name. But an account with exactly this name is
+        // another user.
+        let entries_in = |section| match is_stored || is_in_file {
+            true => Vec::from_iter(registry.get(section, name)),
+            false => registry.get_ignoring_case(section, name),
         };
-        if stored.is_some_and(|account| tenant_of_entry(&account).is_some()) {
+        if roster.has_tenants()
+            && entries_in(USERS_SECTION)
+                .into_iter()
+                .filter_map(|entry| tenant_of_entry(entry))
+                .any(|of| is_foreign(&of))
+        {
             return Err(TenantError::NamesTenantUser);
         }
-        let has_account = || self.directory.account(&self.listener, name).is_some();
-        if was_removed && !has_account() {
+        // Creating a user again is deliberate. Leaving a line out of a file need not be.
+        let former_tenant = |record: &Bytes| serde_json::from_slice::<String>(record).unwrap_or_default();
+        let is_created_again = if is_in_file { is_moved } else { is_stored };
+        if !is_created_again
+            && entries_in(REMOVED_TENANT_USERS_SECTION).into_iter().any(|record| is_foreign(&former_tenant(record)))
+        {
             return Err(TenantError::UserRemoved);
-        }
-        // Certificates and identity providers often change the case of a name.
-        if name.bytes().any(|byte| byte.is_ascii_uppercase()) && cluster.has_tenants() && !has_account() {
-            return self.check_platform_name(&name.to_ascii_lowercase());
         }
         Ok(())
     }

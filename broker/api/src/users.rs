@@ -5,9 +5,7 @@ use utoipa::ToSchema;
 
 use crate::problem::ProblemBody;
 
-/// As the `tenant` of a request, this takes a user out of its tenant. An empty value does not, because a template whose variable
-/// is missing produces that.
-pub const NO_TENANT: &str = "/";
+pub use rollcall_proto::tenant::NO_TENANT;
 
 /// A user that MQTT clients can authenticate as.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

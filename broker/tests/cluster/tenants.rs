@@ -12,6 +12,7 @@ use rollcall_testkit::access::{
 };
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
@@ -226,15 +227,35 @@ async fn name_of_a_present_or_former_user_of_a_tenant_never_logs_in_to_the_platf
     let file = dir.path().join("users.toml");
     let entry = |name: &str, tenant: &str| format!("[users.{name}]\npassword_hash = '{BCRYPT_HASH}'\n{tenant}\n");
     let write = |text: String| std::fs::write(&file, text).expect("failed to write file");
-    write(entry("globex", "") + &entry("initech", "tenant = 'initech'"));
+    write(entry("globex", "") + &entry("initech", "tenant = 'initech'") + &entry("Hooli", "tenant = 'hooli'"));
     let cluster = start(1, &[&format!("access.users_file={}", file.display())]).await;
     let mut device = connect(&cluster, 0, &options("initech", "pump")).await;
-    write(entry("globex", ""));
+    write(entry("globex", "") + &entry("Hooli", ""));
     device.wait_for_close(HANG_TIMEOUT).await;
+    save(&cluster, "users/Pump-8", json!({ "password_hash": BCRYPT_HASH, "tenant": "acme" })).await;
     assert!(delete(&cluster, "users/acme").await.is_success());
     // The file hides the stored user globex, and anonymous clients may give any username.
-    for name in ["acme", "ACME", "globex", "initech"] {
+    for name in ["acme", "ACME", "globex", "initech", "Hooli", "hOOLI", "pump-8", "PUMP-8"] {
         assert!(connack_reason(&cluster, 0, &options(name, "pump")).await.is_error(), "{name}");
     }
-    assert!(!connack_reason(&cluster, 0, &options("visitor", "pump")).await.is_error());
+    for name in ["visitor", "Pump-", "pump-80"] {
+        assert!(!connack_reason(&cluster, 0, &options(name, "pump")).await.is_error(), "{name}");
+    }
+    write(entry("Hooli", "tenant = '/'"));
+    until("the file has moved the user to the platform", HANG_TIMEOUT, || async {
+        let reason = connack_reason(&cluster, 0, &options("Hooli", "pump")).await;
+        if reason.is_error() { Err(format!("{reason:?}")) } else { Ok(()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_of_a_former_user_does_not_enter_the_listener_of_another_tenant() {
+    let secret = format!("access.jwt.secret={JWT_SECRET}");
+    let cluster = start(1, &[&secret, "listeners.tcp.authentication=jwt", "listeners.tcp.tenant=globex"]).await;
+    assert!(delete(&cluster, "users/acme").await.is_success());
+    for (name, is_refused) in [("acme", true), ("ACME", true), ("GLOBEX", false), ("pump", false)] {
+        let login = ClientOptions::v5("pump").credentials(name, &sign_jwt(u32::MAX.into(), json!({ "sub": name })));
+        assert_eq!(connack_reason(&cluster, 0, &login).await.is_error(), is_refused, "{name}");
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rollcall_cluster::Cluster;
+use rollcall_proto::tenant::NO_TENANT;
 use rollcall_state::roster::Roster;
 
 use super::id::{AccessFileId, AccessFileKind, PolicyFile};
@@ -21,8 +22,10 @@ struct FileUsers {
     /// The users in `access.users_file`.
     shared: AccountsByUsername,
     by_listener: HashMap<String, AccountsByUsername>,
-    /// The users that have a tenant in any file.
-    of_tenants: HashSet<String>,
+    /// The tenants that any file gives a user, by the user's name in lower case.
+    tenants: HashMap<String, Vec<String>>,
+    /// The users that a file gives the tenant [`NO_TENANT`].
+    of_platform: HashSet<String>,
 }
 
 /// Provides the users and policies from files, preferring the copies in the registry to the local ones.
@@ -68,9 +71,16 @@ impl ActiveFiles {
         users.by_listener.get(listener).unwrap_or(&users.shared).get(username).cloned()
     }
 
-    /// Returns whether any file gives this user a tenant.
-    pub fn is_user_of_tenant(&self, cluster: &Cluster, username: &str) -> bool {
-        self.users.lock().get_or_insert_with(|| self.read_users(cluster)).of_tenants.contains(username)
+    /// Returns the tenants that the files give this user, in any spelling of its name.
+    pub fn tenants_of_user(&self, cluster: &Cluster, username: &str) -> Vec<String> {
+        let mut users = self.users.lock();
+        let users = users.get_or_insert_with(|| self.read_users(cluster));
+        users.tenants.get(&username.to_ascii_lowercase()).cloned().unwrap_or_default()
+    }
+
+    /// Returns whether a file states that this user has no tenant, instead of just leaving it out.
+    pub fn is_moved_to_platform(&self, cluster: &Cluster, username: &str) -> bool {
+        self.users.lock().get_or_insert_with(|| self.read_users(cluster)).of_platform.contains(username)
     }
 
     pub fn file_with_user(&self, cluster: &Cluster, username: &str) -> Option<AccessFileId> {
@@ -86,10 +96,15 @@ impl ActiveFiles {
         let files = self.active_files(&cluster.roster(), AccessFileKind::Users);
         let mut users = FileUsers::default();
         for (id, entries) in files {
-            let listed = entries
+            let mut listed = entries
                 .and_then(|entries| parse_entry::<Vec<(String, Account)>>(FILES_SECTION, &id.to_string(), &entries));
-            let with_tenant = listed.iter().flatten().filter(|(_, account)| account.tenant.is_some());
-            users.of_tenants.extend(with_tenant.map(|(name, _)| name.clone()));
+            for (name, account) in listed.iter_mut().flatten() {
+                if account.tenant.take_if(|tenant| tenant == NO_TENANT).is_some() {
+                    users.of_platform.insert(name.clone());
+                } else if let Some(tenant) = &account.tenant {
+                    users.tenants.entry(name.to_ascii_lowercase()).or_default().push(tenant.clone());
+                }
+            }
             let stored = |(name, account)| Some((name, serde_json::to_vec(&account).ok()?.into()));
             let accounts = listed.into_iter().flatten().filter_map(stored).collect();
             match id.listener {

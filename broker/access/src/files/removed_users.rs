@@ -1,10 +1,11 @@
-//! Remembers the users of tenants that leave a users file, so that their tokens and certificates cannot log in to the platform.
+//! Remembers the users of tenants that leave a users file or lose their tenant there, so that their tokens and certificates cannot log in to the platform.
 
 use std::collections::HashSet;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rollcall_cluster::{Cluster, OperationError};
+use rollcall_proto::tenant::NO_TENANT;
 use rollcall_schema::roster::SetRegistryEntry;
 
 use super::stored::entries_of;
@@ -14,20 +15,23 @@ use crate::{Account, REMOVED_TENANT_USERS_SECTION};
 const RECORDS_PER_STEP: usize = 500;
 
 /// Must precede the write that replaces the `stored` content of a file with `new_entries`. A record has no effect while its user
-/// exists, so it does no harm if that write fails.
+/// has that tenant, so it does no harm if that write fails.
 pub(super) async fn record_removed_tenant_users(
     cluster: &Cluster,
     stored: Option<&Bytes>,
     new_entries: &[u8],
 ) -> Result<(), OperationError> {
     // The entries of any other kind of file are no accounts, and give an empty list.
-    let accounts_in = |entries: &[u8]| serde_json::from_slice::<Vec<(String, Account)>>(entries).unwrap_or_default();
-    let mut removed = accounts_in(&stored.map(entries_of).unwrap_or_default());
-    removed.retain(|(_, account)| account.tenant.is_some());
+    let tenant_users_in = |entries: &[u8]| {
+        let mut accounts = serde_json::from_slice::<Vec<(String, Account)>>(entries).unwrap_or_default();
+        accounts.retain(|(_, account)| account.tenant.as_ref().is_some_and(|tenant| tenant != NO_TENANT));
+        accounts
+    };
+    let mut removed = tenant_users_in(&stored.map(entries_of).unwrap_or_default());
     if removed.is_empty() {
         return Ok(());
     }
-    let kept: HashSet<String> = accounts_in(new_entries).into_iter().map(|(name, _)| name).collect();
+    let kept: HashSet<String> = tenant_users_in(new_entries).into_iter().map(|(name, _)| name).collect();
     removed.retain(|(name, _)| !kept.contains(name));
     for step in removed.chunks(RECORDS_PER_STEP) {
         let writes = step.iter().map(|(name, account)| {

@@ -3,6 +3,7 @@
 //! Entries are grouped into sections. The roster interprets only the values that define [presence groups](super::presence)
 //! and [shared subscriptions](crate::shared_group).
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -37,6 +38,24 @@ impl Registry {
         let start = if after.is_some() { Bound::Excluded(&*start) } else { Bound::Included(&*start) };
         let rest = self.0.range_from(start);
         rest.map_while(move |(key, value)| Some((key.strip_prefix(&*prefix)?, value)))
+    }
+
+    /// Returns the values in a section whose names differ from `name` at most in the case of ASCII letters.
+    pub fn get_ignoring_case(&self, section: &str, name: &str) -> Vec<&Bytes> {
+        // Spellings are extended one character at a time, and only while a stored key begins with them.
+        let mut spellings = vec![registry_key(section, "").to_string()];
+        for character in name.chars() {
+            let cases = BTreeSet::from([character.to_ascii_lowercase(), character.to_ascii_uppercase()]);
+            let longer = spellings.iter().flat_map(|start| cases.iter().map(move |next| format!("{start}{next}")));
+            let begins_a_key = |start: &String| {
+                self.0.range_from(Bound::Included(&**start)).next().is_some_and(|(key, _)| key.starts_with(&**start))
+            };
+            spellings = longer.filter(begins_a_key).collect();
+            if spellings.is_empty() {
+                break;
+            }
+        }
+        spellings.iter().filter_map(|key| self.0.get(&**key)).collect()
     }
 
     /// Returns all registry entries as snapshot records.
