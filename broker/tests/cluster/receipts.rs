@@ -231,18 +231,64 @@ async fn command_that_expires_after_a_crash_is_not_delivered() {
     for name in &names {
         devices.push(subscriber(&cluster, 0, name, "cmd").await);
     }
-    cluster.nodes[0].kill();
-    cluster.nodes[0].spawn();
-    cluster.wait_until_all_ready().await;
+    crash_and_restart(&mut cluster).await;
     let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("backend")).await;
-    let properties = Some(Box::new(PublishProperties { message_expiry: Some(1), ..PublishProperties::default() }));
-    backend.publish_with(Publish { properties, ..new_publish("cmd", "expired", QoS::AtLeastOnce) }).await;
+    backend.publish_with(expiring("expired", QoS::AtLeastOnce, 1)).await;
     backend.publish("cmd", b"valid", QoS::AtLeastOnce).await;
     tokio::time::sleep(std::time::Duration::from_millis(1_100)).await;
     for name in &names {
         let mut device = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(name).persistent()).await;
         assert_eq!(device.next_message(HANG_TIMEOUT).await.payload, "valid", "{name}");
     }
+}
+
+fn expiring(payload: &'static str, qos: QoS, expiry_secs: u32) -> Publish {
+    let properties = PublishProperties { message_expiry: Some(expiry_secs), ..PublishProperties::default() };
+    Publish { properties: Some(Box::new(properties)), ..new_publish("cmd", payload, qos) }
+}
+
+async fn crash_and_restart(cluster: &mut TestCluster) {
+    cluster.nodes[0].kill();
+    cluster.nodes[0].spawn();
+    cluster.wait_until_all_ready().await;
+}
+
+#[apply(simulated!)]
+async fn command_expires_after_a_crash_while_its_connected_device_is_slow() {
+    let mut cluster = PROFILE.start_with(1, &["session.max_inflight=1"]).await;
+    let _crashed = subscriber(&cluster, 0, "valve", "cmd").await;
+    crash_and_restart(&mut cluster).await;
+    let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("backend")).await;
+    for (payload, qos) in [("first", QoS::AtLeastOnce), ("expired", QoS::AtLeastOnce), ("expired", QoS::ExactlyOnce)] {
+        backend.publish_with(expiring(payload, qos, 3)).await;
+    }
+    backend.publish("cmd", b"valid", QoS::AtLeastOnce).await;
+    let mut valve = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("valve").persistent()).await;
+    let first = valve.next_message_without_ack().await;
+    assert_eq!(first.payload, "first");
+    tokio::time::sleep(std::time::Duration::from_secs(4)).await;
+    let ack = Ack::new(first.packet_id.expect("QoS 0"), ReasonCode::Success);
+    valve.send(&Packet::PubAck(ack)).await.expect("failed to send");
+    assert_eq!(valve.next_message(HANG_TIMEOUT).await.payload, "valid");
+}
+
+#[apply(simulated!)]
+async fn qos2_command_that_was_sent_just_before_a_crash_does_not_expire() {
+    // [MQTT-4.3.3-7]
+    let mut cluster = PROFILE.start(1).await;
+    let options = ClientOptions::v5("valve").persistent();
+    let mut valve = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+    valve.subscribe("cmd", QoS::ExactlyOnce).await;
+    valve.disconnect().await;
+    let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("backend")).await;
+    backend.publish_with(expiring("open", QoS::ExactlyOnce, 3)).await;
+    let mut valve = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+    let sent = valve.next_message_without_ack().await;
+    crash_and_restart(&mut cluster).await;
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    let mut valve = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+    let resent = valve.next_message_without_ack().await;
+    assert_eq!((resent.packet_id, resent.dup), (sent.packet_id, true));
 }
 
 #[apply(simulated!)]

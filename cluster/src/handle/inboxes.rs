@@ -9,11 +9,11 @@ use rollcall_proto::packet::PacketId;
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
 use rollcall_schema::roster::ClaimGranted;
 use rollcall_schema::shard::{
-    Acknowledge, CancelMessage, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, ShardTargets, SweepExpired,
-    shard_command, shard_outcome,
+    Acknowledge, CancelMessage, Enqueue, InboxTarget, OpenInbox, ReceiveQos2, ShardTargets, shard_command,
+    shard_outcome,
 };
 use rollcall_state::message::{self, QueueStamp, to_stamped_body};
-use rollcall_state::roster::RosterSession;
+use rollcall_state::roster::{RosterSession, level};
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::timeout;
 
@@ -62,13 +62,8 @@ impl Inboxes {
             settled_epoch: granted.settled_epoch,
             roster_index: roster_index.0,
             limits,
+            keeps_expiry: !is_internal && self.replica.roster().level() >= level::EXPIRY_AFTER_CRASH,
         };
-        // If the previous connection has crashed, the open marks all queued messages as sent, and those no longer expire. So
-        // the expired ones go first. That is safe, because a connection commits at once that it has sent an expiring message.
-        if granted.settled_epoch == 0 && incarnation.0 != granted.epoch && !is_internal {
-            let sweep = SweepExpired { client_ids: vec![client_id.into()], topics: Vec::new() };
-            drop(self.shards.submit(shard, shard_command::Kind::Sweep(sweep)));
-        }
         let response = self.shards.submit(shard, shard_command::Kind::Open(open)).await?;
         if !matches!(response.outcome, shard_outcome::Kind::Opened(_)) {
             return Err(ClusterError::Superseded);

@@ -81,6 +81,8 @@ pub struct InboxDepth {
 pub struct InboxState {
     /// Messages up to this position may have been sent before.
     pub sent_up_to: u64,
+    /// How many of the last of those positions no connection has reported as sent. Their messages can still expire.
+    pub presumed_sent: u32,
     /// The sorted packet ids of the client's QoS 2 publishes whose PUBREL has not arrived.
     pub inbound_qos2_ids: Vec<u16>,
     /// Those of them whose PUBREL a recovery may have lost.
@@ -149,6 +151,7 @@ impl ShardReplica {
         let inbox = shard.inbox(client_id).filter(|inbox| inbox.incarnation() == incarnation)?;
         Some(InboxState {
             sent_up_to: inbox.sent_up_to(),
+            presumed_sent: inbox.presumed_sent(),
             inbound_qos2_ids: inbox.inbound_qos2_ids().to_vec(),
             possibly_completed_qos2_ids: inbox.possibly_completed_qos2_ids().to_vec(),
             events_acked_up_to: inbox.events_acked_up_to(),

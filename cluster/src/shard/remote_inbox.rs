@@ -272,6 +272,7 @@ impl RemoteInboxTask {
             // If the reader is gone, this task is about to be aborted.
             let _ = opened.send(InboxState {
                 sent_up_to: state.sent_up_to,
+                presumed_sent: state.presumed_sent,
                 inbound_qos2_ids: to_packet_ids(&state.inbound_qos2_ids),
                 possibly_completed_qos2_ids: to_packet_ids(&state.possibly_completed_qos2_ids),
                 events_acked_up_to: state.events_acked_up_to,

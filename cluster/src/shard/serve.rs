@@ -173,6 +173,7 @@ fn read_chunk(
 fn encode_inbox_state(state: &InboxState) -> wire::WireInboxState {
     wire::WireInboxState {
         sent_up_to: state.sent_up_to,
+        presumed_sent: state.presumed_sent,
         inbound_qos2_ids: state.inbound_qos2_ids.iter().map(|id| u32::from(*id)).collect(),
         possibly_completed_qos2_ids: state.possibly_completed_qos2_ids.iter().map(|id| u32::from(*id)).collect(),
         events_acked_up_to: state.events_acked_up_to,

@@ -77,7 +77,7 @@ fn open(number: usize) -> shard_command::Kind {
         epoch: 1,
         roster_index: 1,
         limits,
-        settled_epoch: 0,
+        ..OpenInbox::default()
     })
 }
 

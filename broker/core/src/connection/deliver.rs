@@ -145,7 +145,11 @@ impl DeliveryState {
                 client.session.resend_pubrel(id);
                 continue;
             };
-            let dup = self.inbox.as_ref().is_some_and(|inbox| inbox.progress.is_redelivery(message.position));
+            let progress = self.inbox.as_ref().map(|inbox| &inbox.progress);
+            let can_expire = progress.is_some_and(|progress| progress.can_expire(message.position));
+            // The session drops an expired message unless it is a duplicate.
+            let dup = progress.is_some_and(|progress| progress.is_redelivery(message.position))
+                && !(can_expire && body.is_expired(now));
             let qos = message.qos;
             if qos == QoS::ExactlyOnce
                 && let Some(groups) = &mut self.groups

@@ -7,10 +7,12 @@ use std::io;
 use futures_util::FutureExt as _;
 use rollcall_cluster::{InboxMessage, InboxReader, MemoryBudget};
 use rollcall_proto::client_id::ClientId;
-use rollcall_proto::packet::PacketId;
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_schema::ids::{Epoch, GroupId, LogIndex};
 use rollcall_schema::shard::{Acknowledge, CancelMessage, InboxLimits};
 use rollcall_state::shard_map::ShardRange;
+use rollcall_util::clock::boottime;
 use tokio::task::coop::consume_budget;
 
 use super::client::ClientState;
@@ -24,7 +26,8 @@ const MAX_MESSAGES_PER_TURN: usize = 64;
 pub(super) struct InboxCursor {
     reader: InboxReader,
     pub progress: InboxProgress,
-    /// Messages that were read but not sent, because their packet ids are in use or the window is full.
+    /// Messages that were read but not sent, because their packet ids are in use, the window is full, or they
+    /// wait for a commit.
     awaiting_packet_id: Vec<InboxMessage>,
     /// Whether the last read filled its batch, so that more messages may be available.
     has_more: bool,
@@ -36,7 +39,7 @@ pub(super) struct InboxCursor {
 
 impl InboxCursor {
     pub(super) fn new(reader: InboxReader, limits: &InboxLimits) -> Self {
-        let progress = InboxProgress::new(reader.state().sent_up_to, limits);
+        let progress = InboxProgress::new(reader.state().sent_up_to, reader.state().presumed_sent, limits);
         InboxCursor {
             reader,
             progress,
@@ -64,6 +67,10 @@ impl InboxCursor {
     pub(super) async fn changed(&self) {
         match self.awaiting_packet_id.first() {
             Some(next) if next.position >= self.progress.first_position_without_id(next.position) => pending().await,
+            // The response to the commit wakes the connection.
+            Some(next) if self.needs_announcement(next) && self.progress.awaits_commit_of(next.position) => {
+                pending().await
+            }
             None if !self.has_more => self.reader.changed().await,
             // This yields now and then, so that a fast reader of a backlog cannot starve other tasks.
             Some(_) | None => consume_budget().await,
@@ -91,10 +98,24 @@ impl InboxCursor {
             self.withheld = self.withheld.split_off(&(last + 1));
         }
         let end = read.first().map_or(0, |next| self.progress.first_position_without_id(next.position));
-        self.awaiting_packet_id = read.split_off(read.partition_point(|message| message.position < end).min(capacity));
+        let mut count = read.partition_point(|message| message.position < end).min(capacity);
+        if let Some(last) = read[..count].iter().rfind(|message| self.needs_announcement(message)) {
+            self.progress.announce(last.position);
+            count = read.iter().take_while(|message| !self.needs_announcement(message)).count().min(count);
+        }
+        self.awaiting_packet_id = read.split_off(count);
         let send =
             |message: InboxMessage| (self.progress.on_send(message.position, message.message.as_deref()), message);
         Ok(read.into_iter().map(send).collect())
+    }
+
+    /// Returns whether the shard must mark a message as sent before it is sent. If this node crashed in between, a QoS 2
+    /// message could expire. The client would keep its packet id, and take a later message with that id for a duplicate.
+    fn needs_announcement(&self, queued: &InboxMessage) -> bool {
+        let will_expire = |message: &Message| message.expires_at.is_some() && !message.is_expired(boottime());
+        queued.qos == QoS::ExactlyOnce
+            && self.progress.can_expire(queued.position)
+            && queued.message.as_deref().is_some_and(will_expire)
     }
 
     /// Replies to an operator's query, and cancels its message unless that has been sent.

@@ -29,6 +29,14 @@ pub(super) enum InboxCommit {
     Urgent(Acknowledge),
 }
 
+/// What waits for an urgent commit.
+#[derive(Default)]
+struct PendingCommit {
+    /// The packet ids whose PUBRELs can be sent afterwards.
+    pubrec_ids: Vec<PacketId>,
+    sent_up_to: u64,
+}
+
 #[derive(Clone, Copy)]
 struct SentMessage {
     position: u64,
@@ -64,6 +72,8 @@ impl SentTotals {
 pub(super) struct InboxProgress {
     /// Messages up to this position may have been sent on an earlier connection.
     previously_sent: u64,
+    /// The shard is known to let no message up to this position expire.
+    committed_sent: u64,
     /// The unacknowledged messages, by packet id.
     in_flight: BTreeMap<PacketId, SentMessage>,
     /// What the messages in `in_flight` and `completed` take, and the latter alone.
@@ -77,7 +87,7 @@ pub(super) struct InboxProgress {
     failed: Vec<FailedDelivery>,
     /// The positions of the QoS 2 messages whose PUBREC has arrived since the last commit.
     pubrec_received: Vec<u64>,
-    /// The highest position that has been sent to the client.
+    /// The highest position that has been sent to the client, or is about to be.
     sent_up_to: u64,
     /// The sequence number up to which the client has acknowledged all events, once that is known.
     events_acked_up_to: Option<u64>,
@@ -87,8 +97,8 @@ pub(super) struct InboxProgress {
     has_uncommitted: bool,
     /// Whether more than small, completed messages depend on the next commit, so that it must not be lazy.
     is_commit_urgent: bool,
-    /// For each urgent commit in flight, oldest first: the packet ids whose PUBRELs wait for it.
-    commits: VecDeque<Vec<PacketId>>,
+    /// The urgent commits in flight, oldest first.
+    commits: VecDeque<PendingCommit>,
     /// Whether a message was sent or a commit was lazy since the last urgent commit began, or one has failed.
     has_unconfirmed: bool,
     /// The number of messages that were committed lazily since the last urgent commit.
@@ -99,10 +109,13 @@ pub(super) struct InboxProgress {
 }
 
 impl InboxProgress {
-    pub(super) fn new(previously_sent: u64, limits: &InboxLimits) -> Self {
+    /// The last `presumed_sent` positions up to `previously_sent` count as sent only because a connection has crashed.
+    pub(super) fn new(previously_sent: u64, presumed_sent: u32, limits: &InboxLimits) -> Self {
+        let committed_sent = previously_sent.saturating_sub(presumed_sent.into());
         InboxProgress {
             previously_sent,
-            sent_up_to: previously_sent,
+            committed_sent,
+            sent_up_to: committed_sent,
             max_lazy_messages: MAX_LAZY_MESSAGES.min(limits.max_messages / LAZY_SHARE_OF_INBOX),
             max_lazy_message_bytes: limits.max_bytes / LAZY_SHARE_OF_INBOX / MAX_LAZY_MESSAGES,
             ..InboxProgress::default()
@@ -133,12 +146,31 @@ impl InboxProgress {
         if let Some(message) = message {
             // Commit now instead of with the next acknowledgement, because a message must not expire once it was sent
             // [MQTT-4.3.3-7].
-            self.has_uncommitted |= message.expires_at.is_some();
-            self.is_commit_urgent |=
-                message.expires_at.is_some() || message.memory_bytes() as u64 > self.max_lazy_message_bytes;
+            let can_expire = message.expires_at.is_some() && self.can_expire(position);
+            self.has_uncommitted |= can_expire;
+            self.is_commit_urgent |= can_expire || message.memory_bytes() as u64 > self.max_lazy_message_bytes;
         }
         self.sent_up_to = self.sent_up_to.max(position);
         id
+    }
+
+    /// Returns whether the shard would remove the message at `position` when its expiry interval has passed.
+    pub(super) fn can_expire(&self, position: u64) -> bool {
+        position > self.committed_sent
+    }
+
+    /// Has the next commit mark the messages up to `position` as sent, before they are.
+    pub(super) fn announce(&mut self, position: u64) {
+        if position > self.sent_up_to || self.commits.is_empty() {
+            self.sent_up_to = self.sent_up_to.max(position);
+            self.has_uncommitted = true;
+            self.is_commit_urgent = true;
+        }
+    }
+
+    /// Returns whether the message at `position` is announced, and waits for that commit.
+    pub(super) fn awaits_commit_of(&self, position: u64) -> bool {
+        self.can_expire(position) && position <= self.sent_up_to && !self.commits.is_empty()
     }
 
     /// Returns whether `count` more retained messages of `bytes` fit beside the sent ones. Those whose commit has begun do not
@@ -193,7 +225,7 @@ impl InboxProgress {
     }
 
     pub(super) fn sent_up_to(&self) -> u64 {
-        self.sent_up_to
+        self.sent_up_to.max(self.previously_sent)
     }
 
     /// Notes why the client has not accepted a message. [`Self::on_settled`] must follow.
@@ -242,7 +274,7 @@ impl InboxProgress {
         let acks = self.take_acks();
         let pubrec_ids =
             acks.pubrec_received.iter().filter_map(|position| PacketId::new(packet_id(*position))).collect();
-        self.commits.push_back(pubrec_ids);
+        self.commits.push_back(PendingCommit { pubrec_ids, sent_up_to: acks.sent_up_to });
         Some(InboxCommit::Urgent(acks))
     }
 
@@ -258,9 +290,10 @@ impl InboxProgress {
     pub(super) fn finish_commit(&mut self, has_succeeded: bool) -> Vec<PacketId> {
         if !has_succeeded {
             self.has_unconfirmed = true;
-            self.commits.iter_mut().for_each(Vec::clear);
+            self.commits.iter_mut().for_each(|commit| *commit = PendingCommit::default());
         }
-        let pubrec_ids = self.commits.pop_front().unwrap_or_default();
+        let PendingCommit { pubrec_ids, sent_up_to } = self.commits.pop_front().unwrap_or_default();
+        self.committed_sent = self.committed_sent.max(sent_up_to);
         if self.commits.is_empty() {
             // An idle connection keeps no buffer.
             self.commits = VecDeque::new();
@@ -301,12 +334,25 @@ mod tests {
 
     fn progress_after(previously_sent: u64) -> InboxProgress {
         let limits = InboxLimits { max_messages: 64, max_bytes: 1 << 20, ..InboxLimits::default() };
-        InboxProgress::new(previously_sent, &limits)
+        InboxProgress::new(previously_sent, 0, &limits)
     }
 
     fn send_and_settle(progress: &mut InboxProgress, position: u64) {
         let id = progress.on_send(position, None);
         assert!(progress.on_settled(id));
+    }
+
+    #[test]
+    fn announced_message_can_expire_until_its_commit_has_succeeded() {
+        let mut progress = progress_after(0);
+        for has_succeeded in [false, true] {
+            progress.announce(2);
+            let acks = Acknowledge { sent_up_to: 2, ..Acknowledge::default() };
+            assert_eq!(progress.begin_commit(true), Some(InboxCommit::Urgent(acks)));
+            assert!(progress.awaits_commit_of(1));
+            progress.finish_commit(has_succeeded);
+            assert_eq!([progress.can_expire(2), progress.can_expire(3)], [!has_succeeded, true]);
+        }
     }
 
     #[test]

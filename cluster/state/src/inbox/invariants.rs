@@ -45,7 +45,7 @@ impl Shard {
     fn check_inbox(&self, client_id: &str, inbox: &Inbox) {
         let mut bytes = 0;
         let mut expired = Vec::new();
-        let expiry_of = expiry_of(inbox.sent_up_to, &self.bodies);
+        let expiry_of = expiry_of(inbox.reported_sent_up_to(), &self.bodies);
         for (position, queued) in inbox.queue.iter() {
             assert!((1..inbox.next_position).contains(&position), "{client_id}");
             assert_eq!(queued.pubrec_received, queued.body_id == 0, "{client_id} {position}");

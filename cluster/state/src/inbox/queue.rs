@@ -49,6 +49,7 @@ pub struct Inbox {
     pub(super) limits: InboxLimits,
     pub(super) next_position: u64,
     pub(super) sent_up_to: u64,
+    pub(super) presumed_sent: u32,
     pub(super) queue: PackedQueue,
     /// The total size of the queued bodies.
     pub(super) bytes: u64,
@@ -168,7 +169,21 @@ impl Inbox {
 
     /// Records that messages up to `position` may have been sent. The position is capped at the last message.
     pub(super) fn mark_sent(&mut self, position: u64) {
-        self.sent_up_to = self.sent_up_to.max(position.min(self.next_position - 1));
+        let reported = self.reported_sent_up_to().max(position.min(self.next_position - 1));
+        self.sent_up_to = self.sent_up_to.max(reported);
+        self.presumed_sent = (self.sent_up_to - reported) as u32;
+    }
+
+    /// Records that any queued message may have been sent, but lets those expire that no connection has reported.
+    pub(super) fn presume_all_sent(&mut self) {
+        let reported = self.reported_sent_up_to();
+        self.sent_up_to = self.next_position - 1;
+        self.presumed_sent = u32::try_from(self.sent_up_to - reported).unwrap_or(u32::MAX);
+    }
+
+    /// Returns the position up to which messages no longer expire.
+    pub(super) fn reported_sent_up_to(&self) -> u64 {
+        self.sent_up_to - u64::from(self.presumed_sent)
     }
 
     /// Removes the expired messages, and returns how many there were.
@@ -187,7 +202,7 @@ impl Inbox {
             let end = self.end_without_connection(*position, DeliveryEndKind::Expired);
             self.end_delivery(client_id, *position, end, bodies, effects);
         }
-        self.queue.update_next_expiry(now, expiry_of(self.sent_up_to, bodies));
+        self.queue.update_next_expiry(now, expiry_of(self.reported_sent_up_to(), bodies));
         let count = expired.len() as u64;
         self.count_removals(|counts| counts.expired += count);
         effects.expired_messages += count;
@@ -199,7 +214,7 @@ impl Inbox {
 
     /// Returns the positions of the messages that have expired at `now`.
     pub(super) fn expired_positions(&self, now: LogTime, bodies: &BodyStore) -> impl Iterator<Item = u64> {
-        self.queue.expired_positions(now, expiry_of(self.sent_up_to, bodies))
+        self.queue.expired_positions(now, expiry_of(self.reported_sent_up_to(), bodies))
     }
 
     /// Releases the bodies of all entries. Call it before the inbox is removed or emptied.
@@ -249,6 +264,11 @@ impl Inbox {
     /// Returns the position up to which messages may have been sent to the client.
     pub fn sent_up_to(&self) -> u64 {
         self.sent_up_to
+    }
+
+    /// Returns how many of the last positions up to [`Self::sent_up_to`] count as sent only because a connection has crashed.
+    pub fn presumed_sent(&self) -> u32 {
+        self.presumed_sent
     }
 
     /// Returns the number of messages that are not fully acknowledged.

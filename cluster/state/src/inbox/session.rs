@@ -39,11 +39,16 @@ impl Shard {
         // may have lost progress that was committed.
         let is_settled = open.settled_epoch != 0
             && known.is_some_and(|(_, epoch)| epoch == open.settled_epoch() && !self.predates_recovery(epoch));
+        let keeps_expiry = open.keeps_expiry && known.is_some_and(|(_, epoch)| !self.predates_recovery(epoch));
         if let Some(inbox) = self.inboxes.get_mut(&open.client_id) {
             // If the previous connection never recorded its end, it may have sent any queued message.
             inbox.unclean = inbox.in_use && !is_settled;
             inbox.in_use = true;
-            if inbox.unclean {
+            if inbox.unclean && keeps_expiry {
+                // This is safe, because a connection sends an expiring QoS 2 message only after it has reported that. A QoS 1
+                // message leaves no state in its client.
+                inbox.presume_all_sent();
+            } else if inbox.unclean {
                 inbox.mark_sent(u64::MAX);
             }
             inbox.epoch = open.epoch();

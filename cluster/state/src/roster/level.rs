@@ -127,6 +127,8 @@ pub const RETAINED_REPORTS: u32 = RECOVERY_GENERATIONS;
 pub const TENANTS: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which receipts cover the subscribers that have no inbox.
 pub const LIVE_RECEIPTS: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which the messages that a crashed connection has not reported as sent can still expire.
+pub const EXPIRY_AFTER_CRASH: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which the event of a refused claim names the limit that was reached.
 pub const NAMED_LIMITS: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which a presence group can limit the publish rate of its members.

@@ -122,3 +122,19 @@ fn open_that_overtakes_the_close_of_a_settled_connection_marks_nothing_as_sent()
         assert_eq!((inbox.unclean, inbox.sent_up_to), (is_unclean, u64::from(is_unclean)), "{settled_epoch}");
     }
 }
+
+#[test]
+fn only_messages_that_a_crashed_connection_has_reported_as_sent_stop_expiring() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
+    harness.run(open("x", Epoch(1), Epoch(2)));
+    for payload in ["a", "b", "c"] {
+        harness.enqueue(&["x"], payload);
+    }
+    harness.shard.inboxes.get_mut("x").unwrap().mark_sent(1);
+    let reopen = OpenInbox { keeps_expiry: true, ..open_command("x", Epoch(1), Epoch(3)) };
+    harness.run(shard_command::Kind::Open(reopen));
+    let mut inbox = super::round_trip::round_trip(&harness.shard).inbox("x").unwrap().clone();
+    assert_eq!((inbox.sent_up_to, inbox.reported_sent_up_to()), (3, 1));
+    inbox.mark_sent(2);
+    assert_eq!((inbox.sent_up_to, inbox.reported_sent_up_to()), (3, 2));
+}

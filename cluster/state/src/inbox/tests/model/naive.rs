@@ -24,6 +24,8 @@ pub(super) struct NaiveInbox {
     open: OpenInbox,
     next_position: u64,
     sent_up_to: u64,
+    /// Messages up to this position no longer expire.
+    reported_up_to: u64,
     items: Vec<NaiveEntry>,
     inbound_qos2_ids: BTreeSet<u32>,
     inbound_qos2_count: u64,
@@ -89,7 +91,7 @@ impl NaiveInbox {
     fn drop_expired(&mut self, now: u64) -> u64 {
         let before = self.items.len();
         self.items.retain(|item| {
-            item.pubrec_received || item.position <= self.sent_up_to || !is_expired(item.expires_at, now)
+            item.pubrec_received || item.position <= self.reported_up_to || !is_expired(item.expires_at, now)
         });
         (before - self.items.len()) as u64
     }
@@ -140,7 +142,7 @@ impl NaiveInbox {
         };
         let items: Vec<_> = self.items.iter().map(item).collect();
         let has_expired = |item: &NaiveEntry| {
-            !item.pubrec_received && item.position > self.sent_up_to && is_expired(item.expires_at, now)
+            !item.pubrec_received && item.position > self.reported_up_to && is_expired(item.expires_at, now)
         };
         let has_expired = self.items.iter().any(has_expired);
         format!(
@@ -167,6 +169,7 @@ pub(super) fn describe_real_inbox(shard: &Shard, client_id: &str) -> Option<Stri
         roster_index: inbox.roster_index(),
         limits: Some(inbox.limits()),
         settled_epoch: 0,
+        keeps_expiry: false,
     };
     let item = |waiting: &QueuedMessage| {
         let queued = &waiting.entry;
@@ -303,8 +306,11 @@ impl NaiveShard {
         inbox.in_use = true;
         if inbox.unclean {
             inbox.sent_up_to = inbox.next_position - 1;
+            if !open.keeps_expiry {
+                inbox.reported_up_to = inbox.sent_up_to;
+            }
         }
-        inbox.open = open.clone();
+        inbox.open = OpenInbox { keeps_expiry: false, ..open.clone() };
         opened_outcome(existed)
     }
 
@@ -381,7 +387,8 @@ impl NaiveShard {
         for item in inbox.items.iter_mut().filter(|item| pubrec_received.contains(&item.position)) {
             item.pubrec_received |= item.target.qos == 2;
         }
-        inbox.sent_up_to = inbox.sent_up_to.max(*sent_up_to.min(&(inbox.next_position - 1)));
+        inbox.reported_up_to = inbox.reported_up_to.max(*sent_up_to.min(&(inbox.next_position - 1)));
+        inbox.sent_up_to = inbox.sent_up_to.max(inbox.reported_up_to);
         inbox.events_acked_up_to = inbox.events_acked_up_to.max(*events_acked_up_to);
         inbox.events_sent_up_to = inbox.events_sent_up_to.max(*events_sent_up_to);
         inbox.in_use &= !closed;

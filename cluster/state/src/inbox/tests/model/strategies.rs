@@ -158,9 +158,7 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
         ShardAction::Open { id, fresh, lag, limits } => {
             let epoch = (epoch(id, 0) + 1).saturating_sub(lag);
             let incarnation = if fresh || current(id) == 0 { epoch } else { current(id) };
-            let (max_messages, max_bytes, overflow) = limits;
-            let limits = Some(InboxLimits { max_messages, max_bytes, overflow });
-            Kind::Open(OpenInbox { limits, ..open_command(CLIENT_IDS[id], Epoch(incarnation), Epoch(epoch)) })
+            Kind::Open(open_with_limits(CLIENT_IDS[id], incarnation, epoch, limits))
         }
         ShardAction::Enqueue { targets: to, len, expires_in_ms, origin } => Kind::Enqueue(Enqueue {
             copy_as_of: 0,
@@ -220,5 +218,15 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
         ShardAction::Forget { id, number } => {
             Kind::ForgetOrigins(ForgetOrigins { origins: to_origin(Some((id, number))).into_iter().collect() })
         }
+    }
+}
+
+fn open_with_limits(client_id: &str, incarnation: u64, epoch: u64, limits: (u64, u64, i32)) -> OpenInbox {
+    let (max_messages, max_bytes, overflow) = limits;
+    OpenInbox {
+        limits: Some(InboxLimits { max_messages, max_bytes, overflow }),
+        // The other opens come from before an upgrade is finalized.
+        keeps_expiry: !epoch.is_multiple_of(3),
+        ..open_command(client_id, Epoch(incarnation), Epoch(epoch))
     }
 }
