@@ -288,9 +288,10 @@ impl OutgoingPublish {
         else {
             return;
         };
-        properties.user.push(PUBLISHER_CLIENT_ID_PROPERTY, client_id);
+        // Some clients disconnect on such characters, and would get the same message again for ever.
+        properties.user.push(PUBLISHER_CLIENT_ID_PROPERTY, &topic::replace_disallowed_characters(client_id));
         if !message.username.is_empty() {
-            properties.user.push(PUBLISHER_USERNAME_PROPERTY, &message.username);
+            properties.user.push(PUBLISHER_USERNAME_PROPERTY, &topic::replace_disallowed_characters(&message.username));
         }
     }
 

@@ -101,7 +101,7 @@ SECTIONS = [
     ]),
     ("Clients and events", [
         ctl("sessions"), ctl("sessions --search pump --online"), ctl("session pump-7"), ctl("session pump-0", code=1),
-        ctl("subscriptions --client pump-7"), ctl("subscriptions --topic plant/8/set"),
+        ctl("subscriptions --client pump-7"), ctl("subscriptions --topic plant/8/set"), ctl("problems"),
         ctl("sessions messages pump-7"), ctl("sessions cancel pump-7 1-1", code=1),
         ctl("receipts set --topics 'cmd/#'"), ctl("receipts"), ctl("receipts off"),
         ctl("publish plant/7/set on"), ctl("publish plant/7/mode auto --retain"), ctl("messages 'plant/#' --retained --count 1"), ctl("retained list 'plant/#'"),

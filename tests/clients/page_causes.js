@@ -27,7 +27,7 @@ const causeTrouble = async () => {
 }
 
 const findCauses = async () => {
-  await see('the typo', row('clumsy').filter({ hasText: 'no subscription matches plnat/7' }))
+  await see('the typo', row('clumsy').filter({ hasText: 'no subscriber is there for plnat/7' }))
   await see('the missing permission', row('intruder').filter({ hasText: 'no permission to publish on secret' }))
   await see('the slow subscriber', row('slow').filter({ hasText: 'its queue is 49 % full' }))
   await see('the chart of the latency', page.getByText('PUBACK latency').first())
@@ -50,7 +50,7 @@ const checkLists = async () => {
   await page.goto(`${url}/#/subscriptions?topic=bills/7`)
   await see('the queue of a group', row('Group billing'))
   await openView('Access control')
-  await see('the policies in their order', page.locator('tbody tr').first().filter({ hasText: 'b-first' }))
+  await see('the policies in their order', row(/a-second|b-first/).first().filter({ hasText: 'b-first' }))
 }
 
 const publishWithReceipt = async () => {

@@ -18,6 +18,7 @@ mod messages;
 mod nodes;
 mod ota;
 mod presence;
+mod problems;
 mod publish;
 mod rankings;
 mod receipts;
@@ -90,6 +91,8 @@ enum CtlCommand {
     Session(sessions::SessionArgs),
     /// List subscriptions, or find who would get a message
     Subscriptions(subscriptions::SubscriptionsArgs),
+    /// List clients that lag, are throttled or reach nobody
+    Problems,
     /// Show who was online when, why a client left, and uptime
     Presence(presence::PresenceArgs),
     /// Disconnect clients
@@ -308,6 +311,7 @@ impl CtlCommand {
                 | CtlCommand::Sessions(_)
                 | CtlCommand::Session(_)
                 | CtlCommand::Subscriptions(_)
+                | CtlCommand::Problems
                 | CtlCommand::Top(_)
                 | CtlCommand::Presence(_)
                 | CtlCommand::SharedGroups { .. }
@@ -334,6 +338,7 @@ impl AdminClient<'_> {
             CtlCommand::Sessions(args) => node.run_sessions(args),
             CtlCommand::Session(args) => node.run_session(args),
             CtlCommand::Subscriptions(args) => node.list_subscriptions(args),
+            CtlCommand::Problems => node.list_client_problems(),
             CtlCommand::Presence(args) => node.run_presence(args),
             CtlCommand::Kick(args) => node.kick_clients(args),
             CtlCommand::Packets { client_id, time } => node.record_packets(&node.full_name(client_id), *time),

@@ -15,6 +15,7 @@ mod internal_publish;
 pub mod internal_session;
 mod live_receipts;
 pub mod mailbox;
+mod receipt_memory;
 mod receipt_message;
 mod receipts;
 mod redeliver;
@@ -190,10 +191,8 @@ impl Router {
         let filter_results = self.evaluate_filters(routes, message);
         let mut destinations =
             self.resolve_destinations(routes, filter_results.as_ref(), &mut batch.links, message, copied)?;
-        let is_matched = !routes.local_subscribers.is_empty()
-            || !routes.nodes.is_empty()
-            || !destinations.is_empty()
-            || !copied.is_empty();
+        let has_recipients = routes.has_live_recipients || destinations.has_chosen_recipients() || !copied.is_empty();
+        let is_matched = has_recipients || !routes.local_subscribers.is_empty() || !routes.nodes.is_empty();
         // Receipts that were enabled after the copies were made would miss those, or say that no session got the message.
         if routes.has_receipts && can_have_receipts(message) && copied.is_empty() {
             let live_subscribers = || self.cluster.replica().routes().live_subscriber_count(message);
@@ -207,8 +206,10 @@ impl Router {
         }
         self.accounting.topics.add_to_run(&mut batch.topic_run, &message.topic, message.payload.len() as u64);
         self.add_to_batch(batch, message, ArrivalPath::Client);
-        self.count_if_unmatched(message, is_matched);
-        Ok(RoutedPublish::new(is_matched, confirmations))
+        self.count_if_unmatched(message, has_recipients);
+        let mut routed = RoutedPublish::new(is_matched, confirmations);
+        routed.has_recipients = has_recipients;
+        Ok(routed)
     }
 
     #[inline]

@@ -1,5 +1,6 @@
 //! Where did my message go? Unmatched and denied topics, routes, subscribers that fall behind, throttling, and true reasons.
 
+use reqwest::Method;
 use rollcall_proto::packet::{Packet, PacketId, Publish, QoS};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::{connack_reason, may_publish, put, wait_for_disconnect_event, wait_for_warnings};
@@ -42,6 +43,11 @@ async fn session_shows_its_last_topics_on_any_node_and_after_its_end() {
     save(&cluster, "policies/no", json!({ "effect": "deny", "actions": ["pub"], "resources": ["secret"] })).await;
     let mut backend = connect(&cluster, 1, ClientOptions::v5("backend")).await;
     backend.subscribe("plant/+/temp", QoS::AtMostOnce).await;
+    // Operators who watch all topics, on the publisher's node and on another, are no recipients.
+    let mut watchers = Vec::new();
+    for node in &cluster.nodes[1..] {
+        watchers.push(node.api().request(Method::GET, "/api/v1/messages?filter=%23", None).await.expect("no stream"));
+    }
     let mut pump = connect(&cluster, 2, ClientOptions::v5("pump")).await;
     for topic in ["plnat/7/temp", "plnat/7/temp", "secret", "plant/7/temp"] {
         may_publish(&mut pump, topic).await;

@@ -32,6 +32,20 @@ use change_log::ChangeLog;
 pub use change_log::MIN_LOGGED_SESSIONS;
 pub use update::{RouteCheckpoint, RouteUpdate};
 
+/// The client ids of the sessions through which operators watch messages consist of this and 16 hexadecimal digits.
+const READER_CLIENT_ID_PREFIX: &str = "$messages/";
+
+/// Returns the client id of a session through which an operator watches messages.
+pub fn reader_client_id(number: u64) -> String {
+    format!("{READER_CLIENT_ID_PREFIX}{number:016x}")
+}
+
+/// Returns whether this is a [`reader_client_id`]. A reader gets messages, but does not count as one of their recipients.
+pub fn is_reader(client_id: &str) -> bool {
+    let number = client_id.strip_prefix(READER_CLIENT_ID_PREFIX);
+    number.is_some_and(|number| number.len() == 16 && number.bytes().all(|digit| digit.is_ascii_hexdigit()))
+}
+
 /// The subscribers of one topic filter.
 ///
 /// Most filters have a single subscriber, for which a `BTreeMap` would allocate room for eleven.
@@ -126,6 +140,8 @@ pub struct RemoteSubscriptions {
     /// The number of the node's live subscriptions that no inbox serves. A QoS 1 or 2 publish is forwarded to the node
     /// only if there are any of these.
     pub live_only: usize,
+    /// How many of those belong to [readers](is_reader).
+    pub readers: usize,
 }
 
 /// Returns whether a subscription bypasses the inbox: the session has none, or the subscription has QoS 0.
@@ -281,17 +297,18 @@ impl RouteTable {
         let mut remote = 0;
         self.trie.for_each_match(&message.topic, |route| {
             let receiving = route.local.iter().filter(|(client_id, subscription)| {
-                subscription.is_live_only() && !(subscription.options.no_local && ***client_id == *message.publisher)
+                let is_own = subscription.options.no_local && ***client_id == *message.publisher;
+                subscription.is_live_only() && !is_own && !is_reader(client_id)
             });
             local.extend(receiving.map(|(_, subscription)| subscription.connection));
-            remote += route.remote.iter().map(|(_, subscriptions)| subscriptions.live_only).sum::<usize>();
+            remote += route.remote.iter().map(|(_, counts)| counts.live_only - counts.readers).sum::<usize>();
         });
         (local.len() + remote) as u32
     }
 
-    /// Returns whether anybody subscribes to exactly this filter.
-    pub fn has_subscribers(&self, filter: &str) -> bool {
-        self.trie.get(filter).is_some_and(FilterRoute::has_subscribers)
+    /// Returns whether anybody but a [reader](is_reader) subscribes to exactly this filter.
+    pub fn has_recipients(&self, filter: &str) -> bool {
+        self.trie.get(filter).is_some_and(FilterRoute::has_recipients)
     }
 
     /// Changes the route of a filter, and removes it if it is empty afterwards.
@@ -373,11 +390,23 @@ impl ShareGroup {
 
 impl FilterRoute {
     fn is_empty(&self) -> bool {
-        !self.has_subscribers() && !self.has_receipts
+        self.local.is_empty()
+            && self.remote.is_empty()
+            && self.durable.is_empty()
+            && self.shared.is_empty()
+            && !self.has_receipts
     }
 
-    pub fn has_subscribers(&self) -> bool {
-        !(self.local.is_empty() && self.remote.is_empty() && self.durable.is_empty() && self.shared.is_empty())
+    /// Returns whether anybody but a [reader](is_reader) subscribes.
+    pub fn has_recipients(&self) -> bool {
+        !self.durable.is_empty()
+            || !self.shared.is_empty()
+            || self.has_remote_recipients()
+            || self.local.keys().any(|client_id| !is_reader(client_id))
+    }
+
+    fn has_remote_recipients(&self) -> bool {
+        self.remote.iter().any(|(_, remote)| remote.all > remote.readers)
     }
 
     /// Changes a shared subscription, and removes it if it has neither a member nor a queue afterwards.
@@ -417,9 +446,9 @@ impl FilterRoute {
                 } else {
                     let mut remote = self.remote.get(&owner.node).copied().unwrap_or_default();
                     if let Some(before) = before {
-                        remote.remove(*durable, before);
+                        remote.remove(client_id, *durable, before);
                     }
-                    remote.add(*durable, options);
+                    remote.add(client_id, *durable, options);
                     self.remote.insert(owner.node, remote);
                 }
             }
@@ -427,7 +456,7 @@ impl FilterRoute {
                 if owner.node == this_node {
                     self.local.remove(client_id);
                 } else if let Some(mut remote) = self.remote.get(&owner.node).copied() {
-                    remote.remove(*durable, options);
+                    remote.remove(client_id, *durable, options);
                     if remote.all == 0 {
                         self.remote.remove(&owner.node);
                     } else {
@@ -446,14 +475,16 @@ impl FilterRoute {
 }
 
 impl RemoteSubscriptions {
-    fn add(&mut self, durable: bool, options: &SubscriptionOptions) {
+    fn add(&mut self, client_id: &str, durable: bool, options: &SubscriptionOptions) {
         self.all += 1;
         self.live_only += usize::from(is_live_only(durable, options));
+        self.readers += usize::from(!durable && is_reader(client_id));
     }
 
-    fn remove(&mut self, durable: bool, options: &SubscriptionOptions) {
+    fn remove(&mut self, client_id: &str, durable: bool, options: &SubscriptionOptions) {
         self.all -= 1;
         self.live_only -= usize::from(is_live_only(durable, options));
+        self.readers -= usize::from(!durable && is_reader(client_id));
     }
 }
 

@@ -90,7 +90,7 @@ fn describe(cause: &ProblemCause, role: Role) -> String {
         ProblemCause::Lagging(lag) => format!("It {}.", describe_lag(*lag)),
         ProblemCause::Denied { topic } => format!("It has no permission to publish on {}.", shown(topic)),
         ProblemCause::Unmatched { topic } => {
-            format!("Nobody gets its messages: no subscription matches {}.", shown(topic))
+            format!("Nobody gets its messages: no subscriber is there for {}.", shown(topic))
         }
         ProblemCause::Throttled(limit) => format!("It is slowed down by {}.", limit.description()),
     }

@@ -17,7 +17,7 @@ pub(super) fn find_similar_filter(cluster: &Cluster, topic: &str) -> Option<Stri
         let mut is_matched = false;
         if validate_name(topic).is_ok() {
             let topic = TopicName::from_validated(topic);
-            cluster.replica().routes().for_each_match(topic, |route| is_matched |= route.has_subscribers());
+            cluster.replica().routes().for_each_match(topic, |route| is_matched |= route.has_recipients());
         }
         is_matched
     };
@@ -29,7 +29,7 @@ pub(super) fn find_similar_filter(cluster: &Cluster, topic: &str) -> Option<Stri
     let prefix = &topic[..topic.len() - own_name.len()];
     let corrected =
         corrections(own_name).map(|own_name| format!("{prefix}{own_name}")).find(|topic| is_matched(topic))?;
-    filters_matching(&corrected).find(|filter| cluster.replica().routes().has_subscribers(filter))
+    filters_matching(&corrected).find(|filter| cluster.replica().routes().has_recipients(filter))
 }
 
 /// Iterates over the topics that differ by one slip, the most likely first.

@@ -34,6 +34,7 @@ pub(super) fn check_command(command: &CtlCommand, tenant: &str) -> Result<(), Ct
             CtlCommand::Sessions(_)
                 | CtlCommand::Session(_)
                 | CtlCommand::Subscriptions(_)
+                | CtlCommand::Problems
                 | CtlCommand::Kick(_)
                 | CtlCommand::Packets { .. }
                 | CtlCommand::Events(_)

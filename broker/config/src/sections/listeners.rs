@@ -121,7 +121,8 @@ config_section! {
         pub strict_topics: bool,
         /// Whether MQTT 5 subscribers get the user properties `rollcall-clientid` and `rollcall-username`, which say who
         /// has published a message.
-        #[config(ValueType::Bool, default = "false", change = Reload)]
+        // Not on a reload: a subscriber that is already connected would trust names that nothing has checked.
+        #[config(ValueType::Bool, default = "false")]
         pub publisher_properties: bool,
         /// Maximum subscriptions per session.
         #[config(integer(1, 100_000), default = "50000", change = Reload, formerly = "max_filters")]

@@ -161,11 +161,11 @@ impl DepartedPublishers {
         self.0.lock().peek(&*shorten_key(client_id)).cloned()
     }
 
-    /// Returns up to `limit` clients for which [`PublishLog::newest_if_all_lost`] has a result, the latest first.
-    pub(crate) fn with_all_lost(&self, now: BootTime, limit: usize) -> Vec<(String, LoggedTopic)> {
+    /// Returns the clients for which [`PublishLog::newest_if_all_lost`] has a result, the latest first.
+    pub(crate) fn with_all_lost(&self, now: BootTime) -> Vec<(String, LoggedTopic)> {
         let logs = self.0.lock();
         let found = logs.iter().filter_map(|(client_id, log)| Some((client_id, log.newest_if_all_lost(now)?)));
-        found.take(limit).map(|(client_id, logged)| (client_id.clone(), logged.clone())).collect()
+        found.map(|(client_id, logged)| (client_id.clone(), logged.clone())).collect()
     }
 }
 

@@ -274,7 +274,7 @@ impl PublishState {
         InboundPublish { token, retained, message, .. }: InboundPublish,
         mut routed: RoutedPublish,
     ) {
-        let outcome = match (routed.matched, message.retain) {
+        let outcome = match (routed.has_recipients, message.retain) {
             (true, _) => PublishOutcome::Delivered,
             (false, true) => PublishOutcome::Retained,
             (false, false) => PublishOutcome::Unmatched,

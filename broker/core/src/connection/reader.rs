@@ -9,6 +9,7 @@ use rollcall_cluster::{Cluster, ClusterError, EarlyReadIndexes};
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{QoS, RetainHandling, SubscribeOptions};
 use rollcall_schema::roster::Claim;
+use rollcall_state::routes::reader_client_id;
 
 use super::retained::{NewSubscription, RetainedScan, plan_retained_scans};
 use super::subscribe::to_roster_subscription;
@@ -16,8 +17,6 @@ use crate::router::Router;
 use crate::router::internal_session::InternalSession;
 use crate::router::mailbox::MailboxLimits;
 
-/// The prefix of the client ids of readers.
-pub(crate) const READER_CLIENT_ID_PREFIX: &str = "$messages/";
 /// The limits of a reader's mailbox. The reader empties it promptly, regardless of how fast its own consumer is.
 const READER_MAILBOX_LIMITS: MailboxLimits = MailboxLimits { max_messages: 10_000, max_bytes: 64 << 20 };
 
@@ -44,7 +43,7 @@ pub async fn open(
     peername: String,
     reader_options: ReaderOptions,
 ) -> Result<(InternalSession, RetainedReader), ClusterError> {
-    let client_id = format!("{READER_CLIENT_ID_PREFIX}{:016x}", rand::random::<u64>());
+    let client_id = reader_client_id(rand::random());
     let claim = Claim { client_id, peername, clean_start: true, ..Claim::default() };
     let (session, _) = InternalSession::claim(cluster, router, READER_MAILBOX_LIMITS, claim).await?;
     let retain_handling = if reader_options.retained { RetainHandling::Send } else { RetainHandling::DoNotSend };

@@ -4,12 +4,13 @@
 
 mod lag;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_cluster::Cluster;
 use rollcall_proto::client_id::ClientId;
+use rollcall_proto::tenant::Tenant;
 use rollcall_proto::time::BootTime;
 use rollcall_state::roster::Roster;
 use rollcall_telemetry::sketch::shorten_key;
@@ -93,18 +94,38 @@ fn scan(cluster: &Cluster, router: &Router, monitoring: &NodeMonitoring, lag: &m
         publishers.extend(connection.cause.map(|cause| (client_id.to_string(), cause)));
     }
     publishers.sort_by(|one, other| one.0.cmp(&other.0));
-    publishers.truncate(MAX_CLIENTS);
-    for (client_id, logged) in monitoring.accounting.departed_publishers.with_all_lost(now, MAX_CLIENTS) {
-        // A later connection has a log of its own, unless it has not published yet.
-        let mailbox = router.mailbox_of(ClientId::from_validated(&client_id));
-        if mailbox.and_then(|mailbox| mailbox.read_publish_log(|_| ())).is_none() {
-            publishers.push((client_id, cause_of_loss(&logged)));
+    keep_first_of_each_tenant(&mut publishers, |(client_id, _)| client_id);
+    let mut departed = monitoring.accounting.departed_publishers.with_all_lost(now);
+    // A later connection has a log of its own, unless it has not published yet.
+    departed.retain(|(client_id, _)| {
+        let client_id = ClientId::from_validated(client_id);
+        match router.mailbox_of(client_id) {
+            Some(mailbox) => mailbox.read_publish_log(|_| ()).is_none(),
+            None => roster.sessions().get(client_id).is_none_or(|session| session.owner.is_none()),
         }
-    }
+    });
+    keep_first_of_each_tenant(&mut departed, |(client_id, _)| client_id);
+    publishers.extend(departed.into_iter().map(|(client_id, logged)| (client_id, cause_of_loss(&logged))));
     let (lagging, queued) = lag.detect(cluster, &roster, readings, now);
     let causes = lagging.into_iter().map(|(client_id, lag)| (client_id, ProblemCause::Lagging(lag))).chain(publishers);
     let clients = causes.map(|(client_id, cause)| ClientProblem { client_id: shorten_key(&client_id).into(), cause });
     ProblemScan { clients: clients.collect(), queued }
+}
+
+/// Cuts a list to [`MAX_CLIENTS`]. The tenants and the platform take turns, so that the clients of one cannot hide all others.
+fn keep_first_of_each_tenant<T>(items: &mut Vec<T>, client_id_of: impl Fn(&T) -> &String) {
+    if items.len() <= MAX_CLIENTS {
+        return;
+    }
+    let mut counts: BTreeMap<Option<Tenant>, usize> = BTreeMap::new();
+    let with_turn = |item: T| {
+        let count = counts.entry(Tenant::of(client_id_of(&item))).or_default();
+        *count += 1;
+        (*count, item)
+    };
+    let mut by_turn: Vec<_> = items.drain(..).map(with_turn).collect();
+    by_turn.sort_by_key(|(turn, _)| *turn);
+    items.extend(by_turn.into_iter().take(MAX_CLIENTS).map(|(_, item)| item));
 }
 
 /// A connection that has waiting messages, or a problem with its publishes.
@@ -146,4 +167,19 @@ fn cause_in(log: &PublishLog, now: BootTime) -> Option<ProblemCause> {
 fn cause_of_loss(LoggedTopic { topic, outcome, .. }: &LoggedTopic) -> ProblemCause {
     let topic = topic.clone();
     if *outcome == PublishOutcome::Denied { ProblemCause::Denied { topic } } else { ProblemCause::Unmatched { topic } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_of_one_tenant_do_not_hide_the_others() {
+        let others = ["$tenant/globex/pump".to_owned(), "pump".to_owned()];
+        let mut clients: Vec<_> =
+            (0..500).map(|number| format!("$tenant/acme/{number}")).chain(others.clone()).collect();
+        keep_first_of_each_tenant(&mut clients, |client_id| client_id);
+        assert_eq!(clients.len(), MAX_CLIENTS);
+        assert!(others.iter().all(|other| clients.contains(other)));
+    }
 }

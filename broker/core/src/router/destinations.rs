@@ -35,6 +35,13 @@ impl PublishDestinations {
         self.links.is_empty() && self.inboxes.is_empty() && self.mailboxes.is_empty()
     }
 
+    /// Returns whether the message goes to an inbox, or to a member of a shared subscription.
+    pub(super) fn has_chosen_recipients(&self) -> bool {
+        !self.inboxes.is_empty()
+            || !self.mailboxes.is_empty()
+            || self.links.iter().any(|(_, message)| !message.recipients.is_empty())
+    }
+
     /// Adds a destination, merging it with others so that the message is sent once per node and stored once per shard.
     pub(super) fn add(&mut self, destination: ClientDestination, message: &Arc<Message>) {
         match destination {

@@ -7,31 +7,24 @@ use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::session::DropReason;
 use rollcall_proto::tracker::{DeliveryStage, DeliveryTracker};
 use rollcall_state::receipts::{can_have_receipts, has_clean_session_receipts, is_receipt};
+use rollcall_state::routes::is_reader;
 use rollcall_util::clock::wall_ms;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 
+use super::receipt_memory::{ReceiptMemory, ReceiptPermit};
 use super::receipt_message::{Receipt, ReceiptOutcome, ReceiptSubject};
 use super::topic_routes::TopicRoutes;
 use super::{PublishBatch, Router};
-use crate::connection::reader::READER_CLIENT_ID_PREFIX;
 
-/// The most memory that a node's open and unpublished receipts take. Further ones are dropped and counted.
-const MAX_MEMORY_BYTES: usize = 32 << 20;
 /// The memory of a receipt and its tracker, without the subject and the client id.
-const RECEIPT_OVERHEAD_BYTES: usize = 256;
+const RECEIPT_OVERHEAD_BYTES: usize = 384;
 
 /// The receipts whose deliveries have ended, each with the memory that it holds.
+#[derive(Default)]
 pub(super) struct LiveReceiptQueue {
-    ended: Mutex<Vec<(Receipt, OwnedSemaphorePermit)>>,
+    ended: Mutex<Vec<(Receipt, ReceiptPermit)>>,
     has_ended: Notify,
-    memory: Arc<Semaphore>,
-}
-
-impl Default for LiveReceiptQueue {
-    fn default() -> Self {
-        let memory = Arc::new(Semaphore::new(MAX_MEMORY_BYTES));
-        LiveReceiptQueue { ended: Mutex::default(), has_ended: Notify::new(), memory }
-    }
+    memory: ReceiptMemory,
 }
 
 /// Converts the last stage of a delivery.
@@ -66,8 +59,7 @@ impl Router {
                 let Some(mut delivery) = subscriber.delivery(&message, batch.qos0_connections.as_ref()) else {
                     continue;
                 };
-                // An operator who watches a topic is not one of its recipients.
-                if !subscriber.client_id.starts_with(READER_CLIENT_ID_PREFIX) {
+                if !is_reader(&subscriber.client_id) {
                     delivery.tracker = match &subject {
                         Some(subject) => self.tracker_for_receipt(subject, &subscriber.client_id),
                         None => is_receipt(&message).then(|| self.tracker_of_receipt()),
@@ -89,8 +81,8 @@ impl Router {
 
     /// Returns a tracker that queues a receipt when the delivery ends, or `None` if there is no memory for that.
     fn tracker_for_receipt(&self, subject: &Arc<ReceiptSubject>, client_id: &str) -> Option<DeliveryTracker> {
-        let bytes = RECEIPT_OVERHEAD_BYTES + subject.memory_bytes() + client_id.len();
-        let Ok(memory) = self.live_receipts.memory.clone().try_acquire_many_owned(bytes as u32) else {
+        let bytes = RECEIPT_OVERHEAD_BYTES + subject.memory_bytes() + 2 * client_id.len();
+        let Some(memory) = self.live_receipts.memory.try_reserve(client_id, &subject.topic, bytes as u64) else {
             self.count_dropped_receipt("too many deliveries to clean sessions are open");
             return None;
         };

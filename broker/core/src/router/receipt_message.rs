@@ -8,13 +8,13 @@ use ring::digest::{Digest, SHA256, digest};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::tenant::Tenant;
-use rollcall_proto::topic::{MAX_TOPIC_LEN, RECEIPT_PREFIX, TopicNameBuf};
+use rollcall_proto::topic::{MAX_TOPIC_LEN, RECEIPT_PREFIX, TopicNameBuf, replace_disallowed_characters};
 use rollcall_state::receipts::{NO_SESSION, RECEIPT_CLIENT_ID_PROPERTY, RECEIPT_PROPERTY};
 use serde::Serialize;
 
 /// What receipts say about their message. It shares no memory with that, so the payload can be freed.
 pub(super) struct ReceiptSubject {
-    topic: String,
+    pub topic: String,
     publisher: String,
     correlation_data: Option<Vec<u8>>,
     payload_hash: Option<Digest>,
@@ -118,7 +118,7 @@ impl Receipt {
         properties.payload_format = Some(true);
         properties.user.push(RECEIPT_PROPERTY, self.outcome.outcome);
         if let Some(client_id) = body.clientid {
-            properties.user.push(RECEIPT_CLIENT_ID_PROPERTY, client_id);
+            properties.user.push(RECEIPT_CLIENT_ID_PROPERTY, &replace_disallowed_characters(client_id));
         }
         Some(message)
     }

@@ -29,6 +29,8 @@ pub(super) enum PendingConfirmation {
 pub struct RoutedPublish {
     /// Whether any subscription matched.
     pub matched: bool,
+    /// The same, but without the operators who watch the topic.
+    pub(crate) has_recipients: bool,
     confirmations: Vec<PendingConfirmation>,
     /// Held for a retained message until all destinations have confirmed it.
     ordering_permit: Option<OrderingPermit>,
@@ -36,7 +38,7 @@ pub struct RoutedPublish {
 
 impl RoutedPublish {
     pub(super) fn new(matched: bool, confirmations: Vec<PendingConfirmation>) -> Self {
-        RoutedPublish { matched, confirmations, ordering_permit: None }
+        RoutedPublish { matched, has_recipients: matched, confirmations, ordering_permit: None }
     }
 
     pub fn is_confirmed(&self) -> bool {

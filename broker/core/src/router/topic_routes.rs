@@ -13,7 +13,7 @@ use rollcall_schema::ids::{Epoch, NodeId};
 use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_state::delivery_options::{DeliveryOptions, MatchingSubscriptions, MergedOptions};
 use rollcall_state::roster::INTERNAL_USERNAME;
-use rollcall_state::routes::{LocalSubscription, RouteCheckpoint, RouteUpdate};
+use rollcall_state::routes::{LocalSubscription, RouteCheckpoint, RouteUpdate, is_reader};
 use rollcall_state::sorted_map::SortedMap;
 use rollcall_state::targets::{DurableTargets, TargetCollector};
 
@@ -54,6 +54,8 @@ pub(super) struct TopicRoutes {
     pub has_only_internal_sessions: bool,
     pub shared_groups: Vec<SharedSubscriptionGroup>,
     pub has_receipts: bool,
+    /// Whether `local_subscribers` or `nodes` stand for anybody but operators who watch the topic.
+    pub has_live_recipients: bool,
 }
 
 impl TopicRoutes {
@@ -64,15 +66,14 @@ impl TopicRoutes {
         previous: Option<&TopicRoutes>,
         update: RouteUpdate,
     ) -> Self {
-        let RouteUpdate { checkpoint, changed_clients, local, durable, nodes, live_nodes, shared, has_receipts } =
-            update;
+        let RouteUpdate { checkpoint, changed_clients, local, durable, nodes, live_nodes, shared, .. } = update;
         let group = |(share, members)| SharedSubscriptionGroup::new(cluster, connections, share, members);
         let mut routes = TopicRoutes {
             checkpoint,
             nodes: nodes.into_iter().collect(),
             live_nodes: live_nodes.into_iter().collect(),
             shared_groups: shared.into_iter().map(group).collect(),
-            has_receipts,
+            has_receipts: update.has_receipts,
             ..TopicRoutes::default()
         };
         if let Some((previous, changed_clients)) = previous.zip(changed_clients) {
@@ -80,6 +81,8 @@ impl TopicRoutes {
         }
         routes.add_local_subscribers(connections, local);
         routes.add_durable_sessions(cluster, durable);
+        routes.has_live_recipients =
+            update.has_remote_recipients || routes.local_subscribers.keys().any(|client_id| !is_reader(client_id));
         routes
     }
 

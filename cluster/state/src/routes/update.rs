@@ -37,6 +37,8 @@ pub struct RouteUpdate {
     pub nodes: BTreeSet<NodeId>,
     /// Those of `nodes` with a subscription that no inbox serves.
     pub live_nodes: BTreeSet<NodeId>,
+    /// Whether any subscription on those nodes is not that of a [reader](super::is_reader).
+    pub has_remote_recipients: bool,
     pub shared: Vec<(Arc<str>, ShareGroup)>,
     pub has_receipts: bool,
 }
@@ -95,6 +97,7 @@ impl RouteUpdate {
         }
         self.nodes.extend(route.remote.keys().copied());
         self.live_nodes.extend(route.remote.iter().filter(|(_, remote)| remote.live_only > 0).map(|(node, _)| *node));
+        self.has_remote_recipients |= route.has_remote_recipients();
         self.shared.extend(route.shared.iter().map(|(share, group)| (share.clone(), group.clone())));
         self.has_receipts |= route.has_receipts;
     }

@@ -16,7 +16,7 @@ use rollcall_state::roster::{Roster, RosterSession};
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
-use super::MAX_CLIENTS;
+use super::{MAX_CLIENTS, keep_first_of_each_tenant};
 
 /// A queue needs attention if it is fuller than this in two scans in a row.
 const FILLING_PERCENT: u8 = 25;
@@ -117,7 +117,7 @@ impl LagDetector {
 
 fn keep_fullest(readings: &mut Vec<QueueReading>) {
     readings.sort_by_key(|reading| Reverse((reading.used_percent, reading.messages)));
-    readings.truncate(MAX_CLIENTS);
+    keep_first_of_each_tenant(readings, |reading| &reading.client_id);
 }
 
 /// Adds the fullest inboxes of connected and of offline clients in the shards that this node leads. Returns the number of messages
