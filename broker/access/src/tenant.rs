@@ -1,6 +1,5 @@
 //! Decides which tenant a login belongs to. Only what the login has proved counts, and any doubt refuses it.
 
-use bytes::Bytes;
 use rollcall_config::tenant_template::{self, TenantTemplateError, USERNAME_VARIABLE};
 use rollcall_proto::tenant::{InvalidTenantName, Tenant};
 
@@ -57,22 +56,21 @@ impl ListenerAccessControl {
         }
         let expand = |template| tenant_template::expand(template, |name| self.proved_value(name, claimed, login));
         let of_listener = self.tenant_template.as_deref().map(expand).transpose()?;
-        // Nothing in such a login names its tenant, so a token of any customer would do.
-        if let Some(name) = proved_name.as_deref().filter(|_| of_proof.is_none() && of_user.is_none())
+        let common_names = || claimed.certificate.into_iter().flat_map(|certificate| certificate.common_names());
+        // Nothing in such a login names its tenant, so a token or a certificate of any customer would do.
+        if of_proof.is_none()
+            && of_user.is_none()
             && let Some(fixed) = self.fixed_tenant()
         {
-            self.check_name(name, Some(&fixed), login)?;
+            let mut names = proved_name.as_deref().into_iter().chain(common_names());
+            names.try_for_each(|name| self.check_name(name, Some(&fixed), login))?;
         }
         let mut sources = [of_proof, of_user, of_listener].into_iter().flatten();
         match sources.next() {
             None => {
                 let names = [proved_name.as_deref(), login.proof.username.as_deref(), claimed.displayed_username()];
-                let common_names = claimed.certificate.into_iter().flat_map(|certificate| certificate.common_names());
-                names
-                    .into_iter()
-                    .flatten()
-                    .chain(common_names)
-                    .try_for_each(|name| self.check_name(name, None, login))?;
+                let mut names = names.into_iter().flatten().chain(common_names());
+                names.try_for_each(|name| self.check_name(name, None, login))?;
                 Ok(None)
             }
             Some(_) if login.proof.device.is_some() => Err(TenantError::Device),
@@ -110,30 +108,28 @@ impl ListenerAccessControl {
             return Err(TenantError::NamesTenantUser);
         }
         let is_in_file = files.account(cluster, &self.listener, name).is_some();
-        let is_moved = is_in_file && files.is_moved_to_platform(cluster, name);
+        let record_of_file = is_in_file.then(|| files.former_tenant_record(cluster, &self.listener, name)).flatten();
         let roster = cluster.roster();
         let registry = roster.registry();
         let is_stored = registry.get(USERS_SECTION, name).is_some();
         // Certificates and identity providers often change the case of a name. But an account with exactly this name is
         // another user.
-        let entries_in = |section| match is_stored || is_in_file {
-            true => Vec::from_iter(registry.get(section, name)),
-            false => registry.get_ignoring_case(section, name),
+        let has_account = is_stored || is_in_file;
+        let stored = match (roster.has_tenants(), has_account) {
+            (false, _) => Vec::new(),
+            (true, true) => Vec::from_iter(registry.get(USERS_SECTION, name)),
+            (true, false) => registry.get_ignoring_case(USERS_SECTION, name),
         };
-        if roster.has_tenants()
-            && entries_in(USERS_SECTION)
-                .into_iter()
-                .filter_map(|entry| tenant_of_entry(entry))
-                .any(|of| is_foreign(&of))
-        {
+        if stored.into_iter().filter_map(|account| tenant_of_entry(account)).any(|other| is_foreign(&other)) {
             return Err(TenantError::NamesTenantUser);
         }
         // Creating a user again is deliberate. Leaving a line out of a file need not be.
-        let former_tenant = |record: &Bytes| serde_json::from_slice::<String>(record).unwrap_or_default();
-        let is_created_again = if is_in_file { is_moved } else { is_stored };
-        if !is_created_again
-            && entries_in(REMOVED_TENANT_USERS_SECTION).into_iter().any(|record| is_foreign(&former_tenant(record)))
-        {
+        let records = if has_account {
+            Vec::from_iter(&record_of_file)
+        } else {
+            registry.get_ignoring_case(REMOVED_TENANT_USERS_SECTION, name)
+        };
+        if records.into_iter().any(|record| is_foreign(&serde_json::from_slice(record).unwrap_or_default())) {
             return Err(TenantError::UserRemoved);
         }
         Ok(())

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::PROFILE;
 
-fn second_listener_address(cluster: &TestCluster, node: usize) -> SocketAddr {
+pub(crate) fn second_listener_address(cluster: &TestCluster, node: usize) -> SocketAddr {
     cluster.nodes[node]
         .spec
         .setting("listeners.second.bind")
@@ -19,7 +19,7 @@ fn second_listener_address(cluster: &TestCluster, node: usize) -> SocketAddr {
         .expect("failed to parse address")
 }
 
-async fn start_with_second_listener(count: u16, settings: &[&str]) -> TestCluster {
+pub(crate) async fn start_with_second_listener(count: u16, settings: &[&str]) -> TestCluster {
     PROFILE
         .start_customized(count, settings, |spec| {
             spec.settings.push(format!("listeners.second.bind={}", free_address()))

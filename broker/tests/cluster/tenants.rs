@@ -12,11 +12,13 @@ use rollcall_testkit::access::{
 };
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::import::can_connect;
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 use crate::credentials::{JWT_SECRET, sign_jwt};
+use crate::listener_access::{second_listener_address, start_with_second_listener};
 
 /// Starts a cluster with the tenants `acme` and `globex`, each with a user of its name, and the superuser `root`.
 async fn start(node_count: u16, settings: &[&str]) -> TestCluster {
@@ -232,10 +234,12 @@ async fn name_of_a_present_or_former_user_of_a_tenant_never_logs_in_to_the_platf
     let mut device = connect(&cluster, 0, &options("initech", "pump")).await;
     write(entry("globex", "") + &entry("Hooli", ""));
     device.wait_for_close(HANG_TIMEOUT).await;
-    save(&cluster, "users/Pump-8", json!({ "password_hash": BCRYPT_HASH, "tenant": "acme" })).await;
+    for path in ["users/Pump-8", "users/müller"] {
+        save(&cluster, path, json!({ "password_hash": BCRYPT_HASH, "tenant": "acme" })).await;
+    }
     assert!(delete(&cluster, "users/acme").await.is_success());
     // The file hides the stored user globex, and anonymous clients may give any username.
-    for name in ["acme", "ACME", "globex", "initech", "Hooli", "hOOLI", "pump-8", "PUMP-8"] {
+    for name in ["acme", "ACME", "globex", "initech", "Hooli", "hOOLI", "pump-8", "PUMP-8", "MÜLLER"] {
         assert!(connack_reason(&cluster, 0, &options(name, "pump")).await.is_error(), "{name}");
     }
     for name in ["visitor", "Pump-", "pump-80"] {
@@ -257,5 +261,26 @@ async fn token_of_a_former_user_does_not_enter_the_listener_of_another_tenant() 
     for (name, is_refused) in [("acme", true), ("ACME", true), ("GLOBEX", false), ("pump", false)] {
         let login = ClientOptions::v5("pump").credentials(name, &sign_jwt(u32::MAX.into(), json!({ "sub": name })));
         assert_eq!(connack_reason(&cluster, 0, &login).await.is_error(), is_refused, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn user_that_loses_its_tenant_in_one_file_is_independent_of_its_namesake_in_another() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let [platform, customer] = ["platform.toml", "customer.toml"].map(|name| dir.path().join(name));
+    let entry = |name: &str, tenant: &str| format!("[users.{name}]\npassword_hash = '{BCRYPT_HASH}'\n{tenant}\n");
+    let write = |file, text: String| std::fs::write(file, text).expect("failed to write file");
+    write(&platform, entry("admin", "") + &entry("ops", "tenant = '/'"));
+    write(&customer, entry("admin", "tenant = 'acme'") + &entry("ops", "tenant = 'acme'"));
+    let shared_file = format!("access.users_file={}", platform.display());
+    let own_file = format!("listeners.second.users_file={}", customer.display());
+    let cluster = start_with_second_listener(1, &[&shared_file, &own_file]).await;
+    let of_customer = second_listener_address(&cluster, 0);
+    let mut device = RawClient::connect(of_customer, &options("ops", "pump")).await;
+    write(&customer, entry("ops", ""));
+    device.wait_for_close(HANG_TIMEOUT).await;
+    assert!(!can_connect(of_customer, &options("ops", "pump")).await);
+    for name in ["admin", "ops"] {
+        assert!(!connack_reason(&cluster, 0, &options(name, "pump")).await.is_error(), "{name}");
     }
 }

@@ -10,8 +10,10 @@ use rollcall_proto::tenant::NO_TENANT;
 use rollcall_state::roster::Roster;
 
 use super::id::{AccessFileId, AccessFileKind, PolicyFile};
+use super::removed_users::record_name;
 use super::stored::{FILES_SECTION, entries_of, stored_files};
 use crate::registry::parse_entry;
+use crate::sections::FORMER_TENANT_USERS_SECTION;
 use crate::{Account, Policy};
 
 /// Accounts by username, serialized as in the registry.
@@ -24,7 +26,7 @@ struct FileUsers {
     by_listener: HashMap<String, AccountsByUsername>,
     /// The tenants that any file gives a user, by the user's name in lower case.
     tenants: HashMap<String, Vec<String>>,
-    /// The users that a file gives the tenant [`NO_TENANT`].
+    /// The users that a file gives the tenant [`NO_TENANT`], each as its [`record_name`].
     of_platform: HashSet<String>,
 }
 
@@ -75,12 +77,18 @@ impl ActiveFiles {
     pub fn tenants_of_user(&self, cluster: &Cluster, username: &str) -> Vec<String> {
         let mut users = self.users.lock();
         let users = users.get_or_insert_with(|| self.read_users(cluster));
-        users.tenants.get(&username.to_ascii_lowercase()).cloned().unwrap_or_default()
+        users.tenants.get(&username.to_lowercase()).cloned().unwrap_or_default()
     }
 
-    /// Returns whether a file states that this user has no tenant, instead of just leaving it out.
-    pub fn is_moved_to_platform(&self, cluster: &Cluster, username: &str) -> bool {
-        self.users.lock().get_or_insert_with(|| self.read_users(cluster)).of_platform.contains(username)
+    /// Returns the record of the tenant that the listener's users file used to give this user. There is none if the file now
+    /// states that the user has no tenant, instead of just leaving it out.
+    pub fn former_tenant_record(&self, cluster: &Cluster, listener: &str, username: &str) -> Option<Bytes> {
+        let mut users = self.users.lock();
+        let users = users.get_or_insert_with(|| self.read_users(cluster));
+        let listener = users.by_listener.contains_key(listener).then(|| listener.to_owned());
+        let name = record_name(&AccessFileId { kind: AccessFileKind::Users, listener }.to_string(), username);
+        let record = cluster.roster().registry().get(FORMER_TENANT_USERS_SECTION, &name).cloned();
+        record.filter(|_| !users.of_platform.contains(&name))
     }
 
     pub fn file_with_user(&self, cluster: &Cluster, username: &str) -> Option<AccessFileId> {
@@ -100,9 +108,9 @@ impl ActiveFiles {
                 .and_then(|entries| parse_entry::<Vec<(String, Account)>>(FILES_SECTION, &id.to_string(), &entries));
             for (name, account) in listed.iter_mut().flatten() {
                 if account.tenant.take_if(|tenant| tenant == NO_TENANT).is_some() {
-                    users.of_platform.insert(name.clone());
+                    users.of_platform.insert(record_name(&id.to_string(), name));
                 } else if let Some(tenant) = &account.tenant {
-                    users.tenants.entry(name.to_ascii_lowercase()).or_default().push(tenant.clone());
+                    users.tenants.entry(name.to_lowercase()).or_default().push(tenant.clone());
                 }
             }
             let stored = |(name, account)| Some((name, serde_json::to_vec(&account).ok()?.into()));

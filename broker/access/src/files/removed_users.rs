@@ -9,15 +9,17 @@ use rollcall_proto::tenant::NO_TENANT;
 use rollcall_schema::roster::SetRegistryEntry;
 
 use super::stored::entries_of;
+use crate::sections::FORMER_TENANT_USERS_SECTION;
 use crate::{Account, REMOVED_TENANT_USERS_SECTION};
 
-/// How many records are written at a time.
-const RECORDS_PER_STEP: usize = 500;
+/// How many users are recorded at a time.
+const USERS_PER_STEP: usize = 250;
 
 /// Must precede the write that replaces the `stored` content of a file with `new_entries`. A record has no effect while its user
 /// has that tenant, so it does no harm if that write fails.
 pub(super) async fn record_removed_tenant_users(
     cluster: &Cluster,
+    file_key: &str,
     stored: Option<&Bytes>,
     new_entries: &[u8],
 ) -> Result<(), OperationError> {
@@ -33,16 +35,25 @@ pub(super) async fn record_removed_tenant_users(
     }
     let kept: HashSet<String> = tenant_users_in(new_entries).into_iter().map(|(name, _)| name).collect();
     removed.retain(|(name, _)| !kept.contains(name));
-    for step in removed.chunks(RECORDS_PER_STEP) {
-        let writes = step.iter().map(|(name, account)| {
-            cluster.registry().set_entry(SetRegistryEntry {
-                section: REMOVED_TENANT_USERS_SECTION.into(),
-                name: name.clone(),
-                value: serde_json::to_vec(&account.tenant).ok().map(Bytes::from),
-                ..SetRegistryEntry::default()
+    for step in removed.chunks(USERS_PER_STEP) {
+        let writes = step.iter().flat_map(|(name, account)| {
+            // The first record is for logins without an account, and the second for the account in this file.
+            let records = [
+                (REMOVED_TENANT_USERS_SECTION, name.clone()),
+                (FORMER_TENANT_USERS_SECTION, record_name(file_key, name)),
+            ];
+            records.map(|(section, name)| {
+                let value = serde_json::to_vec(&account.tenant).ok().map(Bytes::from);
+                let record = SetRegistryEntry { section: section.into(), name, value, ..SetRegistryEntry::default() };
+                cluster.registry().set_entry(record)
             })
         });
         try_join_all(writes).await?;
     }
     Ok(())
+}
+
+/// Returns the name of a record in [`FORMER_TENANT_USERS_SECTION`].
+pub(super) fn record_name(file_key: &str, username: &str) -> String {
+    format!("{file_key}/{username}")
 }

@@ -129,7 +129,7 @@ impl SyncedFile {
         let Some(file) = self.file.as_ref().filter(|file| self.may_replace(cluster, file)) else { return Ok(()) };
         let entries: &[u8] = if self.sharing == FileSharing::Entries { &file.entries } else { &[] };
         let value = self.history.next_entry(self.stored.as_ref(), file, entries, &cluster.config().node_name);
-        record_removed_tenant_users(cluster, self.stored.as_ref(), entries).await?;
+        record_removed_tenant_users(cluster, &self.key, self.stored.as_ref(), entries).await?;
         let exchanged =
             cluster.registry().compare_and_swap(FILES_SECTION, &self.key, self.stored.clone(), Some(value)).await;
         self.refresh_from_registry(cluster);
@@ -199,7 +199,7 @@ async fn withdraw_report(cluster: &Cluster, key: &str) -> Result<(), OperationEr
     }
     let stored = cluster.roster().registry().get(FILES_SECTION, key).cloned();
     if stored.is_some() && reports_by_node(&cluster.roster(), key).all(|(_, report)| report.is_none()) {
-        record_removed_tenant_users(cluster, stored.as_ref(), &[]).await?;
+        record_removed_tenant_users(cluster, key, stored.as_ref(), &[]).await?;
         cluster.registry().compare_and_swap(FILES_SECTION, key, stored, None).await?;
         tracing::info!(key, "deactivated file that no node has configured any more");
     }

@@ -40,12 +40,16 @@ impl Registry {
         rest.map_while(move |(key, value)| Some((key.strip_prefix(&*prefix)?, value)))
     }
 
-    /// Returns the values in a section whose names differ from `name` at most in the case of ASCII letters.
+    /// Returns the values in a section whose names differ from `name` at most in the case of letters.
     pub fn get_ignoring_case(&self, section: &str, name: &str) -> Vec<&Bytes> {
         // Spellings are extended one character at a time, and only while a stored key begins with them.
         let mut spellings = vec![registry_key(section, "").to_string()];
         for character in name.chars() {
-            let cases = BTreeSet::from([character.to_ascii_lowercase(), character.to_ascii_uppercase()]);
+            let cases = BTreeSet::from([
+                character.to_string(),
+                character.to_lowercase().collect(),
+                character.to_uppercase().collect(),
+            ]);
             let longer = spellings.iter().flat_map(|start| cases.iter().map(move |next| format!("{start}{next}")));
             let begins_a_key = |start: &String| {
                 self.0.range_from(Bound::Included(&**start)).next().is_some_and(|(key, _)| key.starts_with(&**start))
