@@ -59,6 +59,31 @@ impl QueueUse {
         largest.0.filter(|_| largest.1 > of_platform)
     }
 
+    /// Returns whether dropping from the [largest holders](Self::largest_holder) leads to room for a message of `len` bytes.
+    /// Otherwise the message would end as the largest holder itself, after others have lost theirs in vain.
+    pub fn can_make_room<'a>(
+        self,
+        holders: impl Iterator<Item = (&'a str, QueueUse)>,
+        arriving: Option<&'a str>,
+        len: u64,
+        limits: QueueUse,
+    ) -> bool {
+        // Another holder drops messages until it holds less than `len`. They are assumed to be of equal size.
+        let kept_of = |held: QueueUse| {
+            let size = (held.bytes / held.messages.max(1)).max(1);
+            if held.bytes < len { held.bytes } else { len.saturating_sub(1) / size * size }
+        };
+        let mut of_platform = self;
+        let mut kept = 0;
+        for (name, held) in holders {
+            of_platform.messages -= held.messages;
+            of_platform.bytes -= held.bytes;
+            kept += if arriving == Some(name) { 0 } else { kept_of(held) };
+        }
+        kept += if arriving.is_none() { 0 } else { kept_of(of_platform) };
+        limits.bytes == 0 || kept + len <= limits.bytes
+    }
+
     /// Counts a message of `len` bytes.
     pub fn add(&mut self, len: u64) {
         self.messages += 1;

@@ -1,6 +1,8 @@
 //! The commands that only the queue of a shared subscription and its dead letters need. Otherwise these are ordinary
 //! inboxes, which stay at epoch 0.
 
+use std::collections::BTreeSet;
+
 use rollcall_schema::shard::{
     Acknowledge, Claimed, DeadLetterReason, HandoffOrigin, InboxLimits, InboxTarget, MoveDeadLetter, OriginKind,
     Overflow, PurgeGroup, ReleaseClaim, RetryDeadLetters, ShardTargets, TakeFromGroup, entry_note, shard_outcome,
@@ -135,8 +137,18 @@ impl Shard {
         positions.retain(|position| {
             !matches!(inbox.note(*position), Some(entry_note::Kind::DeadLetter(note)) if note.reason() == DeadLetterReason::Damaged)
         });
-        let moved = positions.into_iter().take_while(|at| self.move_entry(&retry.inbox_id, *at, &target, effects));
-        done(moved.count() as u64)
+        let letters: Vec<_> = positions.into_iter().map(|at| (at, inbox.share_of(at).cloned())).collect();
+        // A rejection may only mean that one tenant's share is full. That tenant's later letters must not overtake.
+        let mut rejected = BTreeSet::new();
+        let mut moved = 0;
+        for (position, tenant) in letters {
+            if !rejected.contains(&tenant) && self.move_entry(&retry.inbox_id, position, &target, effects) {
+                moved += 1;
+            } else {
+                rejected.insert(tenant);
+            }
+        }
+        done(moved)
     }
 
     /// Moves a message to another inbox of its group. Returns false if it does not exist or is rejected there.

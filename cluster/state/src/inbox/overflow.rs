@@ -72,6 +72,10 @@ impl Inbox {
         let is_accepted = match self.overflow_policy() {
             _ if self.overflowed => false,
             _ if fits(self) => true,
+            // Like a live message, it may be too large for a share, because this policy can drop it again.
+            Overflow::DropOldest if origin == MessageOrigin::RetainedScan => {
+                self.has_room_for(len) && tenant.is_some_and(|tenant| self.held_by(tenant.name()).messages == 0)
+            }
             _ if origin == MessageOrigin::RetainedScan => false,
             Overflow::Reject if origin == MessageOrigin::Refusable => return Admission::Rejected,
             Overflow::Reject => self.has_headroom(),
@@ -126,7 +130,7 @@ impl Inbox {
         bodies: &mut BodyStore,
         effects: &mut ShardEffects,
     ) -> bool {
-        if self.limits.max_bytes != 0 && len > self.limits.max_bytes {
+        if !self.can_make_room(tenant, len) {
             return false;
         }
         while !self.has_room_in_share(tenant, len) {

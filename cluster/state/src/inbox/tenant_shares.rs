@@ -43,9 +43,28 @@ impl Inbox {
     }
 
     pub(super) fn is_within_share(&self, tenant: &Tenant, len: u64) -> bool {
-        let total = QueueUse { messages: self.len() as u64, bytes: self.bytes };
-        let limits = QueueUse { messages: self.limits.max_messages, bytes: self.limits.max_bytes };
-        self.held_by(tenant.name()).is_within_share(len, total, limits)
+        self.held_by(tenant.name()).is_within_share(len, self.total_use(), self.max_use())
+    }
+
+    fn total_use(&self) -> QueueUse {
+        QueueUse { messages: self.len() as u64, bytes: self.bytes }
+    }
+
+    fn max_use(&self) -> QueueUse {
+        QueueUse { messages: self.limits.max_messages, bytes: self.limits.max_bytes }
+    }
+
+    fn holders(&self) -> impl Iterator<Item = (&str, QueueUse)> {
+        self.extras.iter().flat_map(|extras| extras.shares.totals.iter()).map(|(tenant, held)| (tenant.name(), *held))
+    }
+
+    /// See [`QueueUse::can_make_room`].
+    pub(super) fn can_make_room(&self, arriving: Option<&Tenant>, len: u64) -> bool {
+        let arriving = arriving.map(Tenant::name);
+        // If its own messages make enough room, the other holders need no visit.
+        let is_replacement = |name| self.held_by(name).bytes >= len && self.bytes <= self.limits.max_bytes;
+        arriving.is_some_and(is_replacement)
+            || self.total_use().can_make_room(self.holders(), arriving, len, self.max_use())
     }
 
     /// Returns whether any entry counts towards a share.
@@ -55,14 +74,11 @@ impl Inbox {
 
     /// Returns the position that makes room for a message, or `None` if that message alone would hold the most.
     pub(super) fn oldest_of_largest_holder(&self, arriving: Option<&Tenant>, len: u64) -> Option<u64> {
-        let total = QueueUse { messages: self.len() as u64, bytes: self.bytes };
+        let total = self.total_use();
         if let Some(tenant) = arriving.filter(|tenant| self.held_by(tenant.name()).is_majority_of(total)) {
             return self.oldest_in_share(tenant);
         }
-        let limits = QueueUse { messages: self.limits.max_messages, bytes: self.limits.max_bytes };
-        let totals = self.extras.iter().flat_map(|extras| extras.shares.totals.iter());
-        let holders = totals.map(|(tenant, held)| (tenant.name(), *held));
-        match total.largest_holder(holders, arriving.map(Tenant::name), len, limits) {
+        match total.largest_holder(self.holders(), arriving.map(Tenant::name), len, self.max_use()) {
             Some(name) => self.oldest_in_share(&Tenant::parse(name).ok()?),
             None => self.oldest_to_drop(|position| self.share_of(position).is_none()),
         }

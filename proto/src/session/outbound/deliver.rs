@@ -82,13 +82,26 @@ impl Session {
     fn exceeds_share(&self, delivery: &Delivery) -> bool {
         let queue = &self.outbound.queue;
         let len = delivery.message.memory_bytes() as u64;
+        // An empty queue accepts any message, unless it could not drop that again for the messages of others.
         self.outbound.has_tenant_shares
+            && !(queue.is_empty() && self.config.overflow == OverflowPolicy::DropOldest)
             && tenant::holder_of(&delivery.message.topic)
                 .is_some_and(|name| !queue.held_by(name).is_within_share(len, queue.total(), self.queue_limits()))
     }
 
     fn queue_limits(&self) -> QueueUse {
         QueueUse { messages: self.config.max_queued_messages as u64, bytes: self.config.max_queued_bytes as u64 }
+    }
+
+    /// Returns whether dropping queued messages can make room for this one.
+    fn can_make_room_for(&self, delivery: &Delivery) -> bool {
+        let queue = &self.outbound.queue;
+        let len = delivery.message.memory_bytes() as u64;
+        let arriving = tenant::holder_of(&delivery.message.topic);
+        if !self.outbound.has_tenant_shares || arriving.is_some_and(|name| queue.held_by(name).bytes >= len) {
+            return len <= self.queue_limits().bytes;
+        }
+        queue.total().can_make_room(queue.holders(), arriving, len, self.queue_limits())
     }
 
     /// Returns which queued message makes room for this one, or `None` if this one must be dropped instead.
@@ -234,9 +247,10 @@ impl Session {
     /// Queues a message behind the send window, and applies the overflow policy if the queue or its tenant's share is full.
     fn enqueue(&mut self, delivery: Delivery) -> DeliveryOutcome {
         let message_bytes = delivery.message.memory_bytes();
+        let can_make_room = self.is_full_for(&delivery) && self.can_make_room_for(&delivery);
         while self.is_full_for(&delivery) {
             let oldest = match self.config.overflow {
-                OverflowPolicy::DropOldest if message_bytes <= self.config.max_queued_bytes => {
+                OverflowPolicy::DropOldest if can_make_room => {
                     match self.index_to_drop_for(&delivery) {
                         // It is only too large for a share. It makes room itself when that is needed.
                         None if !self.is_queue_full_for(message_bytes) => break,

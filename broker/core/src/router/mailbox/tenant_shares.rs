@@ -31,7 +31,11 @@ impl Mailbox {
         }
         let limits = QueueUse { messages: self.max_messages.into(), bytes: bytes.max.into() };
         let own = tenant::holder_of(&arriving.message.topic);
-        let largest = total.largest_holder(holders.into_iter(), own, arriving.message.memory_bytes() as u64, limits);
+        let len = arriving.message.memory_bytes() as u64;
+        if !total.can_make_room(holders.iter().map(|(name, held)| (*name, *held)), own, len, limits) {
+            return 0;
+        }
+        let largest = total.largest_holder(holders.into_iter(), own, len, limits);
         let largest = largest.map(str::to_owned);
         // As in any mailbox, QoS 0 does not displace the QoS 1 and 2 messages of its own tenant.
         let spares_acknowledged = arriving.qos == QoS::AtMostOnce && largest.as_deref() == own;

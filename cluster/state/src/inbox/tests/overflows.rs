@@ -200,3 +200,9 @@ fn one_large_message_does_not_lock_other_tenants_out() {
     }
     assert_eq!(held_after(Overflow::DropOldest, &[("$tenant/alone/t", 1, 99_800)])("alone"), 1);
 }
+
+#[test]
+fn message_that_cannot_get_room_displaces_nothing() {
+    let held = held_after(Overflow::DropOldest, &[("$tenant/quiet/t", 8, 10_000), ("$tenant/noisy/t", 1, 60_000)]);
+    assert_eq!((held("quiet"), held("noisy")), (8, 0));
+}
