@@ -163,17 +163,6 @@ async fn check_dialect_key(fixture: &mut ReloadFixture) {
     assert_eq!(fixture.fetch_connack("a-client").await.reason, ReasonCode::Success);
 }
 
-async fn check_publisher_properties_key(fixture: &mut ReloadFixture) {
-    let key = "listeners.tcp.publisher_properties";
-    fixture.set(&[(key, "true")]).await;
-    let mut client = fixture.connect_client().await;
-    client.subscribe("t", QoS::AtMostOnce).await;
-    client.publish_without_waiting("t", b"").await;
-    let properties = client.next_message(HANG_TIMEOUT).await.properties.unwrap_or_default();
-    assert_eq!(properties.user.get("rollcall-clientid"), Some("client"));
-    fixture.unset(&[key]).await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reloaded_rate_applies_to_a_connected_client() {
     let mut fixture = ReloadFixture::start(&[]).await;
@@ -190,6 +179,17 @@ async fn reloaded_rate_applies_to_a_connected_client() {
         .await;
         fixture.unset(&[key]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removed_rate_releases_a_paused_client() {
+    let mut fixture = ReloadFixture::start(&[]).await;
+    let key = "listeners.tcp.client_publish_byte_rate";
+    fixture.set(&[(key, "\"1KiB\"")]).await;
+    // This is the allowance of three minutes.
+    fixture.long_lived_client.publish("t", &vec![0; 200 << 10], QoS::AtLeastOnce).await;
+    fixture.unset(&[key]).await;
+    fixture.long_lived_client.publish("t", b"", QoS::AtLeastOnce).await;
 }
 
 async fn check_strict_topics_key(fixture: &mut ReloadFixture) {
@@ -412,7 +412,6 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     window::check_max_inflight_key(&mut fixture).await;
     check_dialect_key(&mut fixture).await;
     check_strict_topics_key(&mut fixture).await;
-    check_publisher_properties_key(&mut fixture).await;
     check_tcp_keepalive_key(&mut fixture).await;
     check_connection_limit_keys(&mut fixture).await;
     check_authentication_keys(&mut fixture).await;

@@ -3,7 +3,6 @@
 
 use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rollcall_access::AccessRequest;
@@ -82,6 +81,7 @@ impl PublishState {
     /// Ends a pause, and continues the publish that has waited for its tenant's rates, if any.
     fn end_pause(&mut self, client: &mut ClientState, deliveries: &mut DeliveryState) {
         self.queue.end_pause();
+        self.continue_rate_pause(client);
         let Some((publish, is_charged)) = self.queue.take_throttled() else { return };
         if self.has_lost_session(client) {
             client.count_discarded_publishes(1);
@@ -90,6 +90,16 @@ impl PublishState {
         } else {
             self.handle_publish(client, deliveries, publish, false);
         }
+    }
+
+    /// Pauses the input for the next part of the time that a rate limit demands, if any is left.
+    #[cold]
+    fn continue_rate_pause(&mut self, client: &mut ClientState) {
+        let Some((limit, wait)) = self.publisher.as_mut().and_then(|publisher| publisher.next_pause(client)) else {
+            return;
+        };
+        self.queue.pause_for_at_least(wait);
+        client.mailbox.update_publish_log(|log| log.record_pause(limit, boottime() + wait));
     }
 
     #[inline]
@@ -102,11 +112,7 @@ impl PublishState {
     ) {
         match self.publisher(client).charge(&publish.message, has_left) {
             RateVerdict::Continue => {}
-            RateVerdict::Pause(limit, wait_ms) => {
-                let wait = Duration::from_millis(wait_ms);
-                self.queue.pause_for_at_least(wait);
-                client.mailbox.update_publish_log(|log| log.record_pause(limit, boottime() + wait));
-            }
+            RateVerdict::Pause => self.continue_rate_pause(client),
             RateVerdict::Disconnect => {
                 return client
                     .session

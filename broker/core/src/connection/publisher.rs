@@ -3,6 +3,7 @@
 //! The costs that need not be paid for each message are paid at the first publish of a turn, and at its end.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rollcall_access::quota::{RateQuota, SharedQuotas};
 use rollcall_config::{RateLimitAction, RateLimits};
@@ -14,6 +15,9 @@ use rollcall_util::clock::boottime;
 use super::client::ClientState;
 use crate::accounting::publish_log::{MAX_TOPICS_PER_CLASS, PublishOutcome, RateLimit};
 use crate::router::PublishBatch;
+
+/// A longer pause is taken in parts, so that it ends when an operator changes the limit.
+const MAX_PAUSE_PART: Duration = Duration::from_secs(1);
 
 /// The limits on publishing through one listener. A reload replaces them for the connected clients too.
 pub struct PublishRates {
@@ -28,8 +32,8 @@ pub struct PublishRates {
 /// What the rate limits demand after a publish.
 pub(super) enum RateVerdict {
     Continue,
-    /// The client's further input must wait for this many milliseconds.
-    Pause(RateLimit, u64),
+    /// The client's further input must wait. [`ActivePublisher::next_pause`] says for how long.
+    Pause,
     Disconnect,
 }
 
@@ -49,6 +53,8 @@ pub(super) struct ActivePublisher {
     quotas: Option<Box<ClientQuotas>>,
     /// The generation of the presence groups in which the client's rate was looked up.
     groups_generation: u64,
+    /// The limit that pauses the client, and until when.
+    pause: Option<(RateLimit, BootTime)>,
     turn: TurnTally,
     /// A publish whose time until the acknowledgement is measured, and when it arrived.
     timed_publish: Option<(PublishToken, BootTime)>,
@@ -69,6 +75,7 @@ impl ActivePublisher {
             rates: client.listener.publish_rates.load_full(),
             quotas: None,
             groups_generation: 0,
+            pause: None,
             turn: TurnTally::default(),
             timed_publish: None,
         });
@@ -93,6 +100,7 @@ impl ActivePublisher {
         let current = client.listener.publish_rates.load();
         if !Arc::ptr_eq(&current, &self.rates) {
             self.rates = Arc::clone(&current);
+            self.pause.take_if(|(limit, _)| *limit != RateLimit::PresenceGroup);
             self.reset_listener_quota();
         }
         // Read the generation first, so that a concurrent change causes another lookup.
@@ -119,6 +127,7 @@ impl ActivePublisher {
         };
         let previous = self.quotas.as_ref().and_then(|quotas| quotas.of_groups.as_ref()).map(|(rate, _)| *rate);
         if publish_rate != previous {
+            self.pause.take_if(|(limit, _)| *limit == RateLimit::PresenceGroup);
             let limits = RateLimits { connect_rate: None, publish_rate, publish_byte_rate: None };
             self.quotas.get_or_insert_default().of_groups = publish_rate.zip(RateQuota::new(&limits, boottime()));
         }
@@ -150,8 +159,20 @@ impl ActivePublisher {
         let shared_ms = self.rates.shared.charge_publish(message, now);
         match if has_left || shared_ms > own_pause.1 { (RateLimit::Shared, shared_ms) } else { own_pause } {
             (_, 0) => RateVerdict::Continue,
-            (limit, wait_ms) => RateVerdict::Pause(limit, wait_ms),
+            (limit, wait_ms) => {
+                self.pause = Some((limit, now + Duration::from_millis(wait_ms)));
+                RateVerdict::Pause
+            }
         }
+    }
+
+    /// Returns the limit that still pauses the client, and how long to wait before asking again.
+    pub(super) fn next_pause(&mut self, client: &mut ClientState) -> Option<(RateLimit, Duration)> {
+        self.pause?;
+        self.adopt_changed_rates(client);
+        let now = boottime();
+        self.pause.take_if(|(_, until)| *until <= now);
+        self.pause.map(|(limit, until)| (limit, until.since(now).min(MAX_PAUSE_PART)))
     }
 
     /// Notes what became of a message. Of a flood, only the first topics of each turn are logged.
