@@ -273,6 +273,36 @@ async fn command_expires_after_a_crash_while_its_connected_device_is_slow() {
 }
 
 #[apply(simulated!)]
+async fn expired_command_between_two_expiring_qos2_commands_is_not_delivered_after_a_crash() {
+    let mut cluster = PROFILE.start_with(1, &["session.max_inflight=3"]).await;
+    let options = ClientOptions::v5("valve").persistent();
+    let mut crashed = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+    crashed.subscribe("cmd", QoS::ExactlyOnce).await;
+    crash_and_restart(&mut cluster).await;
+    let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("backend")).await;
+    for _ in 0..3 {
+        backend.publish("cmd", b"fills the window", QoS::AtLeastOnce).await;
+    }
+    let lasting = expiring("valid", QoS::ExactlyOnce, 3_600);
+    for publish in [lasting.clone(), expiring("expired", QoS::AtLeastOnce, 1), lasting] {
+        backend.publish_with(publish).await;
+    }
+    let mut valve = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+    let mut acks = Vec::new();
+    for _ in 0..3 {
+        let packet_id = valve.next_message_without_ack().await.packet_id.expect("QoS 0");
+        acks.push(Packet::PubAck(Ack::new(packet_id, ReasonCode::Success)));
+    }
+    tokio::time::sleep(std::time::Duration::from_millis(1_100)).await;
+    for ack in &acks {
+        valve.send(ack).await.expect("failed to send");
+    }
+    for _ in 0..2 {
+        assert_eq!(valve.next_message_without_ack().await.payload, "valid");
+    }
+}
+
+#[apply(simulated!)]
 async fn qos2_command_that_was_sent_just_before_a_crash_does_not_expire() {
     // [MQTT-4.3.3-7]
     let mut cluster = PROFILE.start(1).await;

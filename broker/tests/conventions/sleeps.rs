@@ -29,7 +29,7 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
     // The lifetime of a message.
-    ("cluster/receipts.rs", 3),
+    ("cluster/receipts.rs", 4),
     // How long a file is away.
     ("cluster/lost_messages.rs", 1),
     // The lengths of partitions.

@@ -99,9 +99,13 @@ impl InboxCursor {
         }
         let end = read.first().map_or(0, |next| self.progress.first_position_without_id(next.position));
         let mut count = read.partition_point(|message| message.position < end).min(capacity);
-        if let Some(last) = read[..count].iter().rfind(|message| self.needs_announcement(message)) {
+        if let Some(first) = read[..count].iter().position(|message| self.needs_announcement(message)) {
+            // One commit announces the later messages too, but not an expired one, which would then count as sent.
+            let now = boottime();
+            let is_valid = |queued: &&InboxMessage| queued.message.as_ref().is_none_or(|body| !body.is_expired(now));
+            let last = read[first..count].iter().take_while(is_valid).last().unwrap_or(&read[first]);
             self.progress.announce(last.position);
-            count = read.iter().take_while(|message| !self.needs_announcement(message)).count().min(count);
+            count = first;
         }
         self.awaiting_packet_id = read.split_off(count);
         let send =
