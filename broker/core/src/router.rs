@@ -191,7 +191,8 @@ impl Router {
         let filter_results = self.evaluate_filters(routes, message);
         let mut destinations =
             self.resolve_destinations(routes, filter_results.as_ref(), &mut batch.links, message, copied)?;
-        let has_recipients = routes.has_live_recipients || destinations.has_chosen_recipients() || !copied.is_empty();
+        let has_recipients =
+            routes.has_live_recipient_of(message) || destinations.has_chosen_recipients() || !copied.is_empty();
         let is_matched = has_recipients || !routes.local_subscribers.is_empty() || !routes.nodes.is_empty();
         // Receipts that were enabled after the copies were made would miss those, or say that no session got the message.
         if routes.has_receipts && can_have_receipts(message) && copied.is_empty() {

@@ -1,7 +1,8 @@
 //! Where did my message go? Unmatched and denied topics, routes, subscribers that fall behind, throttling, and true reasons.
 
 use reqwest::Method;
-use rollcall_proto::packet::{Packet, PacketId, Publish, QoS};
+use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, SubscribeOptions};
+use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::{connack_reason, may_publish, put, wait_for_disconnect_event, wait_for_warnings};
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
@@ -210,4 +211,17 @@ async fn disconnect_event_names_the_cause_that_applied() {
     save(&cluster, "presence-groups/site", json!({ "client_id": "*", "max_connections": 1 })).await;
     assert_eq!(connack_reason(&cluster, 0, &named(ClientOptions::v5("b"), "late")).await, ReasonCode::QuotaExceeded);
     assert_end("late", "too_many_connection", "the presence group site").await;
+}
+
+#[apply(simulated!)]
+async fn message_that_only_its_publisher_subscribes_to_with_no_local_is_unmatched() {
+    let cluster = PROFILE.start(1).await;
+    let mut bridge = connect(&cluster, 0, ClientOptions::v5("bridge")).await;
+    let options = SubscribeOptions { no_local: true, ..SubscribeOptions::default() };
+    bridge.subscribe_with(&[("t", options)], SubscribeProperties::default()).await;
+    let mut pump = connect(&cluster, 0, ClientOptions::v5("pump")).await;
+    for (client, client_id, outcome) in [(&mut bridge, "bridge", "unmatched"), (&mut pump, "pump", "delivered")] {
+        may_publish(client, "t").await;
+        assert_eq!(get(&cluster, &format!("sessions/{client_id}")).await["last_topics"][0]["outcome"], outcome);
+    }
 }

@@ -57,7 +57,7 @@ pub const GO_AWAY_TIMEOUT: Duration = RELEASE_TIMEOUT.saturating_add(CLOSE_TIMEO
 /// How long unfinished retained scans continue for a persistent session after its connection has closed.
 const OFFLINE_RETAINED_TIMEOUT: Duration = Duration::from_secs(30);
 /// The `detail` of a takeover of a client whose listener has replaced its client id with its username.
-pub const NAMED_AFTER_USER_DETAIL: &str = "same username, with client_id_from_username";
+pub const NAMED_AFTER_USER_DETAIL: &str = "client_id_from_username has made its username its client id";
 
 impl Connection {
     /// Shuts the connection down. If `close` is `None`, the reason is taken from `close_request`.

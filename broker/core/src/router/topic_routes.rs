@@ -54,8 +54,8 @@ pub(super) struct TopicRoutes {
     pub has_only_internal_sessions: bool,
     pub shared_groups: Vec<SharedSubscriptionGroup>,
     pub has_receipts: bool,
-    /// Whether `local_subscribers` or `nodes` stand for anybody but operators who watch the topic.
-    pub has_live_recipients: bool,
+    /// Whether `local_subscribers` or `nodes` stand for anybody who gets every message, other than operators who watch the topic.
+    has_live_recipients: bool,
 }
 
 impl TopicRoutes {
@@ -82,8 +82,15 @@ impl TopicRoutes {
         routes.add_local_subscribers(connections, local);
         routes.add_durable_sessions(cluster, durable);
         routes.has_live_recipients =
-            update.has_remote_recipients || routes.local_subscribers.keys().any(|client_id| !is_reader(client_id));
+            update.has_remote_recipients || routes.local_subscribers.values().any(|local| local.is_recipient(|| true));
         routes
+    }
+
+    /// Returns whether a connected client gets the message. Operators who watch the topic do not count.
+    #[inline]
+    pub(super) fn has_live_recipient_of(&self, message: &Message) -> bool {
+        let gets_it = |local: &LocalSubscriber| local.is_recipient(|| *local.client_id == *message.publisher);
+        self.has_live_recipients || self.local_subscribers.values().any(gets_it)
     }
 
     /// Takes over the sessions that have not changed. They share their memory with `previous`.
@@ -164,6 +171,10 @@ impl LocalSubscriber {
     /// Returns whether it is one of [`TopicRoutes::internal_sessions`].
     pub(super) fn is_internal(&self) -> bool {
         self.durable && self.client_id.starts_with(INTERNAL_USERNAME)
+    }
+
+    fn is_recipient(&self, is_publisher: impl FnOnce() -> bool) -> bool {
+        self.options.for_message(is_publisher).is_some() && !is_reader(&self.client_id)
     }
 
     /// Returns whether [`Self::delivery`] would return `Some`.
