@@ -30,6 +30,7 @@ const findCauses = async () => {
   await see('the typo', row('clumsy').filter({ hasText: 'no subscriber is there for plnat/7' }))
   await see('the missing permission', row('intruder').filter({ hasText: 'no permission to publish on secret' }))
   await see('the slow subscriber', row('slow').filter({ hasText: 'its queue is 49 % full' }))
+  await see('the paused sink', page.getByText('A sink is paused: archive.'))
   await see('the chart of the latency', page.getByText('PUBACK latency').first())
   await audit('the overview with problems of messages')
   await link('clumsy').first().click()

@@ -145,7 +145,7 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         ..explanation_without_detail(
             R::TooManyConnections,
             "CONNACK 0x97, 0x9F; 3. While connected: 0x97; closed",
-            "the limit that `detail` names was reached. MQTT 3 cannot refuse a single publish, so its connection is closed instead",
+            "a limit was reached, and `detail` names it. If that happens to a publish, an MQTT 3 client is disconnected",
             "raise that limit, or reduce what counts towards it",
         )
     },
@@ -194,6 +194,15 @@ const DISCONNECT_REASON_EXPLANATIONS: &[DisconnectReasonExplanation] = &[
         "the will has no valid topic, or the client may not publish it",
         "correct the will",
     ),
+    DisconnectReasonExplanation {
+        with_detail: true,
+        ..explanation_without_detail(
+            R::BadWillMessage,
+            "CONNACK 0x87; closed, or 5",
+            "the client may not publish on the topic of its will, and `detail` names the rule",
+            "allow that topic, or change the will",
+        )
+    },
     explanation_without_detail(
         R::PingWithoutConnect,
         "closed",

@@ -16,6 +16,7 @@ import { formatBytes, formatOptional, formatRate } from '../../ui/format'
 import { PageHeader } from '../../ui/navigation'
 import { NodeTable } from '../cluster/nodes'
 import { GroupsCard, ProblemClients } from '../presence/summary'
+import { PausedSinksAlert } from '../sinks/paused'
 import { TopClientsCard, TopTopicsCard } from './top'
 
 const STATS_POLL_INTERVAL_MS = 2_000
@@ -130,6 +131,7 @@ export const OverviewView = ({ parameters }: { parameters: URLSearchParams }) =>
       <MissingNodesAlert nodes={stats.data?.missing_nodes} />
       {cluster?.sessions === 0 && cluster.health.state !== 'not_serving' && <GettingStarted />}
       {cluster && <WarningsCard cluster={cluster} />}
+      <PausedSinksAlert />
       {cluster?.health.state !== 'not_serving' && <PresenceSummary />}
       <div class="page-header section-header">
         <h2>Traffic</h2>

@@ -4,7 +4,7 @@ import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import { withQuery } from '../../api/client'
 import { useApi } from '../../api/polling'
-import { SPANS } from '../../charts/activity'
+import { SPANS, spanFromUrl } from '../../charts/activity'
 import { subscribersLink } from '../../shell/route'
 import { Card } from '../../ui/card'
 import { SegmentedButtons } from '../../ui/controls'
@@ -105,6 +105,8 @@ const TOPIC_RANKINGS: Ranking[] = [
     format: formatBytes,
   },
 ]
+
+const ARCHIVE_NOTE = 'Only the top ten of each period are kept, so smaller senders have counts that are too low.'
 
 const findRanking = (rankings: Ranking[], by: string | null) =>
   rankings.find((ranking) => ranking.by === by) ?? rankings[0]
@@ -223,7 +225,8 @@ interface UrlProps {
 }
 
 const RankingCard = ({ title, link, rankings, table: RankingTable, parameters }: RankingsProps & UrlProps) => {
-  const span = chosenSpan(parameters)
+  // The card stands below the charts, and covers the same time.
+  const span = spanFromUrl(parameters).name
   const [by, setBy] = useState(rankings[0].by)
   const options = rankings.map((ranking) => [ranking.by, ranking.title] as const)
   return (
@@ -251,6 +254,8 @@ const RankingView = ({
 }: RankingsProps & UrlProps) => {
   const current = findRanking(rankings, parameters.get('by'))
   const span = chosenSpan(parameters)
+  const isArchived = span !== undefined && current.by !== 'queued'
+  const description = isArchived ? `${current.description} ${ARCHIVE_NOTE}` : current.description
   const spanOptions = [undefined, ...SPANS.map(({ name }) => name)].map((name) => ({
     title: name ?? '1m',
     href: withQuery(link, { by: current.by, span: name }),
@@ -258,7 +263,7 @@ const RankingView = ({
   }))
   return (
     <>
-      <PageHeader title={title} description={current.description}>
+      <PageHeader title={title} description={description}>
         {current.by !== 'queued' && <SegmentedLinks label="Time range" options={spanOptions} />}
       </PageHeader>
       <Tabs

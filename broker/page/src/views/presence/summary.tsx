@@ -34,7 +34,9 @@ const Cause = ({ record }: { record: PresenceRecord }) => {
   if (record.conflict) return <>Two devices take over each other's connection</>
   const { reason, detail } = currentRefusal(record) ?? record
   if (!reason) return null
-  const cause = findReason(reasons, reason, detail)?.why ?? reason
+  const why = findReason(reasons, reason, detail)?.why ?? reason
+  // Where a reason has several causes, the detail names the one that applied.
+  const cause = detail && why.includes('`detail`') ? detail : why
   return <Prose text={record.online ? `Online again. Last time, ${cause}` : capitalize(cause)} />
 }
 

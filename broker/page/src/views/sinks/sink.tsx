@@ -200,6 +200,7 @@ const SinkFigures = ({ sink }: { sink: Sink }) => (
     <Stat
       label="Missed"
       value={formatNumber(sink.position.missed ?? 0)}
+      detail={sink.position.missed ? 'Lost: QoS 0 while it did not run, or a full queue' : undefined}
       tone={sink.position.missed ? 'bad' : undefined}
     />
     {sink.position.looped ? (

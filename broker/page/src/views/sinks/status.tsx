@@ -37,7 +37,7 @@ export const PauseButton = ({ sink, onDone }: { sink: Sink; onDone: () => void }
     >
       {sink.paused
         ? 'Delivery continues from the current position.'
-        : 'Events and messages are queued until you resume.'}
+        : 'Events and messages are queued until you resume. Messages with QoS 0 are missed.'}
     </ConfirmButton>
   )
 }
