@@ -48,6 +48,7 @@ mod snapshot;
 pub mod space;
 pub mod spreadsheet;
 mod tenant;
+mod tenant_user;
 
 pub use authentication::account::Account;
 pub use authentication::scram::ScramExchange;
@@ -81,3 +82,4 @@ pub use sections::{
     USERS_SECTION,
 };
 pub use tenant::TenantError;
+pub use tenant_user::TenantUser;

@@ -4,7 +4,7 @@ use rollcall_config::tenant_template::{self, TenantTemplateError, USERNAME_VARIA
 use rollcall_proto::tenant::{InvalidTenantName, Tenant};
 
 use crate::registry::tenant_of_entry;
-use crate::{ClaimedIdentity, ListenerAccessControl, Proof, VerifiedLogin};
+use crate::{Account, ClaimedIdentity, ListenerAccessControl, Proof, TenantUser, VerifiedLogin};
 use crate::{REMOVED_TENANT_USERS_SECTION, USERS_SECTION};
 
 /// Why a login has no tenant although it should have one.
@@ -101,35 +101,42 @@ impl ListenerAccessControl {
     fn check_name(&self, name: &str, tenant: Option<&Tenant>, login: &VerifiedLogin) -> Result<(), TenantError> {
         let cluster = &self.directory.cluster;
         let files = &self.directory.files;
-        let is_foreign = |other: &String| Some(&**other) != tenant.map(Tenant::name);
-        // With its password, a login has proved which account it means. Other files may use the same name.
-        let has_password = login.proof.account.is_some() && login.proof.username.as_deref() == Some(name);
-        if !has_password && files.tenants_of_user(cluster, name).iter().any(is_foreign) {
+        let is_foreign = |other: &str| Some(other) != tenant.map(Tenant::name);
+        // With its password, a login has proved which account it means. That may only share its name with a tenant's user.
+        let proved = login.proof.account.as_ref().filter(|_| login.proof.username.as_deref() == Some(name));
+        let proved = proved.and_then(|account| serde_json::from_slice::<Account>(account).ok());
+        let may_be = |user: &TenantUser| {
+            is_foreign(&user.tenant) && proved.as_ref().is_none_or(|account| user.has_hash_of(account))
+        };
+        let in_file = files.tenant_history(cluster, &self.listener, name);
+        let is_moved_with_password = proved.is_some() && in_file.as_ref().is_some_and(|file| file.states_no_tenant);
+        if !is_moved_with_password && files.tenant_users(cluster, name).iter().any(may_be) {
             return Err(TenantError::NamesTenantUser);
         }
-        let is_in_file = files.account(cluster, &self.listener, name).is_some();
-        let record_of_file = is_in_file.then(|| files.former_tenant_record(cluster, &self.listener, name)).flatten();
         let roster = cluster.roster();
         let registry = roster.registry();
         let is_stored = registry.get(USERS_SECTION, name).is_some();
         // Certificates and identity providers often change the case of a name. But an account with exactly this name is
         // another user.
-        let has_account = is_stored || is_in_file;
-        let stored = match (roster.has_tenants(), has_account) {
-            (false, _) => Vec::new(),
-            (true, true) => Vec::from_iter(registry.get(USERS_SECTION, name)),
-            (true, false) => registry.get_ignoring_case(USERS_SECTION, name),
+        let has_account = is_stored || in_file.is_some();
+        let entries_in = |section| {
+            if has_account {
+                Vec::from_iter(registry.get(section, name))
+            } else {
+                registry.get_ignoring_case(section, name)
+            }
         };
+        let stored = if roster.has_tenants() { entries_in(USERS_SECTION) } else { Vec::new() };
         if stored.into_iter().filter_map(|account| tenant_of_entry(account)).any(|other| is_foreign(&other)) {
             return Err(TenantError::NamesTenantUser);
         }
-        // Creating a user again is deliberate. Leaving a line out of a file need not be.
-        let records = if has_account {
-            Vec::from_iter(&record_of_file)
-        } else {
-            registry.get_ignoring_case(REMOVED_TENANT_USERS_SECTION, name)
-        };
-        if records.into_iter().any(|record| is_foreign(&serde_json::from_slice(record).unwrap_or_default())) {
+        // Storing a user again is deliberate. Leaving a line out of a file need not be.
+        if in_file.as_ref().map_or(is_stored, |file| file.states_no_tenant) {
+            return Ok(());
+        }
+        let mut removed = entries_in(REMOVED_TENANT_USERS_SECTION).into_iter().map(TenantUser::from_record);
+        let former = in_file.and_then(|file| file.former);
+        if removed.any(|user| may_be(&user)) || former.is_some_and(|user| is_foreign(&user.tenant)) {
             return Err(TenantError::UserRemoved);
         }
         Ok(())

@@ -4,6 +4,7 @@ mod management;
 mod quotas;
 
 use reqwest::StatusCode;
+use rollcall_access::Account;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
@@ -270,8 +271,10 @@ async fn user_that_loses_its_tenant_in_one_file_is_independent_of_its_namesake_i
     let [platform, customer] = ["platform.toml", "customer.toml"].map(|name| dir.path().join(name));
     let entry = |name: &str, tenant: &str| format!("[users.{name}]\npassword_hash = '{BCRYPT_HASH}'\n{tenant}\n");
     let write = |file, text: String| std::fs::write(file, text).expect("failed to write file");
-    write(&platform, entry("admin", "") + &entry("ops", "tenant = '/'"));
-    write(&customer, entry("admin", "tenant = 'acme'") + &entry("ops", "tenant = 'acme'"));
+    let other_hash = Account::with_password(PASSWORD, false).expect("failed to hash");
+    let namesake = entry("admin", "").replace(BCRYPT_HASH, other_hash.password_hash());
+    write(&platform, namesake + &entry("ops", "tenant = '/'") + &entry("copied", ""));
+    write(&customer, ["admin", "ops", "copied"].map(|name| entry(name, "tenant = 'acme'")).concat());
     let shared_file = format!("access.users_file={}", platform.display());
     let own_file = format!("listeners.second.users_file={}", customer.display());
     let cluster = start_with_second_listener(1, &[&shared_file, &own_file]).await;
@@ -280,7 +283,7 @@ async fn user_that_loses_its_tenant_in_one_file_is_independent_of_its_namesake_i
     write(&customer, entry("ops", ""));
     device.wait_for_close(HANG_TIMEOUT).await;
     assert!(!can_connect(of_customer, &options("ops", "pump")).await);
-    for name in ["admin", "ops"] {
-        assert!(!connack_reason(&cluster, 0, &options(name, "pump")).await.is_error(), "{name}");
+    for (name, is_refused) in [("admin", false), ("ops", false), ("copied", true)] {
+        assert_eq!(connack_reason(&cluster, 0, &options(name, "pump")).await.is_error(), is_refused, "{name}");
     }
 }

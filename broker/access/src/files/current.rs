@@ -14,7 +14,7 @@ use super::removed_users::record_name;
 use super::stored::{FILES_SECTION, entries_of, stored_files};
 use crate::registry::parse_entry;
 use crate::sections::FORMER_TENANT_USERS_SECTION;
-use crate::{Account, Policy};
+use crate::{Account, Policy, TenantUser};
 
 /// Accounts by username, serialized as in the registry.
 type AccountsByUsername = HashMap<String, Bytes>;
@@ -24,10 +24,18 @@ struct FileUsers {
     /// The users in `access.users_file`.
     shared: AccountsByUsername,
     by_listener: HashMap<String, AccountsByUsername>,
-    /// The tenants that any file gives a user, by the user's name in lower case.
-    tenants: HashMap<String, Vec<String>>,
+    /// The users that have a tenant in any file, by their names in lower case.
+    of_tenants: HashMap<String, Vec<TenantUser>>,
     /// The users that a file gives the tenant [`NO_TENANT`], each as its [`record_name`].
     of_platform: HashSet<String>,
+}
+
+/// What a users file says and has said about the tenant of one of its users.
+pub struct FileTenantHistory {
+    /// Whether it has the tenant [`NO_TENANT`], instead of just leaving the tenant out.
+    pub states_no_tenant: bool,
+    /// The user when the file last gave it a tenant.
+    pub former: Option<TenantUser>,
 }
 
 /// Provides the users and policies from files, preferring the copies in the registry to the local ones.
@@ -73,22 +81,23 @@ impl ActiveFiles {
         users.by_listener.get(listener).unwrap_or(&users.shared).get(username).cloned()
     }
 
-    /// Returns the tenants that the files give this user, in any spelling of its name.
-    pub fn tenants_of_user(&self, cluster: &Cluster, username: &str) -> Vec<String> {
+    /// Returns the users with this name, in any spelling, to which a file gives a tenant.
+    pub fn tenant_users(&self, cluster: &Cluster, username: &str) -> Vec<TenantUser> {
         let mut users = self.users.lock();
         let users = users.get_or_insert_with(|| self.read_users(cluster));
-        users.tenants.get(&username.to_lowercase()).cloned().unwrap_or_default()
+        users.of_tenants.get(&username.to_lowercase()).cloned().unwrap_or_default()
     }
 
-    /// Returns the record of the tenant that the listener's users file used to give this user. There is none if the file now
-    /// states that the user has no tenant, instead of just leaving it out.
-    pub fn former_tenant_record(&self, cluster: &Cluster, listener: &str, username: &str) -> Option<Bytes> {
+    /// Returns what the listener's users file says about the tenant of a user, or `None` if it has no such user.
+    pub fn tenant_history(&self, cluster: &Cluster, listener: &str, username: &str) -> Option<FileTenantHistory> {
         let mut users = self.users.lock();
         let users = users.get_or_insert_with(|| self.read_users(cluster));
-        let listener = users.by_listener.contains_key(listener).then(|| listener.to_owned());
-        let name = record_name(&AccessFileId { kind: AccessFileKind::Users, listener }.to_string(), username);
-        let record = cluster.roster().registry().get(FORMER_TENANT_USERS_SECTION, &name).cloned();
-        record.filter(|_| !users.of_platform.contains(&name))
+        let own_file = users.by_listener.get(listener);
+        own_file.unwrap_or(&users.shared).get(username)?;
+        let file = AccessFileId { kind: AccessFileKind::Users, listener: own_file.map(|_| listener.to_owned()) };
+        let name = record_name(&file.to_string(), username);
+        let former = cluster.roster().registry().get(FORMER_TENANT_USERS_SECTION, &name).map(TenantUser::from_record);
+        Some(FileTenantHistory { states_no_tenant: users.of_platform.contains(&name), former })
     }
 
     pub fn file_with_user(&self, cluster: &Cluster, username: &str) -> Option<AccessFileId> {
@@ -109,8 +118,8 @@ impl ActiveFiles {
             for (name, account) in listed.iter_mut().flatten() {
                 if account.tenant.take_if(|tenant| tenant == NO_TENANT).is_some() {
                     users.of_platform.insert(record_name(&id.to_string(), name));
-                } else if let Some(tenant) = &account.tenant {
-                    users.tenants.entry(name.to_lowercase()).or_default().push(tenant.clone());
+                } else if let Some(user) = TenantUser::of(account) {
+                    users.of_tenants.entry(name.to_lowercase()).or_default().push(user);
                 }
             }
             let stored = |(name, account)| Some((name, serde_json::to_vec(&account).ok()?.into()));

@@ -5,12 +5,11 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rollcall_cluster::{Cluster, OperationError};
-use rollcall_proto::tenant::NO_TENANT;
 use rollcall_schema::roster::SetRegistryEntry;
 
 use super::stored::entries_of;
 use crate::sections::FORMER_TENANT_USERS_SECTION;
-use crate::{Account, REMOVED_TENANT_USERS_SECTION};
+use crate::{Account, REMOVED_TENANT_USERS_SECTION, TenantUser};
 
 /// How many users are recorded at a time.
 const USERS_PER_STEP: usize = 250;
@@ -25,9 +24,8 @@ pub(super) async fn record_removed_tenant_users(
 ) -> Result<(), OperationError> {
     // The entries of any other kind of file are no accounts, and give an empty list.
     let tenant_users_in = |entries: &[u8]| {
-        let mut accounts = serde_json::from_slice::<Vec<(String, Account)>>(entries).unwrap_or_default();
-        accounts.retain(|(_, account)| account.tenant.as_ref().is_some_and(|tenant| tenant != NO_TENANT));
-        accounts
+        let accounts = serde_json::from_slice::<Vec<(String, Account)>>(entries).unwrap_or_default();
+        accounts.into_iter().filter_map(|(name, account)| Some((name, TenantUser::of(&account)?))).collect::<Vec<_>>()
     };
     let mut removed = tenant_users_in(&stored.map(entries_of).unwrap_or_default());
     if removed.is_empty() {
@@ -36,14 +34,14 @@ pub(super) async fn record_removed_tenant_users(
     let kept: HashSet<String> = tenant_users_in(new_entries).into_iter().map(|(name, _)| name).collect();
     removed.retain(|(name, _)| !kept.contains(name));
     for step in removed.chunks(USERS_PER_STEP) {
-        let writes = step.iter().flat_map(|(name, account)| {
-            // The first record is for logins without an account, and the second for the account in this file.
+        let writes = step.iter().flat_map(|(name, user)| {
+            // The second record applies to this file's account even if its password has changed too.
             let records = [
                 (REMOVED_TENANT_USERS_SECTION, name.clone()),
                 (FORMER_TENANT_USERS_SECTION, record_name(file_key, name)),
             ];
             records.map(|(section, name)| {
-                let value = serde_json::to_vec(&account.tenant).ok().map(Bytes::from);
+                let value = user.to_record();
                 let record = SetRegistryEntry { section: section.into(), name, value, ..SetRegistryEntry::default() };
                 cluster.registry().set_entry(record)
             })

@@ -2,12 +2,10 @@
 
 use bytes::Bytes;
 use rollcall_access::Account;
-use rollcall_access::registry::tenant_of_entry;
-use rollcall_access::{REMOVED_TENANT_USERS_SECTION, USERS_SECTION};
+use rollcall_access::{REMOVED_TENANT_USERS_SECTION, TenantUser, USERS_SECTION};
 use rollcall_api::users::{NO_TENANT, SetUserRequest};
 use rollcall_cluster::Cluster;
 use rollcall_schema::roster::SetRegistryEntry;
-use serde_json::json;
 
 use super::tenants::parse_tenant_field;
 use crate::problem::Problem;
@@ -64,7 +62,7 @@ pub(crate) fn users_file_warning(access: &AccessState, name: &str) -> Option<Str
 
 /// Returns the write that must precede the removal of a user, if that has a tenant.
 pub(crate) fn record_of_removed_user(name: &str, account: &Bytes) -> Option<SetRegistryEntry> {
-    let value = Some(json!(tenant_of_entry(account)?).to_string().into());
+    let value = TenantUser::of(&serde_json::from_slice(account).ok()?)?.to_record();
     Some(SetRegistryEntry {
         section: REMOVED_TENANT_USERS_SECTION.into(),
         name: name.into(),
