@@ -10,7 +10,7 @@ use crate::client_id::ClientIdBuf;
 use crate::codec::PublishParts;
 use crate::packet::{PacketId, Publish, QoS, Will};
 use crate::properties::PublishProperties;
-use crate::tenant::Tenant;
+use crate::tenant::{self, Tenant};
 use crate::time::BootTime;
 use crate::topic::{self, TopicNameBuf};
 use crate::tracker::{DeliveryStage, DeliveryTracker};
@@ -207,6 +207,11 @@ impl Delivery {
         if let Some(tracker) = &self.tracker {
             tracker.set_stage(stage);
         }
+    }
+
+    /// Returns the tenant whose share of a platform's queue it counts towards, and with how many bytes.
+    pub fn holder_and_size(&self) -> (Option<&str>, u64) {
+        (tenant::holder_of(&self.message.topic), self.message.memory_bytes() as u64)
     }
 
     /// Returns whether a copy for each subscriber that holds the message would take more memory than its read buffer.

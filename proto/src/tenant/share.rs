@@ -4,6 +4,8 @@
 //! it, some room is left for a tenant that has little in it. A queue that drops its oldest messages makes more room at the cost
 //! of whoever holds the most.
 
+use std::collections::BTreeMap;
+
 /// How many times the free room one tenant may hold.
 const FREE_ROOM_MULTIPLE: u64 = 7;
 
@@ -61,27 +63,40 @@ impl QueueUse {
 
     /// Returns whether dropping from the [largest holders](Self::largest_holder) leads to room for a message of `len` bytes.
     /// Otherwise the message would end as the largest holder itself, after others have lost theirs in vain.
+    ///
+    /// `entries` has the holder and the size of each queued message, in the order in which they would be dropped.
     pub fn can_make_room<'a>(
         self,
         holders: impl Iterator<Item = (&'a str, QueueUse)>,
+        entries: impl Iterator<Item = (Option<&'a str>, u64)>,
         arriving: Option<&'a str>,
         len: u64,
         limits: QueueUse,
     ) -> bool {
-        // Another holder drops messages until it holds less than `len`. They are assumed to be of equal size.
-        let kept_of = |held: QueueUse| {
-            let size = (held.bytes / held.messages.max(1)).max(1);
-            if held.bytes < len { held.bytes } else { len.saturating_sub(1) / size * size }
+        let Some(room) = limits.bytes.checked_sub(len) else { return limits.bytes == 0 };
+        // The arriving holder can drop all of its messages. Each other one drops until it holds less than `len`.
+        let mut of_platform = self.bytes;
+        let tenants =
+            holders.inspect(|(_, held)| of_platform -= held.bytes).map(|(name, held)| (Some(name), held.bytes));
+        let mut large_holders = BTreeMap::new();
+        let mut of_small_holders = 0;
+        let mut add = |(holder, bytes)| match holder {
+            _ if holder == arriving => {}
+            _ if bytes < len => of_small_holders += bytes,
+            _ => drop(large_holders.insert(holder, bytes)),
         };
-        let mut of_platform = self;
-        let mut kept = 0;
-        for (name, held) in holders {
-            of_platform.messages -= held.messages;
-            of_platform.bytes -= held.bytes;
-            kept += if arriving == Some(name) { 0 } else { kept_of(held) };
+        tenants.for_each(&mut add);
+        add((None, of_platform));
+        // Usually the totals decide, and the entries need no visit.
+        if of_small_holders > room || of_small_holders + large_holders.len() as u64 * len <= room {
+            return of_small_holders <= room;
         }
-        kept += if arriving.is_none() { 0 } else { kept_of(of_platform) };
-        limits.bytes == 0 || kept + len <= limits.bytes
+        for (holder, size) in entries {
+            if let Some(bytes) = large_holders.get_mut(&holder).filter(|bytes| **bytes >= len) {
+                *bytes = bytes.saturating_sub(size);
+            }
+        }
+        of_small_holders + large_holders.values().sum::<u64>() <= room
     }
 
     /// Counts a message of `len` bytes.

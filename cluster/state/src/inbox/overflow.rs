@@ -130,15 +130,14 @@ impl Inbox {
         bodies: &mut BodyStore,
         effects: &mut ShardEffects,
     ) -> bool {
-        if !self.can_make_room(tenant, len) {
+        let has_holders = tenant.is_some() || self.has_shares();
+        let is_too_large = self.limits.max_bytes != 0 && len > self.limits.max_bytes;
+        if is_too_large || (has_holders && !self.can_make_room(tenant, len, bodies)) {
             return false;
         }
         while !self.has_room_in_share(tenant, len) {
-            let position = if tenant.is_some() || self.has_shares() {
-                self.oldest_of_largest_holder(tenant, len)
-            } else {
-                self.oldest_to_drop(|_| true)
-            };
+            let position =
+                if has_holders { self.oldest_of_largest_holder(tenant, len) } else { self.oldest_to_drop(|_| true) };
             // A message that is only too large for a share is accepted. It makes room itself when that is needed.
             let Some(position) = position else { return self.has_room_for(len) };
             self.drop_entry(client_id, position, bodies, effects);

@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use rollcall_proto::tenant::{QueueUse, Tenant};
 
+use super::bodies::BodyStore;
 use super::queue::Inbox;
 use crate::sorted_map::SortedMap;
 
@@ -59,12 +60,17 @@ impl Inbox {
     }
 
     /// See [`QueueUse::can_make_room`].
-    pub(super) fn can_make_room(&self, arriving: Option<&Tenant>, len: u64) -> bool {
+    pub(super) fn can_make_room(&self, arriving: Option<&Tenant>, len: u64, bodies: &BodyStore) -> bool {
         let arriving = arriving.map(Tenant::name);
         // If its own messages make enough room, the other holders need no visit.
         let is_replacement = |name| self.held_by(name).bytes >= len && self.bytes <= self.limits.max_bytes;
+        let unsent = self.queue.iter_from(self.sent_up_to + 1);
+        let sent = self.queue.iter().take_while(|(position, _)| *position <= self.sent_up_to);
+        let entries = unsent.chain(sent).filter_map(|(position, queued)| {
+            Some((self.share_of(position).map(Tenant::name), bodies.get(queued.body_id)?.len.into()))
+        });
         arriving.is_some_and(is_replacement)
-            || self.total_use().can_make_room(self.holders(), arriving, len, self.max_use())
+            || self.total_use().can_make_room(self.holders(), entries, arriving, len, self.max_use())
     }
 
     /// Returns whether any entry counts towards a share.

@@ -101,7 +101,13 @@ impl Session {
         if !self.outbound.has_tenant_shares || arriving.is_some_and(|name| queue.held_by(name).bytes >= len) {
             return len <= self.queue_limits().bytes;
         }
-        queue.total().can_make_room(queue.holders(), arriving, len, self.queue_limits())
+        queue.total().can_make_room(
+            queue.holders(),
+            queue.iter().map(Delivery::holder_and_size),
+            arriving,
+            len,
+            self.queue_limits(),
+        )
     }
 
     /// Returns which queued message makes room for this one, or `None` if this one must be dropped instead.

@@ -32,7 +32,8 @@ impl Mailbox {
         let limits = QueueUse { messages: self.max_messages.into(), bytes: bytes.max.into() };
         let own = tenant::holder_of(&arriving.message.topic);
         let len = arriving.message.memory_bytes() as u64;
-        if !total.can_make_room(holders.iter().map(|(name, held)| (*name, *held)), own, len, limits) {
+        let entries = waiting.iter().map(Delivery::holder_and_size);
+        if !total.can_make_room(holders.iter().map(|(name, held)| (*name, *held)), entries, own, len, limits) {
             return 0;
         }
         let largest = total.largest_holder(holders.into_iter(), own, len, limits);

@@ -205,4 +205,14 @@ fn one_large_message_does_not_lock_other_tenants_out() {
 fn message_that_cannot_get_room_displaces_nothing() {
     let held = held_after(Overflow::DropOldest, &[("$tenant/quiet/t", 8, 10_000), ("$tenant/noisy/t", 1, 60_000)]);
     assert_eq!((held("quiet"), held("noisy")), (8, 0));
+    let runs = [("$tenant/a/t", 1, 21_000), ("$tenant/a/t", 1, 34_000), ("$tenant/b/t", 1, 32_000)];
+    let held = held_after(Overflow::DropOldest, &[&runs[..], &[("$tenant/new/t", 1, 36_000)]].concat());
+    assert_eq!(["a", "b", "new"].map(held), [2, 1, 0]);
+}
+
+#[test]
+fn tiny_messages_do_not_protect_a_large_one() {
+    let runs = [("$tenant/a/t", 1, 43_000), ("$tenant/a/t", 20, 1), ("$tenant/b/t", 1, 41_000), ("$tenant/b/t", 20, 1)];
+    let held = held_after(Overflow::DropOldest, &[&runs[..], &[("$tenant/new/t", 1, 36_000)]].concat());
+    assert_eq!(["a", "b", "new"].map(held), [20, 21, 1]);
 }
