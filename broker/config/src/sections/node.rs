@@ -84,7 +84,7 @@ impl NodeSection {
 /// The connect and publish rate limits of a node, a listener or a single client, per second. `None` means unlimited.
 ///
 /// This is not a section: it collects the rate keys of `[node]` or `[listeners.NAME]`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RateLimits {
     pub connect_rate: Option<u64>,
     pub publish_rate: Option<u64>,

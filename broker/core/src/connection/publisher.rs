@@ -99,9 +99,13 @@ impl ActivePublisher {
     fn adopt_changed_rates(&mut self, client: &mut ClientState) {
         let current = client.listener.publish_rates.load();
         if !Arc::ptr_eq(&current, &self.rates) {
-            self.rates = Arc::clone(&current);
-            self.pause.take_if(|(limit, _)| *limit != RateLimit::PresenceGroup);
-            self.reset_listener_quota();
+            let previous = std::mem::replace(&mut self.rates, Arc::clone(&current));
+            // Each reload fills the shared buckets. A client's own debt stays unless its limits have changed.
+            self.pause.take_if(|(limit, _)| *limit == RateLimit::Shared);
+            if previous.per_client != current.per_client {
+                self.pause.take_if(|(limit, _)| *limit == RateLimit::Client);
+                self.reset_listener_quota();
+            }
         }
         // Read the generation first, so that a concurrent change causes another lookup.
         let generation = client.listener.monitoring.presence_groups.meters.generation();
