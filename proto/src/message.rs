@@ -293,10 +293,12 @@ impl OutgoingPublish {
         else {
             return;
         };
-        // Some clients disconnect on such characters, and would get the same message again for ever.
-        properties.user.push(PUBLISHER_CLIENT_ID_PROPERTY, &topic::replace_disallowed_characters(client_id));
-        if !message.username.is_empty() {
-            properties.user.push(PUBLISHER_USERNAME_PROPERTY, &topic::replace_disallowed_characters(&message.username));
+        for (property, name) in
+            [(PUBLISHER_CLIENT_ID_PROPERTY, client_id), (PUBLISHER_USERNAME_PROPERTY, &message.username)]
+        {
+            if is_safe_property_value(name) {
+                properties.user.push(property, name);
+            }
         }
     }
 
@@ -321,4 +323,10 @@ impl OutgoingPublish {
             subscription_ids: subscription_ids.as_slice(),
         }
     }
+}
+
+/// Returns whether the broker may put a name into a user property. Some clients disconnect on a disallowed character, and would
+/// get the same message again for ever. A changed name could be that of another client.
+pub fn is_safe_property_value(name: &str) -> bool {
+    (1..=usize::from(u16::MAX)).contains(&name.len()) && !name.contains(topic::is_disallowed_character)
 }

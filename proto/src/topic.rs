@@ -1,7 +1,5 @@
 //! Validation and matching of topic names and topic filters [MQTT 5.0 §4.7, §4.8.2].
 
-use std::borrow::Cow;
-
 use bytestring::ByteString;
 
 use crate::name::{borrowed_name, owned_name};
@@ -93,15 +91,6 @@ pub fn is_reserved(topic: &str) -> bool {
 /// Returns whether a topic is one of the server's events or `$SYS` topics.
 pub fn is_event_or_system(topic: &str) -> bool {
     matches!(SpecialTopic::of(topic), Some(SpecialTopic::Event | SpecialTopic::System))
-}
-
-/// Replaces each [disallowed character](is_disallowed_character) with U+FFFD.
-pub fn replace_disallowed_characters(text: &str) -> Cow<'_, str> {
-    if text.contains(is_disallowed_character) {
-        text.replace(is_disallowed_character, "\u{fffd}").into()
-    } else {
-        text.into()
-    }
 }
 
 /// Returns whether this is a control character or a noncharacter. A receiver may close its connection on those

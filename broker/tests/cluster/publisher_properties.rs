@@ -51,10 +51,10 @@ async fn live_queued_and_retained_messages_name_their_publisher_who_cannot_forge
 }
 
 #[apply(simulated!)]
-async fn character_on_which_a_subscriber_may_disconnect_is_replaced() {
+async fn name_on_which_a_subscriber_may_disconnect_is_left_out() {
     let cluster = PROFILE.start_with(1, &["listeners.tcp.publisher_properties=true"]).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump\u{ffff}")).await;
     client.subscribe("t", QoS::AtMostOnce).await;
     client.publish("t", b"", QoS::AtLeastOnce).await;
-    assert_eq!(next_user_properties(&mut client).await, ["rollcall-clientid=pump\u{fffd}"]);
+    assert_eq!(next_user_properties(&mut client).await, [""; 0]);
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use ring::digest::{Digest, SHA256, digest};
-use rollcall_proto::message::Message;
+use rollcall_proto::message::{Message, is_safe_property_value};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::tenant::Tenant;
-use rollcall_proto::topic::{MAX_TOPIC_LEN, RECEIPT_PREFIX, TopicNameBuf, replace_disallowed_characters};
+use rollcall_proto::topic::{MAX_TOPIC_LEN, RECEIPT_PREFIX, TopicNameBuf};
 use rollcall_state::receipts::{NO_SESSION, RECEIPT_CLIENT_ID_PROPERTY, RECEIPT_PROPERTY};
 use serde::Serialize;
 
@@ -117,8 +117,8 @@ impl Receipt {
         properties.content_type = Some("application/json".into());
         properties.payload_format = Some(true);
         properties.user.push(RECEIPT_PROPERTY, self.outcome.outcome);
-        if let Some(client_id) = body.clientid {
-            properties.user.push(RECEIPT_CLIENT_ID_PROPERTY, &replace_disallowed_characters(client_id));
+        if let Some(client_id) = body.clientid.filter(|client_id| is_safe_property_value(client_id)) {
+            properties.user.push(RECEIPT_CLIENT_ID_PROPERTY, client_id);
         }
         Some(message)
     }
