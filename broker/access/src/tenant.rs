@@ -4,6 +4,8 @@ use rollcall_config::tenant_template::{self, TenantTemplateError, USERNAME_VARIA
 use rollcall_proto::tenant::{InvalidTenantName, Tenant};
 
 use crate::registry::tenant_of_entry;
+use crate::sections::FORMER_TENANT_USERS_SECTION;
+use crate::tenant_user::hash_record_name;
 use crate::{Account, ClaimedIdentity, ListenerAccessControl, Proof, TenantUser, VerifiedLogin};
 use crate::{REMOVED_TENANT_USERS_SECTION, USERS_SECTION};
 
@@ -109,8 +111,10 @@ impl ListenerAccessControl {
             is_foreign(&user.tenant) && proved.as_ref().is_none_or(|account| user.has_hash_of(account))
         };
         let in_file = files.tenant_history(cluster, &self.listener, name);
-        let is_moved_with_password = proved.is_some() && in_file.as_ref().is_some_and(|file| file.states_no_tenant);
-        if !is_moved_with_password && files.tenant_users(cluster, name).iter().any(may_be) {
+        if proved.is_some() && in_file.as_ref().is_some_and(|file| file.states_no_tenant) {
+            return Ok(());
+        }
+        if files.tenant_users(cluster, name).iter().any(may_be) {
             return Err(TenantError::NamesTenantUser);
         }
         let roster = cluster.roster();
@@ -135,8 +139,10 @@ impl ListenerAccessControl {
             return Ok(());
         }
         let mut removed = entries_in(REMOVED_TENANT_USERS_SECTION).into_iter().map(TenantUser::from_record);
-        let former = in_file.and_then(|file| file.former);
-        if removed.any(|user| may_be(&user)) || former.is_some_and(|user| is_foreign(&user.tenant)) {
+        let hash_record = proved.as_ref().map(|account| hash_record_name(name, account));
+        let with_hash = hash_record.and_then(|record| registry.get(FORMER_TENANT_USERS_SECTION, &record));
+        let mut former = in_file.and_then(|file| file.former).into_iter().chain(with_hash.map(TenantUser::from_record));
+        if removed.any(|user| may_be(&user)) || former.any(|user| is_foreign(&user.tenant)) {
             return Err(TenantError::UserRemoved);
         }
         Ok(())

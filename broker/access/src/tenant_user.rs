@@ -11,14 +11,20 @@ use crate::certificate::fingerprint;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TenantUser {
     pub(crate) tenant: String,
-    hash_fingerprint: String,
+    /// `None` if every account with its name counts as this user.
+    hash_fingerprint: Option<String>,
 }
 
 impl TenantUser {
     /// Returns `None` if the account has no tenant.
     pub fn of(account: &Account) -> Option<Self> {
         let tenant = account.tenant.clone().filter(|tenant| tenant != NO_TENANT)?;
-        Some(TenantUser { tenant, hash_fingerprint: fingerprint(account.password_hash().as_bytes()) })
+        Some(TenantUser { tenant, hash_fingerprint: Some(hash_fingerprint(account)) })
+    }
+
+    /// Like [`Self::of`], for a stored user. Its name is taken on all listeners, so no other account can be its namesake.
+    pub fn of_stored(account: &Account) -> Option<Self> {
+        Some(TenantUser { hash_fingerprint: None, ..Self::of(account)? })
     }
 
     pub(crate) fn from_record(record: &Bytes) -> Self {
@@ -32,6 +38,15 @@ impl TenantUser {
 
     /// Returns whether `account` is a copy of this user. Hashes are salted, so another user with the same name has another.
     pub(crate) fn has_hash_of(&self, account: &Account) -> bool {
-        self.hash_fingerprint == fingerprint(account.password_hash().as_bytes())
+        self.hash_fingerprint.as_ref().is_none_or(|own| *own == hash_fingerprint(account))
     }
+}
+
+/// Returns the name of the record that says that this account was that of a tenant's user.
+pub(crate) fn hash_record_name(username: &str, account: &Account) -> String {
+    format!("{}/{}", hash_fingerprint(account), username.to_lowercase())
+}
+
+fn hash_fingerprint(account: &Account) -> String {
+    fingerprint(account.password_hash().as_bytes())
 }

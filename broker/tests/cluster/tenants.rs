@@ -273,17 +273,21 @@ async fn user_that_loses_its_tenant_in_one_file_is_independent_of_its_namesake_i
     let write = |file, text: String| std::fs::write(file, text).expect("failed to write file");
     let other_hash = Account::with_password(PASSWORD, false).expect("failed to hash");
     let namesake = entry("admin", "").replace(BCRYPT_HASH, other_hash.password_hash());
-    write(&platform, namesake + &entry("ops", "tenant = '/'") + &entry("copied", ""));
-    write(&customer, ["admin", "ops", "copied"].map(|name| entry(name, "tenant = 'acme'")).concat());
+    write(
+        &platform,
+        namesake + &entry("ops", "tenant = '/'") + &["copied", "Case", "rotated"].map(|name| entry(name, "")).concat(),
+    );
+    write(&customer, ["admin", "ops", "copied", "case", "rotated"].map(|name| entry(name, "tenant = 'acme'")).concat());
     let shared_file = format!("access.users_file={}", platform.display());
     let own_file = format!("listeners.second.users_file={}", customer.display());
     let cluster = start_with_second_listener(1, &[&shared_file, &own_file]).await;
     let of_customer = second_listener_address(&cluster, 0);
     let mut device = RawClient::connect(of_customer, &options("ops", "pump")).await;
-    write(&customer, entry("ops", ""));
+    let rotated = entry("rotated", "tenant = 'acme'").replace(BCRYPT_HASH, other_hash.password_hash());
+    write(&customer, entry("ops", "") + &rotated);
     device.wait_for_close(HANG_TIMEOUT).await;
     assert!(!can_connect(of_customer, &options("ops", "pump")).await);
-    for (name, is_refused) in [("admin", false), ("ops", false), ("copied", true)] {
+    for (name, is_refused) in [("admin", false), ("ops", false), ("copied", true), ("Case", true), ("rotated", true)] {
         assert_eq!(connack_reason(&cluster, 0, &options(name, "pump")).await.is_error(), is_refused, "{name}");
     }
 }

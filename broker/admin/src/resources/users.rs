@@ -62,7 +62,7 @@ pub(crate) fn users_file_warning(access: &AccessState, name: &str) -> Option<Str
 
 /// Returns the write that must precede the removal of a user, if that has a tenant.
 pub(crate) fn record_of_removed_user(name: &str, account: &Bytes) -> Option<SetRegistryEntry> {
-    let value = TenantUser::of(&serde_json::from_slice(account).ok()?)?.to_record();
+    let value = TenantUser::of_stored(&serde_json::from_slice(account).ok()?)?.to_record();
     Some(SetRegistryEntry {
         section: REMOVED_TENANT_USERS_SECTION.into(),
         name: name.into(),
