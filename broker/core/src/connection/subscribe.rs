@@ -1,6 +1,8 @@
 //! Handling of SUBSCRIBE and UNSUBSCRIBE. Both are committed to the roster, and acknowledged once every node has
 //! applied them.
 
+use std::time::Duration;
+
 use bytestring::ByteString;
 use rollcall_access::AccessRequest;
 use rollcall_cluster::EventCause;
@@ -17,7 +19,7 @@ use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::roster::{Subscription, SubscriptionOptions};
 use rollcall_state::tenants::describe_refusal;
 use rollcall_util::future::join_optional;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::client::ClientState;
 use super::deliver::{DeliveryState, InboxWait};
@@ -28,6 +30,10 @@ use super::reauthorization::reauthorize;
 use super::requests::{CommittedSubscribe, ConnectionResponse, PendingSubscribe};
 use super::retained::{NewSubscription, plan_retained_scans, shards_to_scan};
 use super::system::subscribe_system_topics;
+
+/// A SUBSCRIBE over a tenant's quota is answered this late. Each refusal takes a commit on all nodes, so a client that retries at
+/// once would slow the other tenants down.
+const QUOTA_REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 impl DeliveryState {
     pub(super) fn on_subscribed(&mut self, client: &mut ClientState, committed: Vec<CommittedSubscribe>) {
@@ -207,6 +213,9 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
         let filters = requests.iter().flat_map(PendingSubscribe::allowed_filters);
         let shards = shards_to_scan(&cluster, filters);
         let (results, early_indexes) = join_optional(subscribing, cluster.retained().early_read_indexes(shards)).await;
+        if results.iter().any(|result| matches!(result, Err(ClusterError::TenantQuota(_)))) {
+            sleep(QUOTA_REFUSAL_DELAY).await;
+        }
         let early_indexes = early_indexes.unwrap_or_default();
         let created = requests.iter().zip(&results).map(|(pending, result)| match result {
             Ok(SubscribeOutcome::Accepted { existed, .. }) => pending.accepted_subscriptions(existed).collect(),
