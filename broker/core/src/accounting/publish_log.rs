@@ -85,14 +85,17 @@ pub struct PublishLog {
 }
 
 impl PublishLog {
+    #[inline]
     pub(crate) fn record(&mut self, topic: &str, outcome: PublishOutcome, at: BootTime) {
-        let topic = &topic[..topic.floor_char_boundary(MAX_TOPIC_BYTES)];
-        // Most devices repeat one topic.
-        if let Some(newest) = self.topics.last_mut().filter(|newest| newest.outcome == outcome && newest.topic == topic)
-        {
-            newest.at = at;
-            return;
+        match self.topics.last_mut() {
+            // Most devices repeat one topic.
+            Some(newest) if newest.outcome == outcome && newest.topic == topic => newest.at = at,
+            Some(_) | None => self.make_newest(topic, outcome, at),
         }
+    }
+
+    fn make_newest(&mut self, topic: &str, outcome: PublishOutcome, at: BootTime) {
+        let topic = &topic[..topic.floor_char_boundary(MAX_TOPIC_BYTES)];
         let mut text = self.remove_where(|logged| logged.topic == topic).unwrap_or_default();
         let is_same_class = |logged: &LoggedTopic| logged.outcome.is_lost() == outcome.is_lost();
         if self.topics.iter().filter(|logged| is_same_class(logged)).count() >= MAX_TOPICS_PER_CLASS {

@@ -55,7 +55,11 @@ impl PublishState {
 
     #[inline]
     fn publisher(&mut self, client: &ClientState) -> &mut ActivePublisher {
-        self.publisher.get_or_insert_with(|| ActivePublisher::new(client))
+        // `get_or_insert_with` is not inlined, and a message comes here several times.
+        match &mut self.publisher {
+            Some(publisher) => publisher,
+            vacant @ None => vacant.insert(ActivePublisher::new(client)),
+        }
     }
 
     /// Applies the rate limits and permissions to a publish, and passes it on if it is allowed. `has_left` is set if the

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::{ArcSwap, Cache};
 use rollcall_access::quota::{RateQuota, SharedQuotas};
 use rollcall_config::{RateLimitAction, RateLimits};
 use rollcall_proto::message::Message;
@@ -49,6 +50,8 @@ pub(super) struct ActivePublisher {
     /// The messages that were routed in this turn.
     pub batch: PublishBatch,
     rates: Arc<PublishRates>,
+    /// Notices a reload with a single read of memory.
+    current_rates: Cache<Arc<ArcSwap<PublishRates>>, Arc<PublishRates>>,
     /// Absent for most clients.
     quotas: Option<Box<ClientQuotas>>,
     /// The generation of the presence groups in which the client's rate was looked up.
@@ -69,10 +72,12 @@ struct TurnTally {
 }
 
 impl ActivePublisher {
+    #[cold]
     pub(super) fn new(client: &ClientState) -> Box<Self> {
         let mut publisher = Box::new(ActivePublisher {
             batch: PublishBatch::default(),
             rates: client.listener.publish_rates.load_full(),
+            current_rates: Cache::new(client.listener.publish_rates.clone()),
             quotas: None,
             groups_generation: 0,
             pause: None,
@@ -96,22 +101,27 @@ impl ActivePublisher {
         }
     }
 
+    #[inline]
     fn adopt_changed_rates(&mut self, client: &mut ClientState) {
-        let current = client.listener.publish_rates.load();
-        if !Arc::ptr_eq(&current, &self.rates) {
-            let previous = std::mem::replace(&mut self.rates, Arc::clone(&current));
-            // Each reload fills the shared buckets. A client's own debt stays unless its limits have changed.
-            self.pause.take_if(|(limit, _)| *limit == RateLimit::Shared);
-            if previous.per_client != current.per_client {
-                self.pause.take_if(|(limit, _)| *limit == RateLimit::Client);
-                self.reset_listener_quota();
-            }
+        if !Arc::ptr_eq(self.current_rates.load(), &self.rates) {
+            self.adopt_reloaded_rates();
         }
         // Read the generation first, so that a concurrent change causes another lookup.
         let generation = client.listener.monitoring.presence_groups.meters.generation();
         if std::mem::take(&mut client.accounting.is_group_rate_outdated) || generation != self.groups_generation {
             self.groups_generation = generation;
             self.adopt_group_rate(client);
+        }
+    }
+
+    #[cold]
+    fn adopt_reloaded_rates(&mut self) {
+        let previous = std::mem::replace(&mut self.rates, self.current_rates.load().clone());
+        // Each reload fills the shared buckets. A client's own debt stays unless its limits have changed.
+        self.pause.take_if(|(limit, _)| *limit == RateLimit::Shared);
+        if previous.per_client != self.rates.per_client {
+            self.pause.take_if(|(limit, _)| *limit == RateLimit::Client);
+            self.reset_listener_quota();
         }
     }
 
@@ -206,6 +216,7 @@ impl ActivePublisher {
 }
 
 /// Adds a topic to the client's log.
+#[inline]
 pub(super) fn log_publish(client: &ClientState, topic: &str, outcome: PublishOutcome) {
     let at = client.mailbox.last_input_at().unwrap_or_else(boottime);
     client.mailbox.update_publish_log(|log| log.record(topic, outcome, at));
