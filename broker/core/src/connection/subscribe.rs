@@ -32,8 +32,8 @@ use super::retained::{NewSubscription, plan_retained_scans, shards_to_scan};
 use super::system::subscribe_system_topics;
 
 /// A SUBSCRIBE over a tenant's quota is answered this late. Each refusal takes a commit on all nodes, so a client that retries at
-/// once would slow the other tenants down.
-const QUOTA_REFUSAL_DELAY: Duration = Duration::from_secs(1);
+/// once would slow the other tenants down. The client's later packets wait too, so this is only about as long as a slow commit.
+const QUOTA_REFUSAL_DELAY: Duration = Duration::from_millis(20);
 
 impl DeliveryState {
     pub(super) fn on_subscribed(&mut self, client: &mut ClientState, committed: Vec<CommittedSubscribe>) {

@@ -91,7 +91,7 @@ async fn subscriptions_beyond_the_quota_are_refused_and_counted() {
     let mut client = subscriber(&cluster, 0, &options("acme", "pump"), "short").await;
     let started_at = tokio::time::Instant::now();
     assert_eq!(client.subscribe(&"long".repeat(500), QoS::AtMostOnce).await, ReasonCode::QuotaExceeded);
-    assert!(started_at.elapsed() >= Duration::from_secs(1), "a client could retry without a pause");
+    assert!(started_at.elapsed() >= Duration::from_millis(20), "a client could retry without a pause");
     let api = cluster.nodes[0].api();
     let refusals = r#"rollcall_tenant_refusals_total{tenant="acme",quota="max_subscription_bytes"}"#;
     assert_eq!(api.metric(refusals).await, 1.0);
