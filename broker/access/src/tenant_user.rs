@@ -36,6 +36,10 @@ impl TenantUser {
         serde_json::to_vec(self).ok().map(Bytes::from)
     }
 
+    pub(crate) fn covers_all_accounts(&self) -> bool {
+        self.hash_fingerprint.is_none()
+    }
+
     /// Returns whether `account` is a copy of this user. Hashes are salted, so another user with the same name has another.
     pub(crate) fn has_hash_of(&self, account: &Account) -> bool {
         self.hash_fingerprint.as_ref().is_none_or(|own| *own == hash_fingerprint(account))
