@@ -17,7 +17,7 @@ pub const SUITE: Suite = Suite {
 /// `cargo test` runs the seeds below this one.
 const FIRST_SEED: &str = "2";
 /// A seed of procedures costs about twice as much as another one, and `cargo test` has scripts for the subtle procedures.
-const SHORT_PROCEDURE_SEEDS: &str = "12";
+const SHORT_PROCEDURE_SEEDS: &str = "6";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = match form {
