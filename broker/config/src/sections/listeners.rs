@@ -124,6 +124,15 @@ config_section! {
         // Not on a reload: a subscriber that is already connected would trust names that nothing has checked.
         #[config(ValueType::Bool, default = "false")]
         pub publisher_properties: bool,
+        /// Publishes a message for `$delayed/SECONDS/TOPIC` to TOPIC when the delay has passed. If false, that is an
+        /// ordinary topic.
+        #[config(ValueType::Bool, default = "false", change = Reload)]
+        pub delayed_publishing: bool,
+        /// Treats `$queue/FILTER` as the shared subscription `$share/$queue/FILTER`, as EMQX does. If false, that is an
+        /// ordinary filter.
+        // Not on a reload: a connected client's UNSUBSCRIBE would no longer name the subscription that it has made.
+        #[config(ValueType::Bool, default = "false")]
+        pub queue_subscriptions: bool,
         /// Maximum subscriptions per session.
         #[config(integer(1, 100_000), default = "50000", change = Reload, formerly = "max_filters")]
         pub max_subscriptions: usize,
