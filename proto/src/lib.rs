@@ -2,6 +2,7 @@
 
 pub mod client_id;
 pub mod codec;
+pub mod delay;
 pub mod glob;
 pub mod message;
 mod name;
